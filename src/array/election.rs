@@ -132,7 +132,8 @@ impl Array {
             return Err(OpenError::DiskCount(0));
         };
         let bytes = smallest.properties().size_bytes.saturating_sub(options.unused_bytes);
-        let segment_bytes = options.segment_bytes.unwrap_or(Geometry::default_segment_bytes(bytes));
+        let segment_bytes =
+            options.segment_bytes.unwrap_or(Geometry::default_segment_bytes(disks.len(), bytes));
         let Some(geometry) = Geometry::for_disks(disks.len(), bytes, segment_bytes) else {
             let segments = u64::from(Geometry::MIN_SEGMENTS) * segment_bytes;
             let needed = Geometry::RESERVED_BYTES + options.unused_bytes + segments;

@@ -181,10 +181,15 @@ impl Geometry {
     /// Fewest segments that leave the cleaner and the checkpoints room to work.
     pub const MIN_SEGMENTS: u32 = 24;
 
-    /// A segment size that suits disks of `disk_bytes`: at least 64 segments, 1 to 16 MiB.
+    /// Most that a segment of a new pool takes on all of its disks together: whoever cleans, scrubs or rebuilds it has
+    /// that in memory.
+    pub const MOST_SEGMENT_BYTES: u64 = 48 << 20;
+
+    /// A segment size that suits so many disks of `disk_bytes`: at least 64 segments, 1 to 16 MiB on each disk.
     #[must_use]
-    pub fn default_segment_bytes(disk_bytes: u64) -> u64 {
-        (disk_bytes / 128).next_power_of_two().clamp(1 << 20, 16 << 20)
+    pub fn default_segment_bytes(disk_count: usize, disk_bytes: u64) -> u64 {
+        let most = ((Self::MOST_SEGMENT_BYTES >> 20) / disk_count as u64).clamp(1, 16) << 20;
+        (disk_bytes / 128).next_power_of_two().clamp(1 << 20, most)
     }
 
     /// Byte offset on its disk of a row of a segment.

@@ -3,6 +3,8 @@
 //! [`Crc32`] (ISO-HDLC polynomial, `crc32fast`) protects blocks on disk and on the mirror's wire;
 //! [`Crc32c`] (Castagnoli) is the iSCSI digest of RFC 7143 section 13.1.
 
+use std::sync::LazyLock;
+
 use super::units::BlockIdentity;
 
 /// CRC-32 of stored data.
@@ -28,14 +30,31 @@ impl Crc32 {
     /// data's own checksum back.
     #[must_use]
     pub fn bind(self, identity: &BlockIdentity) -> Self {
-        let mut bytes = [0u8; 24];
+        let mut bytes = [0u8; IDENTITY_BYTES];
         bytes[0..4].copy_from_slice(&identity.volume.0.to_le_bytes());
         bytes[4..8].copy_from_slice(&identity.version.epoch.to_le_bytes());
         bytes[8..16].copy_from_slice(&identity.address.0.to_le_bytes());
         bytes[16..24].copy_from_slice(&identity.version.sequence.to_le_bytes());
-        Self(self.0 ^ crc32fast::hash(&bytes))
+        let shares = bytes.iter().zip(&*IDENTITY_SHARES).map(|(byte, shares)| shares[usize::from(*byte)]);
+        Self(shares.fold(self.0, |sum, share| sum ^ share))
     }
 }
+
+const IDENTITY_BYTES: usize = 24;
+
+/// What each value of each byte adds to the checksum of an identity; those of the first byte have that of zeros in them.
+/// A CRC is affine, so none depends on another; `crc32fast` takes so few bytes one after the other, several times as long.
+static IDENTITY_SHARES: LazyLock<[[u32; 256]; IDENTITY_BYTES]> = LazyLock::new(|| {
+    let of = |position: usize, value: usize| {
+        let mut bytes = [0; IDENTITY_BYTES];
+        bytes[position] = value as u8;
+        crc32fast::hash(&bytes)
+    };
+    std::array::from_fn(|position| {
+        let zeros = if position == 0 { 0 } else { of(0, 0) };
+        std::array::from_fn(|value| of(position, value) ^ zeros)
+    })
+});
 
 /// CRC-32C of an iSCSI header or data segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -73,6 +92,16 @@ mod tests {
         assert_ne!(bound, data.bind(&identity(1, 3, 3)));
         assert_ne!(bound, data.bind(&identity(1, 2, 4)));
         assert_eq!(bound.bind(&identity(1, 2, 3)), data);
+    }
+
+    #[test]
+    fn an_identity_is_hashed_as_the_format_says() {
+        let identity = BlockIdentity {
+            volume: VolumeId(0x0403_0201),
+            address: BlockAddress(0x100f_0e0d_0c0b_0a09),
+            version: Version { epoch: 0x0807_0605, sequence: 0x1817_1615_1413_1211 },
+        };
+        assert_eq!(Crc32(0).bind(&identity), Crc32::of(&Vec::from_iter(1..=24)));
     }
 
     #[test]

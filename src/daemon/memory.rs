@@ -18,13 +18,12 @@ pub(super) const KEPT_BUFFER_BYTES: usize = 32 << 20;
 /// Bytes that a node takes at most while its volumes hold 16 TiB.
 #[must_use]
 pub fn most_bytes(config: &Config) -> u64 {
-    let map =
-        StoreOptions::default().with_map_memory(config.pool.map_memory.0).most_map_bytes(WRITTEN_BLOCKS);
+    let store = StoreOptions::default().with_map_memory(config.pool.map_memory.0).most_bytes(WRITTEN_BLOCKS);
     let commands = command_bytes(config) + config.iscsi.max_sessions.get() * SESSION_BYTES;
     let chunks = limits::CHUNKS as u64 * u64::from(limits::CHUNK_BYTES);
     // Commands that the other node forwards, and writes of which this one is the replica.
     let pair = limits::FORWARDED_BYTES as u64 + MOST_IN_FLIGHT_BYTES + WINDOW_BYTES;
-    PROCESS_BYTES + map + commands + chunks + pair + KEPT_BUFFER_BYTES as u64
+    PROCESS_BYTES + store + commands + chunks + pair + KEPT_BUFFER_BYTES as u64
 }
 
 /// What commands with their data share beyond the guarantee of each session: `iscsi.memory`, but so much that a single one gets its
@@ -72,7 +71,7 @@ const WINDOW_BYTES: u64 = 8 << 20;
 /// An idle session, as `tests/scale.rs` measures it.
 const SESSION_BYTES: u64 = 12 << 10;
 /// Measured of an idle node: the program (20 MiB), its records, and the segments of a pool of 24 TB.
-const PROCESS_BYTES: u64 = 56 << 20;
+const PROCESS_BYTES: u64 = 64 << 20;
 
 #[cfg(test)]
 mod tests {

@@ -391,6 +391,8 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             if writes.is_empty() {
                 continue;
             }
+            // A hole costs the link and the disks no more than a block, however wide it is.
+            let cost_bytes = (writes.len() * BLOCK_SIZE) as u64;
             let copied = match at {
                 None => self.joiner.copy(writes, place)?.boxed_local(),
                 Some(at) => self.joiner.copy_history(at, writes, place)?.boxed_local(),
@@ -401,7 +403,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
                 restated.add(&wanted);
             }
             self.copies.push_back((BlockAddress(chunk.start), blocks, copied));
-            resync.pace.keep(&resync.runtime, blocks * BLOCK_SIZE as u64).await;
+            resync.pace.keep(&resync.runtime, cost_bytes).await;
         }
         Ok(Some(chunk.end))
     }

@@ -315,7 +315,7 @@ fn unreachable_target() -> Failure {
 }
 
 /// Segments that are copied side by side, so that they wait for the disks together.
-const SEGMENTS_AT_A_TIME: usize = 8;
+pub(super) const SEGMENTS_AT_A_TIME: usize = 8;
 
 /// The nexus that copies have as tasks: no initiator's.
 pub(super) const COPY_MANAGER: NexusId = NexusId(u64::MAX);

@@ -269,9 +269,11 @@ impl CheckpointWriter {
     }
 
     async fn put(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
-        self.pending.extend_from_slice(bytes);
-        while self.pending.len() >= MAX_BATCH_BLOCKS * BLOCK_SIZE {
-            self.write_batch().await?;
+        for piece in bytes.chunks(MAX_BATCH_BLOCKS * BLOCK_SIZE) {
+            self.pending.extend_from_slice(piece);
+            while self.pending.len() >= MAX_BATCH_BLOCKS * BLOCK_SIZE {
+                self.write_batch().await?;
+            }
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! kept for: earlier releases, which go through the map for each snapshot that replay drops, would take the version for one
 //! that nobody needs.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
@@ -41,7 +41,7 @@ const TAG_SHARER: u8 = 9;
 /// Bytes of a range of shared blocks in the stream.
 pub(super) const SHARER_BYTES: usize = 1 + 4 + 4 + 8 + 12 + 2;
 
-/// The head of the stream: the segments, those in `released` as free.
+/// The head of the stream: the segments, those in `released`, which ascend, as free.
 pub(super) fn encode_table(contents: &Contents, released: &[SegmentIndex]) -> Vec<u8> {
     let mut bytes = Vec::new();
     bytes.put_u8(TAG_TABLE);
@@ -49,25 +49,28 @@ pub(super) fn encode_table(contents: &Contents, released: &[SegmentIndex]) -> Ve
     bytes.put_u32(if tree.is_some() { STREAM_VERSION } else { STREAM_VERSION_IN_MEMORY });
     bytes.put_u64(contents.segments.next_generation());
     // Replay finds what is in no table yet.
-    let mut in_memory: HashMap<SegmentIndex, u32> = HashMap::new();
-    tree.iter().flat_map(|map| map.places_in_memory()).for_each(|place| {
-        *in_memory.entry(place.segment()).or_default() += 1;
-    });
-    let segments: Vec<_> = contents.segments.iter().collect();
-    bytes.put_u32(segments.len() as u32);
-    for (index, segment) in segments {
-        let in_use =
-            matches!(segment.state, SegmentState::Open | SegmentState::Sealed) && !released.contains(&index);
+    let count = contents.segments.count();
+    let mut in_memory = vec![0u32; count];
+    tree.iter()
+        .flat_map(|map| map.places_in_memory())
+        .for_each(|place| in_memory[place.segment().index()] += 1);
+    bytes.put_u32(count as u32);
+    // With what follows it in a checkpoint's head.
+    bytes.reserve(count * (SEGMENT_BYTES + 1));
+    let mut released = released.iter().peekable();
+    for ((index, segment), replayed) in contents.segments.iter().zip(in_memory) {
+        let is_released = released.next_if_eq(&&index).is_some();
+        let in_use = matches!(segment.state, SegmentState::Open | SegmentState::Sealed) && !is_released;
         bytes.put_u8(u8::from(in_use));
         bytes.put_u32(segment.members.0);
         bytes.put_u64(segment.generation);
         bytes.put_u64(segment.last_batch);
         if tree.is_some() {
-            let replayed = in_memory.get(&index).copied().unwrap_or(0);
             let live_blocks = if in_use { segment.live_blocks.saturating_sub(replayed) } else { 0 };
             bytes.put_u32(live_blocks);
         }
     }
+    assert!(released.next().is_none(), "what is released ascends");
     if mutant::is(Mutant::SnapshotsBeforeMapInCheckpoint) {
         put_volumes(&mut bytes, contents);
     }

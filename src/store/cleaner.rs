@@ -8,19 +8,19 @@
 //! What a disk that is there does not give is no loss yet: the segment is put off, and looked at again some seconds later, and
 //! so on for as long as disks give nothing at all ([`PutOff`]).
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use futures::future::{Either, join_all, select};
+use futures::future::{Either, join, join_all, select};
 
 use crate::array::{MemberSet, Place, SegmentIndex};
 use crate::base::checksum::Crc32;
 use crate::base::event::{Event, Severity};
 use crate::base::mutant::{self, Mutant};
-use crate::base::runtime::Instant;
+use crate::base::runtime::{Instant, yield_now};
 use crate::base::units::{BlockAddress, VolumeId};
 
 use super::batch::{BatchHeader, BatchKind, Content, Entry};
@@ -29,10 +29,11 @@ use super::compaction;
 use super::image::SegmentImage;
 use super::interface::StoreError;
 use super::log::{CLEANING, FOREGROUND, Item, Pending, Tracker};
-use super::map::{Map, MapEntry, MapValue};
+use super::map::lsm::TreeOptions;
+use super::map::{Map, MapEntry, MapValue, TreeMap};
 use super::read::Held;
 use super::rebuild::note_damaged;
-use super::segments::{Segment, SegmentState};
+use super::segments::{Segment, SegmentState, SegmentTable};
 use super::shared::{CLEANER_SEGMENTS, Contents, Shared, add};
 use super::sharing;
 
@@ -54,8 +55,22 @@ async fn run(shared: Rc<Shared>) {
         };
         if !did_something {
             report_if_stuck(&shared, FOREGROUND);
+            rest(&shared).await;
             progress.await;
         }
+    }
+}
+
+/// While too little is free, [`next_task`] looks at all segments. When that was in vain, a large pool does not have it done
+/// again for each batch. Writes have a sixty-fourth of the pool before they would wait for that.
+async fn rest(shared: &Shared) {
+    let (free, total) = {
+        let segments = &shared.contents.borrow().segments;
+        (segments.free_count(), segments.count())
+    };
+    let pause = Duration::from_millis((total / SEGMENTS_A_MILLISECOND) as u64);
+    if !pause.is_zero() && free < least_free(shared) + shared.segments_for_order.get() {
+        shared.runtime.sleep(pause).await;
     }
 }
 
@@ -65,10 +80,10 @@ async fn run(shared: Rc<Shared>) {
 /// `head` is the one that lacks room: the cleaner's where its moves wait.
 fn report_if_stuck(shared: &Shared, head: usize) {
     let is_in_need = shared.stalled[FOREGROUND].get() && !shared.log.borrow().is_idle();
-    if is_in_need && shared.want_full_merge(&shared.contents.borrow()) {
+    if !is_in_need || shared.want_full_merge(&shared.contents.borrow()) {
         return;
     }
-    let waits = is_in_need && shared.log.borrow().in_flight.is_empty();
+    let waits = shared.log.borrow().in_flight.is_empty();
     let is_read = |(_, segment): (_, &Segment)| segment.is_empty() && segment.readers > 0;
     let comes_free = shared.contents.borrow().segments.iter().any(is_read) || shared.discarding.get() > 0;
     let serves = !shared.stopped.get() && !shared.array.is_offline();
@@ -101,22 +116,29 @@ enum Task {
     Clean(Vec<SegmentIndex>),
 }
 
+/// Whether a checkpoint is due, however much is free.
+fn is_checkpoint_due(shared: &Shared) -> bool {
+    let contents = shared.contents.borrow();
+    let is_due_for = |map: &TreeMap| {
+        // Merges wait for what they have given up to come free.
+        let is_short = contents.segments.table_count() * 4 > shared.table_segments() * 3;
+        // Copies fill a memtable with hardly any log, and each checkpoint lists all segments: megabytes in a large pool.
+        let list_bytes = (contents.segments.count() * checkpoint::SEGMENT_BYTES) as u64;
+        let is_worth_it = shared.log_bytes.get() >= LOG_FOR_A_LIST * list_bytes;
+        let memtables = if is_worth_it { 1 } else { TreeOptions::MOST_MEMTABLES - 1 };
+        map.tree().memtables() >= memtables || (is_short && map.tree().retired_tables() > 0)
+    };
+    shared.log_bytes.get() >= shared.options.checkpoint_log_bytes || contents.tree().is_some_and(is_due_for)
+}
+
 /// What should be done next for space, if anything.
 fn next_task(shared: &Shared) -> Option<Task> {
-    if shared.log_bytes.get() >= shared.options.checkpoint_log_bytes {
+    if is_checkpoint_due(shared) {
         return Some(Task::Checkpoint);
     }
     let keep_free = shared.keep_free()[0];
     let contents = shared.contents.borrow();
-    let retired = match contents.tree() {
-        Some(map) if map.tree().memtables() > 0 => return Some(Task::Checkpoint),
-        Some(map) => map.tree().retired_tables(),
-        None => 0,
-    };
-    // Merges wait for what they have given up to come free.
-    if retired > 0 && contents.segments.table_count() * 4 > shared.table_segments() * 3 {
-        return Some(Task::Checkpoint);
-    }
+    let retired = contents.tree().map_or(0, |map| map.tree().retired_tables());
     let total = contents.segments.count();
     let free = contents.segments.free_count();
     let needed = least_free(shared);
@@ -142,7 +164,7 @@ fn next_task(shared: &Shared) -> Option<Task> {
         true => (GAIN_FOR_ORDER, wanted - free),
         false => (LEAST_GAIN, 1),
     };
-    let victims = choose_victims(&contents.segments.iter().collect::<Vec<_>>(), durable, shared, least_gain);
+    let victims = choose_victims(&contents.segments, durable, shared, least_gain);
     if victims.is_empty() {
         return (releasable >= least_releasable).then_some(Task::Checkpoint);
     }
@@ -179,7 +201,7 @@ pub(super) fn least_free(shared: &Shared) -> usize {
 /// The segments that are worth most to clean, as many as fill one with what lives in them; none when that would gain no
 /// more than `least_gain` percent of one.
 fn choose_victims(
-    segments: &[(SegmentIndex, &Segment)],
+    segments: &SegmentTable,
     durable: u64,
     shared: &Shared,
     least_gain: u64,
@@ -201,16 +223,15 @@ fn choose_victims(
         let (gain, age) = (output.saturating_sub(live), durable - segment.last_batch + 1);
         if gain > output / 2 { (false, (live << 36) / (gain * age)) } else { (true, live) }
     };
-    let mut candidates: Vec<((bool, u64), SegmentIndex, u64)> = segments
+    let candidates = segments
         .iter()
         .filter(|(_, segment)| segment.state == SegmentState::Sealed && segment.last_batch <= durable)
-        .filter(|(index, segment)| {
-            !segment.is_empty() && !segment.is_unknown && !shared.sharing.is_pinned(*index)
-        })
-        .filter(|(index, segment)| !shared.healing.put_off.has((*index, segment.generation), now))
-        .map(|(index, segment)| (cost(segment), *index, u64::from(segment.live_blocks)))
-        .collect();
-    keep_least(&mut candidates, VICTIM_SEGMENTS);
+        .filter(|(_, segment)| !segment.is_empty() && !segment.is_unknown)
+        .map(|(index, segment)| (cost(segment), index, u64::from(segment.live_blocks)));
+    let candidates = least(candidates, VICTIM_SEGMENTS, |(_, index, _)| {
+        let is_put_off = shared.healing.put_off.has((*index, segments.get(*index).generation), now);
+        !is_put_off && !shared.sharing.is_pinned(*index)
+    });
     let (mut victims, mut live_sum) = (Vec::new(), 0);
     for (_, segment, live) in candidates {
         if !victims.is_empty() && live_sum + live > output {
@@ -223,13 +244,16 @@ fn choose_victims(
     if gain * 100 > output * least_gain { victims } else { Vec::new() }
 }
 
-/// The `count` least in ascending order: of hundreds of thousands, without sorting all.
-fn keep_least<T: Ord>(items: &mut Vec<T>, count: usize) {
-    if items.len() > count {
-        items.select_nth_unstable(count);
-        items.truncate(count);
+/// The `count` least of those that are fit, in ascending order: of hundreds of thousands, of which few are asked or kept.
+fn least<T: Ord>(items: impl Iterator<Item = T>, count: usize, is_fit: impl Fn(&T) -> bool) -> Vec<T> {
+    let mut least: Vec<T> = Vec::new();
+    for item in items {
+        if least.get(count - 1).is_none_or(|last| item < *last) && is_fit(&item) {
+            least.insert(least.partition_point(|known| *known < item), item);
+            least.truncate(count);
+        }
     }
-    items.sort_unstable();
+    least
 }
 
 /// Moves what lives in `victims`. Returns whether anything changed.
@@ -245,7 +269,10 @@ pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bo
     let held: Vec<Held> = victims.iter().map(|victim| Held::segment(shared, *victim)).collect();
     let (mut moves, mut put_off): (Vec<Item>, Vec<SegmentIndex>) = Default::default();
     add(&shared.statistics.read_segments, uses.len() as u64);
+    let mut detached = 0;
     for (segment, generation) in &uses {
+        detach(shared, &mut moves[detached..]).await;
+        detached = moves.len();
         match collect(shared, *segment).await {
             Ok(found) if found.may_be_more && puts_off(shared, (*segment, *generation)).await => {
                 put_off.push(*segment);
@@ -296,6 +323,16 @@ pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bo
         add(&shared.statistics.cleaned_segments, uses.len() as u64);
     }
     moved
+}
+
+/// Gives moves memory of their own: as parts of a segment's image they keep all of that while the next one is read.
+async fn detach(shared: &Shared, moves: &mut [Item]) {
+    for some in moves.chunks_mut(BLOCKS_A_TURN) {
+        for payload in some.iter_mut().filter_map(|item| item.payload.as_mut()) {
+            *payload = shared.array.buffers().copy_of(payload).freeze();
+        }
+        yield_now().await;
+    }
 }
 
 /// Segments that are being cleaned, as long as this lives.
@@ -373,13 +410,14 @@ async fn collect(shared: &Rc<Shared>, segment: SegmentIndex) -> Result<Collected
     let mut moves = Vec::new();
     let entries = batches.iter().flat_map(BatchHeader::entries_with_places);
     let blocks: Vec<(&Entry, Place)> = entries.filter_map(|(entry, place)| Some((entry, place?))).collect();
-    for some in blocks.chunks(LOOKUPS_AT_A_TIME) {
+    for some in blocks.chunks(BLOCKS_A_TURN) {
         let lookups = some.iter().map(|(entry, place)| live_at(shared, entry, *place));
         for ((entry, _), live) in some.iter().zip(join_all(lookups).await) {
             let Some((live, is_older)) = live? else { continue };
             add(&shared.statistics.moved_older_blocks, u64::from(is_older));
             moves.push(move_of(&image, members, entry.volume, entry.address, live));
         }
+        yield_now().await;
     }
     if !mutant::is(Mutant::SharersNotMoved) {
         for (volume, address, live) in sharing::live_in(shared, segment).await? {
@@ -395,12 +433,32 @@ async fn collect(shared: &Rc<Shared>, segment: SegmentIndex) -> Result<Collected
     if !is_all {
         // A header is damaged beyond parity: the map still knows what lies in the segment.
         let inside = shared.contents.borrow().map.entries_in(segment);
-        let inside = inside.await?.into_iter();
+        let inside = beside_checkpoints(shared, inside).await?.into_iter();
         moves =
             inside.map(|(volume, address, live)| move_of(&image, members, volume, address, live)).collect();
     }
     let is_any_lost = moves.iter().any(|item| item.entry.content == Content::Lost);
     Ok(Collected { moves, may_be_more: is_any_lost && image.is_partial() })
+}
+
+/// Does what may take many minutes, and meanwhile writes the checkpoints that come due: nobody else does, and writes would wait.
+async fn beside_checkpoints<T>(shared: &Rc<Shared>, work: impl Future<Output = T>) -> T {
+    let is_done = Cell::new(false);
+    let working = async {
+        let done = work.await;
+        is_done.set(true);
+        shared.progress.notify();
+        done
+    };
+    let writing = async {
+        while !is_done.get() && !shared.stopped.get() {
+            let progress = shared.progress.wait();
+            if !is_checkpoint_due(shared) || checkpoint::write(shared).await.is_err() {
+                progress.await;
+            }
+        }
+    };
+    join(working, writing).await.0
 }
 
 /// What the map has of a block in this place, and whether it is not the newest of its address.
@@ -414,6 +472,9 @@ async fn live_at(
     let live =
         lookup.await?.filter(|live| matches!(live.value, MapValue::Data { place: at, .. } if at == place));
     let Some(live) = live else { return Ok(None) };
+    if shared.contents.borrow().volumes.get(&volume).is_none_or(|state| state.snapshots.newest().is_none()) {
+        return Ok(Some((live, false)));
+    }
     let next = shared.contents.borrow().map.next_version(volume, address, version);
     Ok(Some((live, next.await?.is_some())))
 }
@@ -502,13 +563,18 @@ const MOST_TRIES: u32 = 3;
 const LEAST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
+/// A list of all segments is worth writing for a full memtable when the log has grown by so many times as much.
+const LOG_FOR_A_LIST: u64 = 16;
 /// What cleaning has to gain, in percent of a segment.
 const LEAST_GAIN: u64 = 2;
 /// The same, while only blocks are to be put in order.
 const GAIN_FOR_ORDER: u64 = 50;
-/// Most segments that are cleaned together: what is read at a time, in segments.
+/// Most segments that are cleaned together.
 const VICTIM_SEGMENTS: usize = 6;
-const LOOKUPS_AT_A_TIME: usize = 64;
+/// Blocks that are looked up together, or copied, before other tasks have their turn.
+const BLOCKS_A_TURN: usize = 64;
+/// Segments for which the cleaner rests a millisecond: some thirty times as long as it takes to look at them.
+const SEGMENTS_A_MILLISECOND: usize = 2048;
 
 #[cfg(test)]
 mod tests {
@@ -517,12 +583,11 @@ mod tests {
     #[test]
     fn the_least_are_the_first_of_all_in_order() {
         for length in [0, 1, 5, 6, 7, 1000] {
-            let mut items: Vec<(u64, u64)> = (0..length).map(|n| (n * 37 % 11, n)).collect();
-            let mut all = items.clone();
+            let (items, is_fit) = ((0..length).map(|n| (n * 37 % 11, n)), |(_, n): &(u64, u64)| *n != 11);
+            let mut all: Vec<(u64, u64)> = items.clone().filter(is_fit).collect();
             all.sort_unstable();
             all.truncate(VICTIM_SEGMENTS);
-            keep_least(&mut items, VICTIM_SEGMENTS);
-            assert_eq!(items, all);
+            assert_eq!(least(items, VICTIM_SEGMENTS, is_fit), all);
         }
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! Blocks that a disk does not give, or that fail their checksum, are rebuilt from the row's parity.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures::future::join_all;
 
@@ -23,10 +25,12 @@ pub(super) struct SegmentImage {
     columns: Vec<Option<Column>>,
 }
 
+#[derive(Default)]
 struct Column {
-    data: Bytes,
+    /// Of [`PIECE_ROWS`] each, but for the last.
+    pieces: Vec<Bytes>,
     /// Rows that could not be read.
-    unreadable: Vec<u32>,
+    unreadable: BTreeSet<u32>,
 }
 
 impl SegmentImage {
@@ -56,9 +60,17 @@ impl SegmentImage {
     /// `count` rows of a column as the disk gave them.
     pub(super) fn raw(&self, slot: Slot, row: u32, count: u32) -> Option<Bytes> {
         let column = self.columns.get(slot.index())?.as_ref()?;
-        let readable = !column.unreadable.iter().any(|bad| (row..row + count).contains(bad));
-        let range = row as usize * BLOCK_SIZE..(row + count) as usize * BLOCK_SIZE;
-        (readable && row + count <= self.geometry.rows).then(|| column.data.slice(range))
+        if row + count > self.geometry.rows || column.unreadable.range(row..row + count).next().is_some() {
+            return None;
+        }
+        let block = |row: u32| {
+            let start = (row % PIECE_ROWS) as usize * BLOCK_SIZE;
+            column.pieces[(row / PIECE_ROWS) as usize].slice(start..start + BLOCK_SIZE)
+        };
+        Some(match count {
+            1 => block(row),
+            _ => Vec::from_iter((row..row + count).map(block)).concat().into(),
+        })
     }
 
     /// `count` rows of a column as the other members give them.
@@ -194,21 +206,29 @@ fn decode(row: u32, rows: impl Fn(u32, u32) -> Option<Bytes>) -> Option<(BatchHe
     BatchHeader::decode(&whole).ok()
 }
 
-/// Reads one column: at once, and row by row when that fails.
+/// Reads one column: piece by piece, and row by row where that fails.
 async fn read_column(array: &Array, segment: SegmentIndex, slot: Slot, rows: u32) -> Option<Column> {
-    if let Ok(data) = array.read_rows(segment, slot, 0, rows).await {
-        return Some(Column { data: data.freeze(), unreadable: Vec::new() });
-    }
-    if array.lacks_column(slot, segment) {
-        return None;
-    }
-    let mut data = AlignedBuf::zeroed(rows as usize * BLOCK_SIZE);
-    let mut unreadable = Vec::new();
-    for row in 0..rows {
-        match array.read_rows(segment, slot, row, 1).await {
-            Ok(block) => data[row as usize * BLOCK_SIZE..][..BLOCK_SIZE].copy_from_slice(&block),
-            Err(_) => unreadable.push(row),
+    let mut column = Column::default();
+    for first in (0..rows).step_by(PIECE_ROWS as usize) {
+        let count = PIECE_ROWS.min(rows - first);
+        if let Ok(piece) = array.read_rows(segment, slot, first, count).await {
+            column.pieces.push(piece.freeze());
+            continue;
         }
+        if array.lacks_column(slot, segment) {
+            return None;
+        }
+        let mut piece = AlignedBuf::zeroed(count as usize * BLOCK_SIZE);
+        for (row, target) in (first..).zip(piece.chunks_mut(BLOCK_SIZE)) {
+            match array.read_rows(segment, slot, row, 1).await {
+                Ok(block) => target.copy_from_slice(&block),
+                Err(_) => drop(column.unreadable.insert(row)),
+            }
+        }
+        column.pieces.push(piece.freeze());
     }
-    Some(Column { data: data.freeze(), unreadable })
+    Some(column)
 }
+
+/// Rows that a disk is asked for at a time: hosts wait behind no more than 512 KiB.
+const PIECE_ROWS: u32 = 128;

@@ -132,6 +132,8 @@ impl Store {
         } else {
             shared.array.commit(root.encode()).await.map_err(|_| RecoveryError::Offline)?;
         }
+        let (noting, given_up) = (shared.clone(), recovered.given_up);
+        shared.runtime.spawn(Box::pin(async move { rebuild::note_given_up(&noting, &given_up).await }));
         writer::start(&shared);
         cleaner::start(&shared);
         compaction::start(&shared);

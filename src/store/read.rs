@@ -94,33 +94,31 @@ async fn plan(
 }
 
 /// Adds a block, of which the map shows this, to the last run where it continues it, else begins a new one.
+#[inline]
 pub(super) fn extend(runs: &mut Vec<Run>, block: BlockAddress, shown: Option<(VolumeId, MapEntry)>) {
+    let last = runs.last_mut().map(|last| (&mut last.count, &mut last.source));
     let source = match shown.map(|(owner, entry)| (owner, entry.version, entry.value)) {
-        None | Some((.., MapValue::Hole)) => Source::Zeros,
+        None | Some((.., MapValue::Hole)) => {
+            if let Some((count, Source::Zeros)) = last {
+                *count += 1;
+                return;
+            }
+            Source::Zeros
+        }
         Some((.., MapValue::Lost)) => Source::Lost,
         Some((owner, version, MapValue::Data { place, checksum })) => {
-            let identity = BlockIdentity { volume: owner, address: block, version };
-            Source::Rows { place, checksums: vec![checksum.bind(&identity)] }
+            let checksum = checksum.bind(&BlockIdentity { volume: owner, address: block, version });
+            if let Some((count, Source::Rows { place: first, checksums })) = last
+                && place == Place::of_row(first.segment(), first.slot(), first.row() + *count)
+                && checksums.len() < MAX_RUN_BLOCKS
+            {
+                *count += 1;
+                checksums.push(checksum);
+                return;
+            }
+            Source::Rows { place, checksums: vec![checksum] }
         }
     };
-    if let Some(last) = runs.last_mut() {
-        let joined = match (&mut last.source, &source) {
-            (Source::Zeros, Source::Zeros) => true,
-            (Source::Rows { place, checksums }, Source::Rows { place: next, checksums: one }) => {
-                let expected = Place::of_row(place.segment(), place.slot(), place.row() + last.count);
-                let joins = *next == expected && (last.count as usize) < MAX_RUN_BLOCKS;
-                if joins {
-                    checksums.extend(one);
-                }
-                joins
-            }
-            _ => false,
-        };
-        if joined {
-            last.count += 1;
-            return;
-        }
-    }
     runs.push(Run { first: block, count: 1, source });
 }
 

@@ -36,7 +36,7 @@ use crate::base::mutant::{self, Mutant};
 use crate::base::runtime::Instant;
 use crate::base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
-use super::batch::{BatchHeader, HEADS};
+use super::batch::{BatchHeader, Content, Entry, HEADS};
 use super::checkpoint;
 use super::cleaner::PutOff;
 use super::image::SegmentImage;
@@ -558,6 +558,17 @@ pub(super) fn note_damaged(shared: &Shared, blocks: impl IntoIterator<Item = (Vo
     for block in blocks {
         if damaged.len() < MOST_DAMAGED {
             damaged.insert(block);
+        }
+    }
+}
+
+/// The same for blocks that the log says were given up, and that nobody has put back: a crash may have come before the peer
+/// was asked.
+pub(super) async fn note_given_up(shared: &Shared, entries: &[Entry]) {
+    for entry in entries.iter().filter(|entry| entry.content == Content::Lost) {
+        let lookup = shared.contents.borrow().map.look_up_version(entry.volume, entry.address, entry.version);
+        if matches!(lookup.await, Ok(Some(MapEntry { value: MapValue::Lost, .. }))) {
+            note_damaged(shared, [(entry.volume, entry.address)]);
         }
     }
 }

@@ -11,6 +11,7 @@
 
 use bytes::Bytes;
 use futures::future::join_all;
+use futures::{StreamExt, stream};
 
 use crate::array::{Array, ArrayError, MemberSet, Slot, parity};
 use crate::base::buffer::AlignedBuf;
@@ -18,9 +19,9 @@ use crate::base::checksum::Crc32;
 use crate::base::mutant::{self, Mutant};
 use crate::base::units::BLOCK_SIZE;
 
-use super::batch::{BatchHeader, BatchKind, Content, SegmentUse};
+use super::batch::{BatchHeader, BatchKind, Content, Entry, SegmentUse};
 use super::checkpoint::{self, LoadError};
-use super::image::{SegmentImage, memberships};
+use super::image::{SegmentImage, first_header, memberships};
 use super::map::lsm::{TableId, TreeOptions};
 use super::map::{MemoryMap, StoreMap};
 use super::root::{LogPosition, Root};
@@ -86,6 +87,8 @@ pub(super) struct Recovered {
     pub(super) root: Root,
     pub(super) position: LogPosition,
     pub(super) report: RecoveryReport,
+    /// The statements of the replay by which the cleaner gave blocks up.
+    pub(super) given_up: Vec<Entry>,
 }
 
 /// Recovers the contents of the pool on `array`. Nothing of the new incarnation is durable yet.
@@ -149,8 +152,11 @@ async fn recover_as_it_is(array: &Array, options: &StoreOptions) -> Result<Recov
     walk.observe_heads(&mut contents.segments, &start);
     walk.follow(&mut contents.segments).await?;
     let (kept, report) = walk.keep_whole().await?;
+    walk.images.clear();
+    let mut given_up = Vec::new();
     for header in walk.headers.drain(..).take(kept) {
         apply(array, &mut contents, &header).await?;
+        given_up.extend(header.entries.into_iter().filter(|entry| entry.content == Content::Lost));
     }
     let mut position = walk.positions[kept];
     position.incarnation = walk.newest_incarnation + u64::from(!mutant::is(Mutant::KeepIncarnation));
@@ -159,7 +165,7 @@ async fn recover_as_it_is(array: &Array, options: &StoreOptions) -> Result<Recov
     if !mutant::is(Mutant::TailNotFlushed) {
         array.flush().await.map_err(offline)?;
     }
-    Ok(Recovered { contents, root, position, report })
+    Ok(Recovered { contents, root, position, report, given_up })
 }
 
 /// The very first opening: both heads get their segments.
@@ -172,7 +178,7 @@ fn first_opening(array: &Array, mut contents: Contents, root: Root) -> Result<Re
             segment.ok_or(RecoveryError::TooSmall)?;
         }
     }
-    Ok(Recovered { contents, root, position, report: RecoveryReport::default() })
+    Ok(Recovered { contents, root, position, report: RecoveryReport::default(), given_up: Vec::new() })
 }
 
 /// Sets states and counts right behind the replay.
@@ -340,14 +346,23 @@ impl<'a> Walk<'a> {
                 SegmentState::Sealed => info.last_batch == 0 || info.last_batch > position.last_number,
                 SegmentState::Open | SegmentState::Checkpoint | SegmentState::Table => false,
             };
-            for (segment, _) in segments.iter().filter(|(_, info)| may_be(info)) {
-                let first = super::image::first_header(self.array, segment).await.map_err(offline)?;
-                named.extend(first.map(|header| header.place));
+            // What a former use has left is all before the end, and is not read: in a large pool it is hundreds of gigabytes.
+            let is_beyond = |header: &BatchHeader| {
+                let is_later =
+                    header.number > position.last_number || header.incarnation > position.incarnation;
+                header.kind == BatchKind::Log && is_later
+            };
+            let tops = segments.iter().filter(|(_, info)| may_be(info));
+            let tops = tops.map(|(segment, _)| first_header(self.array, segment));
+            let mut tops = stream::iter(tops).buffered(TOPS_AT_A_TIME);
+            while let Some(first) = tops.next().await {
+                named.extend(first.map_err(offline)?.filter(is_beyond).map(|header| header.place));
             }
         }
         let mut looked_at = 0;
         while let Some(segment_use) = named.get(looked_at).copied() {
             looked_at += 1;
+            self.forget_images(&position);
             let image = image_of(self.array, &mut self.images, segment_use.segment.0).await?;
             for header in image.stray_headers() {
                 let is_beyond = header.kind == BatchKind::Log
@@ -483,7 +498,7 @@ fn whole_columns<'b>(
     let layout = header.layout();
     let (header_bytes, _) = header.encode();
     let header_checksums = header_bytes.chunks(BLOCK_SIZE).map(Crc32::of);
-    let payload_checksums = header.entries.iter().filter_map(super::batch::Entry::payload_checksum);
+    let payload_checksums = header.entries.iter().filter_map(Entry::payload_checksum);
     let zeros = std::iter::repeat(Crc32::of(&[0; BLOCK_SIZE]));
     let mut checksums = header_checksums.chain(payload_checksums).chain(zeros);
     let mut columns = Vec::with_capacity(layout.data_columns());
@@ -570,3 +585,5 @@ fn offline(_: ArrayError) -> RecoveryError {
 
 /// How often what a disk does not give is read again, where it gives other things.
 const MOST_REREADS: u32 = 3;
+/// Segments whose first headers are looked for together.
+const TOPS_AT_A_TIME: usize = 32;

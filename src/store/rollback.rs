@@ -7,6 +7,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use futures::future::join_all;
 
 use super::interface::{BlockRun, StoreError};
 use super::map::Map;
@@ -62,19 +63,16 @@ pub(super) async fn read_now(
         let Some(rollback) = shared.rollback(volume) else {
             return read::read(shared, volume, None, address, count).await;
         };
-        let mut data = Vec::with_capacity(count as usize);
-        let mut outcome = Ok(());
-        let mut at = address;
-        for (length, is_returned) in shared.returned(volume, rollback, address, count).await? {
-            let view = is_returned.then_some(rollback.to);
-            match read::read(shared, volume, view, at, length).await {
-                Ok(blocks) => data.extend(blocks),
-                Err(error) => outcome = outcome.and(Err(error)),
-            }
-            at = at.offset(length);
-        }
+        let mut next = address;
+        let read_run = |(length, is_returned): (u64, bool)| {
+            let at = next;
+            next = at.offset(length);
+            read::read(shared, volume, is_returned.then_some(rollback.to), at, length)
+        };
+        let runs = shared.returned(volume, rollback, address, count).await?;
+        let pieces: Result<Vec<_>, _> = join_all(runs.into_iter().map(read_run)).await.into_iter().collect();
         if shared.rollback(volume) == Some(rollback) {
-            return outcome.map(|()| data);
+            return Ok(pieces?.into_iter().flatten().collect());
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::array::{MemberSet, Place, SegmentIndex, Slot, parity};
 use crate::base::buffer::AlignedBuf;
 use crate::base::checksum::Crc32;
 use crate::base::mutant::{self, Mutant};
+use crate::base::runtime::yield_now;
 use crate::base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 
 use super::batch::{BatchHeader, BatchKind, Entry};
@@ -24,8 +25,8 @@ use super::interface::StoreError;
 use super::map::lsm::{TableId, is_intact};
 use super::map::{Map, MapValue};
 use super::pool::Store;
-use super::read::read_verified;
-use super::rebuild::{is_live, note_damaged};
+use super::read::{Held, read_verified};
+use super::rebuild::{is_live, note_damaged, note_given_up};
 use super::segments::{Segment, SegmentState};
 use super::shared::{Shared, add};
 use super::sharing;
@@ -86,13 +87,15 @@ pub(super) async fn scrub_segment(
     index: SegmentIndex,
 ) -> Result<ScrubReport, StoreError> {
     // Nothing is given back while this is held, and no checkpoint changes.
-    let _no_release = shared.checkpointing.lock().await;
+    let no_release = shared.checkpointing.lock().await;
     let info = *shared.contents.borrow().segments.get(index);
     let mut report = ScrubReport::default();
     if info.state == SegmentState::Free {
         return Ok(report);
     }
     let through = shared.log.borrow().durable.min(info.last_batch);
+    let heads = shared.log.borrow().position().heads;
+    let head = heads.iter().find(|head| head.current.is_some_and(|open| open.segment == index));
     // Known before the segment is read: a table that is finished meanwhile is not whole in the image.
     let stripes = shared.contents.borrow().tree().and_then(|map| map.tables().stripes_in(index));
     let image = SegmentImage::read(&shared.array, index).await.map_err(|_| StoreError::Offline)?;
@@ -113,10 +116,12 @@ pub(super) async fn scrub_segment(
     };
     let memberships: [MemberSet; 2] = [info.members, shared.array.live()];
     let mut live_blocks = 0;
-    let (mut last_batch, mut lost) = (0, Vec::new());
+    let (mut last_batch, mut rows, mut lost) = (0, 0, Vec::new());
     for header in image.batches(&memberships, accept) {
-        last_batch = header.number;
+        (last_batch, rows) = (header.number, rows + header.height);
         live_blocks += Batch::new(shared, &image, &header).scrub(&mut report, &mut lost).await;
+        note_given_up(shared, &header.entries).await;
+        yield_now().await;
     }
     for (volume, address, entry) in told(sharing::live_in(shared, index).await, &mut report)? {
         live_blocks += 1;
@@ -124,8 +129,17 @@ pub(super) async fn scrub_segment(
             report.unrecoverable.push((volume, address));
         }
     }
-    let is_missing = if shared.has_tree { last_batch < through } else { live_blocks < info.live_blocks };
+    let is_missing = match head {
+        _ if !shared.has_tree => live_blocks < info.live_blocks,
+        // Which is the last one that has settled here nobody knows; the next scrub does.
+        _ if through < info.last_batch => false,
+        Some(head) => rows < head.row,
+        None => last_batch < through,
+    };
     if !is_checkpoint && is_missing {
+        // Going through a large map takes longer than writes can do without a checkpoint.
+        let _held = Held::segment(shared, index);
+        drop(no_release);
         scrub_by_map(shared, &image, index, &info, &mut report).await?;
     }
     finish(shared, report).await
@@ -249,7 +263,7 @@ impl<'a> Batch<'a> {
         Self { shared, image, header, checksums }
     }
 
-    /// Returns how many live blocks it holds by its header. Places that nothing gives back go to `lost`.
+    /// Returns how many live blocks it holds by its header, where the map is in memory. Places that nothing gives back go to `lost`.
     async fn scrub(&self, report: &mut ScrubReport, lost: &mut Vec<Place>) -> u32 {
         let (layout, segment) = (self.header.layout(), self.header.place.segment);
         let rows = Rows { shared: self.shared, image: self.image, segment, layout };
@@ -261,7 +275,10 @@ impl<'a> Batch<'a> {
         }
         let mut live_blocks = 0;
         for (entry, place) in self.header.entries_with_places() {
-            let Some(place) = place else { continue };
+            // Asking a map on the disks takes a read for each block.
+            let Some(place) = place.filter(|place| !self.shared.has_tree || lost.contains(place)) else {
+                continue;
+            };
             if is_live(self.shared, entry.volume, entry.address, entry.version, place).await {
                 live_blocks += 1;
                 if lost.contains(&place) {

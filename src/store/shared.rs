@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::array::{Array, MemberSet, Place, SegmentIndex, Slot};
+use crate::array::{Array, Geometry, MemberSet, Place, SegmentIndex, Slot};
 use crate::base::checksum::Crc32;
 use crate::base::event::EventSink;
 use crate::base::mutant::{self, Mutant};
@@ -26,7 +26,7 @@ use super::root::Root;
 use super::segments::SegmentTable;
 use super::sharing::{self, SharedRange, Sharing};
 use super::snapshots::Snapshots;
-use super::tables::PoolTables;
+use super::tables::{PoolTables, TABLE_PLACE_BYTES};
 
 /// Knobs of a store.
 #[derive(Clone, Debug)]
@@ -61,10 +61,11 @@ impl StoreOptions {
         Self { map_memory_bytes: bytes, tree: TreeOptions::within(bytes), ..self }
     }
 
-    /// Bytes that the map takes at most while volumes have so many blocks.
+    /// Bytes that the map takes at most while volumes have so many blocks, and the segments that are worked on: one
+    /// that is cleaned, what lives in those before it, and one that is scrubbed or rebuilt.
     #[must_use]
-    pub fn most_map_bytes(&self, blocks: u64) -> u64 {
-        self.map_memory_bytes + self.tree.bytes_beside(MOST_MEMTABLES, blocks)
+    pub fn most_bytes(&self, blocks: u64) -> u64 {
+        self.tree.most_bytes(blocks) + 3 * Geometry::MOST_SEGMENT_BYTES
     }
 }
 
@@ -538,7 +539,7 @@ impl Shared {
         }
         let contents = self.contents.borrow();
         contents.tree().is_some_and(|map| {
-            map.tree().memtables() >= MOST_MEMTABLES || map.tree().merges_behind() >= MOST_BEHIND
+            map.tree().memtables() >= TreeOptions::MOST_MEMTABLES || map.tree().merges_behind() >= MOST_BEHIND
         })
     }
 
@@ -555,9 +556,8 @@ impl Shared {
         let saved = |volume: &VolumeState| volume.record.len() as u64 + 64 + volume.snapshots.saved_bytes();
         let volumes: u64 = contents.volumes.values().map(saved).sum();
         let bytes = map + table + volumes + (1 << 16);
-        let tables = contents.tree().map_or(0, |map| map.tables().saved_bytes());
-        let tables = tables + (contents.segments.sharers().len() * SHARER_BYTES) as u64;
-        bytes + tables
+        let tables = contents.segments.table_count() * TABLE_PLACE_BYTES;
+        bytes + (tables + contents.segments.sharers().len() * SHARER_BYTES) as u64
     }
 
     /// Segments that a checkpoint of so many bytes takes over these disks.
@@ -664,7 +664,5 @@ const TABLES_MEANWHILE: usize = 8;
 const ROWS_A_BLOCK: usize = 256;
 /// Most segments that a turn of a merge takes.
 const SEGMENTS_A_TURN: usize = 2;
-/// Memtables' worths of statements at which writes wait.
-const MOST_MEMTABLES: usize = 4;
 /// Times the runs that are merged together which no merge has met, at which writes wait.
 const MOST_BEHIND: usize = 2;

@@ -17,6 +17,7 @@ use crate::array::{Array, Geometry, MemberSet, Place, SegmentIndex};
 use crate::base::buffer::AlignedBuf;
 use crate::base::codec::{CutShort, Reader, Writer};
 use crate::base::mutant::{self, Mutant};
+use crate::base::runtime::yield_now;
 use crate::base::units::BLOCK_SIZE;
 
 use super::batch::{SegmentUse, put_segment_use, read_segment_use};
@@ -165,12 +166,6 @@ impl PoolTables {
                 bytes.put_u32(part.members.0);
             }
         }
-    }
-
-    /// How many bytes [`Self::save`] takes, at most.
-    pub(super) fn saved_bytes(&self) -> u64 {
-        let whole = self.0.whole.borrow();
-        whole.values().map(|layout| 32 + 20 * layout.parts.len() as u64).sum()
     }
 
     /// Takes a record of a checkpoint behind its tag, and marks the table's segments. Whether it makes sense.
@@ -391,7 +386,11 @@ impl TableStorage for PoolTables {
                 (0..blocks.len() / BLOCK_SIZE).map(|n| blocks.slice(n * BLOCK_SIZE..(n + 1) * BLOCK_SIZE));
             begun.entry(table).or_default().pending.extend(pieces);
         }
-        async move { this.write(table, false).await }
+        async move {
+            // Making a stripe's worth of a table takes milliseconds.
+            yield_now().await;
+            this.write(table, false).await
+        }
     }
 
     fn abandon(&self, table: TableId) {
@@ -412,6 +411,8 @@ impl TableStorage for PoolTables {
     }
 }
 
+/// Most bytes that a checkpoint takes for each segment of a table.
+pub(super) const TABLE_PLACE_BYTES: usize = 52;
 /// First byte of a record.
 pub(super) const TAG_TABLE_PLACE: u8 = 8;
 const FORMAT: u8 = 1;

@@ -31,6 +31,7 @@ use super::mutant::{self, Mutant};
 use super::range_lock::LockMode;
 use super::snapshot::{SnapshotKind, SnapshotRecord};
 use super::{Shared, Volume};
+use crate::base::runtime::yield_now;
 use crate::base::units::{BLOCK_SIZE, BlockAddress, Version};
 use crate::store::interface::{BlockWrite, Reach, SnapshotEntry, SnapshotStore, StoreError, rollback_of};
 
@@ -153,17 +154,17 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             shared.restored_until.set(from.0);
             let changes = store.changed_between(id, to, mark, from, RUNS_AT_A_TIME).await?;
             next = changes.next;
+            yield_now().await;
             let end = self.size_bytes() / BLOCK_BYTES;
             let runs = changes.runs.iter().map(|run| run.address.0..run.end().0.min(end));
-            let mut pieces: Vec<Range<u64>> = runs.flat_map(pieces_of).collect();
-            if mutant::is(Mutant::MarkDroppedEarly) {
-                pieces.truncate(pieces.len() / 2);
-            }
-            for together in pieces.chunks(PIECES_AT_A_TIME) {
-                for put_back in join_all(
-                    together.iter().map(|blocks| self.put_back(blocks.clone(), mark, gives_up_unreadable)),
-                )
-                .await
+            // One run may be a hole of terabytes.
+            let pieces = runs.flat_map(pieces_of);
+            let mut pieces =
+                pieces.step_by(if mutant::is(Mutant::MarkDroppedEarly) { 2 } else { 1 }).peekable();
+            while pieces.peek().is_some() {
+                let together = pieces.by_ref().take(PIECES_AT_A_TIME);
+                for put_back in
+                    join_all(together.map(|blocks| self.put_back(blocks, mark, gives_up_unreadable))).await
                 {
                     match put_back {
                         Err(SnapshotError::Store(error @ StoreError::Medium { .. })) => {

@@ -11,6 +11,7 @@ pub(super) struct BitWriter {
 }
 
 impl BitWriter {
+    #[inline]
     pub(super) fn put(&mut self, value: u64, width: u32) {
         debug_assert!(width == 64 || value >> width == 0);
         self.pending |= u128::from(value) << self.pending_bits;
@@ -39,6 +40,7 @@ impl BitWriter {
 }
 
 /// Reads `width` bits at bit `at`; zeros behind the end.
+#[inline]
 pub(super) fn get(bytes: &[u8], at: usize, width: u32) -> u64 {
     if width == 0 {
         return 0;
@@ -113,6 +115,11 @@ impl Column {
             Some(most) => Self { base: least, width: width_of(most) },
             None => Self::default(),
         }
+    }
+
+    /// The greatest number that it holds.
+    pub(super) fn greatest(self) -> u64 {
+        self.base.saturating_add(u64::MAX.checked_shr(u64::BITS - self.width).unwrap_or(0))
     }
 
     /// Bytes of its head.

@@ -218,11 +218,8 @@ pub trait Map {
         volume: VolumeId,
         blocks: Range<u64>,
         newest: Option<Version>,
-        mut found: impl FnMut(BlockAddress, bool),
-    ) {
-        let blocks = blocks.map(BlockAddress);
-        blocks.for_each(|block| found(block, self.has_space(volume, block, newest)));
-    }
+        found: impl FnMut(BlockAddress, bool),
+    );
 
     /// A volume has these snapshots from now on, ascending. To be said each time that they change, before anything else is said
     /// of the volume.
@@ -247,11 +244,7 @@ pub trait Map {
         entries: &[MapEntry],
         snapshots: &[Version],
         references: &mut impl References,
-    ) {
-        for (offset, entry) in (0..).zip(entries) {
-            self.apply(volume, address.offset(offset), *entry, snapshots, references);
-        }
-    }
+    );
 
     /// Applies a move of the cleaner: it takes effect when the block still has that very version, with
     /// that very data.

@@ -4,12 +4,12 @@
 //! in the place's field for the segment. So what the tree gives up long after a segment was emptied and taken anew
 //! concerns a use that is over, and counts for nothing. Here they are translated, in both directions.
 
-use std::cell::RefCell;
-use std::collections::HashMap;
+use std::cell::{Cell, RefCell};
 use std::future::{Future, ready};
 use std::ops::Range;
 use std::rc::Rc;
 
+use foldhash::HashMap;
 use futures::future::Either;
 
 use super::lsm::{DataEntries, LsmMap, TreeOptions, Turn};
@@ -42,12 +42,15 @@ pub(in crate::store) struct SegmentUses(Rc<RefCell<Uses>>);
 struct Uses {
     generations: Vec<u64>,
     segments: HashMap<u32, SegmentIndex>,
+    /// The one of these that was found last: neighbouring blocks mostly lie in one segment.
+    last: Cell<Option<(u32, SegmentIndex)>>,
 }
 
 impl SegmentUses {
     /// From now on a segment has this use, and the one before is over.
     pub(in crate::store) fn set(&self, segment: SegmentIndex, generation: u64) {
         let uses = &mut *self.0.borrow_mut();
+        uses.last.take();
         if uses.generations.len() <= segment.index() {
             uses.generations.resize(segment.index() + 1, 0);
         }
@@ -59,6 +62,7 @@ impl SegmentUses {
     /// The use of a segment is over.
     pub(in crate::store) fn end(&self, segment: SegmentIndex) {
         let uses = &mut *self.0.borrow_mut();
+        uses.last.take();
         if let Some(generation) = uses.generations.get(segment.index()) {
             uses.segments.remove(&short(*generation));
         }
@@ -74,11 +78,17 @@ impl SegmentUses {
     }
 
     /// Where a place is that the tree names; none when that use is over.
+    #[inline]
     fn found(&self, place: Place) -> Option<Place> {
         if mutant::is(Mutant::PlacesByNumber) {
             return Some(place);
         }
-        let segment = self.0.borrow().segments.get(&place.segment().0).copied()?;
+        let (uses, named) = (self.0.borrow(), place.segment().0);
+        let segment = match uses.last.get() {
+            Some((last, segment)) if last == named => segment,
+            _ => *uses.segments.get(&named)?,
+        };
+        uses.last.set(Some((named, segment)));
         Some(place.in_segment(segment))
     }
 
@@ -93,6 +103,7 @@ impl SegmentUses {
 
     /// An entry as the tree has it, with its real place. What the map shows is never in a use that is over; should it
     /// be, the block is lost, which is an error and no silence.
+    #[inline]
     fn find_entry(&self, entry: MapEntry) -> MapEntry {
         let MapValue::Data { place, checksum } = entry.value else { return entry };
         let value = self.found(place).map_or(MapValue::Lost, |place| MapValue::Data { place, checksum });

@@ -256,6 +256,29 @@ fn what_no_disk_gives_any_more_is_told_when_its_segment_is_cleaned() {
     }
 }
 
+#[test]
+fn what_the_cleaner_gave_up_is_told_again_after_a_crash_until_it_is_back() {
+    for options in [StoreOptions::default(), options_with_tree()] {
+        let mut pool = Pool::new(4, ROWS, 200, options);
+        pool.write(VOLUME, 0..600).unwrap();
+        pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        let segment = full_segment(&pool);
+        let row = first_row(segment).start + 10 * BLOCK_SIZE as u64;
+        pool.media.iter().for_each(|medium| medium.rot(row..row + BLOCK_SIZE as u64));
+        assert!(pool.block_on(crate::store::cleaner::clean(pool.store.shared_handle(), vec![segment])));
+        let given_up = pool.store.take_damaged();
+        assert_eq!(given_up.len(), 3);
+        pool.restart();
+        pool.wait(Duration::from_millis(100));
+        assert_eq!(pool.store.take_damaged(), given_up, "by the replay");
+        pool.write(VOLUME, [given_up[0].1.0].into_iter()).unwrap();
+        pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        pool.restart();
+        (0..200).for_each(|index| drop(pool.block_on(pool.store.scrub_segment(SegmentIndex(index)))));
+        assert_eq!(pool.store.take_damaged(), given_up[1..], "by the scrub");
+    }
+}
+
 /// Writes all but each 32nd block again and again, so that segments with the others are cleaned.
 fn overwrite_most(pool: &Pool) {
     for turn in 0..600 {

@@ -468,7 +468,7 @@ impl Pool {
         self.store.usage().used_bytes / BLOCK_SIZE as u64
     }
 
-    fn full_segments(&self) -> Vec<SegmentIndex> {
+    pub(super) fn full_segments(&self) -> Vec<SegmentIndex> {
         let is_full = |(_, segment): &(SegmentIndex, Segment)| segment.state == SegmentState::Sealed;
         self.store.segments().into_iter().filter(is_full).map(|(index, _)| index).collect()
     }

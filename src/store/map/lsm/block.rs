@@ -17,6 +17,8 @@
 //!
 //! The fifth column is not used any more: it is 0, and what it says is ignored.
 
+use std::ops::Range;
+
 use crate::array::Place;
 use crate::base::checksum::Crc32;
 use crate::base::codec::{CutShort, Reader, Writer};
@@ -51,6 +53,7 @@ pub(super) fn sign(table: TableId, number: u32, bytes: &mut [u8]) {
 
 type Fields = [u64; COLUMNS];
 
+#[inline]
 fn fields_of(row: &Row) -> Fields {
     let statement = &row.statement;
     let (kind, place, checksum) = statement.value.parts();
@@ -71,6 +74,7 @@ fn fields_of(row: &Row) -> Fields {
     ]
 }
 
+#[inline]
 fn row_of(volume: VolumeId, fields: &Fields) -> Option<Row> {
     let [start, length, epoch, sequence, _, kind, segment, slot, sectors, sector, checksum] = *fields;
     let place = Place::from_bits(segment << 32 | slot << 24 | (sectors * SECTORS + sector));
@@ -90,26 +94,25 @@ pub(super) struct BlockBuilder {
     /// Most rows of a block.
     limit: usize,
     /// Least and greatest value of each column; of places and checksums only those that are there.
-    ranges: [Range; COLUMNS],
-    /// Bits of the head and of each row with these.
-    sizes: (usize, usize),
-}
-
-/// The least value of a column and the greatest one, which is less than that where there is none.
-type Range = (u64, u64);
-
-/// Bits that a column takes in the head and in each row.
-fn sizes_of((least, greatest): Range) -> (usize, usize) {
-    let column = Column::between(least, greatest);
-    (column.head_bytes() * 8, column.width as usize)
+    least: Fields,
+    greatest: Fields,
+    /// The greatest values that the columns hold without becoming wider.
+    widest: Fields,
+    /// Rows that fit with these.
+    room: usize,
 }
 
 impl BlockBuilder {
     pub(super) fn new(limit: usize) -> Self {
         let (rows, limit) = (Vec::new(), limit.clamp(1, MAX_ROWS));
-        let (head, row) = sizes_of(NONE);
-        let sizes = (FIXED_BYTES * 8 + COLUMNS * head, COLUMNS * row);
-        Self { rows, limit, ranges: [NONE; COLUMNS], sizes }
+        Self {
+            rows,
+            limit,
+            least: [u64::MAX; COLUMNS],
+            greatest: [0; COLUMNS],
+            widest: [0; COLUMNS],
+            room: 0,
+        }
     }
 
     pub(super) fn rows(&self) -> &[Row] {
@@ -117,26 +120,44 @@ impl BlockBuilder {
     }
 
     /// Makes room for a row's fields in the columns, unless the block would be too large with one row more.
+    #[inline]
     fn widen(&mut self, row: &Row) -> bool {
-        let (fields, mut ranges, mut sizes) = (fields_of(row), self.ranges, self.sizes);
-        let are_there = if row.statement.place().is_some() { COLUMNS } else { FIRST_OF_PLACE };
-        for (range, value) in ranges.iter_mut().zip(fields).take(are_there) {
-            let (least, greatest) = *range;
-            if value < least || value > greatest {
-                let before = sizes_of(*range);
-                *range = (least.min(value), greatest.max(value));
-                let after = sizes_of(*range);
-                sizes = (sizes.0 + after.0 - before.0, sizes.1 + after.1 - before.1);
-            }
+        let fields = fields_of(row);
+        match row.statement.place() {
+            Some(_) => self.widen_first::<COLUMNS>(&fields),
+            None => self.widen_first::<FIRST_OF_PLACE>(&fields),
         }
-        let has_room = sizes.0 + sizes.1 * (self.rows.len() + 1) <= BLOCK_SIZE * 8;
+    }
+
+    /// The same where only the first columns are there.
+    #[inline]
+    fn widen_first<const THERE: usize>(&mut self, fields: &Fields) -> bool {
+        let is_held = (0..THERE).all(|at| self.least[at] <= fields[at] && fields[at] <= self.widest[at]);
+        let has_room = if is_held { self.rows.len() < self.room } else { self.lay_out_for(&fields[..THERE]) };
         if has_room {
-            (self.ranges, self.sizes) = (ranges, sizes);
+            (0..THERE).for_each(|at| self.greatest[at] = self.greatest[at].max(fields[at]));
         }
         has_room
     }
 
+    /// Gives the columns other bases or widths that hold these values too, if one row more fits then.
+    fn lay_out_for(&mut self, values: &[u64]) -> bool {
+        let (mut least, mut greatest) = (self.least, self.greatest);
+        for (at, value) in values.iter().enumerate() {
+            (least[at], greatest[at]) = (least[at].min(*value), greatest[at].max(*value));
+        }
+        let columns = columns_between(&least, &greatest);
+        let head_bytes = FIXED_BYTES + columns.iter().map(|column| column.head_bytes()).sum::<usize>();
+        let row_bits: usize = columns.iter().map(|column| column.width as usize).sum();
+        let room = (BLOCK_SIZE - head_bytes) * 8 / row_bits.max(1);
+        if self.rows.len() < room {
+            (self.least, self.widest, self.room) = (least, columns.map(Column::greatest), room);
+        }
+        self.rows.len() < room
+    }
+
     /// Takes a row, if there is room for it.
+    #[inline]
     pub(super) fn push(&mut self, row: Row) -> bool {
         if self.rows.first().is_some_and(|first| first.volume != row.volume) {
             return false;
@@ -162,8 +183,8 @@ impl BlockBuilder {
     /// The block. There are rows.
     pub(super) fn finish(&mut self, table: TableId, number: u32) -> (Vec<u8>, Vec<Row>) {
         let rows = std::mem::take(&mut self.rows);
-        let columns = self.ranges.map(|(least, greatest)| Column::between(least, greatest));
-        *self = Self::new(self.limit);
+        let columns = columns_between(&self.least, &self.greatest);
+        *self = Self { rows: Vec::with_capacity(rows.capacity()), ..Self::new(self.limit) };
         let mut bytes = vec![0; 4];
         bytes.put_u8(FORMAT);
         bytes.put_u8(0);
@@ -189,18 +210,15 @@ impl BlockBuilder {
     }
 }
 
+fn columns_between(least: &Fields, greatest: &Fields) -> [Column; COLUMNS] {
+    std::array::from_fn(|at| Column::between(least[at], greatest[at]))
+}
+
 /// Reads a block whose checksum was found right; none when it makes no sense.
 pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Row>> {
     let packed = Packed::new(bytes)?;
-    let mut fields = packed.columns.map(|column| column.base);
-    let varying: Vec<usize> = (0..COLUMNS).filter(|column| packed.columns[*column].width > 0).collect();
     let mut rows = Vec::with_capacity(packed.count);
-    for index in 0..packed.count {
-        for column in &varying {
-            fields[*column] = packed.field(*column, index)?;
-        }
-        rows.push(row_of(packed.volume, &fields)?);
-    }
+    packed.unpack(0..packed.count, |row| rows.push(row))?;
     Some(rows)
 }
 
@@ -220,33 +238,18 @@ pub(super) fn is_sound(bytes: &[u8]) -> bool {
     (0..packed.count).all(is_row)
 }
 
-/// The rows of a block that are about an address, in their order, without unpacking the others; none when the block
-/// makes no sense.
-pub(super) fn rows_about(bytes: &[u8], address: u64) -> Option<Vec<Row>> {
+/// Gives the rows of a block that are about some of these addresses, in their order, without unpacking the others; none
+/// when the block makes no sense.
+pub(super) fn rows_about(bytes: &[u8], addresses: &Range<u64>, mut found: impl FnMut(Row)) -> Option<()> {
     let packed = Packed::new(bytes)?;
-    // Rows stand in the order of their first blocks.
-    let (mut low, mut high) = (0, packed.count);
-    while low < high {
-        let middle = low + (high - low) / 2;
-        if packed.field(START, middle)? <= address {
-            low = middle + 1;
-        } else {
-            high = middle;
-        }
-    }
-    let behind = low;
     let are_single = packed.columns[LENGTH] == Column::default();
-    let mut first = if are_single { behind } else { 0 };
-    while are_single && first > 0 && packed.field(START, first - 1)? == address {
-        first -= 1;
-    }
-    let mut rows = Vec::new();
-    for index in first..behind {
-        if are_single || packed.field(LENGTH, index)? >= address - packed.field(START, index)? {
-            rows.push(packed.row(index)?);
+    let first = packed.rows_before(addresses.start)?;
+    for index in 0..if are_single { 0 } else { first } {
+        if packed.field(START, index)?.saturating_add(packed.field(LENGTH, index)?) >= addresses.start {
+            packed.unpack(index..index + 1, &mut found)?;
         }
     }
-    Some(rows)
+    packed.unpack(first..packed.rows_before(addresses.end)?, found)
 }
 
 /// A block as it lies there.
@@ -272,17 +275,39 @@ impl<'a> Packed<'a> {
         (end <= bits.len() * 8).then_some(Self { volume, count, columns, begins, bits })
     }
 
+    #[inline]
     fn field(&self, column: usize, row: usize) -> Option<u64> {
         let Column { base, width } = self.columns[column];
         base.checked_add(bits::get(self.bits, self.begins[column] + row * width as usize, width))
     }
 
-    fn row(&self, row: usize) -> Option<Row> {
-        let mut fields = [0; COLUMNS];
-        for (column, field) in fields.iter_mut().enumerate() {
-            *field = self.field(column, row)?;
+    /// How many rows begin before an address: they stand in the order of their first blocks.
+    fn rows_before(&self, address: u64) -> Option<usize> {
+        let (mut low, mut high) = (0, self.count);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            if self.field(START, middle)? < address {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
         }
-        row_of(self.volume, &fields)
+        Some(low)
+    }
+
+    /// Gives these rows. Some at a time go column by column, as they lie, and what is the same in all is set once.
+    fn unpack(&self, rows: Range<usize>, mut found: impl FnMut(Row)) -> Option<()> {
+        let mut some = [self.columns.map(|column| column.base); ROWS_AT_A_TIME];
+        for first in rows.clone().step_by(ROWS_AT_A_TIME) {
+            let some = &mut some[..ROWS_AT_A_TIME.min(rows.end - first)];
+            for column in (0..COLUMNS).filter(|column| self.columns[*column].width > 0) {
+                for (row, fields) in (first..).zip(&mut *some) {
+                    fields[column] = self.field(column, row)?;
+                }
+            }
+            some.iter().try_for_each(|fields| row_of(self.volume, fields).map(&mut found))?;
+        }
+        Some(())
     }
 }
 
@@ -302,7 +327,6 @@ fn read_head(reader: &mut Reader<'_>) -> Result<Option<Head>, CutShort> {
 }
 
 const FORMAT: u8 = 1;
-const NONE: Range = (u64::MAX, 0);
 const COLUMNS: usize = 11;
 const START: usize = 0;
 /// Less one.
@@ -311,6 +335,7 @@ const KIND: usize = 5;
 /// The columns from here on are those of places and checksums.
 const FIRST_OF_PLACE: usize = 6;
 const FIXED_BYTES: usize = 12;
+const ROWS_AT_A_TIME: usize = 16;
 /// Rows that are all alike take no room.
 pub(super) const MAX_ROWS: usize = 2048;
 const SECTORS: u64 = (BLOCK_SIZE / 512) as u64;
@@ -352,12 +377,16 @@ mod tests {
             }
             let (bytes, rows) = builder.finish(TableId(9), 3);
             assert_eq!(rows, expected);
+            assert!(bytes[BLOCK_SIZE * 3 / 4..].iter().any(|byte| *byte != 0), "seed {seed}");
             assert!(is_intact(TableId(9), 3, &bytes), "seed {seed}");
             assert!(!is_intact(TableId(9), 4, &bytes) && !is_intact(TableId(8), 3, &bytes));
             for address in expected.iter().flat_map(|row| [row.start, row.start + 1, row.end]) {
-                let about = |row: &&Row| (row.start..row.end).contains(&address);
+                let addresses = address..address + 1 + random.below(1 << random.below(32));
+                let about = |row: &&Row| row.start < addresses.end && addresses.start < row.end;
                 let about: Vec<Row> = expected.iter().filter(about).copied().collect();
-                assert_eq!(rows_about(&bytes, address), Some(about), "seed {seed}, {address}");
+                let mut found = Vec::new();
+                rows_about(&bytes, &addresses, |row| found.push(row)).unwrap();
+                assert_eq!(found, about, "seed {seed}, {addresses:?}");
             }
             assert!(is_sound(&bytes));
             assert_eq!(decode(&bytes), Some(expected), "seed {seed}");
@@ -373,7 +402,7 @@ mod tests {
             bytes[5] = 0;
             bytes.iter_mut().skip(12).take(60).for_each(|byte| *byte %= 70);
             assert_eq!(is_sound(&bytes), decode(&bytes).is_some());
-            let _ = rows_about(&bytes, random.next());
+            let _ = rows_about(&bytes, &(random.next()..u64::MAX), drop);
         }
     }
 }

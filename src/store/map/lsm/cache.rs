@@ -1,10 +1,11 @@
 //! Blocks of tables in memory: a cache of bounded size, and what one lookup or merge holds on to.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
+use foldhash::HashMap;
 
 use super::block;
 use super::index::Index;
@@ -17,7 +18,7 @@ use crate::store::interface::StoreError;
 
 type BlockKey = (TableId, u32);
 
-/// Blocks and indexes that were read, up to a size; the one that was not asked for the longest goes first.
+/// Blocks and indexes that were read, up to a size: blocks have what indexes leave of it. The one that was not asked for the longest goes first.
 pub(super) struct Cache {
     capacity: usize,
     index_capacity: usize,
@@ -37,7 +38,7 @@ impl Cache {
         Self {
             capacity,
             index_capacity,
-            blocks: HashMap::new(),
+            blocks: HashMap::default(),
             by_use: BTreeMap::new(),
             clock: 0,
             indexed: VecDeque::new(),
@@ -57,16 +58,19 @@ impl Cache {
     }
 
     fn put(&mut self, key: BlockKey, bytes: Bytes) {
-        if self.capacity < BLOCK_SIZE || self.get(key).is_some() {
-            return;
+        if self.get(key).is_none() {
+            self.clock += 1;
+            self.blocks.insert(key, (bytes, self.clock));
+            self.by_use.insert(self.clock, key);
+            self.bound_blocks();
         }
-        while (self.blocks.len() + 1) * BLOCK_SIZE > self.capacity {
+    }
+
+    fn bound_blocks(&mut self) {
+        while self.blocks.len() * CACHED_BLOCK_BYTES > self.capacity.saturating_sub(self.index_bytes) {
             let Some((_, oldest)) = self.by_use.pop_first() else { break };
             self.blocks.remove(&oldest);
         }
-        self.clock += 1;
-        self.blocks.insert(key, (bytes, self.clock));
-        self.by_use.insert(self.clock, key);
     }
 
     /// A table has its index in memory now: others give theirs up when that is too much.
@@ -75,10 +79,7 @@ impl Cache {
         self.clock += 1;
         table.used.set(self.clock);
         self.indexed.push_back((Rc::downgrade(table), bytes));
-        self.index_bytes += bytes;
-        if self.index_bytes > self.index_capacity {
-            self.forget_dropped_tables();
-        }
+        self.forget_dropped_tables();
         let mut spared = self.indexed.len();
         while self.index_bytes > self.index_capacity && self.indexed.len() > 1 {
             let Some((weak, bytes)) = self.indexed.pop_front() else { break };
@@ -93,6 +94,7 @@ impl Cache {
             }
             other.index.take();
         }
+        self.bound_blocks();
     }
 
     /// Indexes of tables that are no more are in no memory: no other one has to make room for them.
@@ -104,7 +106,7 @@ impl Cache {
     /// Bytes in memory: blocks, indexes.
     pub(super) fn memory(&mut self) -> (usize, usize) {
         self.forget_dropped_tables();
-        (self.blocks.len() * BLOCK_SIZE, self.index_bytes)
+        (self.blocks.len() * CACHED_BLOCK_BYTES, self.index_bytes)
     }
 }
 
@@ -140,7 +142,11 @@ impl Pins {
     ) -> Result<(), Unreadable> {
         match missing {
             Missing::Index(table) => {
-                let meta = &table.meta;
+                let (meta, _alone) = (&table.meta, table.reading_index.lock().await);
+                if let Some(index) = self.index(table) {
+                    self.indexes.borrow_mut().insert(meta.id, index);
+                    return Ok(());
+                }
                 let reading = storage.read(meta.id, meta.data_blocks, meta.footer_blocks);
                 let bytes = reading.await.map_err(|error| Unreadable { block: None, error: Some(error) })?;
                 let numbers = meta.data_blocks..;
@@ -202,7 +208,8 @@ impl Pins {
         is_sound
     }
 
-    fn block(&self, key: BlockKey) -> Option<Bytes> {
+    /// A data block; none when it has to be read first.
+    pub(super) fn block(&self, key: BlockKey) -> Option<Bytes> {
         if let Some(bytes) = self.blocks.borrow().get(&key) {
             return Some(bytes.clone());
         }
@@ -210,13 +217,10 @@ impl Pins {
         self.blocks.borrow_mut().insert(key, bytes.clone());
         Some(bytes)
     }
-
-    /// The rows of a data block that are about an address; none when the block has to be read first.
-    pub(super) fn rows_about(&self, table: &Table, number: u32, address: u64) -> Option<Vec<Row>> {
-        block::rows_about(&self.block((table.meta.id, number))?, address)
-    }
 }
 
+/// A block in the cache, with what it is found by.
+const CACHED_BLOCK_BYTES: usize = BLOCK_SIZE + 192;
 /// Blocks that a merge holds on to beside those that it is at.
 const MAX_PINNED: usize = 512;
 

@@ -125,13 +125,14 @@ impl Index {
         }
     }
 
-    /// Whether a block has rows about a key, as far as it is known.
-    pub(super) fn may_have(&self, block: u32, (volume, address): Key) -> bool {
+    /// Whether a block has rows about some of these addresses, as far as it is known.
+    pub(super) fn may_have(&self, block: u32, volume: VolumeId, addresses: &Range<u64>) -> bool {
         let (Some(gaps), Some(marks)) = (self.gaps_of(block as usize), self.marks.get(block as usize)) else {
             return true;
         };
         let first = self.fence(block);
-        first.0 == volume && address >= first.1 && gaps_have(gaps, marks, address - first.1)
+        let distances = addresses.start.saturating_sub(first.1)..addresses.end.saturating_sub(first.1);
+        first.0 == volume && !distances.is_empty() && gaps_have(gaps, marks, distances)
     }
 
     fn gaps_of(&self, block: usize) -> Option<&[u8]> {
@@ -270,21 +271,21 @@ fn split_gaps(bytes: &[u8]) -> Option<(u32, usize, &[u8])> {
     Some((u32::from(*parameter), usize::from(u16::from_le_bytes([*low, *high])), gaps))
 }
 
-/// Whether there is an address at this distance from the first.
-fn gaps_have(bytes: &[u8], marks: &Marks, wanted: u64) -> bool {
+/// Whether there is an address at one of these distances from the first.
+fn gaps_have(bytes: &[u8], marks: &Marks, wanted: Range<u64>) -> bool {
     let Some((parameter, count, gaps)) = split_gaps(bytes) else { return true };
-    let passed = (0..MARKS).rev().find(|mark| u64::from(marks.distances[*mark]) <= wanted);
+    let passed = (0..MARKS).rev().find(|mark| u64::from(marks.distances[*mark]) <= wanted.start);
     let (mut distance, mut at, mut index) = match passed {
         Some(mark) if marks.bits[mark] > 0 => {
             (u64::from(marks.distances[mark]), usize::from(marks.bits[mark]), (mark + 1) * mark_step(count))
         }
         _ => (0, 0, 0),
     };
-    while distance < wanted && index + 1 < count {
+    while distance < wanted.start && index + 1 < count {
         let Some((gap, length)) = bits::get_rice(gaps, at, parameter) else { return true };
         (distance, at, index) = (distance + gap + 1, at + length, index + 1);
     }
-    distance == wanted
+    wanted.contains(&distance)
 }
 
 fn put_varint(bytes: &mut Vec<u8>, mut value: u128) {
@@ -366,7 +367,10 @@ mod tests {
                     assert!(!has || found.contains(&number), "seed {seed}");
                     if rows[0].volume == volume && found.contains(&number) {
                         assert_eq!(index.fence(number), (volume, rows[0].start));
-                        assert_eq!(index.may_have(number, (volume, address)), has, "seed {seed}");
+                        for addresses in [address..address + 1, address..address + 100] {
+                            let has = rows.iter().any(|row| addresses.contains(&row.start));
+                            assert_eq!(index.may_have(number, volume, &addresses), has, "seed {seed}");
+                        }
                     }
                 }
                 assert!(found.len() <= 3, "seed {seed}: {found:?}");

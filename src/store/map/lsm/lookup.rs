@@ -2,23 +2,26 @@
 //!
 //! A try does not wait, so the one that finds everything says what holds at the moment it completes, whatever
 //! was applied, flushed or merged while others read. Only the runs that have a block are read, and none that is
-//! older than what was found, where the newest version is asked for.
+//! older than what is asked for ([`super::gathering`]).
 
 use std::cell::RefCell;
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 
 use futures::future::join_all;
 
 use super::super::{Lineage, MapEntry, View};
-use super::DataEntries;
 use super::cache::{Cache, Pins, Unreadable};
-use super::statement::{Key, Resolved, Statement, resolve, shown_at};
+use super::gathering::{Gathering, Wanted};
+use super::statement::{Key, Resolved, Row, Statement, resolve, shown_at};
 use super::storage::{TableId, TableStorage};
-use super::sweep::{Blocks, Group, Missing, RunSource, Source, Sweep};
+use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::Table;
 use super::tree::State;
+use super::{DataEntries, block};
 use crate::array::SegmentIndex;
+use crate::base::runtime::yield_now;
 use crate::base::units::{BlockAddress, Version, VolumeId};
 use crate::store::interface::{ChangedRun, Changes, StoreError};
 
@@ -32,6 +35,9 @@ pub(super) struct Tree<S> {
 /// Versions of blocks that may be in a segment, and where to go on.
 type Candidates = (Vec<(VolumeId, u64, Version)>, Option<Key>);
 
+/// For each of some blocks what is shown, and the volume whose entry it is.
+type Shown = Vec<Option<(VolumeId, MapEntry)>>;
+
 /// What keeps a try from being the last one.
 enum Stop {
     Missing(Vec<Missing>),
@@ -42,7 +48,7 @@ enum Stop {
 struct Attempt<'t, S> {
     tree: &'t Tree<S>,
     pins: Pins,
-    bad: HashMap<(TableId, Option<u32>), Option<StoreError>>,
+    bad: BTreeMap<(TableId, Option<u32>), Option<StoreError>>,
 }
 
 impl<S: TableStorage> Tree<S> {
@@ -52,7 +58,7 @@ impl<S: TableStorage> Tree<S> {
         mut attempt: impl FnMut(&State, &Attempt<'_, S>) -> Result<T, Stop>,
     ) -> Result<T, StoreError> {
         let pins = Pins::new(self.cache.clone(), true);
-        let mut this = Attempt { tree: self, pins, bad: HashMap::new() };
+        let mut this = Attempt { tree: self, pins, bad: BTreeMap::new() };
         loop {
             let tried = attempt(&self.state.borrow(), &this);
             match tried {
@@ -71,19 +77,12 @@ impl<S: TableStorage> Tree<S> {
         count: u64,
         mut found: impl FnMut(BlockAddress, Option<(VolumeId, MapEntry)>),
     ) -> Result<(), StoreError> {
-        let shown = |state: &State, attempt: &Attempt<'_, S>| {
-            let (mut all, mut missing) = (Vec::with_capacity(count as usize), Vec::new());
-            for offset in 0..count {
-                match attempt.shown(state, lineage, address.offset(offset)) {
-                    Ok(shown) => all.push(shown),
-                    Err(Stop::Missing(more)) => missing.extend(more),
-                    // What comes before is told, if it is there.
-                    Err(Stop::Failed(error)) if missing.is_empty() => return Ok((all, Some(error))),
-                    Err(Stop::Failed(_)) => break,
-                }
-            }
-            if missing.is_empty() { Ok((all, None)) } else { Err(Stop::Missing(missing)) }
-        };
+        let blocks = address.0..address.0 + count;
+        let shown =
+            |state: &State, attempt: &Attempt<'_, S>| match attempt.shown(state, lineage, blocks.clone()) {
+                Err(Stop::Failed(_)) => attempt.shown_until_error(state, lineage, blocks.clone()),
+                shown => Ok((shown?, None)),
+            };
         let (all, error) = self.attempt(shown).await?;
         for (offset, shown) in (0..).zip(all) {
             found(address.offset(offset), shown);
@@ -98,7 +97,7 @@ impl<S: TableStorage> Tree<S> {
         version: Version,
     ) -> Result<Option<MapEntry>, StoreError> {
         self.attempt(|state, attempt| {
-            let kept = attempt.entries(state, (volume, address), None)?;
+            let kept = attempt.entries(state, (volume, address), version)?;
             Ok(kept.iter().find(|kept| kept.version == version).map(Statement::entry))
         })
         .await
@@ -111,7 +110,7 @@ impl<S: TableStorage> Tree<S> {
         version: Version,
     ) -> Result<Option<Version>, StoreError> {
         self.attempt(|state, attempt| {
-            let kept = attempt.entries(state, key, None)?;
+            let kept = attempt.entries(state, key, version)?;
             Ok(kept.iter().map(|kept| kept.version).find(|next| *next > version))
         })
         .await
@@ -159,22 +158,18 @@ impl<S: TableStorage> Tree<S> {
         count: u64,
     ) -> Result<(Vec<ChangedRun>, BlockAddress), StoreError> {
         self.attempt(|state, attempt| {
-            let (mut history, mut missing, mut looked_at) = (Vec::new(), Vec::new(), 0);
+            let (mut history, mut looked_at) = (Vec::new(), 0);
             let (mut block, end) = (from, from.saturating_add(count));
             while block < end && looked_at < ROWS_A_CALL {
-                match attempt.entries(state, (volume, block), None) {
-                    Ok(kept) => {
-                        looked_at += kept.len();
-                        let entries = kept.iter().filter(|kept| !kept.is_move);
-                        let entries = entries.map(|kept| (kept.version, kept.is_mapped()));
-                        history.extend(ChangedRun::history_since(since, BlockAddress(block), entries));
-                    }
-                    Err(Stop::Missing(more)) => missing.extend(more),
-                    Err(failed @ Stop::Failed(_)) => return Err(failed),
-                }
-                block += 1;
+                let some = block..end.min(block.saturating_add(HISTORIES_AT_A_TIME));
+                block = some.end;
+                attempt.gather(state, volume, some, Wanted::From(Version::default()), |address, kept| {
+                    looked_at += kept.len();
+                    let entries = kept.iter().map(|kept| (kept.version, kept.is_mapped()));
+                    history.extend(ChangedRun::history_since(since, BlockAddress(address), entries));
+                })?;
             }
-            if missing.is_empty() { Ok((history, BlockAddress(block))) } else { Err(Stop::Missing(missing)) }
+            Ok((history, BlockAddress(block)))
         })
         .await
     }
@@ -191,6 +186,7 @@ impl<S: TableStorage> Tree<S> {
             let (found, next) = self.attempt(part).await?;
             candidates.extend(found);
             from = next;
+            yield_now().await;
         }
         let mut inside = Vec::new();
         for (volume, address, version) in candidates {
@@ -247,77 +243,116 @@ impl<S: TableStorage> Attempt<'_, S> {
         }
     }
 
-    /// What the first view shows that knows a block.
-    fn shown(
+    /// For each block, what the first view shows that knows it.
+    fn shown(&self, state: &State, lineage: &Lineage, blocks: Range<u64>) -> Result<Shown, Stop> {
+        let mut all: Shown = vec![None; (blocks.end - blocks.start) as usize];
+        for view in lineage.views() {
+            let unknown = all.iter().position(Option::is_none).zip(all.iter().rposition(Option::is_none));
+            let Some((first, last)) = unknown else { break };
+            let unknown = blocks.start + first as u64..blocks.start + last as u64 + 1;
+            self.gather(state, view.volume, unknown, Wanted::ShownAt(view.at), |address, kept| {
+                let shown = &mut all[(address - blocks.start) as usize];
+                if shown.is_none() {
+                    *shown = shown_at(kept, view.at).map(|entry| (view.volume, entry.entry()));
+                }
+            })?;
+        }
+        Ok(all)
+    }
+
+    /// The same where a part of the map can't be read: block by block, up to the first one that needs that part.
+    fn shown_until_error(
         &self,
         state: &State,
         lineage: &Lineage,
-        block: BlockAddress,
-    ) -> Result<Option<(VolumeId, MapEntry)>, Stop> {
-        for view in lineage.views() {
-            let kept = self.entries(state, (view.volume, block.0), Some(view.at))?;
-            if let Some(entry) = shown_at(&kept, view.at) {
-                return Ok(Some((view.volume, entry.entry())));
+        blocks: Range<u64>,
+    ) -> Result<(Shown, Option<StoreError>), Stop> {
+        let mut all = Vec::new();
+        for block in blocks {
+            match self.shown(state, lineage, block..block + 1) {
+                Err(Stop::Failed(error)) => return Ok((all, Some(error))),
+                shown => all.extend(shown?),
             }
         }
-        Ok(None)
+        Ok((all, None))
     }
 
-    /// The entries of a block; only those that decide it when one view alone is asked for.
-    fn entries(&self, state: &State, key: Key, view: Option<Version>) -> Result<Vec<Statement>, Stop> {
-        let (volume, address) = key;
-        let Some(volume_state) = state.volumes.get(&volume) else { return Ok(Vec::new()) };
-        // The newest first, each in log order.
-        let mut parts: Vec<Vec<Statement>> = Vec::new();
+    /// The entries of a block from a version on.
+    fn entries(&self, state: &State, (volume, address): Key, from: Version) -> Result<Vec<Statement>, Stop> {
+        let mut entries = Vec::new();
+        self.gather(state, volume, address..address + 1, Wanted::From(from), |_, kept| entries.extend(kept))?;
+        Ok(entries)
+    }
+
+    /// Gives the wanted entries of each of some blocks that has any.
+    fn gather(
+        &self,
+        state: &State,
+        volume: VolumeId,
+        blocks: Range<u64>,
+        wanted: Wanted,
+        found: impl FnMut(u64, &[Statement]),
+    ) -> Result<(), Stop> {
+        let Some(volume_state) = state.volumes.get(&volume) else { return Ok(()) };
+        let (mut gathering, mut missing) = (Gathering::new(blocks.clone(), wanted), Vec::new());
         for memtable in state.memtables() {
-            let mut part = Vec::new();
-            memtable.statements_of(volume, address, &mut part);
-            parts.push(part);
+            memtable.rows_about(volume, &blocks, |row| gathering.take(&row, &blocks));
+            gathering.next_source();
         }
-        let mut missing = Vec::new();
         for run in state.runs.iter().rev() {
-            let Some(table) = run.table_of(key) else { continue };
-            let newest =
-                parts.iter().flatten().filter(|statement| !statement.is_move).map(|s| s.version).max();
-            let summary = table.meta.summary(volume);
-            let is_older = |newest: Version| summary.is_none_or(|summary| summary.greatest < newest);
-            if summary.is_none() || view == Some(Version::GREATEST) && newest.is_some_and(is_older) {
-                continue;
+            let (tables, here) = run.tables_of(volume, &blocks);
+            for table in tables {
+                let Some(summary) = table.meta.summary(volume) else { continue };
+                let open = gathering.open_to(summary.greatest);
+                let open = open.start.max(here.start)..open.end;
+                if !open.is_empty() {
+                    missing.extend(self.rows_in(table, volume, &open, |row| gathering.take(&row, &open)));
+                }
             }
-            match self.statements_in(table, key) {
-                Ok(part) => parts.push(part),
-                Err(needed) => match self.stop(needed, key) {
-                    Stop::Missing(needed) => missing.extend(needed),
-                    failed @ Stop::Failed(_) => return Err(failed),
-                },
-            }
-            if view == Some(Version::GREATEST) && !missing.is_empty() {
+            gathering.next_source();
+            if wanted == Wanted::ShownAt(Version::GREATEST)
+                && blocks.end == blocks.start + 1
+                && !missing.is_empty()
+            {
                 break; // as a rule what is newest decides, and nothing else has to be read
             }
+        }
+        if let Some(bad) = missing.iter().find(|missing| self.bad.contains_key(&key_of(missing))) {
+            return Err(self.stop(bad.clone(), (volume, blocks.start)));
         }
         if !missing.is_empty() {
             return Err(Stop::Missing(missing));
         }
-        let mut statements: Vec<Statement> = parts.into_iter().rev().flatten().collect();
-        let mut found = Resolved::default();
-        resolve(&mut statements, &volume_state.history, true, &mut found);
-        Ok(found.kept)
+        gathering.resolve(&volume_state.history, found);
+        Ok(())
     }
 
-    /// What a table says of a block.
-    fn statements_in(&self, table: &Rc<Table>, key: Key) -> Result<Vec<Statement>, Missing> {
-        let (volume, address) = key;
-        let index = self.pins.index(table).ok_or_else(|| Missing::Index(table.clone()))?;
-        let mut statements = Vec::new();
-        for block in index.blocks_of(key) {
-            if !index.may_have(block, key) {
-                continue;
-            }
-            let missing = || Missing::Blocks(table.clone(), block..block + 1);
-            let rows = self.pins.rows_about(table, block, address).ok_or_else(missing)?;
-            statements.extend(rows.iter().filter(|row| row.volume == volume).map(|row| row.statement));
+    /// Gives the rows of a table that are about some blocks. Returns what has to be read for them to be all.
+    fn rows_in(
+        &self,
+        table: &Rc<Table>,
+        volume: VolumeId,
+        blocks: &Range<u64>,
+        mut found: impl FnMut(Row),
+    ) -> Vec<Missing> {
+        let Some(index) = self.pins.index(table) else { return vec![Missing::Index(table.clone())] };
+        let mut numbers = index.blocks_of((volume, blocks.start));
+        if blocks.end > blocks.start + 1 {
+            numbers.end = index.blocks_of((volume, blocks.end - 1)).end;
         }
-        Ok(statements)
+        let mut of_volume = |row: Row| {
+            if row.volume == volume {
+                found(row);
+            }
+        };
+        let mut missing = Vec::new();
+        for number in numbers.filter(|number| index.may_have(*number, volume, blocks)) {
+            let bytes = self.pins.block((table.meta.id, number));
+            if bytes.and_then(|bytes| block::rows_about(&bytes, blocks, &mut of_volume)).is_none() {
+                missing.push(Missing::Blocks(table.clone(), number..number + 1));
+            }
+        }
+        missing
     }
 
     /// A sweep over all that is said from a key on, of each memtable about so many rows, and the key before which
@@ -344,7 +379,7 @@ impl<S: TableStorage> Attempt<'_, S> {
             if let Some(behind) = here.get(TABLES_A_RUN) {
                 until = until.min(behind.meta.first);
             }
-            sources.push(Source::Run(RunSource::new(Rc::new(here), start)));
+            sources.push(Source::of_run(Rc::new(here), start));
         }
         for memtable in state.memtables().rev() {
             let (rows, end) = memtable.rows_from(from, memtable_rows);
@@ -424,9 +459,9 @@ impl<S: TableStorage> Attempt<'_, S> {
                 }
                 continue;
             }
-            let end = group.end;
             address = group.start.max(address);
-            // As a rule it is one block.
+            // Beginning a sweep costs as much as going on for a while, and where one block has changed its neighbours often have.
+            let end = group.end.max(address.saturating_add(BLOCKS_A_SWEEP));
             let rows =
                 usize::try_from(end - address).map_or(ROWS_A_MEMTABLE, |blocks| blocks.min(ROWS_A_MEMTABLE));
             let (mut all, all_until) = self.sweep(state, (volume, address), rows, |_| true);
@@ -527,6 +562,10 @@ const TABLES_A_RUN: usize = 64;
 const ROWS_A_MEMTABLE: usize = 1024;
 /// That one look at the allocation goes through, and takes of each memtable: runs may be single blocks.
 const ROWS_A_LOOK: usize = 64;
+/// Blocks that are looked at together behind one that may have changed.
+const BLOCKS_A_SWEEP: u64 = 64;
+/// Blocks of which all entries are gathered together: each may have thousands.
+const HISTORIES_AT_A_TIME: u64 = 8;
 const ROWS_A_CALL: usize = 2048;
 /// Rows without news that one look for changes goes through.
 const ROWS_PASSED: usize = 8192;

@@ -1,16 +1,18 @@
 //! The statements of the log that are in no table yet.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::array::Place;
 use crate::base::units::{Version, VolumeId};
 
+use super::sorted_rows::SortedRows;
 use super::statement::{END_OF_KEYS, History, Key, Resolved, Row, Statement, resolve};
 
 /// Statements by block, and of one block in log order.
 #[derive(Default)]
 pub(super) struct Memtable {
-    points: BTreeMap<MemoryKey, Statement>,
+    points: SortedRows,
     /// Of most blocks it says without a search that there is nothing.
     present: Presence,
     /// Holes over several blocks, with the block behind the last, in classes of alike lengths, so that those that
@@ -31,66 +33,35 @@ impl Memtable {
     }
 
     /// Takes a statement about one block; what is left of those before is in `found`.
+    #[inline]
     pub(super) fn insert(&mut self, row: Row, history: &History, found: &mut Resolved) {
-        self.note(&row);
-        let serial = self.next_serial;
-        self.next_serial += 1;
-        let before: Vec<(u32, Statement)> = self.points_of(row.volume, row.start).collect();
+        let order = self.note(&row);
         self.present.note(row.volume, row.start);
-        if before.is_empty() {
-            found.kept.clear();
-            found.lost.clear();
-            found.counted = 0;
-            self.points.insert((row.volume, row.start, serial), row.statement);
-            return;
-        }
-        let mut statements: Vec<Statement> = before.iter().map(|(_, statement)| *statement).collect();
-        statements.push(row.statement);
-        resolve(&mut statements, history, false, found);
-        let mut serials: Vec<(u32, Statement)> = before;
-        serials.push((serial, row.statement));
-        for (serial, _) in &serials {
-            self.points.remove(&(row.volume, row.start, *serial));
-        }
-        for kept in found.kept.iter().rev() {
-            let same = |(_, other): &(u32, Statement)| {
-                other.version == kept.version && other.is_move == kept.is_move
-            };
-            if let Some(index) = serials.iter().rposition(same) {
-                let (serial, _) = serials.remove(index);
-                self.points.insert((row.volume, row.start, serial), *kept);
-            }
-        }
-    }
-
-    /// What was said of one block alone, each with its serial number.
-    fn points_of(&self, volume: VolumeId, address: u64) -> impl Iterator<Item = (u32, Statement)> {
-        let block = (volume, address, 0)..=(volume, address, u32::MAX);
-        let points = self.present.may_have(volume, address).then(|| self.points.range(block));
-        points.into_iter().flatten().map(|((.., serial), statement)| (*serial, *statement))
+        found.lost.clear();
+        found.counted = 0;
+        self.points.insert(Row { order, ..row }, RESOLVED_TOGETHER, |rows| kept_of(rows, history, found));
     }
 
     /// Takes a hole over several blocks.
     pub(super) fn insert_range(&mut self, row: Row) {
-        self.note(&row);
-        let serial = self.next_serial;
-        self.next_serial += 1;
+        let serial = self.note(&row);
         let class = length_class(row.end - row.start);
         self.ranges[class].insert((row.volume, row.start, serial), (row.end, row.statement));
         self.range_count += 1;
     }
 
-    /// Appends all statements about a block, in log order.
-    pub(super) fn statements_of(&self, volume: VolumeId, address: u64, statements: &mut Vec<Statement>) {
-        let points = self.points_of(volume, address);
-        if self.range_count == 0 {
-            statements.extend(points.map(|(_, statement)| statement));
-            return;
+    /// Gives all rows about some blocks; `order` says which came first.
+    pub(super) fn rows_about(&self, volume: VolumeId, blocks: &Range<u64>, mut found: impl FnMut(Row)) {
+        let end = (volume, blocks.end, 0);
+        if blocks.clone().any(|address| self.present.may_have(volume, address)) {
+            let points = self.points.from((volume, blocks.start)).copied();
+            points.take_while(|row| row.key() < (volume, blocks.end)).for_each(&mut found);
         }
-        let mut all: Vec<(u32, Statement)> = points.collect();
-        all.extend(self.reaching(volume, address).map(|row| (row.order, row.statement)));
-        all.sort_unstable_by_key(|(serial, _)| *serial);
-        statements.extend(all.into_iter().map(|(_, statement)| statement));
+        if self.range_count > 0 {
+            let later =
+                self.ranges.iter().flat_map(|ranges| ranges.range((volume, blocks.start + 1, 0)..end));
+            self.reaching(volume, blocks.start).chain(later.map(hole_row)).for_each(found);
+        }
     }
 
     /// Holes that begin at or before a block, and reach it.
@@ -106,33 +77,25 @@ impl Memtable {
     /// cut there; and the key before which they are all that there are.
     pub(super) fn rows_from(&self, from: Key, limit: usize) -> (Vec<Row>, Key) {
         let (volume, address) = from;
-        let behind = (volume, address, 0)..;
-        let points = self.points.range(behind.clone()).map(|((volume, start, serial), statement)| {
-            let (volume, start, order, statement) = (*volume, *start, *serial, *statement);
-            Row { volume, start, end: start + 1, order, statement }
-        });
-        let (mut rows, mut until) = (Vec::new(), END_OF_KEYS);
-        let mut take = |next: &mut dyn Iterator<Item = Row>| {
-            rows.extend(next.take(limit));
-            let last = rows.last().map(|row| (row.volume, row.start));
-            // All of one block, however many: whoever goes on from `until` gets further.
-            for row in next {
-                let key = (row.volume, row.start);
-                if Some(key) != last {
-                    until = until.min(key);
-                    break;
-                }
-                rows.push(row);
-            }
-        };
-        take(&mut points.into_iter());
-        for ranges in &self.ranges {
-            take(&mut ranges.range(behind.clone()).map(hole_row));
-        }
+        let (mut rows, until) = self.rows_beginning(from, limit);
         let reaching = self.reaching(volume, address).filter(|row| row.start < address);
         rows.extend(reaching.map(|row| Row { start: address, ..row }));
-        rows.retain(|row| (row.volume, row.start) < until);
-        rows.sort_unstable_by_key(|row| (row.volume, row.start, row.order));
+        rows.sort_by_key(|row| (row.key(), row.order));
+        (rows, until)
+    }
+
+    /// The same without those that begin before.
+    pub(super) fn rows_beginning(&self, from: Key, limit: usize) -> (Vec<Row>, Key) {
+        let mut rows = Vec::with_capacity(limit.min(self.len()));
+        let mut until = take_some(self.points.from(from).copied(), limit, &mut rows);
+        if self.range_count > 0 {
+            for ranges in &self.ranges {
+                let holes = ranges.range((from.0, from.1, 0)..).map(hole_row);
+                until = until.min(take_some(holes.take_while(|row| row.key() < until), limit, &mut rows));
+            }
+            rows.retain(|row| row.key() < until);
+            rows.sort_by_key(|row| (row.key(), row.order));
+        }
         (rows, until)
     }
 
@@ -146,15 +109,19 @@ impl Memtable {
         self.oldest.keys().copied()
     }
 
-    fn note(&mut self, row: &Row) {
+    /// Takes note of a row; which statement of this table it is.
+    #[inline]
+    fn note(&mut self, row: &Row) -> u32 {
         let version = row.statement.version;
         let oldest = self.oldest.entry(row.volume).or_insert(version);
         *oldest = version.min(*oldest);
+        self.next_serial += 1;
+        self.next_serial
     }
 
     /// Every place that it refers to.
     pub(super) fn places(&self) -> impl Iterator<Item = Place> {
-        self.points.values().filter_map(Statement::place)
+        self.points.from((VolumeId(0), 0)).filter_map(|row| row.statement.place())
     }
 }
 
@@ -176,10 +143,39 @@ impl Presence {
         self.0.get(bit / 64).is_some_and(|word| word >> (bit % 64) & 1 == 1)
     }
 
+    /// Neighbours have bits of one word.
     fn bit(volume: VolumeId, address: u64) -> usize {
-        let key = address ^ u64::from(volume.0).rotate_right(16);
-        (key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - PRESENCE_BITS)) as usize
+        let key = (address / 64) ^ u64::from(volume.0).rotate_right(16);
+        ((key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - PRESENCE_BITS)) ^ (address % 64)) as usize
     }
+}
+
+/// What is left of some rows about one block, each where the last of its kind stood in the log.
+fn kept_of(rows: &[Row], history: &History, found: &mut Resolved) -> Vec<Row> {
+    resolve(&mut Vec::from_iter(rows.iter().map(|row| row.statement)), history, false, found);
+    let mut rows = rows.to_vec();
+    let row_of = |kept: &Statement| {
+        let is_same =
+            |row: &Row| (row.statement.version, row.statement.is_move) == (kept.version, kept.is_move);
+        let index = rows.iter().rposition(is_same)?;
+        Some(Row { statement: *kept, ..rows.remove(index) })
+    };
+    let mut kept: Vec<Row> = found.kept.iter().rev().filter_map(row_of).collect();
+    kept.sort_unstable_by_key(|row| row.order);
+    kept
+}
+
+/// Takes so many rows, and all others of the last one's block, however many: whoever goes on gets further. Where the next
+/// one begins.
+fn take_some(mut next: impl Iterator<Item = Row>, limit: usize, rows: &mut Vec<Row>) -> Key {
+    next.by_ref().take(limit).for_each(|row| rows.push(row));
+    for row in next {
+        if rows.last().is_none_or(|last| last.key() != row.key()) {
+            return row.key();
+        }
+        rows.push(row);
+    }
+    END_OF_KEYS
 }
 
 fn hole_row(((volume, start, order), (end, statement)): (&MemoryKey, &(u64, Statement))) -> Row {
@@ -195,5 +191,8 @@ fn longest_of(class: usize) -> u64 {
     if class + 1 == LENGTH_CLASSES { u64::MAX } else { (1 << (4 * class + 4)) - 1 }
 }
 
+/// How many of a block's last statements are resolved when one comes; the flush sees all. In a retention window a block that is written
+/// all the time has thousands.
+const RESOLVED_TOGETHER: usize = 4;
 const LENGTH_CLASSES: usize = 13;
 const PRESENCE_BITS: u32 = 21;

@@ -18,7 +18,7 @@ use super::cache::{Cache, Pins, Unreadable};
 use super::memtable::Memtable;
 use super::statement::{END_OF_KEYS, History, Key, Resolved, Row, resolve};
 use super::storage::{TableId, TableStorage};
-use super::sweep::{Group, RunSource, Source, Sweep};
+use super::sweep::{Group, Source, Sweep};
 use super::table::{Table, TableBuilder};
 use super::tree::{BOTTOM, Job, Run, State};
 use crate::array::Place;
@@ -73,6 +73,7 @@ impl<F: Fn(VolumeId, Version) -> bool> Rules<'_, F> {
     /// Whether nothing can come to light again that is behind a hole.
     fn may_forget(&self, volume: VolumeId, hole: Version) -> bool {
         self.is_all
+            && !self.state.borrow().was_overtaken
             && self.oldest_above.get(&volume).is_none_or(|oldest| *oldest > hole)
             && (self.may_forget)(volume, hole)
     }
@@ -94,9 +95,8 @@ pub(super) async fn flush<S: TableStorage>(
         may_forget: &|_: VolumeId, _: Version| false,
         state,
     };
-    let (rows, _) = memtable.rows_from((VolumeId(0), 0), usize::MAX);
     let pins = Pins::new(cache.clone(), false);
-    let mut sweep = Sweep::new(vec![Source::of_rows(rows)]);
+    let mut sweep = Sweep::new(vec![Source::of_memtable(memtable.clone())]);
     let made = make(storage, &mut sweep, &pins, &mut rules, u64::MAX).await?;
     let mut state = state.borrow_mut();
     let is_there = state.frozen.front().is_some_and(|front| Rc::ptr_eq(front, &memtable));
@@ -150,7 +150,7 @@ pub(super) async fn merge<S: TableStorage>(
         let Some(job) = next_job(&state_now) else { return Ok(None) };
         let inputs: Vec<&Run> = job.inputs.iter().filter_map(|number| state_now.run(*number)).collect();
         let from = inputs.iter().map(|run| run.from).max().unwrap_or(END_OF_KEYS);
-        let sources = inputs.iter().map(|run| Source::Run(RunSource::new(run.tables.clone(), from)));
+        let sources = inputs.iter().map(|run| Source::of_run(run.tables.clone(), from));
         let oldest = state_now.runs.iter().find(|run| run.number != job.output);
         let is_all = oldest.is_some_and(|run| Some(&run.number) == job.inputs.first());
         let output = state_now.run(job.output);
@@ -169,8 +169,8 @@ pub(super) async fn merge<S: TableStorage>(
     let made = make(storage, &mut sweep, &pins, &mut rules, limit).await?;
     let mut state = state.borrow_mut();
     let present = job.inputs.first().and_then(|number| state.run(*number)).map(|run| run.from);
-    let is_overtaken = made.forgot_holes && state.late_statements != late;
-    if present != Some(from) || !state.jobs.contains(&job) || is_overtaken {
+    state.was_overtaken = made.forgot_holes && state.late_statements != late;
+    if present != Some(from) || !state.jobs.contains(&job) || state.was_overtaken {
         return Ok(Some(discard(made)));
     }
     let turn = install_merge(&mut state, &job, made);
@@ -353,7 +353,7 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
                 continue;
             }
         }
-        steps += 1;
+        steps += 1 + take_plain(sweep, group.volume, rules, (&mut builder, whole), &mut made);
         if builder.ready.len() >= APPEND_BYTES {
             append(storage, &mut builder, &mut made).await?;
         }
@@ -361,7 +361,9 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
         if is_full && limit == u64::MAX {
             complete(&mut unfinished, &mut builder, &mut made, rules.state).await?;
             (builder, unfinished) = begin(rules);
-        } else if is_full || limit != u64::MAX && steps >= limit * STEPS_A_BLOCK {
+        } else if is_full
+            || limit != u64::MAX && (steps >= limit * STEPS_A_BLOCK || made.lost.len() >= MOST_LOST)
+        {
             made.until = loop {
                 match sweep.position(pins) {
                     Ok(until) => break until,
@@ -405,6 +407,34 @@ fn take<F: Fn(VolumeId, Version) -> bool>(
         let row = Row { volume, start: group.start, end: group.end, order: 0, statement: *statement };
         builder.push(row, is_older);
     }
+}
+
+/// Takes the next rows of a volume that stay as they are, while the table has fewer blocks than `whole`. How many.
+fn take_plain<F: Fn(VolumeId, Version) -> bool>(
+    sweep: &mut Sweep,
+    volume: VolumeId,
+    rules: &mut Rules<'_, F>,
+    (builder, whole): (&mut TableBuilder, u64),
+    made: &mut Made,
+) -> u64 {
+    if rules.history(volume).is_none() {
+        return 0;
+    }
+    let (mut taken, mut counted) = (0, 0);
+    sweep.take_plain(|row| {
+        let takes = row.volume == volume && u64::from(builder.blocks()) < whole;
+        if takes {
+            let statement = row.statement.alone(rules.is_all);
+            counted += i64::from(statement.counts) - i64::from(row.statement.counts);
+            builder.push(Row { order: 0, statement, ..*row }, false);
+            taken += 1;
+        }
+        takes
+    });
+    if counted != 0 {
+        *made.counted.entry(volume).or_default() += counted;
+    }
+    taken
 }
 
 fn new_table(state: &RefCell<State>) -> TableId {
@@ -461,7 +491,9 @@ fn unreadable(unreadable: Unreadable) -> StoreError {
 
 /// A table whose index has not been counted yet.
 const NEW: u64 = u64::MAX;
-/// Bytes that are appended at a time.
-const APPEND_BYTES: usize = 64 * BLOCK_SIZE;
+/// Bytes that are appended at a time; the storage may give others their turn then.
+const APPEND_BYTES: usize = 16 * BLOCK_SIZE;
 /// Blocks of the map that a turn looks at for each block of its table, most of the time in vain.
 const STEPS_A_BLOCK: u64 = 4096;
+/// Places that a turn gives up at most, as when a volume was dropped: they are counted off in one go.
+const MOST_LOST: usize = 1 << 20;

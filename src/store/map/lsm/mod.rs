@@ -15,11 +15,13 @@
 
 mod block;
 mod cache;
+mod gathering;
 mod index;
 mod lookup;
 mod manifest;
 mod memtable;
 mod merge;
+mod sorted_rows;
 mod space;
 mod statement;
 mod storage;
@@ -30,6 +32,7 @@ mod tree;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::ops::Range;
 use std::rc::Rc;
 
 use super::{Covered, Lineage, Map, MapEntry, References, SavePosition};
@@ -42,6 +45,7 @@ use cache::Cache;
 use lookup::Tree;
 pub(in crate::store) use manifest::TAG_TREE;
 pub use merge::Turn;
+use space::KnownSpace;
 use statement::Statement;
 pub use storage::{TableId, TableStorage};
 use tree::State;
@@ -356,6 +360,18 @@ impl<S: TableStorage> Map for LsmMap<S> {
         state.volumes.get(&volume).is_some_and(|known| known.space.has(address.0, newest))
     }
 
+    fn have_space(
+        &self,
+        volume: VolumeId,
+        blocks: Range<u64>,
+        newest: Option<Version>,
+        mut found: impl FnMut(BlockAddress, bool),
+    ) {
+        let (state, nothing) = (self.tree.state.borrow(), KnownSpace::default());
+        let space = state.volumes.get(&volume).map_or(&nothing, |known| &known.space);
+        space.have(blocks, newest, |address, has_space| found(BlockAddress(address), has_space));
+    }
+
     fn set_snapshots(&mut self, volume: VolumeId, snapshots: &[Version]) {
         self.tree.state.borrow_mut().set_snapshots(volume, snapshots);
     }
@@ -368,8 +384,19 @@ impl<S: TableStorage> Map for LsmMap<S> {
         snapshots: &[Version],
         references: &mut impl References,
     ) {
-        let mut state = self.tree.state.borrow_mut();
-        state.apply((volume, address.0), Self::statement(entry, false), Some(snapshots), references);
+        self.apply_all(volume, address, &[entry], snapshots, references);
+    }
+
+    fn apply_all(
+        &mut self,
+        volume: VolumeId,
+        address: BlockAddress,
+        entries: &[MapEntry],
+        snapshots: &[Version],
+        references: &mut impl References,
+    ) {
+        let statements = entries.iter().map(|entry| Self::statement(*entry, false));
+        self.tree.state.borrow_mut().apply((volume, address.0), statements, Some(snapshots), references);
     }
 
     fn apply_move(
@@ -380,7 +407,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
         references: &mut impl References,
     ) {
         let mut state = self.tree.state.borrow_mut();
-        state.apply((volume, address.0), Self::statement(entry, true), None, references);
+        state.apply((volume, address.0), [Self::statement(entry, true)], None, references);
     }
 
     /// One statement, however many blocks; there is never anything left to be done.

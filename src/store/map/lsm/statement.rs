@@ -32,6 +32,12 @@ impl Statement {
         MapEntry { version: self.version, value: self.value }
     }
 
+    /// What becomes of it where it is no move, and no other one is about its block; `is_all` as [`resolve`] has it.
+    #[inline]
+    pub(super) fn alone(self, is_all: bool) -> Self {
+        Self { counts: self.is_mapped() && (is_all || self.counts), ..self }
+    }
+
     pub(super) fn place(&self) -> Option<Place> {
         self.value.place()
     }
@@ -51,6 +57,14 @@ pub(super) struct Row {
     /// Which it is of those about one block in one source, where their order does not follow from where they stand.
     pub(super) order: u32,
     pub(super) statement: Statement,
+}
+
+impl Row {
+    /// That of its first block.
+    #[inline]
+    pub(super) fn key(&self) -> Key {
+        (self.volume, self.start)
+    }
 }
 
 /// A block's key.
@@ -108,12 +122,8 @@ pub(super) struct Resolved {
 
 /// Decides what is left of statements about one block, the first in the log first. `is_all` says that there are
 /// no older ones elsewhere.
-pub(super) fn resolve(
-    statements: &mut Vec<Statement>,
-    history: &History,
-    is_all: bool,
-    found: &mut Resolved,
-) {
+#[inline]
+pub(super) fn resolve(statements: &mut [Statement], history: &History, is_all: bool, found: &mut Resolved) {
     found.kept.clear();
     found.lost.clear();
     found.older = 0;
@@ -121,14 +131,18 @@ pub(super) fn resolve(
     if let [only] = statements[..]
         && !only.is_move
     {
-        let counts = only.is_mapped() && (is_all || only.counts);
-        found.counted = i64::from(counts) - i64::from(only.counts);
-        found.kept.push(Statement { counts, ..only });
-        return;
+        let kept = only.alone(is_all);
+        found.counted = i64::from(kept.counts) - i64::from(only.counts);
+        found.kept.push(kept);
+    } else {
+        resolve_several(statements, history, is_all, found);
     }
+}
+
+fn resolve_several(statements: &mut [Statement], history: &History, is_all: bool, found: &mut Resolved) {
     let before = statements.iter().filter(|statement| statement.counts).count();
     statements.sort_by_key(|statement| statement.version);
-    let mut rest = statements.as_slice();
+    let mut rest = &*statements;
     while let Some(first) = rest.first() {
         let same = rest.iter().take_while(|other| other.version == first.version).count();
         fold_version(&rest[..same], is_all, found);

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use super::index::Index;
+use super::memtable::Memtable;
 use super::statement::{END_OF_KEYS, Key, Row, Statement};
 use super::table::Table;
 use crate::base::units::VolumeId;
@@ -27,96 +28,93 @@ pub(super) trait Blocks {
     fn index(&self, table: &Rc<Table>) -> Option<Rc<Index>>;
 }
 
-/// Rows in the order of their first blocks, and of one block in log order.
-pub(super) enum Source {
-    /// In memory.
-    Rows { rows: Vec<Row>, position: usize },
-    /// The tables of a run, from a key on.
-    Run(RunSource),
-}
-
-/// See [`Source`].
-pub(super) struct RunSource {
-    tables: Rc<Vec<Rc<Table>>>,
+/// Rows in the order of their first blocks, and of one block in log order, from a key on.
+pub(super) struct Source {
     from: Key,
-    table: usize,
-    /// Which block is next; none before the index was asked.
-    block: Option<u32>,
+    /// Those that are at hand, and which is next.
     rows: Rc<Vec<Row>>,
     position: usize,
+    rest: Rest,
 }
 
-impl RunSource {
-    pub(super) fn new(tables: Rc<Vec<Rc<Table>>>, from: Key) -> Self {
-        let table = tables.partition_point(|table| table.meta.last < from);
-        Self { tables, from, table, block: None, rows: Rc::default(), position: 0 }
-    }
-
-    /// Goes on to the next row.
-    fn settle(&mut self, blocks: &impl Blocks) -> Result<(), Missing> {
-        loop {
-            // What ends before where this begins is passed.
-            while let Some(row) = self.rows.get(self.position) {
-                if (row.volume, row.end) > self.from {
-                    return Ok(());
-                }
-                self.position += 1;
-            }
-            let Some(table) = self.tables.get(self.table) else { return Ok(()) };
-            let block = match self.block {
-                Some(block) => block,
-                None if table.meta.first >= self.from => 0,
-                None => {
-                    let index = blocks.index(table).ok_or_else(|| Missing::Index(table.clone()))?;
-                    index.blocks_of(self.from).start
-                }
-            };
-            if block == table.meta.data_blocks {
-                (self.table, self.block) = (self.table + 1, Some(0));
-                continue;
-            }
-            let end = table.meta.data_blocks.min(block + READ_AHEAD);
-            let missing = || Missing::Blocks(table.clone(), block..end);
-            self.rows = blocks.rows(table, block).ok_or_else(missing)?;
-            (self.position, self.block) = (0, Some(block + 1));
-        }
-    }
+/// Where the rows behind those at hand come from.
+enum Rest {
+    Nothing,
+    /// From this key on.
+    Memtable(Rc<Memtable>, Key),
+    /// `block` says which is next; none before the index was asked.
+    Run {
+        tables: Rc<Vec<Rc<Table>>>,
+        table: usize,
+        block: Option<u32>,
+    },
 }
 
 impl Source {
     pub(super) fn of_rows(rows: Vec<Row>) -> Self {
-        Self::Rows { rows, position: 0 }
+        Self { from: (VolumeId(0), 0), rows: Rc::new(rows), position: 0, rest: Rest::Nothing }
     }
 
-    fn settle(&mut self, blocks: &impl Blocks) -> Result<(), Missing> {
-        match self {
-            Self::Rows { .. } => Ok(()),
-            Self::Run(run) => run.settle(blocks),
+    /// All of a memtable that takes nothing more.
+    pub(super) fn of_memtable(memtable: Rc<Memtable>) -> Self {
+        Self { rest: Rest::Memtable(memtable, (VolumeId(0), 0)), ..Self::of_rows(Vec::new()) }
+    }
+
+    /// The tables of a run, from a key on.
+    pub(super) fn of_run(tables: Rc<Vec<Rc<Table>>>, from: Key) -> Self {
+        let table = tables.partition_point(|table| table.meta.last < from);
+        Self { from, rest: Rest::Run { tables, table, block: None }, ..Self::of_rows(Vec::new()) }
+    }
+
+    /// Goes on to the next row. Where it begins.
+    #[inline]
+    fn settle(&mut self, blocks: &impl Blocks) -> Result<Key, Missing> {
+        loop {
+            // What ends before where this begins is passed.
+            while let Some(row) = self.rows.get(self.position) {
+                if (row.volume, row.end) > self.from {
+                    return Ok(row.key().max(self.from));
+                }
+                self.position += 1;
+            }
+            let Some(rows) = self.rest.next(self.from, blocks)? else { return Ok(END_OF_KEYS) };
+            (self.rows, self.position) = (rows, 0);
         }
     }
+}
 
-    /// Where the next row begins, when it is settled.
-    fn key(&self) -> Key {
-        let (next, from) = match self {
-            Self::Rows { rows, position } => (rows.get(*position), (VolumeId(0), 0)),
-            Self::Run(run) => (run.rows.get(run.position), run.from),
-        };
-        next.map_or(END_OF_KEYS, |row| (row.volume, row.start).max(from))
-    }
-
-    /// The next row, which begins at `start`.
-    fn head(&self, start: u64) -> Option<Row> {
-        let next = match self {
-            Self::Rows { rows, position } => rows.get(*position),
-            Self::Run(run) => run.rows.get(run.position),
-        };
-        next.map(|row| Row { start, ..*row })
-    }
-
-    fn pass(&mut self) {
+impl Rest {
+    fn next(&mut self, from: Key, blocks: &impl Blocks) -> Result<Option<Rc<Vec<Row>>>, Missing> {
         match self {
-            Self::Rows { position, .. } => *position += 1,
-            Self::Run(run) => run.position += 1,
+            Self::Nothing | Self::Memtable(_, END_OF_KEYS) => Ok(None),
+            Self::Memtable(memtable, next) => {
+                let rows;
+                (rows, *next) = memtable.rows_beginning(*next, MEMTABLE_ROWS);
+                Ok(Some(Rc::new(rows)))
+            }
+            Self::Run { tables, table: number, block: next } => loop {
+                let Some(table) = tables.get(*number) else { return Ok(None) };
+                let block = match *next {
+                    Some(block) => block,
+                    None if table.meta.first >= from => 0,
+                    None => {
+                        blocks
+                            .index(table)
+                            .ok_or_else(|| Missing::Index(table.clone()))?
+                            .blocks_of(from)
+                            .start
+                    }
+                };
+                if block == table.meta.data_blocks {
+                    (*number, *next) = (*number + 1, Some(0));
+                    continue;
+                }
+                let end = table.meta.data_blocks.min(block + READ_AHEAD);
+                let rows =
+                    blocks.rows(table, block).ok_or_else(|| Missing::Blocks(table.clone(), block..end))?;
+                *next = Some(block + 1);
+                return Ok(Some(rows));
+            },
         }
     }
 }
@@ -169,8 +167,8 @@ impl Sweep {
         let (sources, heads) = (&mut self.sources, &mut self.heads);
         let mut missing = None;
         self.unsettled.retain(|rank| match sources[*rank].settle(blocks) {
-            Ok(()) => {
-                heads[*rank] = sources[*rank].key();
+            Ok(head) => {
+                heads[*rank] = head;
                 false
             }
             Err(needed) => {
@@ -194,6 +192,33 @@ impl Sweep {
         }
         let next = self.next(blocks)?;
         Ok(if self.active.is_empty() { next } else { next.min((self.volume, self.at)) })
+    }
+
+    /// Takes the next rows as long as each is all that is said of its one block, has data, and is no move: nothing has to
+    /// be decided of these, and most are such. `each` says whether it has taken one.
+    pub(super) fn take_plain(&mut self, mut each: impl FnMut(&Row) -> bool) {
+        if self.taking || !self.active.is_empty() || !self.unsettled.is_empty() {
+            return;
+        }
+        while let Some(rank) = (0..self.heads.len()).min_by_key(|rank| self.heads[*rank]) {
+            let others = self.heads[..rank].iter().chain(&self.heads[rank + 1..]);
+            let others = others.copied().min().unwrap_or(END_OF_KEYS);
+            let source = &mut self.sources[rank];
+            let first = source.position;
+            // Of the last one at hand it is not known what follows.
+            for pair in source.rows[first..].windows(2).take_while(|pair| pair[0].key() < others) {
+                let (row, next) = (&pair[0], pair[1].key());
+                let is_plain = row.key() < next && row.statement.is_mapped() && !row.statement.is_move;
+                if !is_plain || !each(row) {
+                    return;
+                }
+                source.position += 1;
+                self.heads[rank] = next;
+            }
+            if source.position == first {
+                return;
+            }
+        }
     }
 
     /// What is said of the next blocks; false at the end.
@@ -220,13 +245,9 @@ impl Sweep {
         let here = (self.volume, self.at);
         for (rank, source) in self.sources.iter_mut().enumerate() {
             while self.heads[rank] == here {
-                self.points.extend(source.head(self.at).map(|row| (rank, row)));
-                source.pass();
-                if let Err(missing) = source.settle(blocks) {
-                    self.unsettled.push(rank);
-                    return Err(missing);
-                }
-                self.heads[rank] = source.key();
+                self.points.push((rank, Row { start: self.at, ..source.rows[source.position] }));
+                source.position += 1;
+                self.heads[rank] = source.settle(blocks).inspect_err(|_| self.unsettled.push(rank))?;
             }
         }
         self.taking = false;
@@ -257,3 +278,5 @@ impl Sweep {
 
 /// Blocks that are read at a time.
 const READ_AHEAD: u32 = 8;
+/// Rows that are taken of a memtable at a time.
+const MEMTABLE_ROWS: usize = 256;

@@ -7,6 +7,8 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use futures::lock::Mutex;
+
 use crate::base::codec::{CutShort, Reader, Writer};
 use crate::base::units::{BLOCK_SIZE, Version, VolumeId};
 
@@ -114,13 +116,21 @@ pub(super) struct Table {
     pub(super) meta: TableMeta,
     retired: Retired,
     pub(super) index: RefCell<Option<Rc<Index>>>,
+    // One reads the index, of megabytes, however many miss it.
+    pub(super) reading_index: Mutex<()>,
     /// When the index was asked last.
     pub(super) used: Cell<u64>,
 }
 
 impl Table {
     pub(super) fn new(meta: TableMeta, index: Option<Index>, retired: Retired) -> Self {
-        Self { meta, retired, index: RefCell::new(index.map(Rc::new)), used: Cell::new(0) }
+        Self {
+            meta,
+            retired,
+            index: RefCell::new(index.map(Rc::new)),
+            reading_index: Mutex::new(()),
+            used: Cell::new(0),
+        }
     }
 }
 
@@ -188,6 +198,7 @@ impl TableBuilder {
     }
 
     /// Appends a row. Its key is not less than those before, and no row before reaches beyond its first block.
+    #[inline]
     pub(super) fn push(&mut self, row: Row, is_older: bool) {
         self.sum_up(&row, is_older);
         self.first.get_or_insert((row.volume, row.start));

@@ -1,11 +1,12 @@
 //! The tree's state: memtables, runs, volumes; and how statements of the log change it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::rc::Rc;
 
 use super::super::{MapValue, References};
 use super::memtable::Memtable;
-use super::space::{FULL_REGION_BYTES, KnownSpace, REGION_BLOCKS};
+use super::space::{FULL_REGION_BYTES, KnownSpace, REGION_BLOCKS, REGION_BYTES};
 use super::statement::{History, Key, Resolved, Row, Statement};
 use super::table::{Retired, Table};
 use crate::base::mutant::{self, Mutant};
@@ -28,9 +29,9 @@ pub struct TreeOptions {
     pub last_tier_runs: usize,
     /// What is above the bottom is merged into it when it is this part of it.
     pub bottom_part: u64,
-    /// Bytes of blocks in memory.
+    /// Bytes of blocks and indexes in memory: blocks have what indexes leave.
     pub cache_bytes: usize,
-    /// Bytes of indexes in memory.
+    /// Most bytes of indexes in memory.
     pub index_bytes: usize,
     /// Regions of which it is known in part which blocks have space, of all volumes together.
     pub mixed_regions: usize,
@@ -46,7 +47,7 @@ impl Default for TreeOptions {
             tiers: 3,
             last_tier_runs: 16,
             bottom_part: 8,
-            cache_bytes: 32 << 20,
+            cache_bytes: 384 << 20,
             index_bytes: 384 << 20,
             mixed_regions: 1 << 16,
         }
@@ -54,20 +55,28 @@ impl Default for TreeOptions {
 }
 
 impl TreeOptions {
-    /// So much memory for indexes, cached blocks and what is known of space; memtables come on top, some 100 bytes a
-    /// statement.
+    /// Memtables' worths of statements at which writes have to wait.
+    pub const MOST_MEMTABLES: usize = 4;
+
+    /// So much memory: a sixteenth for what is known of space, what memtables need, and the rest for indexes and cached
+    /// blocks. Where memtables need more than a quarter, that comes on top.
     #[must_use]
     pub fn within(bytes: u64) -> Self {
-        let part = |share: u64| usize::try_from(bytes / 16 * share).unwrap_or(usize::MAX);
-        let mixed_regions = (part(1) / super::space::REGION_BYTES).max(64);
-        Self { index_bytes: part(12), cache_bytes: part(3), mixed_regions, ..Self::default() }
+        let (bytes, defaults) = (usize::try_from(bytes).unwrap_or(usize::MAX), Self::default());
+        let mixed_regions = (bytes / 16 / REGION_BYTES).max(64);
+        let cache_bytes = bytes - bytes / 16 - defaults.memtable_bytes().min(bytes / 4);
+        Self { index_bytes: cache_bytes - cache_bytes / 32, cache_bytes, mixed_regions, ..defaults }
     }
 
-    /// Bytes that a tree of so many blocks takes beside these: so many memtables, and regions of which all has space.
+    /// Bytes that a tree of so many blocks takes at most.
     #[must_use]
-    pub fn bytes_beside(&self, memtables: usize, blocks: u64) -> u64 {
-        let statements = (memtables * self.memtable_statements) as u64;
-        statements * STATEMENT_BYTES + blocks / REGION_BLOCKS * FULL_REGION_BYTES
+    pub fn most_bytes(&self, blocks: u64) -> u64 {
+        let cached = self.cache_bytes.max(self.index_bytes) + self.mixed_regions * REGION_BYTES;
+        (cached + self.memtable_bytes()) as u64 + blocks / REGION_BLOCKS * FULL_REGION_BYTES
+    }
+
+    fn memtable_bytes(&self) -> usize {
+        Self::MOST_MEMTABLES * self.memtable_statements * STATEMENT_BYTES
     }
 }
 
@@ -82,10 +91,12 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// The table that may have rows of a key.
-    pub(super) fn table_of(&self, key: Key) -> Option<&Rc<Table>> {
-        let index = self.tables.partition_point(|table| table.meta.last < key);
-        self.tables.get(index).filter(|table| table.meta.first <= key && key >= self.from)
+    /// The tables that may have rows of some blocks, and which of the blocks this run still answers for.
+    pub(super) fn tables_of(&self, volume: VolumeId, blocks: &Range<u64>) -> (&[Rc<Table>], Range<u64>) {
+        let (start, end) = (self.from.max((volume, blocks.start)), (volume, blocks.end));
+        let tables = &self.tables[self.tables.partition_point(|table| table.meta.last < start)..];
+        let count = tables.iter().take_while(|table| start < end && table.meta.first < end).count();
+        (&tables[..count], start.1..blocks.end)
     }
 
     pub(super) fn rows(&self) -> u64 {
@@ -150,6 +161,8 @@ pub(super) struct State {
     pub(super) next_run: u64,
     /// How often a statement came that was older than its volume's newest.
     pub(super) late_statements: u64,
+    /// The last turn of a merge was in vain for one of them: the next one forgets no holes, so that it is not.
+    pub(super) was_overtaken: bool,
     /// Tables that the tree does not refer to any more.
     pub(super) retired: Retired,
     /// What a manifest says of the tables.
@@ -177,6 +190,7 @@ impl State {
             next_table: 1,
             next_run: 1,
             late_statements: 0,
+            was_overtaken: false,
             retired: Retired::default(),
             table_bytes: 0,
             has_dropped: false,
@@ -202,10 +216,11 @@ impl State {
         known.space.set_floor(known.history.newest_snapshot());
     }
 
+    /// Takes statements about blocks that follow each other, one each.
     pub(super) fn apply(
         &mut self,
-        (volume, address): Key,
-        mut statement: Statement,
+        (volume, first): Key,
+        statements: impl IntoIterator<Item = Statement>,
         snapshots: Option<&[Version]>,
         references: &mut impl References,
     ) {
@@ -214,27 +229,26 @@ impl State {
         }
         let limit = self.options.mixed_regions;
         let state = self.volumes.entry(volume).or_default();
-        self.late_statements += u64::from(state.observe(statement.version, snapshots));
-        state.changes += u64::from(!statement.is_move);
-        let newest = state.history.newest;
-        let is_newest = newest == statement.version;
-        let has_data = statement.is_mapped() && !statement.is_move;
-        if has_data {
-            let newest_snapshot = state.history.newest_snapshot();
-            statement.counts = !(is_newest && state.space.has(address, newest_snapshot));
-            state.in_memory += u64::from(statement.counts);
-            if is_newest && statement.counts {
-                state.space.mark(address, statement.version, limit);
+        let marks_hold = state.space.holds_under(state.history.newest_snapshot());
+        for (address, mut statement) in (first..).zip(statements) {
+            let is_late = state.observe(statement.version, snapshots);
+            // A move shows nothing without what it moves, and the cleaner makes them all the time.
+            self.late_statements += u64::from(is_late && !statement.is_move);
+            state.changes += u64::from(!statement.is_move);
+            if statement.is_mapped() && !statement.is_move {
+                let had_space = !is_late && state.space.mark(address, statement.version, limit) && marks_hold;
+                statement.counts = !had_space;
+                state.in_memory += u64::from(statement.counts);
+            } else if !statement.is_move {
+                state.space.clear(address, address + 1, limit);
+                self.unmapped_alone += 1;
             }
-        } else if !statement.is_move {
-            state.space.clear(address, address + 1, limit);
-            self.unmapped_alone += 1;
+            statement.place().into_iter().for_each(|place| references.gained(place));
+            let row = Row { volume, start: address, end: address + 1, order: 0, statement };
+            self.active.insert(row, &state.history, &mut self.found);
+            state.in_memory = state.in_memory.saturating_add_signed(self.found.counted);
+            self.found.lost.iter().for_each(|place| references.lost(*place));
         }
-        statement.place().into_iter().for_each(|place| references.gained(place));
-        let row = Row { volume, start: address, end: address + 1, order: 0, statement };
-        self.active.insert(row, &state.history, &mut self.found);
-        state.in_memory = state.in_memory.saturating_add_signed(self.found.counted);
-        self.found.lost.iter().for_each(|place| references.lost(*place));
         self.bound_space();
     }
 
@@ -251,7 +265,7 @@ impl State {
             return;
         }
         if end == start + 1 {
-            self.apply((volume, start), statement, Some(snapshots), references);
+            self.apply((volume, start), [statement], Some(snapshots), references);
             return;
         }
         let limit = self.options.mixed_regions;
@@ -336,7 +350,7 @@ impl State {
 }
 
 /// What a statement takes in a memtable, about.
-const STATEMENT_BYTES: u64 = 100;
+const STATEMENT_BYTES: usize = 100;
 /// The level of the oldest run.
 pub(super) const BOTTOM: u8 = u8::MAX;
 
@@ -357,7 +371,7 @@ mod tests {
                 let value = MapValue::Data { place, checksum: Crc32(0) };
                 let statement = Statement { version, value, is_move: false, counts: false };
                 let key = (VolumeId(volume), region * REGION_BLOCKS);
-                state.apply(key, statement, Some(&[]), &mut Uncounted);
+                state.apply(key, [statement], Some(&[]), &mut Uncounted);
             }
         }
         let known: usize = state.volumes.values().map(|volume| volume.space.mixed()).sum();

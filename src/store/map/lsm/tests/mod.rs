@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{TableId, TableStorage};
-use crate::base::runtime::RuntimeHandle;
+use crate::base::runtime::{RuntimeHandle, yield_now};
 use crate::base::units::BLOCK_SIZE;
 use crate::sim::random::Random;
 use crate::store::interface::StoreError;
@@ -26,6 +26,8 @@ pub(super) struct MemoryStorage {
     bad: Rc<RefCell<BTreeSet<(TableId, u32)>>>,
     wrong: Rc<RefCell<BTreeSet<(TableId, u32)>>>,
     written_blocks: Rc<Cell<u64>>,
+    /// Nothing is done at once.
+    is_slow: bool,
     /// Where reads wait.
     runtime: Option<(RuntimeHandle, Rc<Random>)>,
 }
@@ -37,7 +39,11 @@ impl MemoryStorage {
             .as_ref()
             .filter(|(_, random)| random.coin())
             .map(|(runtime, random)| runtime.sleep(Duration::from_micros(random.below(200))));
+        let is_slow = self.is_slow;
         async move {
+            if is_slow {
+                yield_now().await;
+            }
             if let Some(sleep) = sleep {
                 sleep.await;
             }

@@ -1,4 +1,4 @@
-//! How much one look at the allocation covers: as few runs as there are, whatever they are made of.
+//! How much one look at the allocation covers: as few runs as there are, whatever they are made of. And that merges get on.
 
 use futures::FutureExt;
 
@@ -7,6 +7,7 @@ use super::MemoryStorage;
 use crate::array::Place;
 use crate::base::checksum::Crc32;
 use crate::base::units::{BlockAddress, Version, VolumeId};
+use crate::sim::executor::Executor;
 use crate::store::map::{Covered, Lineage, Map, MapEntry, MapValue, Uncounted};
 
 const VOLUME: VolumeId = VolumeId(1);
@@ -96,4 +97,29 @@ fn a_look_for_changes_ends_after_so_many_rows_without_any() {
         from = next;
     };
     assert_eq!((found, looks), (BlockAddress(last), 3));
+}
+
+#[test]
+fn a_merge_that_forgets_holes_ends_though_old_versions_come_all_the_time() {
+    for (is_move, turns, rows) in [(true, 1, 1), (false, 2, 2)] {
+        let executor = Executor::new(1);
+        let storage = MemoryStorage { is_slow: true, ..MemoryStorage::default() };
+        let mut tree = LsmMap::new(storage, TreeOptions::default());
+        punch(&mut tree, 100..200, 1);
+        write(&mut tree, 7, 9, &[]);
+        tree.freeze();
+        executor.block_on(tree.flush()).unwrap().unwrap();
+        assert!(tree.begin_full_merge());
+        for _ in 0..turns {
+            let mut turn = Box::pin(tree.merge(|_, _| true));
+            assert!((&mut turn).now_or_never().is_none());
+            let old = MapEntry { version: version(5), value: MapValue::Lost };
+            match is_move {
+                true => tree.apply_move(VOLUME, BlockAddress(8), old, &mut Uncounted),
+                false => tree.apply(VOLUME, BlockAddress(8), old, &[], &mut Uncounted),
+            }
+            executor.block_on(turn).unwrap().unwrap();
+        }
+        assert_eq!((tree.has_merges(), tree.usage().rows), (false, rows), "moves: {is_move}");
+    }
 }
