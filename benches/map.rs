@@ -29,6 +29,10 @@ use gemel::store::map::lsm::{LsmMap, TableId, TableStorage, TreeOptions};
 use gemel::store::map::{Lineage, Map, MapEntry, MapValue, References, SavePosition};
 use rustix::time::{ClockId, clock_gettime};
 
+/// As in `gemeld`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() {
     let arguments: Vec<u64> = std::env::args().filter_map(|argument| argument.parse().ok()).collect();
     let part = arguments.first().copied().unwrap_or(512).max(1);
@@ -59,6 +63,7 @@ fn run(blocks: u64, memory: u64, is_random: bool) {
     };
     fill(&mut tree, &files, ("random overwrites", blocks / 4), &mut sequence, |_| next());
     look_up(&tree, &mut next);
+    go_through(&tree, blocks);
     let usage = tree.usage();
     println!(
         "memory: indexes {} MiB ({:.2} bits a block), cache {} MiB, known space {} MiB; resident {} MiB, the process at \
@@ -136,6 +141,28 @@ fn look_up(tree: &LsmMap<Files>, next: &mut impl FnMut() -> u64) {
         "random lookups: {:.1} us each, {:.2} block reads each, at most {most}",
         (processor_time() - began).as_secs_f64() * 1e6 / LOOKUPS as f64,
         (tree.usage().block_reads - before) as f64 / LOOKUPS as f64
+    );
+}
+
+/// What sequential reads of 1 MiB ask of the map, and a resync of what the random overwrites have changed.
+fn go_through(tree: &LsmMap<Files>, blocks: u64) {
+    let (lineage, end, began) = (Lineage::newest(VOLUME), blocks.min(1 << 18), processor_time());
+    for first in (0..end).step_by(256) {
+        let found = |_, shown: Option<_>| assert!(shown.is_some());
+        tree.look_up(&lineage, BlockAddress(first), 256, found).now_or_never().unwrap().unwrap();
+    }
+    let (since, looked_up) = (Version { epoch: 1, sequence: blocks }, processor_time());
+    let (mut next, mut changed) = (Some(BlockAddress(0)), 0);
+    while let Some(from) = next.filter(|from| from.0 < end) {
+        let changes = tree.changed_since(VOLUME, since, Version::GREATEST, from, 256);
+        let changes = changes.now_or_never().unwrap().unwrap();
+        changed += changes.runs.iter().map(|run| run.count).sum::<u64>();
+        next = changes.next;
+    }
+    println!(
+        "in sequence: lookups {} ns a block; what changed {} ns a changed block",
+        (looked_up - began).as_nanos() / u128::from(end),
+        (processor_time() - looked_up).as_nanos() / u128::from(changed),
     );
 }
 

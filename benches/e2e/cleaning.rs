@@ -19,7 +19,7 @@ const CLEANING_READS: u64 = 512;
 const PACE: u64 = 4000;
 
 /// Overwrites half a pool at random for `MINUTES` (1), in rounds of `duration`, and for `PACED_MINUTES` (0) more at a steady pace, then
-/// kills the node; prints two lines.
+/// kills the node; prints three lines.
 pub fn run(folder: &Path, duration: Duration) -> Result<(), Box<dyn Error>> {
     let mut target = gemeld::start(&folder.join(NAME), "gemeld")?;
     let case = CASES.iter().find(|case| case.name == "random-write-32").ok_or("the case has another name")?;
@@ -57,6 +57,7 @@ pub fn run(folder: &Path, duration: Duration) -> Result<(), Box<dyn Error>> {
         target.node.administer(&["volume", "set", "bench", "--iops", &PACE.to_string()]);
         operations += load::run(&target.portal, case, paced)?.operations;
     }
+    println!("{NAME}: the process took {} MiB at most", target.node.memory_bytes("VmHWM") >> 20);
     target.node.kill();
     let start = Instant::now();
     target.node.restart();

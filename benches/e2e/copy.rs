@@ -5,14 +5,13 @@ use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use gemel::disk::file::Allocation;
 use gemel::iscsi::initiator::{Command, LoginSettings};
 
-use crate::TARGET_CPU;
 use crate::load::{self, Portal};
 use crate::node::{Node, NodeSettings};
 use crate::process::Usage;
 use crate::session::Session;
+use crate::{TARGET_CPU, gemeld};
 
 /// Name on the command line.
 pub const NAME: &str = "copy";
@@ -26,16 +25,24 @@ const SEGMENTS: usize = 64;
 /// The most that a token stands for.
 const TOKEN_BYTES: u64 = 256 << 20;
 
-/// Copies 10 GiB by EXTENDED COPY, and 10 GiB by tokens as Windows does it, and prints a line for each.
+/// Copies 10 GiB by EXTENDED COPY, and 10 GiB by tokens as Windows does it, in a pool with its map in memory and in a large one;
+/// prints a line for each.
 pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
     // What is shared counts for each who has it, so the pool has to have the room; nothing is written there.
-    let settings = NodeSettings {
-        disk_bytes: (COPIES + 2) * SOURCE_BYTES,
-        allocation: Allocation::Sparse,
-        cpu: Some(TARGET_CPU),
-        ..NodeSettings::default()
-    };
-    let node = Node::start(&folder.join(NAME), settings);
+    for (pool, hole_bytes) in [("30 GiB", (COPIES + 1) * SOURCE_BYTES), ("16 TiB", gemeld::LARGE_DISK_BYTES)]
+    {
+        let before = gemeld::before().map(|program| (gemeld::BEFORE, Some(program)));
+        for (name, program) in [("gemeld", None)].into_iter().chain(before) {
+            println!("{NAME}: {name}, in a pool of {pool}");
+            let (disk_bytes, cpu) = (SOURCE_BYTES, Some(TARGET_CPU));
+            let settings = NodeSettings { program, disk_bytes, hole_bytes, cpu, ..NodeSettings::default() };
+            copy_at(&Node::start(tempfile::tempdir_in(folder)?.path(), settings))?;
+        }
+    }
+    Ok(())
+}
+
+fn copy_at(node: &Node) -> Result<(), Box<dyn Error>> {
     let size = |bytes: u64| format!("{}M", bytes >> 20);
     let portal = |target_name: String, bytes: u64| Portal {
         address: node.portals[0],

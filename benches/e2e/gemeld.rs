@@ -16,7 +16,12 @@ pub const PROTOCOL_ONLY: &str = "gemeld-memory";
 /// Another release's `gemeld`, which the environment names.
 pub const BEFORE: &str = "gemeld-before";
 
+/// Of each disk of a pool in which volumes may fill 16 TiB.
+pub const LARGE_DISK_BYTES: u64 = 7 << 40;
+
 const MERGE_BYTES: u64 = 3300 << 20;
+/// What of a large pool is written through beforehand; when its log goes beyond that, the file system is measured too.
+const LARGE_WRITTEN_BYTES: u64 = 12 << 30;
 
 /// A node with a volume.
 pub struct Gemeld {
@@ -36,10 +41,15 @@ pub fn start(folder: &Path, name: &'static str) -> Result<Gemeld, Box<dyn Error>
     let pool = std::env::var("POOL").unwrap_or_default();
     // What is kept for merging a map that is on the disks: little of a usual pool, and much of one that is as small as this.
     let for_merges = if pool.contains("map_memory") { MERGE_BYTES } else { 0 };
+    let (data_bytes, hole_bytes) = match std::env::var_os("LARGE") {
+        Some(_) => (LARGE_WRITTEN_BYTES, LARGE_DISK_BYTES),
+        // Twice the volume in data on three of four disks, so that cleaning has its usual room.
+        None => (VOLUME_BYTES * 2 + for_merges, 0),
+    };
     let settings = NodeSettings {
         program: (name == BEFORE).then(before).flatten(),
-        // Twice the volume in data on three of four disks, so that cleaning has its usual room.
-        disk_bytes: (VOLUME_BYTES * 2 + for_merges) / 3 / (1 << 20) * (1 << 20),
+        disk_bytes: data_bytes / 3 / (1 << 20) * (1 << 20),
+        hole_bytes,
         allocation: Allocation::Preallocated,
         cpu: std::env::var_os("ANY_CPU").is_none().then_some(TARGET_CPU),
         memory_pool: (name == PROTOCOL_ONLY).then_some(VOLUME_BYTES * 2),

@@ -8,8 +8,8 @@
 //!
 //! Arguments are parts of names: `random-write tgtd` runs the cases with such a name against the
 //! targets with such a name; `copy` and `cleaning` are measurements of their own. `SECONDS` (2) and `ROUNDS` (3) set the length,
-//! `BEFORE` the path of another release's `gemeld` to compare with, `ANY_CPU=1` lets `gemeld` run on all processors, and
-//! `POOL` what else stands in `[pool]` of `gemeld`'s configuration, such as `spin_us = 0`.
+//! `BEFORE` the path of another release's `gemeld` to compare with, `ANY_CPU=1` lets `gemeld` run on all processors,
+//! `LARGE=1` gives it a pool of 16 TiB, most of it a hole, and `POOL` says what else stands in `[pool]` of `gemeld`'s configuration, such as `spin_us = 0`.
 
 mod case;
 mod cleaning;

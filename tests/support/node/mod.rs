@@ -20,6 +20,8 @@ pub struct NodeSettings {
     pub disks: usize,
     pub disk_bytes: u64,
     pub allocation: Allocation,
+    /// Bytes that each disk has behind these, as a hole.
+    pub hole_bytes: u64,
     /// Bytes of a pool in memory instead of disks.
     pub memory_pool: Option<u64>,
     /// CPU that it is kept on.
@@ -40,6 +42,7 @@ impl Default for NodeSettings {
             disk_bytes: 128 << 20,
             // A flush of a sparse file waits for the file system's journal, and so for everybody else's writes.
             allocation: Allocation::Preallocated,
+            hole_bytes: 0,
             memory_pool: None,
             cpu: None,
             pool: String::new(),
@@ -89,6 +92,12 @@ impl Node {
             for disk in &disks {
                 create(disk, node.settings.disk_bytes, node.settings.allocation)
                     .expect("a disk can be created");
+                let length = node.settings.disk_bytes + node.settings.hole_bytes;
+                File::options()
+                    .write(true)
+                    .open(disk)
+                    .and_then(|file| file.set_len(length))
+                    .expect("it can grow");
             }
             let output = node.gemeld().args(["format", "--force"]).output().expect("gemeld can be run");
             assert!(output.status.success(), "gemeld format: {}", text_of(&output));
