@@ -6,6 +6,7 @@ use super::super::mutant::{self, Mutant};
 use super::world::{Totals, run};
 use super::{by_hand, healing, pair, snapshots};
 use crate::sim::mutant_search::{self as search, Found};
+use crate::sim::store_world::TREE_SEEDS;
 
 fn seeds(default: u64) -> u64 {
     search::seeds().unwrap_or(default)
@@ -13,9 +14,18 @@ fn seeds(default: u64) -> u64 {
 
 #[test]
 fn random_lives_of_a_pair_lose_nothing() {
+    lives_lose_nothing(0, 300);
+}
+
+#[test]
+fn random_lives_of_a_pair_lose_nothing_with_the_maps_on_the_disks() {
+    lives_lose_nothing(TREE_SEEDS, 60);
+}
+
+fn lives_lose_nothing(first: u64, count: u64) {
     let mut all = Totals::default();
-    let first = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(0);
-    for seed in first..first + seeds(300) {
+    let first = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(first);
+    for seed in first..first + seeds(count) {
         let (totals, _) = run(seed).unwrap_or_else(|problem| panic!("{problem}"));
         all.writes += totals.writes;
         all.reads += totals.reads;

@@ -136,7 +136,7 @@ impl Cluster {
         let cluster = Rc::new(Self {
             clock: executor.world("around"),
             executor,
-            rooms: std::array::from_fn(|member| Room::new(member, &random)),
+            rooms: std::array::from_fn(|member| Room::new(member, seed, &random)),
             network: Network::default(),
             oracle: Oracle::default(),
             reservations: Reservations::default(),

@@ -91,7 +91,7 @@ impl Mutant {
                 Some(|| scenarios::try_scenario(1, scenarios::several_schedules))
             }
             Self::Volume(volume::Mutant::RestoreTrustsVersions) => {
-                Some(|| scenarios::try_scenario(1, scenarios::a_rollback_over_a_resync))
+                Some(|| scenarios::try_scenario(1, scenarios::a_resync_that_passes_a_rollback))
             }
             Self::Volume(volume::Mutant::WindowBegunAnew) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_window_through_a_failover))
@@ -158,7 +158,7 @@ fn every_mutant_is_found() {
 }
 
 /// Those that a scenario or a few seeds find.
-const QUICK: [&str; 25] = [
+const QUICK: [&str; 26] = [
     "pair TakeOverWithoutPromise",
     "pair BeginAlone",
     "pair GoOnAlone",
@@ -182,6 +182,7 @@ const QUICK: [&str; 25] = [
     "pair ReadWithoutPermit",
     "pair ServeAfterFollow",
     "volume GroupNotHeld",
+    "volume RestoreTrustsVersions",
     "volume WindowBegunAnew",
     "volume MomentsDroppedNewestFirst",
 ];

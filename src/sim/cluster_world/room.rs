@@ -25,6 +25,7 @@ use crate::sim::executor::World;
 use crate::sim::fault::{Effect, Fault};
 use crate::sim::medium::SimulatedMedium;
 use crate::sim::random::Random;
+use crate::sim::store_world::plan::options_in_a_pair;
 use crate::store::{Store, StoreOptions};
 use crate::volume::snapshot::SnapshotRecord;
 
@@ -38,6 +39,7 @@ pub(super) struct Room {
     pub clock: Clock,
     pub was_started: Cell<bool>,
     /// Disks have a pool.
+    options: StoreOptions,
     is_formatted: Cell<bool>,
     has_disks: Cell<bool>,
     stalled_until: Cell<Instant>,
@@ -84,13 +86,14 @@ pub(super) struct Data {
 }
 
 impl Room {
-    pub(super) fn new(member: usize, random: &Random) -> Self {
+    pub(super) fn new(member: usize, seed: u64, random: &Random) -> Self {
         let medium =
             |disk| SimulatedMedium::new(&format!("{}{disk}", NAMES[member]), DISK_BYTES, random.next());
         Self {
             media: if member == WITNESS { Vec::new() } else { (0..DISKS).map(medium).collect() },
             file: File::new(random),
             clock: Clock::new(random),
+            options: options_in_a_pair(seed, random),
             was_started: Cell::new(false),
             is_formatted: Cell::new(false),
             has_disks: Cell::new(true),
@@ -172,7 +175,8 @@ impl Room {
         };
         if !self.is_formatted.get() {
             let options = FormatOptions {
-                segment_bytes: Some(1 << 20),
+                // Tables take segments of their own.
+                segment_bytes: Some(if self.options.map_memory_bytes == 0 { 1 << 17 } else { 1 << 20 }),
                 overwrite_foreign: true,
                 ..FormatOptions::default()
             };
@@ -183,12 +187,7 @@ impl Room {
         let sink = Rc::new(|_| {});
         let opened = Array::open(disks(), world.clone(), BufferPool::new(1 << 20), sink.clone()).await;
         let (array, _) = opened.map_err(|error| format!("open: {error}"))?;
-        let options = StoreOptions {
-            checkpoint_log_bytes: 1 << 18,
-            forget_holes_through: Version::default(),
-            ..StoreOptions::default()
-        };
-        let opened = Store::open(array, world.clone(), options, sink).await;
+        let opened = Store::open(array, world.clone(), self.options.clone(), sink).await;
         let (store, _) = opened.map_err(|error| format!("open: {error}"))?;
         self.is_formatted.set(true);
         Ok(store)

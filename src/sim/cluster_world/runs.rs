@@ -19,6 +19,7 @@ use crate::base::runtime::{Instant, Runtime};
 use crate::base::units::{BlockAddress, VolumeId};
 use crate::disk::{DiskErrorKind, Operation};
 use crate::sim::fault::{Effect, Fault, Frequency};
+use crate::sim::store_world::TREE_SEEDS;
 use crate::store::interface::BlockStore;
 
 /// No run takes longer.
@@ -443,6 +444,8 @@ fn random_lives_of_the_cluster_lose_nothing() {
         Some(seed) => (seed, 1),
         None => (number("FIRST").unwrap_or(1), number("SEEDS").unwrap_or(CI_SEEDS)),
     };
+    // Pools of a usual size have their maps on their disks: so have those of two lives in seven, unless seeds are named.
+    let is_mixed = number("SEED").or(number("FIRST")).is_none();
     let (next, all, failed) = (AtomicU64::new(first), Mutex::new(Met::new()), Mutex::new(Vec::new()));
     let work = || {
         loop {
@@ -450,6 +453,7 @@ fn random_lives_of_the_cluster_lose_nothing() {
             if seed >= first + count {
                 return;
             }
+            let seed = if is_mixed && seed % 7 < 2 { seed + TREE_SEEDS } else { seed };
             if let Some((_, why)) = OPEN.iter().find(|(open, _)| *open == seed && count > 1) {
                 println!("seed {seed}: skipped, it fails and is not understood yet: {why}");
                 continue;
@@ -490,7 +494,7 @@ const CI_SEEDS: u64 = 1200;
 
 #[test]
 fn a_life_of_the_cluster_is_the_same_twice() {
-    for seed in 1..4 {
+    for seed in [1, 2, 3, TREE_SEEDS] {
         assert_eq!(run(seed).unwrap().1, run(seed).unwrap().1);
     }
 }

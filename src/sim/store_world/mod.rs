@@ -16,7 +16,7 @@ mod lost_batch;
 mod mutants;
 mod oracle;
 mod past;
-mod plan;
+pub(crate) mod plan;
 mod report;
 mod rollback;
 mod scrub;
@@ -72,7 +72,7 @@ pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
     plan.defragments = theme != Theme::WritesOnly && seed % 3 == 1;
     plan.encrypts = seed & ENCRYPTED_SEEDS != 0;
     if seed & TREE_SEEDS != 0 {
-        plan::small_tree(&mut plan, &random);
+        plan::with_tree(&mut plan, &random);
     }
     let pool = PoolUnderTest::new(plan, &random);
     let limit = executor_sleep(&executor, LONGEST_RUN);

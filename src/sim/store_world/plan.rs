@@ -169,10 +169,15 @@ impl Plan {
     }
 }
 
-/// A tree that flushes and merges all the time, in segments for it.
-pub(super) fn small_tree(plan: &mut Plan, random: &Random) {
+/// Gives the pool a tree, and segments for it.
+pub(super) fn with_tree(plan: &mut Plan, random: &Random) {
     plan.segments = (plan.segments - 14) * 84 / 78 + 14 + 49;
-    plan.tree = Some(TreeOptions {
+    plan.tree = Some(small_tree(random));
+}
+
+/// A tree that flushes and merges all the time.
+fn small_tree(random: &Random) -> TreeOptions {
+    TreeOptions {
         memtable_statements: 16 + random.index(400),
         block_rows: [64, 2048][random.index(2)],
         // At times a merge takes several turns.
@@ -184,7 +189,21 @@ pub(super) fn small_tree(plan: &mut Plan, random: &Random) {
         cache_bytes: random.index(20) << 12,
         index_bytes: random.index(20) << 10,
         mixed_regions: 16 + random.index(4),
-    });
+    }
+}
+
+/// The store of a node of a pair in the life with this seed: from [`super::TREE_SEEDS`] on its map is on its disks.
+#[cfg(test)]
+pub(crate) fn options_in_a_pair(seed: u64, random: &Random) -> crate::store::StoreOptions {
+    let mut options = crate::store::StoreOptions {
+        checkpoint_log_bytes: 1 << 18,
+        forget_holes_through: Default::default(),
+        ..Default::default()
+    };
+    if seed & super::TREE_SEEDS != 0 {
+        (options.map_memory_bytes, options.tree) = (0, small_tree(random));
+    }
+    options
 }
 
 /// Lets something go wrong with one disk, for the life that begins. `beyond` is for disks that are

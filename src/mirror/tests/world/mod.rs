@@ -30,6 +30,7 @@ use crate::sim::disk::SimulatedDisk;
 use crate::sim::executor::{Executor, World};
 use crate::sim::medium::SimulatedMedium;
 use crate::sim::random::Random;
+use crate::sim::store_world::plan::options_in_a_pair;
 use crate::store::interface::{BlockStore, ChangeLog};
 use crate::store::space::SpaceRule;
 use crate::store::{Store, StoreOptions};
@@ -95,6 +96,7 @@ struct Cluster {
 
 struct Site {
     media: Vec<Rc<SimulatedMedium>>,
+    options: StoreOptions,
     /// Durable.
     promised: Cell<u32>,
     life: RefCell<Option<Rc<Life>>>,
@@ -112,7 +114,7 @@ fn name(node: usize) -> NodeName {
 pub(super) fn run(seed: u64) -> Result<(Totals, u64), String> {
     let executor = Executor::new(seed);
     let random = Random::new(seed ^ 0x3177);
-    let cluster = Cluster::new(&random);
+    let cluster = Cluster::new(seed, &random);
     let outcome = executor.block_on(cluster.clone().live(&executor));
     let outcome = outcome.map_err(|stuck| format!("seed {seed}: {stuck}"))?;
     let outcome = cluster.problem.take().map_or(outcome, Err);
@@ -131,11 +133,12 @@ pub(super) fn run(seed: u64) -> Result<(Totals, u64), String> {
 }
 
 impl Cluster {
-    fn new(random: &Random) -> Rc<Self> {
+    fn new(seed: u64, random: &Random) -> Rc<Self> {
         let site = |node: usize| Site {
             media: (0..2)
                 .map(|disk| SimulatedMedium::new(&format!("{node}{disk}"), 17 << 20, random.next()))
                 .collect(),
+            options: options_in_a_pair(seed, random),
             promised: Cell::new(0),
             life: RefCell::default(),
         };
@@ -360,12 +363,10 @@ impl Cluster {
         let sink = Rc::new(|_| {});
         let opened = Array::open(disks(&world), world.clone(), BufferPool::new(1 << 20), sink.clone()).await;
         let (array, _) = opened.map_err(|error| format!("open: {error}"))?;
-        let forget_holes_through = match mutant::is(Mutant::HolesForgotten) {
-            true => StoreOptions::default().forget_holes_through,
-            false => Version::default(),
-        };
-        let options =
-            StoreOptions { checkpoint_log_bytes: 1 << 18, forget_holes_through, ..StoreOptions::default() };
+        let mut options = self.sites[node].options.clone();
+        if mutant::is(Mutant::HolesForgotten) {
+            options.forget_holes_through = Version::GREATEST;
+        }
         let opened = Store::open(array, world.clone(), options, sink).await;
         let (store, _) = opened.map_err(|error| format!("open: {error}"))?;
         if is_new {

@@ -26,7 +26,7 @@ pub(super) use self::failover::{
 pub(super) use self::groups::a_group_of_both_nodes;
 pub(super) use self::lives::{epochs_handed_to_former_lives, epochs_of_former_lives};
 pub(super) use self::moments::{a_crash_while_moments_are_dropped, a_window_through_a_failover};
-pub(super) use self::rollback::{a_kept_state_in_a_rollback, a_rollback_over_a_resync};
+pub(super) use self::rollback::{a_kept_state_in_a_rollback, a_resync_that_passes_a_rollback};
 pub(super) use self::schedules::{schedules_and_clocks_that_jump, several_schedules};
 pub(super) use self::snapshots::{
     a_protected_snapshot_and_a_force, a_protected_snapshot_and_a_force_in_a_resync,

@@ -100,8 +100,7 @@ fn a_rollback_races_a_failover() {
 }
 
 /// A replica that was away is brought up to date in the middle of a rollback, takes over, and its former primary returns.
-/// What one of them has got as a copy the other one has from the rollback.
-pub(in super::super) async fn a_rollback_over_a_resync(cluster: Rc<Cluster>) {
+async fn a_rollback_over_a_resync(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     fill(&one, P, 8).await;
     let first = cluster.take_snapshot(VOLUME).await.unwrap();
@@ -139,6 +138,34 @@ fn a_resync_in_the_middle_of_a_rollback_leaves_both_the_same() {
         try_scenario(seed, a_rollback_over_a_resync)
             .unwrap_or_else(|problem| panic!("seed {seed}: {problem}"));
     }
+}
+
+/// A resync passes a rollback that stands still. What the replica has got as copies, newer than the mark, the primary shows
+/// only by the mark; the replica takes over and drops that.
+pub(in super::super) async fn a_resync_that_passes_a_rollback(cluster: Rc<Cluster>) {
+    let one = host(&cluster, 0);
+    fill(&one, P, 8).await;
+    let first = cluster.take_snapshot(VOLUME).await.unwrap();
+    for block in (900..1100).chain(40..600).step_by(8) {
+        assert!(one.write(P, (block * 8, 64)).await);
+    }
+    lose_replica(&cluster).await;
+    assert!(one.write(P, (1504 * 8, 64)).await);
+    assert!(cluster.roll_back(VOLUME, first).await);
+    let held = cluster.served(VOLUME).unwrap().volume.hold(900..1100).await;
+    cluster.start(S).unwrap();
+    until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
+    assert!(is_rolling_back(&cluster));
+    cluster.crash(P);
+    drop(held);
+    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    cluster.until_restored(VOLUME).await.unwrap();
+    heals_rolled_back(&cluster).await;
+}
+
+#[test]
+fn what_a_resync_has_copied_is_rolled_back_on_both() {
+    scenario(a_resync_that_passes_a_rollback);
 }
 
 /// The replica is away while the volume is rolled back and that ends; it is brought up to date without the mark.
