@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use crate::rpc::in_room;
 use crate::rpc::json::name;
 use crate::rpc::management::{
     AccessEntry, AloneVolume, Cluster, Disk, DiskState, Event, Health, HostGroup, JoinToken, Node, NodeState,
@@ -37,7 +38,7 @@ pub fn status(status: &Status) -> String {
     page.push_str("\nNodes\n");
     page.push_str(&nodes(&status.nodes));
     if let Some(witness) = &status.witness {
-        let room = if witness.room.is_empty() { String::new() } else { format!(" ({})", witness.room) };
+        let room = in_room(&witness.room);
         let _ = writeln!(page, "\nWitness: {}{room}", name::<WitnessState>(witness.state));
     }
     page.push_str("\nPools\n");

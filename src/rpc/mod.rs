@@ -136,6 +136,12 @@ pub fn client(channel: Channel) -> ManagementClient<Channel> {
     ManagementClient::new(channel).max_decoding_message_size(MOST_ANSWER_BYTES)
 }
 
+/// What stands behind a member's name to say where it is: ` (attic)`, and nothing while its room has no name.
+#[must_use]
+pub fn in_room(room: &str) -> String {
+    if room.is_empty() { String::new() } else { format!(" ({room})") }
+}
+
 /// Some 60 volumes with all the snapshots that they may have, under long names.
 const MOST_ANSWER_BYTES: usize = 64 << 20;
 

@@ -6,6 +6,7 @@ use std::fmt::Write;
 use super::page::escape;
 use super::words::Words;
 use crate::daemon::control::attention::Kind;
+use crate::rpc::in_room;
 use crate::rpc::management::{DiskState, Node, NodeState, PoolState, Status, VolumeState};
 
 /// Width of the picture, in its own units.
@@ -52,7 +53,7 @@ pub fn draw(status: &Status, words: &Words) -> String {
             mark(is_there)
         );
         shapes += &room([WIDTH / 2 + 70, 35], "start", &witness.room);
-        told.push(format!("{}{} {}", words.witness, in_room(&witness.room), said(is_there, words)));
+        told.push(format!("{}{} {}", words.witness, in_room(&escape(&witness.room)), said(is_there, words)));
     }
     if nodes.len() == 2 {
         let is_mirrored = status.volumes.iter().all(|volume| volume.state() == VolumeState::InSync);
@@ -112,7 +113,7 @@ pub fn draw(status: &Status, words: &Words) -> String {
             );
         }
         shapes += &room([center(index, nodes.len()), TOP + height + 18], "middle", &node.room);
-        told.push(format!("{} {name}{} {}", words.node, in_room(&node.room), said(is_there, words)));
+        told.push(format!("{} {name}{} {}", words.node, in_room(&escape(&node.room)), said(is_there, words)));
     }
     format!(
         "<svg class=\"picture\" role=\"img\" aria-label=\"{}\" viewBox=\"0 0 {WIDTH} {}\">{shapes}</svg>",
@@ -132,11 +133,6 @@ fn room([x, y]: [u32; 2], anchor: &str, name: &str) -> String {
     }
     let (shown, name) = (escape(&shown), escape(name));
     format!("<text x=\"{x}\" y=\"{y}\" text-anchor=\"{anchor}\">{shown}<title>{name}</title></text>")
-}
-
-/// The same for those who have the picture read to them.
-fn in_room(name: &str) -> String {
-    if name.is_empty() { String::new() } else { format!(" ({})", escape(name)) }
 }
 
 /// The middle of a node.

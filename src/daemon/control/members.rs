@@ -11,6 +11,7 @@ use crate::cluster::state::node::KeyFingerprint;
 use crate::cluster::state::volume::VolumeRecord;
 use crate::cluster::state::{Command, ControlState};
 use crate::peer::quorum::{PeerStatus, QuorumStatus};
+use crate::rpc::in_room;
 use crate::rpc::management as messages;
 use crate::rpc::management::{NodeState, Severity, WitnessState};
 
@@ -295,10 +296,7 @@ impl Control {
         for peer in peers {
             let (kind, name) = (peer.kind, &peer.name);
             if !peer.is_reachable {
-                let room = match self.machine.read(|state| room(state, name)) {
-                    room if room.is_empty() => room,
-                    room => format!(" ({room})"),
-                };
+                let room = in_room(&self.machine.read(|state| room(state, name)));
                 let consequence = match view.has_majority() {
                     true => "while it is gone, the loss of another member stops all changes",
                     false => "it is needed for a majority",
