@@ -175,6 +175,9 @@ fn the_console_does_what_is_done_daily() {
     wait_until("the picture shows which one", || picture(browser) == drawn);
     browser.keep_screenshot("one-node");
     nobody_loses_his_place(browser);
+    visit.goto("/?lang=fr");
+    let matter = format!("toutes les données, le nœud {lost} est injoignable");
+    wait_until("the matter is said in French", || browser.text().contains(&matter));
     pair.demo.interrupt();
 }
 

@@ -368,6 +368,30 @@ fn a_script_is_told_what_is_wrong_with_its_request() {
     assert!(script.ask("DELETE", "/api/v1/volumes", None).head.contains("allow: GET, POST"));
 }
 
+/// Volume `data` was made, and this disk taken out of service.
+fn the_node_is_heard_in_french(mut web: Web, disk: &str) {
+    web.headers.push(("Accept-Language".to_owned(), "fr".to_owned()));
+    let first = web.get("/").body;
+    for part in [
+        "du nœud a est hors service : il a été mis hors service par l’administrateur",
+        &format!("puis : gemel disk replace {disk} PATH"),
+    ] {
+        assert!(first.contains(part), "{part} in {first}");
+    }
+    assert!(!first.contains("<span lang=\"en\">"), "{first}");
+    web.act("/volumes", "create_volume", &[("name", "data"), ("size_bytes", "64M")]);
+    assert_eq!(web.notice("/volumes"), "un volume nommé data existe déjà : choisir un autre nom");
+    web.act("/volumes", "create_volume", &[("name", "more"), ("size_bytes", "<b>")]);
+    let refused = web.notice("/volumes");
+    assert!(refused.contains("&quot;&lt;b&gt;&quot; n’est pas une taille"), "{refused}");
+    for search in ["data+cr%C3%A9%C3%A9", "data+CREE", "data+created"] {
+        let events = web.get(&format!("/events?search={search}")).body;
+        assert!(events.contains("le volume data de 64M a été créé"), "{search}: {events}");
+        assert!(!events.contains("hors service") && !events.contains("was created"), "{search}: {events}");
+    }
+    assert!(!web.get("/events?search=data+cree&lang=en").body.contains("was created"));
+}
+
 #[test]
 fn pages_are_whole_in_both_languages_and_need_nothing_from_elsewhere() {
     let mut service = Service::serving();
@@ -397,10 +421,6 @@ fn pages_are_whole_in_both_languages_and_need_nothing_from_elsewhere() {
         let french = web.get(&format!("{page}?lang=fr")).body;
         assert!(french.contains(word), "{page}: {french}");
     }
-    // What stays English says so.
-    web.act("/volumes", "create_volume", &[("name", "data"), ("size_bytes", "64M")]);
-    let refused = web.get("/volumes?lang=fr").body;
-    assert!(refused.contains("role=\"alert\" lang=\"en\""), "{refused}");
     let first = web.get("/").body;
     assert!(first.contains("iqn.2026-11.io.gemel:test:data") && first.contains("Yes, with full redundancy."));
     assert!(first.contains("Activity of node a, last hour"), "{first}");
@@ -414,6 +434,7 @@ fn pages_are_whole_in_both_languages_and_need_nothing_from_elsewhere() {
     assert!(!web.get("/disks").body.contains(&disk), "it can't be taken out once more");
     let body = web.get("/").body;
     assert!(body.contains("Yes, but a pool has lost a disk.") && body.contains("Yes: see below."), "{body}");
+    the_node_is_heard_in_french(web.clone(), &disk);
 
     // Figures may be closed to everybody who has no token.
     service.extra = "open_metrics = \"nobody\"\n".into();

@@ -87,10 +87,8 @@ pub struct Session {
 pub struct Notice {
     /// Whether it was done.
     pub is_done: bool,
-    /// What there is to say.
-    pub text: String,
-    /// In which language that is, as HTML names it.
-    pub language: &'static str,
+    /// What there is to say, escaped already: parts of it may be marked as of another language.
+    pub html: String,
 }
 
 /// Why somebody was not let in.

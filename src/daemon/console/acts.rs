@@ -5,10 +5,12 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
+use maud::{Markup, html};
 use serde_json::{Map, Value};
 use tonic::Request;
 
 use super::Console;
+use super::html::{cell, said};
 use super::visitor::{Fields, Member};
 use super::volume_pages::snapshots_of;
 use super::words::Language;
@@ -33,7 +35,6 @@ pub async fn act(
     let Some(description) = schema::call(&call).filter(|_| Calls::has(&call)) else {
         return StatusCode::NOT_FOUND.into_response();
     };
-    // A refusal of the node's own is in English.
     let done = match schema::read(description.request, fields.request()) {
         Ok(request) => {
             let is_loss = is_loss(&console, &call, &request).await;
@@ -43,23 +44,23 @@ pub async fn act(
                         Language::English => format!("Nothing was done: {name} has to be typed back."),
                         Language::French => format!("Rien n’a été fait : il faut saisir {name}."),
                     };
-                    Err((text, language))
+                    Err(cell(text))
                 }
                 None => {
                     let answer =
                         console.calls.call(session.actor.clone(), &call, Value::Object(request)).await;
-                    answer.map_err(|refusal| (refusal.message().to_owned(), Language::English))
+                    answer.map_err(|refusal| said(language, refusal.message()))
                 }
             }
         }
-        Err(error) => Err((error.to_string(), Language::English)),
+        Err(error) => Err(said(language, &error.to_string())),
     };
     let is_done = done.is_ok();
-    let (text, language) = match done {
-        Ok(answer) => (told(&call, &answer, language), language),
+    let text = match done {
+        Ok(answer) => told(&call, &answer, language),
         Err(refused) => refused,
     };
-    console.accounts.say(&session, Notice { is_done, text, language: language.words().code });
+    console.accounts.say(&session, Notice { is_done, html: text.into_string() });
     Redirect::to(back(fields.get("back"), is_done)).into_response()
 }
 
@@ -135,23 +136,23 @@ fn unconfirmed<'a>(
 }
 
 /// What is said of what was done. Secrets that are shown once are in it.
-fn told(call: &str, answer: &Value, language: Language) -> String {
+fn told(call: &str, answer: &Value, language: Language) -> Markup {
     let text = |field: &str| answer[field].as_str().unwrap_or_default();
     let once = language.say("Shown only now:", "Affiché une seule fois :");
     match call {
-        "create_api_token" | "create_join_token" => format!("{once} {}", text("token")),
+        "create_api_token" | "create_join_token" => cell(format!("{once} {}", text("token"))),
         "add_user" | "set_password" if !text("link").is_empty() => {
-            format!("{once} {}{}", answer["consoles"][0].as_str().unwrap_or_default(), text("link"))
+            cell(format!("{once} {}{}", answer["consoles"][0].as_str().unwrap_or_default(), text("link")))
         }
-        "test_alerts" => {
-            let tests = answer["tests"].as_array().into_iter().flatten().map(|test| {
-                let error = test["error"].as_str().unwrap_or_default();
-                let result = if error.is_empty() { language.say("delivered", "délivré") } else { error };
-                format!("{}: {result}", test["name"].as_str().unwrap_or_default())
-            });
-            tests.collect::<Vec<_>>().join("; ")
-        }
-        _ => language.say("Done.", "C’est fait.").to_owned(),
+        "test_alerts" => html! {
+            @for (place, test) in answer["tests"].as_array().into_iter().flatten().enumerate() {
+                @let error = test["error"].as_str().unwrap_or_default();
+                @if place > 0 { (language.say("; ", " ; ")) }
+                (test["name"].as_str().unwrap_or_default()) (language.say(": ", " : "))
+                @if error.is_empty() { (language.say("delivered", "délivré")) } @else { (said(language, error)) }
+            }
+        },
+        _ => cell(language.say("Done.", "C’est fait.")),
     }
 }
 

@@ -9,8 +9,8 @@ use tonic::Request;
 
 use super::Console;
 use super::html::{
-    Form, View, cell, check, choice, day, english, failed, hidden, secret, suggested, suggestions, table,
-    text, time,
+    Form, View, cell, check, choice, day, failed, hidden, said, secret, suggested, suggestions, table, text,
+    time,
 };
 use super::sign_in::roles;
 use super::visitor::Member;
@@ -30,7 +30,7 @@ pub async fn disks(State(console): State<Console>, Member { session, language }:
     let view = View { console: &console, session: &session, language };
     let pools = match console.calls.status().await {
         Ok(status) => status.pools,
-        Err(refusal) => return failed(&refusal),
+        Err(refusal) => return failed(language, &refusal),
     };
     let pools = join_all(pools.into_iter().map(|pool| with_unused_disks(&console, pool))).await;
     let main = html! { @for pool in &pools { (pool_part(view, pool)) } };
@@ -188,8 +188,8 @@ fn disk_row(view: View<'_>, pool: &Pool, disk: &Disk) -> Vec<Markup> {
         cell(size(disk.size_bytes)),
         html! { (disk.path) @if disk.encrypted { " (" (view.say("encrypted", "chiffré")) ")" } },
         cell(errors.to_string()),
-        html! { (health(view, &disk.health)) @if !disk.health_detail.is_empty() { ": " (english(&disk.health_detail)) } },
-        english(&disk.reason),
+        html! { (health(view, &disk.health)) @if !disk.health_detail.is_empty() { (view.say(": ", " : ")) (said(view.language, &disk.health_detail)) } },
+        said(view.language, &disk.reason),
         act,
     ]
 }
@@ -238,7 +238,7 @@ pub async fn nodes(State(console): State<Console>, Member { session, language }:
     let view = View { console: &console, session: &session, language };
     let (status, cluster) = match console.calls.status().await {
         Ok(status) => (status, console.control.cluster()),
-        Err(refusal) => return failed(&refusal),
+        Err(refusal) => return failed(language, &refusal),
     };
     let members = cluster.members.iter().map(|member| {
         let reached = if member.reachable { "✓" } else { "✕" };
@@ -250,7 +250,7 @@ pub async fn nodes(State(console): State<Console>, Member { session, language }:
             cell(reached),
             cell(votes),
             cell(&member.version),
-            english(&member.reason),
+            said(view.language, &member.reason),
         ]
     });
     let members: Vec<_> = members.collect();

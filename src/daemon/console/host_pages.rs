@@ -107,7 +107,7 @@ pub async fn hosts(State(console): State<Console>, Member { session, language }:
     let (listed, status) = tokio::join!(console.calls.look().list_access(wanted), console.calls.status());
     let entries = match listed {
         Ok(listed) => listed.into_inner().entries,
-        Err(refusal) => return failed(&refusal),
+        Err(refusal) => return failed(language, &refusal),
     };
     let rows = entries.iter().map(|entry| {
         let chap = if entry.chap { view.say("yes", "oui") } else { view.say("no", "non") };

@@ -5,6 +5,7 @@ use axum::response::{IntoResponse, Response};
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 
 use super::Console;
+use super::french::{self, Piece};
 use super::visitor::FORM_KEY;
 use super::words::Language;
 use crate::cluster::state::user::Role;
@@ -125,7 +126,7 @@ impl View<'_> {
 
     fn notice(&self, notice: &Notice) -> Markup {
         let class = if notice.is_done { "notice good" } else { "notice bad" };
-        html! { p class=(class) role=(if notice.is_done { "status" } else { "alert" }) lang=(notice.language) { (notice.text) } }
+        html! { p class=(class) role=(if notice.is_done { "status" } else { "alert" }) { (PreEscaped(&notice.html)) } }
     }
 
     /// A form, where who looks may do what it does.
@@ -259,11 +260,18 @@ pub fn cell(text: impl AsRef<str>) -> Markup {
     html! { (text.as_ref()) }
 }
 
-/// What a node says in its own words, for who reads the page in another language.
-pub fn english(text: impl AsRef<str>) -> Markup {
-    match text.as_ref() {
-        "" => html! {},
-        text => html! { span lang="en" { (text) } },
+/// What a node says, in the reader's language. What stays English on a French page is marked as that.
+pub fn said(language: Language, sentence: &str) -> Markup {
+    if language == Language::English {
+        return cell(sentence);
+    }
+    html! {
+        @for piece in french::translate(sentence) {
+            @match piece {
+                Piece::French(text) => { (text) }
+                Piece::English(text) => { span lang="en" { (text) } }
+            }
+        }
     }
 }
 
@@ -281,6 +289,10 @@ pub fn day(unix_ms: u64) -> Markup {
 }
 
 /// A page that could not be made.
-pub fn failed(status: &tonic::Status) -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, status.message().to_owned()).into_response()
+pub fn failed(language: Language, status: &tonic::Status) -> Response {
+    let text = match language {
+        Language::English => status.message().to_owned(),
+        Language::French => french::plain(status.message()),
+    };
+    (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
 }

@@ -9,17 +9,17 @@ use maud::{Markup, html};
 use serde::Deserialize;
 use tonic::{Request, Status};
 
-use super::Console;
-use super::html::{Form, View, cell, choice, failed, hidden, secret, table, text, time};
+use super::html::{Form, View, cell, choice, failed, hidden, said, secret, table, text, time};
 use super::visitor::Member;
 use super::words::Language;
+use super::{Console, french};
 use crate::cluster::state::user::Role;
 use crate::rpc::json::name as word;
 use crate::rpc::management::management_server::Management;
 use crate::rpc::management::{Alert, Event, ListAlertsRequest, Severity, StreamEventsRequest};
 
 /// What is looked for among events.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct EventQuery {
     /// Words that all have to be in it, in any order and case.
@@ -35,14 +35,22 @@ pub struct EventQuery {
 }
 
 impl EventQuery {
-    /// Those that are looked for, newest first.
+    /// Those that are looked for, newest first. Words are found in English, and in the reader's language.
     ///
     /// # Errors
     /// When another node is meant that cannot be asked.
-    pub async fn find(&self, console: &Console) -> Result<Vec<Event>, Status> {
+    pub async fn find(&self, console: &Console, language: Language) -> Result<Vec<Event>, Status> {
+        let (query, all) = (self.clone(), self.all(console).await?);
+        // Translating a whole log takes longer than the control thread may be held up.
+        let found = tokio::task::spawn_blocking(move || query.among(all.into_iter().rev(), language));
+        found.await.map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// All of the node that is meant, oldest first.
+    async fn all(&self, console: &Console) -> Result<Vec<Event>, Status> {
         if self.node.is_empty() || self.node == console.control.node().as_str() {
             let own = console.log.after(0, usize::MAX);
-            return Ok(self.among(own.into_iter().rev().map(Event::from)));
+            return Ok(own.into_iter().map(Event::from).collect());
         }
         let all = StreamEventsRequest { limit: u32::MAX, follow: false, node: self.node.clone() };
         let asked = async {
@@ -51,24 +59,45 @@ impl EventQuery {
         };
         let answered = tokio::time::timeout(LONGEST_LOOK, asked).await;
         let late = |_| Status::deadline_exceeded(format!("node {} does not answer", self.node));
-        Ok(self.among(answered.map_err(late)??.into_iter().rev()))
+        answered.map_err(late)?
     }
 
-    fn among(&self, newest_first: impl Iterator<Item = Event>) -> Vec<Event> {
-        let words: Vec<String> = self.search.split_whitespace().map(str::to_lowercase).collect();
+    fn among(&self, newest_first: impl Iterator<Item = Event>, language: Language) -> Vec<Event> {
+        let words: Vec<String> = self.search.split_whitespace().map(as_typed).collect();
         let least = match self.severity.as_str() {
             "error" => Severity::Error,
             "warning" => Severity::Warning,
             _ => Severity::Unspecified,
         };
+        let has_words = |event: &Event| {
+            let mut text = format!("{} {} {} ", event.kind, event.message, event.evidence.join(" "));
+            if language == Language::French {
+                text += &french::plain(&event.message);
+            }
+            let text = as_typed(&text);
+            words.iter().all(|word| text.contains(word))
+        };
         let is_wanted = |event: &Event| {
-            let text = format!("{} {} {}", event.kind, event.message, event.evidence.join(" "));
-            let text = text.to_lowercase();
             let is_earlier = self.before == 0 || event.sequence < self.before;
-            is_earlier && event.severity() >= least && words.iter().all(|word| text.contains(word))
+            is_earlier && event.severity() >= least && (words.is_empty() || has_words(event))
         };
         newest_first.filter(is_wanted).take(self.limit.unwrap_or(PAGE).min(MOST)).collect()
     }
+}
+
+/// A text as it is typed in haste: without capitals and accents, and without the signs that keyboards lack.
+fn as_typed(text: &str) -> String {
+    let bare = |letter| match letter {
+        'à' | 'â' => 'a',
+        'ç' => 'c',
+        'é' | 'è' | 'ê' | 'ë' => 'e',
+        'î' | 'ï' => 'i',
+        'ô' => 'o',
+        'ù' | 'û' => 'u',
+        '’' => '\'',
+        other => other,
+    };
+    text.to_lowercase().replace('œ', "oe").chars().map(bare).collect()
 }
 
 const PAGE: usize = 100;
@@ -88,7 +117,7 @@ pub async fn events(
         console.control.look(|state| state.nodes().map(|(name, _)| name.to_string()).collect());
     let nodes: Vec<_> = nodes.iter().map(|node| (node.as_str(), node.as_str())).collect();
     let node = if query.node.is_empty() { console.control.node().as_str() } else { &query.node };
-    let (found, trouble) = match query.find(&console).await {
+    let (found, trouble) = match query.find(&console, language).await {
         Ok(found) => (found, None),
         Err(refusal) => (Vec::new(), Some(refusal)),
     };
@@ -99,7 +128,7 @@ pub async fn events(
         let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(query).finish();
         format!("/events?{query}&before={before}")
     });
-    let rows: Vec<_> = found.into_iter().map(event_row).collect();
+    let rows: Vec<_> = found.iter().map(|event| event_row(language, event)).collect();
     let head = [
         view.say("Time", "Heure"),
         view.say("Kind", "Genre"),
@@ -115,7 +144,7 @@ pub async fn events(
             @if nodes.len() > 1 { (choice("node", view.say("Of node", "Du nœud"), &nodes, node)) }
             button { (view.say("Search", "Chercher")) }
         }
-        @if let Some(refusal) = &trouble { p.notice.bad lang="en" { (refusal.message()) } }
+        @if let Some(refusal) = &trouble { p.notice.bad { (said(language, refusal.message())) } }
         @else { (table(view, &head, &rows)) }
         @if let Some(older) = older { p { a href=(older) { (view.say("Older", "Plus anciens")) } } }
     };
@@ -127,16 +156,16 @@ fn severities(language: Language) -> [(&'static str, &'static str); 3] {
     ["info", "warning", "error"].map(|severity| (severity, language.words().term(severity)))
 }
 
-fn event_row(event: Event) -> Vec<Markup> {
+fn event_row(language: Language, event: &Event) -> Vec<Markup> {
     let severity = word::<Severity>(event.severity);
     let what = html! {
-        (event.message)
-        @if !event.evidence.is_empty() { small { (event.evidence.join(", ")) } }
+        (said(language, &event.message))
+        @if !event.evidence.is_empty() { small lang="en" { (event.evidence.join(", ")) } }
     };
     vec![
         time(event.time_ms),
         html! { span class={ "state " (severity) } { (event.kind) } },
-        html! { div.long lang="en" { (what) } },
+        html! { div.long { (what) } },
     ]
 }
 
@@ -145,7 +174,7 @@ pub async fn alerts(State(console): State<Console>, Member { session, language }
     let view = View { console: &console, session: &session, language };
     let alerts = match console.calls.look().list_alerts(Request::new(ListAlertsRequest {})).await {
         Ok(listed) => listed.into_inner().alerts,
-        Err(refusal) => return failed(&refusal),
+        Err(refusal) => return failed(language, &refusal),
     };
     let rows: Vec<_> = alerts.iter().map(|alert| alert_row(view, alert)).collect();
     let head = [
@@ -213,7 +242,7 @@ fn alert_row(view: View<'_>, alert: &Alert) -> Vec<Markup> {
         (None, None) => String::new(),
     };
     let delivery = match (alert.delivered_ms, alert.trouble.as_str()) {
-        (_, trouble) if !trouble.is_empty() => html! { span.state.error lang="en" { (trouble) } },
+        (_, trouble) if !trouble.is_empty() => html! { span.state.error { (said(view.language, trouble)) } },
         (0, _) => cell(view.say("nothing sent yet", "rien d’envoyé")),
         (at, _) => time(at),
     };

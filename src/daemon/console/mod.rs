@@ -10,10 +10,10 @@ mod acts;
 pub mod certificate;
 mod cluster_pages;
 mod figures;
+mod french;
 mod host_pages;
 pub mod html;
 pub mod listener;
-mod matters;
 mod message_pages;
 mod openapi;
 mod own_certificate;
@@ -140,7 +140,7 @@ async fn first_page(
     let (status, activities) = tokio::join!(console.calls.status(), console.calls.look().activities());
     let status = match status {
         Ok(status) => status,
-        Err(refusal) => return html::failed(&refusal),
+        Err(refusal) => return html::failed(language, &refusal),
     };
     let main = page::main_part(&status, language.words(), &activities);
     if wanted.part.as_deref() == Some("main") {

@@ -5,8 +5,7 @@ use std::fmt::Write;
 
 use maud::{Markup, html};
 
-use super::html::{cell, day, english};
-use super::matters::Matter;
+use super::html::{cell, day, said};
 use super::picture;
 use super::plot::plot;
 use super::words::Words;
@@ -101,6 +100,8 @@ pub fn must_act(status: &Status, words: &Words) -> Answer {
 }
 
 fn matters(page: &mut String, status: &Status, words: &Words) {
+    let shown = |sentence: &str| said(words.language, sentence).into_string();
+    let colon = words.language.say(":", " :");
     let _ = write!(page, "<section id=\"matters\" tabindex=\"-1\">");
     if !status.attention.is_empty() {
         let _ = write!(page, "<h2>{}</h2><ul class=\"matters\">", words.attention);
@@ -108,15 +109,7 @@ fn matters(page: &mut String, status: &Status, words: &Words) {
             let key = escape(&format!("{} {} {}", item.kind, item.about, item.node));
             let severity = name::<Severity>(item.severity);
             let _ = write!(page, "<li class=\"{severity}\" data-key=\"{key}\">");
-            let known = words.matters.iter().find(|matter| matter.kind == item.kind);
-            if let Some(Matter { what, safe, to_do, .. }) = known {
-                let _ = write!(
-                    page,
-                    "<strong>{what}</strong><br>{}: {safe}<br>{}: {to_do}<br>",
-                    words.what_is_safe, words.to_do
-                );
-            }
-            let _ = write!(page, "<strong lang=\"en\">{}</strong>", escape(&item.message));
+            let _ = write!(page, "<strong>{}</strong>", shown(&item.message));
             for event in &item.why {
                 let (kind, node) = (escape(&event.kind), escape(&item.node));
                 let why = match event.sequence {
@@ -124,22 +117,22 @@ fn matters(page: &mut String, status: &Status, words: &Words) {
                     0 => words.why.to_owned(),
                     _ => format!("<a href=\"/events?search={kind}&amp;node={node}\">{}</a>", words.why),
                 };
-                let (time, message) = (escape(&event.time), escape(&event.message));
-                let _ = write!(page, "<br>{why}: {time} <span lang=\"en\">{message}</span>");
+                let _ = write!(
+                    page,
+                    "<br>{why}{colon} {} <span>{}</span>",
+                    escape(&event.time),
+                    shown(&event.message)
+                );
             }
-            if known.is_none() && !item.safe.is_empty() {
-                let safe = escape(&item.safe);
-                let _ = write!(page, "<br>{}: <span lang=\"en\">{safe}</span>", words.what_is_safe);
+            if !item.safe.is_empty() {
+                let _ = write!(page, "<br>{}{colon} <span>{}</span>", words.what_is_safe, shown(&item.safe));
             }
-            let _ =
-                write!(page, "<br>{}: <span lang=\"en\">{}</span></li>", words.to_do, escape(&item.action));
+            let _ = write!(page, "<br>{}{colon} <span>{}</span></li>", words.to_do, shown(&item.action));
         }
         page.push_str("</ul>");
     }
     if !status.summary.is_empty() {
-        let known = words.losses.iter().find(|(name, _)| *name == status.next_loss);
-        let summary = known.map_or_else(|| english(&status.summary), |(_, said)| cell(said));
-        let _ = write!(page, "<h2>{}</h2><p>{}</p>", words.next_loss, summary.into_string());
+        let _ = write!(page, "<h2>{}</h2><p>{}</p>", words.next_loss, shown(&status.summary));
     }
     page.push_str("</section>");
 }
@@ -219,7 +212,7 @@ fn tables(page: &mut String, status: &Status, words: &Words) {
             cell(size(disk.size_bytes)),
             cell(&disk.path),
             cell(&disk.id),
-            english(&disk.reason),
+            said(words.language, &disk.reason),
         ];
         (&disk.id, cells)
     });
@@ -260,7 +253,7 @@ pub fn escape(text: &str) -> String {
 mod tests {
     use super::super::words::Language;
     use super::*;
-    use crate::daemon::control::attention::Kind;
+    use crate::daemon::control::attention::{self, Kind};
     use crate::rpc::management::{Attention, Disk, Pool, Volume};
 
     fn status(state: VolumeState, pool: PoolState, action: &str) -> Status {
@@ -301,25 +294,29 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_matter_is_said_in_french_with_its_figures_beside() {
-        let french = Language::French.words();
+    fn what_is_safe_is_said_in_french_of_every_kind_of_matter() {
         for kind in Kind::ALL {
-            let known = french.matters.iter().filter(|matter| matter.kind == kind.name());
-            assert_eq!(known.count(), 1, "{}", kind.name());
+            let safe = said(Language::French, &attention::safe(kind.name())).into_string();
+            assert!(!safe.contains("lang="), "french/catalogue.txt lacks the runbook's words: {safe}");
         }
-        let mut status = status(VolumeState::Solo, PoolState::Ok, "start node b");
-        status.attention[0].kind = Kind::NotRedundant.name().to_owned();
-        status.attention[0].safe = "everything, on node a.".to_owned();
-        let page = main_part(&status, french, &[]);
-        assert!(!page.contains("everything"), "{page}");
-        assert!(
-            page.contains("Un seul nœud a toutes les données") && page.contains("start node b"),
-            "{page}"
-        );
-        assert!(page.contains("<td>sur un seul nœud</td>"), "{page}");
+    }
+
+    #[test]
+    fn a_matter_is_said_in_the_language_of_the_page_as_far_as_that_is_known() {
+        let mut status = status(VolumeState::Solo, PoolState::Ok, "bring node <b> back");
+        status.attention[0].message = "volume x: only node a has all data".to_owned();
+        status.attention[0].safe = "what a later release says.".to_owned();
+        let page = main_part(&status, Language::French.words(), &[]);
+        for part in [
+            "<strong>pour le volume x, le nœud a est le seul à avoir toutes les données</strong>",
+            "À faire : <span>remettre en marche le nœud &lt;b&gt;</span>",
+            "<span lang=\"en\">what a later release says.</span>",
+            "<td>sur un seul nœud</td>",
+        ] {
+            assert!(page.contains(part), "{part} in {page}");
+        }
         let page = main_part(&status, Language::English.words(), &[]);
-        assert!(!page.contains("Un seul nœud"), "{page}");
-        assert!(page.contains("<br>What is safe: <span lang=\"en\">everything, on node a.</span>"), "{page}");
+        assert!(page.contains("<br>What is safe: <span>what a later release says.</span>"), "{page}");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::message_pages::EventQuery;
 use super::visitor::Visitor;
-use super::{Console, openapi};
+use super::{Console, Language, openapi};
 use crate::daemon::calls::Actor;
 use crate::rpc::schema::{self, Call};
 
@@ -149,7 +149,7 @@ pub async fn answer(
 async fn find_events(console: &Console, request: Value) -> Result<Value, Status> {
     let query: EventQuery =
         serde_json::from_value(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    Ok(json!({ "events": query.find(console).await? }))
+    Ok(json!({ "events": query.find(console, Language::English).await? }))
 }
 
 /// Who asks. What changes something takes a token: a browser's session is for its forms.

@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::Console;
-use super::html::{Form, View, cell, choice, head, hidden, secret, table, text, time};
+use super::html::{Form, View, cell, choice, head, hidden, said, secret, table, text, time};
 use super::own_certificate::AUTHORITY_NAME;
 use super::visitor::{FORM_KEY, Fields, Member, Visitor, language_cookie, session_cookie};
 use super::words::Language;
@@ -164,14 +164,11 @@ pub async fn change_password(
     } else {
         Err(SignInError::Different)
     };
-    let (text, language) = match &changed {
-        Ok(()) => {
-            let text = language.say("The password was changed.", "Le mot de passe a été changé.");
-            (text.to_owned(), language)
-        }
-        Err(error) => said(error, language),
+    let text = match &changed {
+        Ok(()) => cell(language.say("The password was changed.", "Le mot de passe a été changé.")),
+        Err(error) => said(language, &error.to_string()),
     };
-    let notice = Notice { is_done: changed.is_ok(), text, language: language.words().code };
+    let notice = Notice { is_done: changed.is_ok(), html: text.into_string() };
     console.accounts.say(&session, notice);
     Redirect::to("/account").into_response()
 }
@@ -180,19 +177,6 @@ pub async fn change_password(
 pub fn roles(most: Role, language: Language) -> Vec<(&'static str, &'static str)> {
     let roles = Role::ALL.into_iter().filter(|role| *role <= most).map(Role::as_str);
     roles.map(|role| (role, language.words().term(role))).collect()
-}
-
-/// Why somebody was not let in, and in which language that is said: the reader's, if it can be.
-fn said(error: &SignInError, language: Language) -> (String, Language) {
-    let french = match (error, language) {
-        (SignInError::Wrong, Language::French) => "Le nom ou le mot de passe est faux.".to_owned(),
-        (SignInError::Different, Language::French) => "Les deux mots de passe diffèrent.".to_owned(),
-        (SignInError::TooMany(wait), Language::French) => {
-            format!("Trop de tentatives : attendez {} s.", wait.as_secs().max(1))
-        }
-        (error, _) => return (error.to_string(), Language::English),
-    };
-    (french, language)
 }
 
 fn refused(error: &SignInError, page: Markup) -> Response {
@@ -298,8 +282,8 @@ fn outside(
                 }
                 main #content {
                     h1 { (title) }
-                    @if let Some((text, language)) = error.map(|error| said(error, language)) {
-                        p.notice.bad role="alert" lang=(language.words().code) { (text) }
+                    @if let Some(error) = error {
+                        p.notice.bad role="alert" { (said(language, &error.to_string())) }
                     }
                     (main)
                 }

@@ -8,7 +8,7 @@ use tonic::Request;
 use super::Console;
 use super::host_pages::{known_initiators, refused_part};
 use super::html::{
-    Form, View, cell, check, choice, english, failed, hidden, suggested, suggestions, table, text, time,
+    Form, View, cell, check, choice, failed, hidden, said, suggested, suggestions, table, text, time,
     typed_back,
 };
 use super::schedule_part::schedule_part;
@@ -29,7 +29,7 @@ pub async fn list(State(console): State<Console>, Member { session, language }: 
     let view = View { console: &console, session: &session, language };
     let volumes = match console.calls.look().list_volumes(Request::new(ListVolumesRequest {})).await {
         Ok(listed) => listed.into_inner().volumes,
-        Err(refusal) => return failed(&refusal),
+        Err(refusal) => return failed(language, &refusal),
     };
     let head = [
         view.say("Name", "Nom"),
@@ -96,7 +96,7 @@ pub async fn one(
     let volume = match volume {
         Ok(volume) => volume.into_inner(),
         Err(refusal) => {
-            let main = html! { p.notice.bad lang="en" { (refusal.message()) } };
+            let main = html! { p.notice.bad { (said(language, refusal.message())) } };
             return (axum::http::StatusCode::NOT_FOUND, view.page("/volumes", &name, main)).into_response();
         }
     };
@@ -143,8 +143,8 @@ fn facts(view: View<'_>, volume: &Volume, nodes: &[Node]) -> Markup {
         (view.say("State", "État"), cell(words.state_of::<VolumeState>(volume.state))),
         (words.mirrored, cell(words.yes_or_no(volume.mirrored))),
         (view.say("Served by", "Servi par"), cell(&volume.primary)),
-        (view.say("Since then because", "Depuis lors parce que"), english(&volume.reason)),
-        (view.say("Not served because", "Pas servi parce que"), english(&volume.trouble)),
+        (view.say("Since then because", "Depuis lors parce que"), said(view.language, &volume.reason)),
+        (view.say("Not served because", "Pas servi parce que"), said(view.language, &volume.trouble)),
         (view.say("Being copied", "Copie en cours"), cell(resync.unwrap_or_default())),
         (view.say("Size", "Taille"), cell(size(volume.size_bytes))),
         (view.say("Used", "Occupé"), cell(size(volume.used_bytes))),

@@ -1,7 +1,6 @@
-//! The console's words, in each of its languages. What nodes say of themselves comes in English; the words of the protocol are
-//! translated, what the next loss would do, too, and what is the matter is in `matters` besides.
+//! The console's words, in each of its languages. The words of the protocol are among them; the sentences that nodes say
+//! are left to `french`.
 
-use super::matters::{self, Matter};
 use crate::rpc::json::{Named, name};
 
 /// A language of the console.
@@ -16,6 +15,8 @@ pub enum Language {
 /// Everything that the console itself says.
 #[derive(Debug)]
 pub struct Words {
+    /// Whose they are.
+    pub language: Language,
     /// For the `lang` attribute.
     pub code: &'static str,
     /// The first question.
@@ -79,10 +80,6 @@ pub struct Words {
     pub stale: &'static str,
     /// Words of the protocol, where this language has others: states, roles, severities, kinds of snapshots and members.
     pub terms: &'static [(&'static str, &'static str)],
-    /// What the next loss would do, by its name, where nodes do not say it in this language.
-    pub losses: &'static [(&'static str, &'static str)],
-    /// What may be the matter, where nodes do not say it in this language.
-    pub matters: &'static [Matter],
 }
 
 impl Words {
@@ -148,6 +145,7 @@ impl Language {
 }
 
 static ENGLISH: Words = Words {
+    language: Language::English,
     code: "en",
     is_it_safe: "Is my data safe?",
     safe: "Yes, with full redundancy.",
@@ -199,11 +197,10 @@ static ENGLISH: Words = Words {
     to_do: "To do",
     stale: "This node has not answered since",
     terms: &[],
-    losses: &[],
-    matters: &[],
 };
 
 static FRENCH: Words = Words {
+    language: Language::French,
     code: "fr",
     is_it_safe: "Mes données sont-elles en sécurité ?",
     safe: "Oui, avec toute la redondance.",
@@ -283,46 +280,12 @@ static FRENCH: Words = Words {
         ("node", "nœud"),
         ("witness", "témoin"),
     ],
-    losses: &[
-        ("lost-in-part", "Une partie du service est perdue : voir ci-dessus ce qu’il faut faire."),
-        (
-            "nodes-apart",
-            "Les deux nœuds ne se joignent plus, seul le témoin les joint tous les deux : les volumes s’arrêtent avec le nœud qui les \
-             sert. N’en éteindre aucun, et réparer le réseau entre eux.",
-        ),
-        (
-            "stops-nothing",
-            "Tous les volumes en miroir sont sur les deux nœuds : la perte d’un nœud, ou du témoin, n’arrête rien.",
-        ),
-        (
-            "node-stops-service",
-            "Tous les volumes en miroir sont sur les deux nœuds, mais sans le témoin la perte d’un nœud arrête le service jusqu’au \
-             retour du témoin ou de ce nœud.",
-        ),
-        (
-            "one-has-all",
-            "Certains volumes n’ont toutes leurs données que sur un seul nœud : sa perte les arrête jusqu’à son retour. La perte de \
-             l’autre nœud ou du témoin n’arrête rien.",
-        ),
-        (
-            "alone",
-            "Le nœud qui affiche cette page est seul : sa perte arrête tout jusqu’à son retour. La perte du témoin n’arrête rien.",
-        ),
-        (
-            "last-one",
-            "Le nœud qui affiche cette page est seul, et ne peut pas reprendre le service tout seul s’il s’arrête : il faudrait d’abord \
-             l’autre nœud ou le témoin.",
-        ),
-    ],
-    matters: matters::FRENCH,
 };
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::name::NodeName;
     use crate::cluster::state::user::Role;
-    use crate::daemon::control::NextLoss;
     use crate::rpc::management::{DiskState, NodeState, PoolState, Severity, VolumeState};
 
     #[test]
@@ -353,23 +316,5 @@ mod tests {
             assert_eq!(ENGLISH.term(word), word);
         }
         assert_eq!(FRENCH.state_of::<VolumeState>(VolumeState::InSync.into()), "synchronisé");
-    }
-
-    #[test]
-    fn what_the_next_loss_would_do_is_said_in_french() {
-        let [one, other] = ["a", "b"].map(|name| name.parse::<NodeName>().unwrap());
-        let losses = [
-            NextLoss::LostInPart,
-            NextLoss::NodesApart,
-            NextLoss::StopsNothing,
-            NextLoss::NodeStopsService,
-            NextLoss::OneHasAll,
-            NextLoss::Alone(one.clone()),
-            NextLoss::LastOne(one, other),
-        ];
-        assert_eq!(FRENCH.losses.len(), losses.len());
-        for loss in losses {
-            assert!(FRENCH.losses.iter().any(|(name, _)| *name == loss.name()), "{loss}");
-        }
     }
 }

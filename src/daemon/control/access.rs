@@ -101,7 +101,8 @@ impl Control {
         self.machine.check(command.clone())?;
         if changed(&self.machine.apply(vec![command]).await?) {
             self.send_access().await?;
-            let message = format!("host group {name} was changed{}", what(&request));
+            let [new, gone] = what(&request);
+            let message = format!("host group {name} was changed{new}{gone}");
             self.events.info("host-group-changed", message, &[("group", name.to_string())]);
         }
         let group = self.host_groups().into_iter().find(|group| group.name == name.as_str());
@@ -174,13 +175,13 @@ impl Control {
     }
 }
 
-/// What a request changes, in words.
-fn what(request: &messages::ChangeHostGroupRequest) -> String {
+/// What a request adds and removes, in words.
+fn what(request: &messages::ChangeHostGroupRequest) -> [String; 2] {
     let part = |what: &str, names: &[String]| match names {
         [] => String::new(),
         names => format!("; {what}: {}", names.join(", ")),
     };
-    part("new", &request.added) + &part("gone", &request.removed)
+    [part("new", &request.added), part("gone", &request.removed)]
 }
 
 fn entry(volume: &str, initiator: &str) -> Result<(VolumeName, AllowedInitiator), Refusal> {

@@ -22,7 +22,7 @@ pub enum NextLoss {
 }
 
 impl NextLoss {
-    /// Its name, which never changes its meaning: other languages go by it.
+    /// Its name, which never changes its meaning: programs go by it.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
