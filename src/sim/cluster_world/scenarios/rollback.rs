@@ -140,25 +140,37 @@ fn a_resync_in_the_middle_of_a_rollback_leaves_both_the_same() {
     }
 }
 
-/// A resync passes a rollback that stands still. What the replica has got as copies, newer than the mark, the primary shows
-/// only by the mark; the replica takes over and drops that.
+/// A resync passes a rollback that stands still, and undoes a write that the former primary alone has. So that one has a copy
+/// that is newer than the mark, of what the other one shows only by the mark; then it takes over again and drops that.
 pub(in super::super) async fn a_resync_that_passes_a_rollback(cluster: Rc<Cluster>) {
-    let one = host(&cluster, 0);
+    let (one, other) = (host(&cluster, 0), host(&cluster, 1));
+    let stop_rollback = async || cluster.served(VOLUME).unwrap().volume.hold(900..1100).await;
     fill(&one, P, 8).await;
     let first = cluster.take_snapshot(VOLUME).await.unwrap();
-    for block in (900..1100).chain(40..600).step_by(8) {
+    for block in (40..600).chain(900..1100).chain(1504..1512).step_by(8) {
         assert!(one.write(P, (block * 8, 64)).await);
     }
-    lose_replica(&cluster).await;
-    assert!(one.write(P, (1504 * 8, 64)).await);
     assert!(cluster.roll_back(VOLUME, first).await);
-    let held = cluster.served(VOLUME).unwrap().volume.hold(900..1100).await;
-    cluster.start(S).unwrap();
-    until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
-    assert!(is_rolling_back(&cluster));
+    let held = stop_rollback().await;
+    pass(&cluster, 30).await;
+    cluster.set_isolated(P, false, false);
+    begin_write(&cluster, &one, P, 1504);
+    pass(&cluster, 3).await;
     cluster.crash(P);
     drop(held);
     until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    let held = stop_rollback().await;
+    cluster.mend_network();
+    cluster.start(P).unwrap();
+    until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
+    // What was copied is in no doubt after the next crash.
+    for block in 0..2 {
+        assert!(other.write(S, sectors(block)).await);
+    }
+    assert!(is_rolling_back(&cluster));
+    cluster.crash(S);
+    drop(held);
+    until(&cluster, "the first one serves", || cluster.serves(P, VOLUME)).await;
     cluster.until_restored(VOLUME).await.unwrap();
     heals_rolled_back(&cluster).await;
 }
