@@ -30,6 +30,11 @@ pub trait Runtime {
     fn spawn(&self, task: LocalBoxFuture<'static, ()>);
     /// Sixty-four random bits; not for secrets.
     fn random(&self) -> u64;
+    /// As [`yield_now`], and what the network and the disks have brought meanwhile has its turn too: for work in the
+    /// background, behind which hosts would wait.
+    fn give_way(&self) -> LocalBoxFuture<'static, ()> {
+        Box::pin(yield_now())
+    }
 }
 
 /// The handle that objects keep of their runtime.

@@ -20,7 +20,7 @@ use crate::array::{MemberSet, Place, SegmentIndex};
 use crate::base::checksum::Crc32;
 use crate::base::event::{Event, Severity};
 use crate::base::mutant::{self, Mutant};
-use crate::base::runtime::{Instant, yield_now};
+use crate::base::runtime::Instant;
 use crate::base::units::{BlockAddress, VolumeId};
 
 use super::batch::{BatchHeader, BatchKind, Content, Entry};
@@ -331,7 +331,7 @@ async fn detach(shared: &Shared, moves: &mut [Item]) {
         for payload in some.iter_mut().filter_map(|item| item.payload.as_mut()) {
             *payload = shared.array.buffers().copy_of(payload).freeze();
         }
-        yield_now().await;
+        shared.runtime.give_way().await;
     }
 }
 
@@ -417,7 +417,7 @@ async fn collect(shared: &Rc<Shared>, segment: SegmentIndex) -> Result<Collected
             add(&shared.statistics.moved_older_blocks, u64::from(is_older));
             moves.push(move_of(&image, members, entry.volume, entry.address, live));
         }
-        yield_now().await;
+        shared.runtime.give_way().await;
     }
     if !mutant::is(Mutant::SharersNotMoved) {
         for (volume, address, live) in sharing::live_in(shared, segment).await? {

@@ -14,7 +14,7 @@ use crate::array::Place;
 use crate::array::geometry::data_columns;
 use crate::base::checksum::Crc32;
 use crate::base::mutant::{self, Mutant};
-use crate::base::runtime::{RuntimeHandle, yield_now};
+use crate::base::runtime::RuntimeHandle;
 use crate::base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::batch::{Content, Entry};
@@ -134,7 +134,7 @@ async fn pass(shared: &Rc<Shared>, watch: &Watch, order: &mut Order) -> Result<b
             let changes = map_changes.await?;
             let Some(changed) = changes.runs.first().filter(|run| run.is_mapped) else {
                 next = changes.next;
-                yield_now().await;
+                shared.runtime.give_way().await;
                 continue;
             };
             let window = BlockAddress(changed.address.0 / WINDOW_BLOCKS * WINDOW_BLOCKS);
@@ -142,7 +142,7 @@ async fn pass(shared: &Rc<Shared>, watch: &Watch, order: &mut Order) -> Result<b
             next = Some(window.offset(WINDOW_BLOCKS));
             match put_together(shared, volume, window).await? {
                 Outcome::Moved => shared.runtime.sleep(shared.runtime.now().since(began)).await,
-                Outcome::AsItWas => yield_now().await,
+                Outcome::AsItWas => shared.runtime.give_way().await,
                 Outcome::NoRoom => {
                     order.stopped_at.insert(volume, (window, through));
                     return Ok(false);

@@ -47,6 +47,8 @@ pub(super) struct Log {
     proven: u64,
     /// Highest batch number with an acknowledged statement in it.
     acknowledged: u64,
+    /// The last batch of the foreground.
+    last_of_hosts: u64,
     heads: [Head; HEADS],
     queues: [VecDeque<Pending>; HEADS],
     pub(super) in_flight: VecDeque<InFlight>,
@@ -184,6 +186,7 @@ impl Log {
             durable: position.last_number,
             proven: position.last_number,
             acknowledged: 0,
+            last_of_hosts: 0,
             heads: [head(&position.heads[0]), head(&position.heads[1])],
             queues: Default::default(),
             in_flight: VecDeque::new(),
@@ -285,6 +288,9 @@ impl Log {
     pub(super) fn build(&mut self, head: usize, supply: &mut Supply<'_>) -> Option<Batch> {
         let (open, rows) = self.room(head, supply)?;
         let columns = data_columns(open.members);
+        let is_beside_hosts = head == CLEANING && self.next_number <= self.last_of_hosts + LATELY_BATCHES;
+        let rows =
+            if is_beside_hosts { rows.min(BESIDE_HOSTS_BLOCKS.div_ceil(columns) as u32) } else { rows };
         let (items, trackers) = self.take_items(head, rows, columns);
         let (entries, payloads, new_blocks) = split_items(items);
         let records = record_payloads(&entries, &payloads);
@@ -313,6 +319,9 @@ impl Log {
         let columns = lay_out(&header_bytes, payloads, columns, batch_height as usize);
         let items = place_items(header, new_blocks, records);
         self.in_flight.push_back(InFlight { number, written: false, items, trackers, head });
+        if head == FOREGROUND {
+            self.last_of_hosts = number;
+        }
         self.next_number += 1;
         self.previous = checksum;
         self.proven = self.durable;
@@ -460,3 +469,7 @@ struct ZeroBlock([u8; BLOCK_SIZE]);
 
 /// Blocks that make a batch worth starting while another one is being written.
 const OVERLAP_BLOCKS: usize = 64;
+/// Blocks of a batch of moves while hosts write, header included: batches settle in order, so theirs wait behind it.
+const BESIDE_HOSTS_BLOCKS: usize = 96;
+/// Hosts count as writing when one of the last so many batches was theirs.
+const LATELY_BATCHES: u64 = 4;

@@ -16,7 +16,6 @@ use crate::array::{MemberSet, Place, SegmentIndex, Slot, parity};
 use crate::base::buffer::AlignedBuf;
 use crate::base::checksum::Crc32;
 use crate::base::mutant::{self, Mutant};
-use crate::base::runtime::yield_now;
 use crate::base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
 
 use super::batch::{BatchHeader, BatchKind, Entry};
@@ -121,7 +120,9 @@ pub(super) async fn scrub_segment(
         (last_batch, rows) = (header.number, rows + header.height);
         live_blocks += Batch::new(shared, &image, &header).scrub(&mut report, &mut lost).await;
         note_given_up(shared, &header.entries).await;
-        yield_now().await;
+        if rows / ROWS_A_TURN > header.first_row / ROWS_A_TURN {
+            shared.runtime.give_way().await;
+        }
     }
     for (volume, address, entry) in told(sharing::live_in(shared, index).await, &mut report)? {
         live_blocks += 1;
@@ -367,3 +368,6 @@ impl Rows<'_> {
         }
     }
 }
+
+/// Rows that are scrubbed before hosts have their turn.
+const ROWS_A_TURN: u32 = 128;

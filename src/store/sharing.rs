@@ -34,7 +34,6 @@ use crate::array::{Place, SegmentIndex};
 use crate::base::checksum::Crc32;
 use crate::base::codec::{CutShort, Reader, Writer};
 use crate::base::mutant::{self, Mutant};
-use crate::base::runtime::yield_now;
 use crate::base::signal::Signal;
 use crate::base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
 
@@ -467,7 +466,7 @@ async fn live_among(
         };
         live.extend(found?.filter(is_here).map(|entry| (range.volume, address, entry)));
     }
-    yield_now().await;
+    shared.runtime.give_way().await;
     Ok(live)
 }
 

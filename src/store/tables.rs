@@ -11,13 +11,13 @@ use std::ops::Range;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 
 use crate::array::geometry::{StripeLayout, data_columns};
 use crate::array::{Array, Geometry, MemberSet, Place, SegmentIndex};
 use crate::base::buffer::AlignedBuf;
 use crate::base::codec::{CutShort, Reader, Writer};
 use crate::base::mutant::{self, Mutant};
-use crate::base::runtime::yield_now;
 use crate::base::units::BLOCK_SIZE;
 
 use super::batch::{SegmentUse, put_segment_use, read_segment_use};
@@ -388,7 +388,8 @@ impl TableStorage for PoolTables {
         }
         async move {
             // Making a stripe's worth of a table takes milliseconds.
-            yield_now().await;
+            let turn = this.0.shared.borrow().upgrade().map(|shared| shared.runtime.give_way());
+            OptionFuture::from(turn).await;
             this.write(table, false).await
         }
     }

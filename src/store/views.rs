@@ -6,7 +6,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use crate::base::checksum::Crc32;
-use crate::base::runtime::yield_now;
 use crate::base::units::{BlockAddress, Version, VolumeId};
 
 use super::Store;
@@ -176,7 +175,7 @@ impl Store {
             steps += 1;
             // Where the map is in memory nothing waits, and runs may be single blocks.
             if steps.is_multiple_of(RUNS_IN_A_TURN) {
-                yield_now().await;
+                self.shared().runtime.give_way().await;
             }
             let block = address.offset(offset);
             let run = {

@@ -31,7 +31,6 @@ use super::mutant::{self, Mutant};
 use super::range_lock::LockMode;
 use super::snapshot::{SnapshotKind, SnapshotRecord};
 use super::{Shared, Volume};
-use crate::base::runtime::yield_now;
 use crate::base::units::{BLOCK_SIZE, BlockAddress, Version};
 use crate::store::interface::{BlockWrite, Reach, SnapshotEntry, SnapshotStore, StoreError, rollback_of};
 
@@ -154,7 +153,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             shared.restored_until.set(from.0);
             let changes = store.changed_between(id, to, mark, from, RUNS_AT_A_TIME).await?;
             next = changes.next;
-            yield_now().await;
+            shared.services.runtime.give_way().await;
             let end = self.size_bytes() / BLOCK_BYTES;
             let runs = changes.runs.iter().map(|run| run.address.0..run.end().0.min(end));
             // One run may be a hole of terabytes.

@@ -43,6 +43,11 @@ impl Runtime for TokioRuntime {
         tokio::task::spawn_local(task);
     }
 
+    fn give_way(&self) -> LocalBoxFuture<'static, ()> {
+        // A task that wakes itself runs some sixty times before tokio looks at its sockets.
+        Box::pin(tokio::task::yield_now())
+    }
+
     fn random(&self) -> u64 {
         // xorshift64* (Marsaglia 2003; Vigna 2016).
         let mut state = self.random.get();

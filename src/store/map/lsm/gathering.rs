@@ -24,10 +24,12 @@ pub(super) struct Gathering {
     wanted: Wanted,
     /// For each block: what is older than this is not wanted.
     floors: Vec<Version>,
-    /// Each statement with its block's offset, its source, and its order there.
-    said: Vec<((u32, Reverse<u32>, u32), Statement)>,
+    said: Vec<(Rank, Statement)>,
     source: u32,
 }
+
+/// Of a statement: its block's offset, its source, and its order there.
+type Rank = (u32, Reverse<u32>, u32);
 
 impl Gathering {
     pub(super) fn new(blocks: Range<u64>, wanted: Wanted) -> Self {
