@@ -10,6 +10,7 @@ mod node;
 #[path = "support/ports/mod.rs"]
 mod ports;
 
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -134,6 +135,34 @@ fn what_hosts_write_survives_a_kill_and_is_nowhere_on_the_disks() {
     }
     site.node.kill();
     assert!((0..4).all(|disk| !shows_plaintext(&site.node.disk_path(disk))));
+}
+
+/// Changes the first blocks of data on a disk as a forger would: by CRC-32's own polynomial, which leaves that as it is.
+fn forge(disk: &Path, first_segment: u64) {
+    let file = std::fs::File::options().read(true).write(true).open(disk).unwrap();
+    let mut blocks = vec![0; 64 * 4096];
+    file.read_exact_at(&mut blocks, first_segment).unwrap();
+    for block in blocks.chunks_mut(4096) {
+        block.iter_mut().zip([0x41, 0x06, 0x71, 0xdb, 0x01]).for_each(|(byte, change)| *byte ^= change);
+    }
+    file.write_all_at(&blocks, first_segment).unwrap();
+    file.sync_all().unwrap();
+}
+
+#[test]
+fn a_forgery_that_passes_the_checksums_in_the_clear_does_not_without_the_key() {
+    let read = |site: &Site| site.session().read(0, 0, (BYTES / 512) as u32).unwrap();
+    let clear = Site::start(false);
+    (0..4).for_each(|disk| forge(&clear.node.disk_path(disk), 1 << 20));
+    let outcome = read(&clear);
+    assert!(outcome.is_good() && outcome.data.chunks(PATTERN.len()).any(|bytes| bytes != PATTERN));
+
+    let site = Site::start(true);
+    forge(&site.node.disk_path(0), 2 << 20);
+    site.check();
+    (1..4).for_each(|disk| forge(&site.node.disk_path(disk), 2 << 20));
+    assert!(!read(&site).is_good());
+    site.wait_until("it is told", |site| site.has_event("block-lost"));
 }
 
 #[test]
