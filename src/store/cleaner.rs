@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures::channel::oneshot;
 use futures::future::{Either, join, join_all, select};
 
+use crate::array::geometry::data_columns;
 use crate::array::{MemberSet, Place, SegmentIndex};
 use crate::base::checksum::Crc32;
 use crate::base::event::{Event, Severity};
@@ -23,12 +24,12 @@ use crate::base::mutant::{self, Mutant};
 use crate::base::runtime::Instant;
 use crate::base::units::{BlockAddress, VolumeId};
 
-use super::batch::{BatchHeader, BatchKind, Content, Entry};
+use super::batch::{BatchHeader, BatchKind, Content, Entry, height};
 use super::checkpoint;
 use super::compaction;
 use super::image::SegmentImage;
 use super::interface::StoreError;
-use super::log::{CLEANING, FOREGROUND, Item, Pending, Tracker};
+use super::log::{CLEANING, FOREGROUND, Item, MAX_BATCH_BLOCKS, Pending, Tracker};
 use super::map::lsm::TreeOptions;
 use super::map::{Map, MapEntry, MapValue, TreeMap};
 use super::read::Held;
@@ -241,7 +242,18 @@ fn choose_victims(
         victims.push(segment);
     }
     let gain = (victims.len() as u64 * output).saturating_sub(live_sum);
-    if gain * 100 > output * least_gain { victims } else { Vec::new() }
+    // Where headers and padding take what is gained, the same blocks would go round for ever on disks that nobody writes to.
+    let is_sure =
+        rows_to_move(live_sum as usize, data_columns(members)) < victims.len() * geometry.rows as usize;
+    let is_worth_it = gain * 100 > output * least_gain && (is_sure || shared.stalled[FOREGROUND].get());
+    if is_worth_it { victims } else { Vec::new() }
+}
+
+/// Most rows that moves of so many blocks take while hosts write nothing: their batches, one header more where a segment ends,
+/// and a seal.
+fn rows_to_move(blocks: usize, columns: usize) -> usize {
+    let rows = |blocks| height(blocks, blocks, columns);
+    blocks / MAX_BATCH_BLOCKS * rows(MAX_BATCH_BLOCKS) + rows(blocks % MAX_BATCH_BLOCKS) + 2
 }
 
 /// The `count` least of those that are fit, in ascending order: of hundreds of thousands, of which few are asked or kept.

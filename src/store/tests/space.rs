@@ -35,6 +35,20 @@ const OTHER: VolumeId = VolumeId(2);
 pub(super) const SCATTERED: u64 = 256 * 148;
 
 #[test]
+fn the_cleaner_comes_to_rest_in_a_small_pool_that_is_full() {
+    for (disks, rows, segments) in [(2, 16, 40), (2, 16, 60), (3, 16, 40), (6, 16, 40), (24, 12, 24)] {
+        let pool = Pool::new(disks, rows, segments, StoreOptions::default());
+        let blocks = pool.capacity_blocks();
+        pool.write(VOLUME, 0..blocks).unwrap();
+        (0..blocks / 2).for_each(|turn| pool.write(VOLUME, std::iter::once(turn * 7919 % blocks)).unwrap());
+        pool.wait(Duration::from_secs(2));
+        let moved = pool.store.statistics().moved_blocks.get();
+        pool.wait(Duration::from_secs(1));
+        assert_eq!(pool.store.statistics().moved_blocks.get(), moved, "{disks} disks of {segments} segments");
+    }
+}
+
+#[test]
 fn a_full_pool_with_its_map_on_disk_gets_back_what_dropped_snapshots_kept() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     let capacity = pool.capacity_blocks();
