@@ -6,6 +6,7 @@ use std::ops::Range;
 use crate::array::Place;
 use crate::base::units::{Version, VolumeId};
 
+use super::super::older::is_kept;
 use super::sorted_rows::SortedRows;
 use super::statement::{END_OF_KEYS, History, Key, Resolved, Row, Statement, resolve};
 
@@ -42,12 +43,20 @@ impl Memtable {
         self.points.insert(Row { order, ..row }, RESOLVED_TOGETHER, |rows| kept_of(rows, history, found));
     }
 
-    /// Takes a hole over several blocks.
-    pub(super) fn insert_range(&mut self, row: Row) {
+    /// Takes a hole over several blocks, in the place of the last one over the same blocks where no snapshot shows that.
+    pub(super) fn insert_range(&mut self, row: Row, history: &History) {
         let serial = self.note(&row);
-        let class = length_class(row.end - row.start);
-        self.ranges[class].insert((row.volume, row.start, serial), (row.end, row.statement));
-        self.range_count += 1;
+        let ranges = &mut self.ranges[length_class(row.end - row.start)];
+        let last = ranges.range((row.volume, row.start, 0)..(row.volume, row.start, serial)).next_back();
+        let is_hidden = |end: u64, version: Version| {
+            let next = row.statement.version;
+            end <= row.end && version < next && !is_kept(&history.snapshots, version, next)
+        };
+        match last.filter(|(_, (end, hole))| is_hidden(*end, hole.version)).map(|(key, _)| *key) {
+            Some(hidden) => drop(ranges.remove(&hidden)),
+            None => self.range_count += 1,
+        }
+        ranges.insert((row.volume, row.start, serial), (row.end, row.statement));
     }
 
     /// Gives all rows about some blocks; `order` says which came first.

@@ -276,7 +276,7 @@ impl State {
         }
         state.changes += 1;
         self.unmapped = self.unmapped.saturating_add(end - start);
-        self.active.insert_range(Row { volume, start, end, order: 0, statement });
+        self.active.insert_range(Row { volume, start, end, order: 0, statement }, &state.history);
         self.bound_space();
     }
 

@@ -63,6 +63,13 @@ fn a_run_is_one_look_however_it_was_written() {
 }
 
 #[test]
+fn zeros_over_the_same_blocks_again_and_again_are_one_statement() {
+    let mut tree = tree();
+    (1..1000).for_each(|sequence| punch(&mut tree, 0..2048, sequence));
+    assert_eq!(tree.usage().memory_statements, 1);
+}
+
+#[test]
 fn a_block_with_very_many_versions_holds_nobody_up() {
     let mut tree = tree();
     let mut snapshots = Vec::new();
