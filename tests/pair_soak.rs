@@ -67,7 +67,7 @@ const EVENTS: [Event; 10] = [
 ];
 
 /// What can happen without that a process ends.
-const CALM_EVENTS: [Event; 3] = [Event::Pause, Event::Snapshots, Event::Move];
+const CALM_EVENTS: [Event; 4] = [Event::Pause, Event::Snapshots, Event::Move, Event::DiskFails];
 
 #[test]
 fn a_pair_goes_on_whatever_happens() {
@@ -88,7 +88,8 @@ fn a_pair_goes_on_whatever_happens() {
     let mut soak = Soak { cluster: &cluster, load: &load, random, began: Instant::now(), snapshots: 0 };
     match minutes.map(|minutes| Duration::from_secs(60 * minutes)) {
         None => {
-            (0..FEW).for_each(|_| soak.step(&EVENTS));
+            soak.step(&[Event::Kill]);
+            (1..FEW).for_each(|_| soak.step(&EVENTS));
             soak.be_calm(SHORT_CALM);
         }
         Some(length) => {
@@ -125,6 +126,10 @@ impl Soak<'_> {
     fn step(&mut self, events: &[Event]) {
         let event = events[self.random.random_range(0..events.len())];
         let node = NODES[self.random.random_range(0..2)];
+        self.step_at(event, node);
+    }
+
+    fn step_at(&mut self, event: Event, node: &str) {
         let pause = Duration::from_millis(self.random.random_range(0..3000));
         self.load.take_longest();
         match event {
@@ -156,6 +161,7 @@ impl Soak<'_> {
     /// Nothing is restarted for so long; what the processes take after the first third is what they take in the end.
     fn be_calm(&mut self, length: Duration) {
         let until = |part: Duration, soak: &mut Self, began: Instant| {
+            NODES.iter().for_each(|node| soak.step_at(Event::DiskFails, node));
             while began.elapsed() < part {
                 soak.step(&CALM_EVENTS);
                 std::thread::sleep(Duration::from_secs(1));
@@ -246,10 +252,7 @@ impl Usage {
     fn of(cluster: &Cluster, member: &str) -> Self {
         let pid = cluster.pid(member);
         let files = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-        let resident =
-            status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
-        Self { pid, bytes: resident.unwrap().trim().parse::<u64>().unwrap() << 10, files }
+        Self { pid, bytes: cluster.memory_bytes(member), files }
     }
 
     fn assert_bounded(&self, member: &str) {

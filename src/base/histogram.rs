@@ -1,6 +1,7 @@
-//! Histogram of fixed size for latencies and sizes: logarithmic octaves of linear buckets.
+//! Histogram of bounded size for latencies and sizes: logarithmic octaves of linear buckets.
 //!
-//! Guarantees: recording touches one counter and allocates nothing; a value falls into a bucket whose
+//! Guarantees: recording touches one counter, and allocates the first time only, so that the many that stay empty cost nothing
+//! to keep and to copy; a value falls into a bucket whose
 //! width is at most a sixteenth of its lower bound; merging loses nothing. Values of [`LIMIT`] and
 //! more are counted in the last bucket, while sum and maximum stay exact.
 
@@ -10,7 +11,8 @@ pub const LIMIT: u64 = 1 << (TOP_OCTAVE + 1);
 /// Counts of values by magnitude.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Histogram {
-    buckets: [u64; BUCKETS],
+    /// None, or [`BUCKETS`].
+    buckets: Vec<u64>,
     count: u64,
     sum: u64,
     maximum: u64,
@@ -20,11 +22,14 @@ impl Histogram {
     /// An empty histogram.
     #[must_use]
     pub const fn new() -> Self {
-        Self { buckets: [0; BUCKETS], count: 0, sum: 0, maximum: 0 }
+        Self { buckets: Vec::new(), count: 0, sum: 0, maximum: 0 }
     }
 
     /// Counts `value` once.
     pub fn record(&mut self, value: u64) {
+        if self.buckets.is_empty() {
+            self.buckets = vec![0; BUCKETS];
+        }
         self.buckets[bucket_of(value)] += 1;
         self.count += 1;
         self.sum = self.sum.saturating_add(value);
@@ -33,6 +38,7 @@ impl Histogram {
 
     /// Adds everything that `other` has counted.
     pub fn merge(&mut self, other: &Self) {
+        self.buckets.resize(self.buckets.len().max(other.buckets.len()), 0);
         for (mine, theirs) in self.buckets.iter_mut().zip(&other.buckets) {
             *mine += theirs;
         }

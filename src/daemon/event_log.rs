@@ -13,10 +13,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use super::state_directory::{StateDirectory, StateError};
+use crate::cluster::state::volume::MOST_VOLUMES;
 use crate::rpc::management;
 
-/// Events that may wait to be saved; more than that at once are only logged.
-const QUEUE: usize = 1024;
+/// Events that may wait to be saved; more than that at once are only logged. A take-over has one for each volume.
+const QUEUE: usize = MOST_VOLUMES + 1024;
 
 /// How bad an event is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -175,14 +175,16 @@ impl StateDirectory {
         read().map_err(|error| self.records_error(error))
     }
 
-    /// Saves a promise, unless a newer one was saved.
-    pub fn save_promise(&self, volume: u32, epoch: u32) -> Result<(), StateError> {
+    /// Saves promises, each a volume and an epoch, unless a newer one was saved.
+    pub fn save_promises(&self, promises: &[(u32, u32)]) -> Result<(), StateError> {
         let write = || -> Result<(), redb::Error> {
             let transaction = self.database.begin_write()?;
             {
                 let mut table = transaction.open_table(PROMISES)?;
-                let known = table.get(volume)?.map_or(0, |known| known.value());
-                table.insert(volume, epoch.max(known))?;
+                for (volume, epoch) in promises {
+                    let known = table.get(volume)?.map_or(0, |known| known.value());
+                    table.insert(volume, known.max(*epoch))?;
+                }
             }
             transaction.commit()?;
             Ok(())
@@ -289,7 +291,7 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let state = StateDirectory::open(place.path()).unwrap();
         assert_eq!(state.promise(1).unwrap(), 0);
-        [3, 2].iter().for_each(|epoch| state.save_promise(1, *epoch).unwrap());
+        [3, 2].iter().for_each(|epoch| state.save_promises(&[(1, *epoch), (1, 1)]).unwrap());
         drop(state);
         let state = StateDirectory::open(place.path()).unwrap();
         assert_eq!((state.promise(1).unwrap(), state.promise(2).unwrap()), (3, 0));

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::part::{ForceRefused, Part, PartReport};
@@ -10,6 +11,7 @@ use super::{Hosts, Patience, Surroundings};
 use crate::base::buffer::BufferPool;
 use crate::base::runtime::{Instant, LocalBoxFuture, RuntimeHandle};
 use crate::base::units::{BlockAddress, Version, VolumeId};
+use crate::cluster::lease::StoreHealth;
 use crate::cluster::name::NodeName;
 use crate::cluster::state::ControlState;
 use crate::cluster::state::volume::{Redundancy, VolumeRecord, Watermark};
@@ -60,6 +62,21 @@ pub(super) struct Shared<S: SnapshotStore + 'static> {
     stopping_until: Cell<Instant>,
     /// How fast resyncs copy, those of all volumes together.
     pub(super) resync_pace: Rc<Pace>,
+    /// How many are under way.
+    pub(super) resyncs: Rc<Cell<usize>>,
+    /// How things were when the parts were last told to look.
+    seen: Cell<Option<Seen>>,
+}
+
+/// All that a part goes by, besides its own record, its link and the time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Seen {
+    has_lease: bool,
+    may_learn: bool,
+    is_peer_alive: bool,
+    stores: (StoreHealth, StoreHealth),
+    in_maintenance: (bool, bool),
+    stopping_until: Instant,
 }
 
 impl<S: SnapshotStore + 'static> Clone for Node<S> {
@@ -86,6 +103,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
                 in_maintenance: Cell::default(),
                 stopping_until: Cell::default(),
                 resync_pace: Rc::default(),
+                resyncs: Rc::default(),
+                seen: Cell::default(),
             }
         });
         Self { shared }
@@ -98,7 +117,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             |own: &NodeName| state.nodes().any(|(name, node)| name == own && node.is_in_maintenance);
         self.shared.in_maintenance.set((is_in_maintenance(&services.own), is_in_maintenance(&services.peer)));
         self.shared.resync_pace.limit(state.settings().resync_limit_bytes_per_second);
-        for record in state.volumes().filter(|record| record.redundancy == Redundancy::Mirrored) {
+        for record in state.shared_volumes().filter(|record| record.redundancy == Redundancy::Mirrored) {
             self.shared.part(record).take_record(record);
         }
         let known: Vec<VolumeId> = self.shared.parts.borrow().keys().copied().collect();
@@ -138,9 +157,20 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         self.shared.replicas.connect(answer)
     }
 
-    /// Lets everybody look again: the lease, or the reachability of the peer, has changed.
+    /// Lets everybody look again: the lease, or the reachability of the peer, may have changed. To be called each tick.
     pub fn look_again(&self) {
-        self.shared.all_parts().iter().for_each(|part| part.look_again());
+        let (shared, surroundings) = (&self.shared, &self.shared.services.surroundings);
+        let seen = Some(Seen {
+            has_lease: surroundings.has_lease(),
+            may_learn: surroundings.may_learn(),
+            is_peer_alive: surroundings.is_peer_alive(),
+            stores: surroundings.stores(),
+            in_maintenance: shared.in_maintenance.get(),
+            stopping_until: shared.stopping_until.get(),
+        });
+        // A command may have met a lapse of the lease that began and ended since the last time.
+        let look = if shared.seen.replace(seen) == seen { Part::let_hosts_look } else { Part::look_again };
+        shared.all_parts().iter().for_each(|part| look(part));
     }
 
     /// Moves a volume that this node serves to the peer, for this reason. The control state shows whether it came
@@ -215,7 +245,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
-    fn part(self: &Rc<Self>, record: &VolumeRecord) -> Rc<Part<S>> {
+    fn part(self: &Rc<Self>, record: &Arc<VolumeRecord>) -> Rc<Part<S>> {
         let known = self.parts.borrow().get(&record.id).cloned();
         known.unwrap_or_else(|| {
             let part = Part::start(self, record);
@@ -254,12 +284,19 @@ impl<S: SnapshotStore + 'static> Shared<S> {
         now < self.stopping_until.get()
     }
 
+    /// How long a stream may take to begin. The peer begins them one after the other, and all at once are asked of it when it returns.
+    pub(super) fn patience_to_begin(&self) -> Duration {
+        self.services.patience.replica * (1 + self.parts.borrow().len() as u32 / STREAMS_IN_PATIENCE)
+    }
+
     /// Since when there is no connection; none while there is one.
     pub(super) fn unlinked_since(&self) -> Option<Instant> {
         self.link.borrow().is_none().then(|| self.unlinked_since.get())
     }
 }
 
+/// Streams that begin within the patience for one answer, also where each waits for a flush of slow disks.
+const STREAMS_IN_PATIENCE: u32 = 64;
 /// How often it is looked for a volume that the peer knows.
 const LOOKS: usize = 20;
 

@@ -7,6 +7,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use futures::future::select;
 use futures::lock::Mutex;
@@ -37,7 +38,7 @@ pub(super) struct Part<S: SnapshotStore + 'static> {
     pub(super) node: Weak<Shared<S>>,
     pub(super) runtime: RuntimeHandle,
     pub(super) role: Rc<RefCell<Role>>,
-    pub(super) record: Rc<RefCell<VolumeRecord>>,
+    pub(super) record: Rc<RefCell<Arc<VolumeRecord>>>,
     pub(super) serving: RefCell<Option<Serving<S>>>,
     pub(super) promised: Cell<u32>,
     pub(super) saved_promise: Cell<u32>,
@@ -150,7 +151,7 @@ pub enum PartState {
 
 impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     /// Starts the task of a part.
-    pub(super) fn start(node: &Rc<Shared<S>>, record: &VolumeRecord) -> Rc<Self> {
+    pub(super) fn start(node: &Rc<Shared<S>>, record: &Arc<VolumeRecord>) -> Rc<Self> {
         let services = &node.services;
         let promised = services.surroundings.promised(record.id);
         let part = Rc::new(Self {
@@ -198,17 +199,38 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             self.let_hosts_in(&node).await;
             self.tell_settled(&node);
             self.decide(&node).await;
-            let tick = node.services.patience.tick;
+            let patience = node.services.patience;
+            // A write that begins now and gets no answer is seen before it is too late.
+            let pause = if self.is_at_rest(&node) { patience.replica / 2 } else { patience.tick };
             drop(node);
-            select(changed, self.runtime.sleep(tick)).await;
+            select(changed, self.runtime.sleep(pause)).await;
             // Whatever keeps changing: others have their turn.
             yield_now().await;
         }
     }
 
+    /// Whether nothing is awaited: there will be nothing to do until the record, the link or the surroundings change, or a host
+    /// writes. So it is with nearly all of thousands of volumes.
+    fn is_at_rest(&self, node: &Shared<S>) -> bool {
+        let (record, own) = (self.record.borrow(), &node.services.own);
+        let is_asked = self.proposed_at.get().is_some() || self.hand_over.borrow().is_some();
+        let is_settled = match &*self.serving.borrow() {
+            Some(serving) if record.in_sync.len() == 2 => {
+                let is_level = serving.mirror.is_level() && serving.refused.is_none();
+                serving.is_attached && is_level && node.link().is_some()
+            }
+            Some(serving) => serving.is_attached && node.link().is_none(),
+            None if record.in_sync.contains(own) => {
+                record.primary != *own && self.peer_missed_since.get().is_none()
+            }
+            None => true,
+        };
+        is_settled && !is_asked
+    }
+
     // What comes from outside.
 
-    pub(super) fn take_record(&self, record: &VolumeRecord) {
+    pub(super) fn take_record(&self, record: &Arc<VolumeRecord>) {
         if *self.record.borrow() != *record {
             if self.record.borrow().primary != record.primary {
                 self.hand_over.take(); // done, or overtaken
@@ -219,6 +241,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     pub(super) fn look_again(&self) {
+        self.let_hosts_look();
+        self.changed.notify();
+    }
+
+    /// Commands that wait for the right to serve look whether it is back.
+    pub(super) fn let_hosts_look(&self) {
         let is_permitted = self.serving.borrow().as_ref().is_some_and(|serving| {
             serving.permit.look_again();
             serving.is_attached && serving.permit.is_given()
@@ -226,7 +254,6 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         if let Some(node) = self.node.upgrade().filter(|_| is_permitted) {
             node.services.hosts.permitted(self.id);
         }
-        self.changed.notify();
     }
 
     pub(super) fn connected(&self, link: Rc<dyn ReplicaLink>) {

@@ -360,8 +360,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         self.look_again();
     }
 
-    /// Starts a resync, unless one is under way.
+    /// Starts a resync, unless one is under way, or those of many other volumes are.
     fn bring_up_to_date(self: &Rc<Self>, node: &Rc<Shared<S>>, record: &VolumeRecord) {
+        if node.resyncs.get() >= MOST_RESYNCS {
+            return;
+        }
         let (resync, is_resyncing, joiner, mirror) = {
             let serving = self.serving.borrow();
             let Some(serving) = serving.as_ref().filter(|serving| !serving.is_resyncing.get()) else {
@@ -375,10 +378,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             (serving.resync.clone(), serving.is_resyncing.clone(), joiner, serving.mirror.clone())
         };
         is_resyncing.set(true);
+        let resyncs = node.resyncs.clone();
+        resyncs.set(resyncs.get() + 1);
         let (part, record) = (self.clone(), record.clone());
         let failed_resync = node.services.patience.failed_resync;
         self.runtime.spawn(Box::pin(async move {
             let outcome = resync.run(&joiner, |newest| common_point(&record, newest)).await;
+            resyncs.set(resyncs.get() - 1);
             let tell = |message| {
                 if let Some(node) = part.node.upgrade() {
                     node.services.surroundings.event(&record, message);
@@ -439,7 +445,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     /// Begins another stream to a replica that owes an answer in the present one.
     fn begin_anew(&self, node: &Rc<Shared<S>>, now: Instant) {
         if let Some(serving) = &*self.serving.borrow() {
-            let was_just_tried = now.since(serving.tried_at) < node.services.patience.replica;
+            let was_just_tried = now.since(serving.tried_at) < node.patience_to_begin();
             if was_just_tried {
                 return;
             }
@@ -504,6 +510,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         self.peer_missed_since.get().is_some_and(|since| now.since(since) >= patience)
     }
 }
+
+/// Resyncs at a time. Each begins and ends with records that the replica writes while the connection waits, and so do hosts' writes.
+const MOST_RESYNCS: usize = 16;
 
 /// How the replica is, for the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

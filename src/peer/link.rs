@@ -396,6 +396,6 @@ pub const SILENCE: Duration = Duration::from_secs(2);
 pub(super) const SHORTEST_WAIT: Duration = Duration::from_millis(50);
 pub(super) const LONGEST_WAIT: Duration = Duration::from_secs(1);
 /// Frames that may wait to be sent on a link.
-const QUEUE: usize = 256;
+const QUEUE: usize = crate::cluster::quorum::MOST_PROPOSALS + 256;
 /// A snapshot of the control state fits.
 const MOST_FRAME_BYTES: usize = 256 << 20;

@@ -215,6 +215,7 @@ mod tests {
     const TIMING: Timing = Timing { election_ticks: 4, heartbeat_ticks: 1 };
 
     fn entries(member: &mut Member<LogFile>) -> Vec<Vec<u8>> {
+        member.sync().unwrap();
         std::iter::from_fn(|| member.poll_effect())
             .filter_map(|effect| match effect {
                 Effect::Committed { entry, .. } => Some(entry),

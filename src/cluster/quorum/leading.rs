@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::MOST_PROPOSALS;
 use super::message::ProposalId;
 use crate::cluster::lease::{Granter, LeaseRequest, LeaseTerms};
 use crate::cluster::mutant::{self, Mutant};
@@ -22,7 +23,7 @@ pub(super) struct Leading {
     /// What this leader has proposed, so that nothing is proposed twice.
     taken: BTreeSet<ProposalId>,
     taken_in_order: VecDeque<ProposalId>,
-    depositions: Vec<Deposition>,
+    depositions: BTreeMap<ProposalId, Deposition>,
     /// When each holder asked last.
     asked_ms: BTreeMap<NodeName, u64>,
     /// To whom the lead was to be handed last, and when it may be tried next.
@@ -36,12 +37,17 @@ pub(super) struct Leading {
 }
 
 struct Deposition {
-    proposal: ProposalId,
     proposer: MemberId,
     holder: NodeName,
     entry: Vec<u8>,
     since_ms: u64,
     is_proposed: bool,
+}
+
+impl Deposition {
+    fn waits_for(&self, holder: &NodeName) -> bool {
+        !self.is_proposed && self.holder == *holder
+    }
 }
 
 /// What becomes of a proposal.
@@ -70,7 +76,7 @@ impl Leading {
             terms,
             taken: BTreeSet::new(),
             taken_in_order: VecDeque::new(),
-            depositions: Vec::new(),
+            depositions: BTreeMap::new(),
             asked_ms: BTreeMap::new(),
             successor: None,
             next_hand_over_ms: now_ms + terms.bound_ms(),
@@ -87,7 +93,7 @@ impl Leading {
         proposal: ProposalId,
         command: &Command,
     ) -> Answer {
-        if self.taken.contains(&proposal) {
+        if self.taken.contains(&proposal) || self.depositions.contains_key(&proposal) {
             return Answer::Ignore;
         }
         if is_ahead(state, command) {
@@ -150,6 +156,7 @@ impl Leading {
         }
     }
 
+    /// Whether the voters are to be asked about the holder: not when that was done for another volume.
     pub(super) fn begin_deposition(
         &mut self,
         now_ms: u64,
@@ -157,11 +164,13 @@ impl Leading {
         proposer: MemberId,
         holder: NodeName,
         entry: Vec<u8>,
-    ) {
+    ) -> bool {
+        let is_asked = self.depositions.values().rev().any(|other| other.waits_for(&holder));
         self.remember(proposal);
         self.granter.depose(&holder);
         let (since_ms, is_proposed) = (now_ms, false);
-        self.depositions.push(Deposition { proposal, proposer, holder, entry, since_ms, is_proposed });
+        self.depositions.insert(proposal, Deposition { proposer, holder, entry, since_ms, is_proposed });
+        !is_asked
     }
 
     /// Holders about whom the voters are to be asked, and proposals that have been given up.
@@ -169,27 +178,28 @@ impl Leading {
         &mut self,
         now_ms: u64,
     ) -> (BTreeSet<NodeName>, Vec<(MemberId, ProposalId)>) {
-        let is_over = |deposition: &mut Deposition| {
-            !deposition.is_proposed && now_ms >= deposition.since_ms + PATIENCE_MS
-        };
-        let given_up: Vec<Deposition> = self.depositions.extract_if(.., is_over).collect();
-        for deposition in &given_up {
-            self.taken.remove(&deposition.proposal);
-            self.end_deposing(&deposition.holder);
+        let mut given_up = Vec::new();
+        self.depositions.retain(|proposal, deposition| {
+            let is_over = !deposition.is_proposed && now_ms >= deposition.since_ms + PATIENCE_MS;
+            given_up.extend(is_over.then(|| (deposition.proposer, *proposal, deposition.holder.clone())));
+            !is_over
+        });
+        for (_, proposal, holder) in &given_up {
+            self.taken.remove(proposal);
+            self.end_deposing(holder);
         }
-        let open = self.depositions.iter().filter(|deposition| !deposition.is_proposed);
+        let open = self.depositions.values().filter(|deposition| !deposition.is_proposed);
         let holders = open.map(|deposition| deposition.holder.clone()).collect();
-        (holders, given_up.into_iter().map(|given_up| (given_up.proposer, given_up.proposal)).collect())
+        (holders, given_up.into_iter().map(|(proposer, proposal, _)| (proposer, proposal)).collect())
     }
 
-    pub(super) fn next_deposition(&self, holder: &NodeName) -> Option<(ProposalId, Vec<u8>)> {
-        let next = self.depositions.iter().find(|next| !next.is_proposed && next.holder == *holder)?;
-        Some((next.proposal, next.entry.clone()))
+    pub(super) fn waiting_depositions(&self, holder: &NodeName) -> Vec<(ProposalId, Vec<u8>)> {
+        let waiting = self.depositions.iter().filter(|(_, deposition)| deposition.waits_for(holder));
+        waiting.map(|(proposal, deposition)| (*proposal, deposition.entry.clone())).collect()
     }
 
     pub(super) fn handle_deposition_proposed(&mut self, proposal: ProposalId) {
-        let mut depositions = self.depositions.iter_mut();
-        if let Some(proposed) = depositions.find(|deposition| deposition.proposal == proposal) {
+        if let Some(proposed) = self.depositions.get_mut(&proposal) {
             proposed.is_proposed = true;
         }
     }
@@ -199,9 +209,9 @@ impl Leading {
         if let Some(holder) = deposed {
             self.deposed_at_index.insert(holder, index);
         }
-        let decided: Vec<Deposition> =
-            self.depositions.extract_if(.., |deposition| deposition.proposal == proposal).collect();
-        decided.iter().for_each(|decided| self.end_deposing(&decided.holder));
+        if let Some(decided) = self.depositions.remove(&proposal) {
+            self.end_deposing(&decided.holder);
+        }
     }
 
     pub(super) fn handle_lease_request(
@@ -227,7 +237,7 @@ impl Leading {
     }
 
     fn end_deposing(&mut self, holder: &NodeName) {
-        if self.depositions.iter().all(|deposition| deposition.holder != *holder) {
+        if self.depositions.values().all(|deposition| deposition.holder != *holder) {
             self.granter.end_deposing(holder);
         }
     }
@@ -258,6 +268,6 @@ fn is_ahead(state: &ControlState, command: &Command) -> bool {
 const APART_MS: u64 = 1_000;
 /// A leader gives up sooner than the proposer does, so that the outcome is known to the latter.
 const PATIENCE_MS: u64 = 8_000;
-/// As many as there are volumes to be taken over at once.
-const MOST_DEPOSITIONS: usize = 4096;
-const MOST_TAKEN: usize = 4096;
+/// As many as a node has proposals at once.
+const MOST_DEPOSITIONS: usize = MOST_PROPOSALS;
+const MOST_TAKEN: usize = MOST_PROPOSALS;

@@ -8,6 +8,10 @@
 //! primary is committed only when no lease of that primary can be left (docs/protocol.md, rule 10). A lease
 //! counts at its holder only once the holder knows of every deposition that was decided before it.
 //!
+//! Proposals and messages are only taken in; what follows from them is done when effects are asked for. So all that comes
+//! together shares one sync of the log: a node that takes over has a proposal for each volume. To the others that is as if
+//! the messages had been later.
+//!
 //! Left to others: carrying messages, authenticating the sender included; when to propose what
 //! ([`super::role`]); serving only while [`Lease::is_held`] says so for the state that the server has seen.
 
@@ -33,7 +37,11 @@ use super::raft::log::Medium;
 use super::raft::member::Member;
 use super::raft::{self, Consensus, ConsensusError, Leadership, MemberId, Voters};
 use super::state::secret::SEALING_FORMAT;
+use super::state::volume::MOST_VOLUMES;
 use super::state::{Command, ControlState, DecodeError, Outcome, Rejection};
+
+/// Proposals of one member whose fate is open, at most: that of each volume, and another one that takes its place when it is late.
+pub const MOST_PROPOSALS: usize = 2 * MOST_VOLUMES;
 
 /// A member of the quorum.
 pub struct Quorum<M: Medium> {
@@ -53,6 +61,8 @@ pub struct Quorum<M: Medium> {
     /// Messages to itself.
     inbox: VecDeque<Message>,
     effects: VecDeque<Effect>,
+    /// Something was taken in, and what follows from it is not done yet.
+    is_unsettled: bool,
     now_ms: u64,
     bytes_since_snapshot: usize,
     /// Voters have changed: `raft` gives a newcomer only a snapshot that names it.
@@ -208,6 +218,7 @@ impl<M: Medium> Quorum<M> {
             leading: None,
             inbox: VecDeque::new(),
             effects: VecDeque::new(),
+            is_unsettled: false,
             now_ms,
             bytes_since_snapshot: 0,
             is_snapshot_due: false,
@@ -289,9 +300,8 @@ impl<M: Medium> Quorum<M> {
         let Some(peer) = self.peers.get(from).copied().filter(|_| self.failure.is_none()) else {
             return Ok(());
         };
-        let taken = self.take(from.clone(), peer.member, message);
-        self.settle();
-        taken
+        self.is_unsettled = true;
+        self.take(from.clone(), peer.member, message)
     }
 
     /// Proposes a command and gives the number under which [`Effect::Decided`] will speak of it.
@@ -300,13 +310,12 @@ impl<M: Medium> Quorum<M> {
     /// compare-and-swap. Anything else is sent once.
     pub fn propose(&mut self, now_ms: u64, command: &Command) -> u64 {
         self.now_ms = now_ms;
-        let number = match self.state.check_format(command) {
+        self.is_unsettled = true;
+        match self.state.check_format(command) {
             Ok(()) => self.proposals.open(now_ms, command, &mut self.effects),
             // Nothing that some voter can't read comes into the log.
             Err(rejection) => self.proposals.reject(rejection, &mut self.effects),
-        };
-        self.settle();
-        number
+        }
     }
 
     /// Puts the present identity of the member in `seat` in the place of the one that is lost. It may come to
@@ -328,6 +337,9 @@ impl<M: Medium> Quorum<M> {
 
     /// The next thing to do; none until something happens.
     pub fn poll_effect(&mut self) -> Option<Effect> {
+        if self.is_unsettled {
+            self.settle();
+        }
         self.effects.pop_front()
     }
 
@@ -368,6 +380,7 @@ impl<M: Medium> Quorum<M> {
     /// Does everything that follows from what has just happened.
     fn settle(&mut self) {
         let (before, begin) = (self.state.clone(), self.effects.len());
+        self.is_unsettled = false;
         loop {
             if self.failure.is_some() {
                 self.leading = None;
@@ -379,7 +392,7 @@ impl<M: Medium> Quorum<M> {
             } else if let Some(message) = self.inbox.pop_front() {
                 // A member has no bad messages for itself.
                 let _ = self.take(self.setup.name.clone(), self.own(), message);
-            } else if !self.send_proposal() {
+            } else if !self.send_proposals() && !self.sync() {
                 break;
             }
         }
@@ -391,6 +404,14 @@ impl<M: Medium> Quorum<M> {
         self.compact();
     }
 
+    /// Syncs the log; whether anything came of that.
+    fn sync(&mut self) -> bool {
+        let synced = self.member.sync();
+        self.note(synced);
+        let effect = self.member.poll_effect();
+        effect.map(|effect| self.handle_effect(effect)).is_some() || self.failure.is_some()
+    }
+
     fn handle_effect(&mut self, effect: raft::Effect) {
         match effect {
             raft::Effect::Send { to, message } => self.send(to, Message::Raft(message)),
@@ -399,7 +420,10 @@ impl<M: Medium> Quorum<M> {
                 Ok(state) if state.format() > self.setup.newest_format => {
                     self.failure = Some(DecodeError::Newer { format: state.format() }.to_string());
                 }
-                Ok(state) => self.state = Arc::new(state),
+                Ok(state) => {
+                    self.state = Arc::new(state);
+                    self.proposals.handle_restored();
+                }
                 Err(error) => self.failure = Some(error.to_string()),
             },
             raft::Effect::BarrierReached { .. } => {}
@@ -538,10 +562,12 @@ impl<M: Medium> Quorum<M> {
             Answer::Ignore => {}
             Answer::Refuse => self.send(member, Message::NotProposed { proposal }),
             Answer::Depose(holder) => {
-                if let Some(leading) = &mut self.leading {
-                    leading.begin_deposition(self.now_ms, proposal, member, holder, entry);
+                let begin = |leading: &mut Leading| {
+                    leading.begin_deposition(self.now_ms, proposal, member, holder, entry)
+                };
+                if self.leading.as_mut().is_some_and(begin) {
+                    self.ask_bound_voters();
                 }
-                self.ask_bound_voters();
             }
             Answer::Propose => match self.member.propose(entry) {
                 Ok(place) => {
@@ -562,9 +588,8 @@ impl<M: Medium> Quorum<M> {
 
     /// No voter of a majority is bound to `holder` any more.
     fn propose_depositions(&mut self, holder: &NodeName) {
-        loop {
-            let next = self.leading.as_ref().and_then(|leading| leading.next_deposition(holder));
-            let Some((proposal, entry)) = next else { return };
+        let waiting = self.leading.as_ref().map(|leading| leading.waiting_depositions(holder));
+        for (proposal, entry) in waiting.unwrap_or_default() {
             match self.member.propose(entry) {
                 Ok(_) => {
                     if let Some(leading) = &mut self.leading {
@@ -589,15 +614,15 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// Hands out the next proposal that waits for a leader; false when there is nothing to hand out.
-    fn send_proposal(&mut self) -> bool {
+    /// Hands out the proposals that wait for a leader; false when there is nothing to hand out.
+    fn send_proposals(&mut self) -> bool {
         let Some(leader) = self.leadership.leader else { return false };
         let may_take =
             if leader == self.own() { self.leading.is_some() } else { self.name_of(leader).is_some() };
-        let next = if may_take { self.proposals.send_next(self.now_ms, leader) } else { None };
-        let Some(entry) = next else { return false };
-        self.send(leader, Message::Propose { entry });
-        true
+        let due = if may_take { self.proposals.send_due(self.now_ms, leader) } else { Vec::new() };
+        let is_any = !due.is_empty();
+        due.into_iter().for_each(|entry| self.send(leader, Message::Propose { entry }));
+        is_any
     }
 
     fn send(&mut self, to: MemberId, message: Message) {

@@ -3,10 +3,10 @@
 //! Invariant: a command that is not safe to propose twice is handed to one leader only, and again only when it
 //! is certain that nothing came of the first time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::message::{ProposalId, encode_entry};
-use super::{Effect, ProposalError};
+use super::{Effect, MOST_PROPOSALS, ProposalError};
 use crate::cluster::raft::{Leadership, MOST_ENTRY_BYTES, MemberId, Place};
 use crate::cluster::state::{Command, Outcome, Rejection};
 
@@ -15,6 +15,8 @@ pub(super) struct Proposals {
     life: u64,
     last_number: u64,
     open: BTreeMap<u64, Open>,
+    /// Numbers of proposals by the index at which this member has put them into its log as the leader.
+    placed: BTreeSet<(u64, u64)>,
 }
 
 struct Open {
@@ -39,7 +41,7 @@ enum Phase {
 
 impl Proposals {
     pub(super) fn new(life: u64) -> Self {
-        Self { life, last_number: 0, open: BTreeMap::new() }
+        Self { life, last_number: 0, open: BTreeMap::new(), placed: BTreeSet::new() }
     }
 
     pub(super) fn open(&mut self, now_ms: u64, command: &Command, effects: &mut VecDeque<Effect>) -> u64 {
@@ -49,7 +51,7 @@ impl Proposals {
         let mut refuse = |error| effects.push_back(Effect::Decided { number, result: Err(error) });
         if entry.len() > MOST_ENTRY_BYTES {
             refuse(ProposalError::TooLarge);
-        } else if self.open.len() >= MOST_OPEN {
+        } else if self.open.len() >= MOST_PROPOSALS {
             refuse(ProposalError::NotProposed);
         } else {
             let open = Open {
@@ -77,13 +79,15 @@ impl Proposals {
         self.open.contains_key(&number)
     }
 
-    /// The next entry to hand to this leader.
-    pub(super) fn send_next(&mut self, now_ms: u64, leader: MemberId) -> Option<Vec<u8>> {
+    /// The entries to hand to this leader.
+    pub(super) fn send_due(&mut self, now_ms: u64, leader: MemberId) -> Vec<Vec<u8>> {
         let is_due = |open: &&mut Open| open.phase == Phase::Waiting && open.not_before_ms <= now_ms;
-        let open = self.open.values_mut().find(is_due)?;
-        open.phase = Phase::Sent(leader);
-        open.handed_out += 1;
-        Some(open.entry.clone())
+        let send = |open: &mut Open| {
+            open.phase = Phase::Sent(leader);
+            open.handed_out += 1;
+            open.entry.clone()
+        };
+        self.open.values_mut().filter(is_due).map(send).collect()
     }
 
     /// A leader has not taken it.
@@ -98,7 +102,13 @@ impl Proposals {
     pub(super) fn handle_placed(&mut self, proposal: ProposalId, place: Place) {
         if let Some(open) = self.open.get_mut(&proposal.number) {
             open.phase = Phase::Placed(place);
+            self.placed.insert((place.index, proposal.number));
         }
+    }
+
+    /// A snapshot has taken the place of entries: whether what this member had placed was among them is not known.
+    pub(super) fn handle_restored(&mut self) {
+        self.placed.clear();
     }
 
     /// An entry has been applied here.
@@ -114,8 +124,13 @@ impl Proposals {
             effects.push_back(Effect::Decided { number: proposal.number, result });
         }
         // Where another entry stands, what was to stand there is lost.
-        for open in self.open.values_mut() {
-            if matches!(open.phase, Phase::Placed(lost) if lost.index <= place.index) {
+        while let Some((index, number)) =
+            self.placed.first().copied().filter(|(index, _)| *index <= place.index)
+        {
+            self.placed.pop_first();
+            if let Some(open) = self.open.get_mut(&number)
+                && matches!(open.phase, Phase::Placed(lost) if lost.index == index)
+            {
                 open.handed_out -= 1;
                 open.phase = Phase::Waiting;
             }
@@ -171,4 +186,3 @@ fn is_repeatable(command: &Command) -> bool {
 const PATIENCE_MS: u64 = 10_000;
 /// When a leader that has not taken it is asked again.
 const RETRY_MS: u64 = 100;
-const MOST_OPEN: usize = 1024;

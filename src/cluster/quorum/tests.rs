@@ -7,7 +7,7 @@
 mod faults;
 mod lead;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -25,7 +25,7 @@ use crate::cluster::state::volume::{Redundancy, SectorSize, Transition};
 use crate::sim::mutant_search::{self as search, Found};
 
 #[derive(Clone, Default)]
-struct MemoryMedium(Rc<RefCell<(Vec<u8>, usize)>>);
+struct MemoryMedium(Rc<RefCell<(Vec<u8>, usize)>>, Rc<Cell<u32>>);
 
 impl MemoryMedium {
     fn crash(&self) {
@@ -43,6 +43,7 @@ impl Medium for MemoryMedium {
         Ok(())
     }
     fn sync(&mut self) -> Result<(), LogError> {
+        self.1.set(self.1.get() + 1);
         let (bytes, synced) = &mut *self.0.borrow_mut();
         *synced = bytes.len();
         Ok(())
@@ -401,6 +402,21 @@ fn a_take_over_waits_for_the_lease_and_not_much_longer() {
         });
         world.wait("and has a lease again", |world| world.holds(0));
     }
+}
+
+#[test]
+fn proposals_that_come_together_share_one_sync() {
+    let mut world = World::new(3);
+    let (leader, now_ms) = (world.leader().unwrap(), world.now_ms);
+    let syncs = world.seats[leader].medium.1.clone();
+    let before = syncs.get();
+    let quorum = world.seats[leader].quorum.as_mut().unwrap();
+    let numbers: Vec<u64> =
+        (0..200).map(|n| quorum.propose(now_ms, &create(&format!("v{n}"), "a"))).collect();
+    world.take_effects(leader);
+    assert_eq!(syncs.get() - before, 1);
+    let is_done = |world: &World, number| matches!(world.seats[leader].decided.get(number), Some(Ok(_)));
+    world.wait("all are decided", |world| numbers.iter().all(|number| is_done(world, number)));
 }
 
 #[test]

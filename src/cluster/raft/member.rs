@@ -385,7 +385,7 @@ impl<M: Medium> Consensus for Member<M> {
         }
         // An error here is a message that came too late to matter.
         let _ = self.node.step(message);
-        self.pump()
+        Ok(())
     }
 
     fn propose(&mut self, entry: Vec<u8>) -> Result<Place, ConsensusError> {
@@ -396,9 +396,12 @@ impl<M: Medium> Consensus for Member<M> {
             return Err(ConsensusError::TooLarge { size_bytes, limit_bytes });
         }
         self.node.propose(Vec::new(), entry).map_err(|_| ConsensusError::Busy)?;
-        let place = self.last_place();
-        self.pump()?;
-        Ok(place)
+        Ok(self.last_place())
+    }
+
+    fn sync(&mut self) -> Result<(), ConsensusError> {
+        self.check_alive()?;
+        self.pump()
     }
 
     fn read_barrier(&mut self, token: u64) -> Result<(), ConsensusError> {

@@ -34,7 +34,7 @@ pub trait Consensus {
     /// [`ConsensusError::Failed`].
     fn handle_tick(&mut self) -> Result<(), ConsensusError>;
 
-    /// Takes a message of another member.
+    /// Takes a message of another member. Nothing follows from it before [`Self::sync`].
     ///
     /// # Errors
     /// [`ConsensusError::BadMessage`] when it is none; the link should be closed.
@@ -42,12 +42,19 @@ pub trait Consensus {
     fn handle_message(&mut self, message: &[u8]) -> Result<(), ConsensusError>;
 
     /// Proposes an entry; only the leader may. It is committed when [`Effect::Committed`] has the place
-    /// that is returned here, and lost when another entry comes at its index or beyond.
+    /// that is returned here, and lost when another entry comes at its index or beyond. It is sent by [`Self::sync`].
     ///
     /// # Errors
     /// [`ConsensusError::NotLeader`], [`ConsensusError::Busy`], [`ConsensusError::TooLarge`],
     /// [`ConsensusError::Failed`].
     fn propose(&mut self, entry: Vec<u8>) -> Result<Place, ConsensusError>;
+
+    /// Puts on stable media what was proposed and received, with one sync however much it is (group commit), and gives out
+    /// what follows from it. A tick does that too.
+    ///
+    /// # Errors
+    /// [`ConsensusError::Failed`].
+    fn sync(&mut self) -> Result<(), ConsensusError>;
 
     /// Asks for [`Effect::BarrierReached`]: all that was committed when this was called is applied
     /// by whoever has handled the effects up to then. It may never come: ask again after a while.

@@ -228,7 +228,10 @@ impl World {
         act: impl FnOnce(&mut Member<SimulatedMedium>) -> Result<(), ConsensusError>,
     ) -> Result<(), String> {
         let Some(member) = &mut self.seats[seat].member else { return Ok(()) };
-        if let Err(ConsensusError::Failed(error)) = act(member) {
+        // Now and then several things share a sync, or a crash comes before it.
+        let acted =
+            act(member).and_then(|()| if self.random.random_ratio(1, 4) { Ok(()) } else { member.sync() });
+        if let Err(ConsensusError::Failed(error)) = acted {
             return Err(format!("{} failed: {error}", SEATS[seat]));
         }
         self.take_effects(seat)
@@ -321,7 +324,7 @@ impl World {
             self.next_number += 1;
             self.seats[seat].proposed.insert(place);
         }
-        self.take_effects(seat)
+        self.with_member(seat, |_| Ok(()))
     }
 
     fn ask_barrier(&mut self, seat: usize) -> Result<(), String> {
@@ -569,7 +572,10 @@ fn no_bytes_of_the_network_do_harm() {
         if let Some(first) = bytes.first_mut() {
             *first = 1;
         }
-        assert!(!matches!(member.handle_message(&bytes), Err(ConsensusError::Failed(_))));
+        assert!(!matches!(
+            member.handle_message(&bytes).and_then(|()| member.sync()),
+            Err(ConsensusError::Failed(_))
+        ));
     }
 }
 

@@ -5,6 +5,7 @@
 //! the volume has another epoch, makes none: its snapshot may be gone.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -91,7 +92,7 @@ impl ControlState {
             created_unix_ms,
         })?;
         if let Outcome::VolumeCreated { id } = outcome
-            && let Some(record) = self.volumes.get_mut(&id)
+            && let Ok(record) = self.volume_by_id_mut(id)
         {
             record.in_sync = of.in_sync;
             record.origin = Some(origin);
@@ -101,7 +102,7 @@ impl ControlState {
 }
 
 /// What is wrong with what clones were made of; none when all is sound.
-pub(super) fn flaw(volumes: &BTreeMap<VolumeId, VolumeRecord>) -> Option<&'static str> {
+pub(super) fn flaw(volumes: &BTreeMap<VolumeId, Arc<VolumeRecord>>) -> Option<&'static str> {
     volumes.values().find_map(|record| {
         let origin = record.origin.as_ref()?;
         if origin.volume >= record.id || !volumes.contains_key(&origin.volume) {
@@ -117,11 +118,11 @@ pub(super) fn flaw(volumes: &BTreeMap<VolumeId, VolumeRecord>) -> Option<&'stati
 }
 
 /// How many volumes are behind one.
-fn depth(volumes: &BTreeMap<VolumeId, VolumeRecord>, record: &VolumeRecord) -> usize {
+fn depth(volumes: &BTreeMap<VolumeId, Arc<VolumeRecord>>, record: &VolumeRecord) -> usize {
     let parent = |record: &VolumeRecord| {
         let origin = record.origin.as_ref()?;
         // Numbers get smaller, so this comes to an end.
-        volumes.get(&origin.volume).filter(|parent| parent.id < record.id)
+        volumes.get(&origin.volume).map(Arc::as_ref).filter(|parent| parent.id < record.id)
     };
     std::iter::successors(parent(record), |record| parent(record)).count()
 }

@@ -26,6 +26,7 @@ pub mod retention;
 pub mod schedule;
 pub mod secret;
 mod sector;
+mod shared_records;
 #[cfg(test)]
 mod tests;
 pub mod user;
@@ -33,6 +34,7 @@ pub mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +65,9 @@ pub struct ControlState {
     witness: Option<Description>,
     /// The greatest number ever given to a volume.
     last_volume_id: u32,
-    volumes: BTreeMap<VolumeId, VolumeRecord>,
+    /// Each change makes another state, which shares the records that it leaves alone: there may be thousands.
+    #[serde(with = "shared_records")]
+    volumes: BTreeMap<VolumeId, Arc<VolumeRecord>>,
     tombstones: BTreeMap<VolumeId, Tombstone>,
     chap: BTreeMap<InitiatorName, InitiatorChap>,
     settings: Settings,

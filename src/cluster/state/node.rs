@@ -240,7 +240,7 @@ impl ControlState {
         if let Some(removed) = self.nodes.remove(name) {
             self.make_void(removed.description.key);
         }
-        for record in self.volumes.values_mut() {
+        for record in self.volumes.values_mut().map(std::sync::Arc::make_mut) {
             record.home = record.home.take().filter(|home| home != name);
         }
         // What it held is gone with it.

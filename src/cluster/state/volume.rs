@@ -6,6 +6,7 @@
 //! remembered as a fork of the volume's history.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -200,17 +201,22 @@ impl ControlState {
     /// The volume of that name.
     #[must_use]
     pub fn volume(&self, name: &VolumeName) -> Option<&VolumeRecord> {
-        self.volumes.values().find(|record| record.name == *name)
+        self.volumes().find(|record| record.name == *name)
     }
 
     /// The volume of that number.
     #[must_use]
     pub fn volume_by_id(&self, id: VolumeId) -> Option<&VolumeRecord> {
-        self.volumes.get(&id)
+        self.volumes.get(&id).map(Arc::as_ref)
     }
 
     /// All volumes, by number.
     pub fn volumes(&self) -> impl Iterator<Item = &VolumeRecord> {
+        self.shared_volumes().map(Arc::as_ref)
+    }
+
+    /// The same for who keeps them: what has not changed is the very same in later states, and compared at once.
+    pub fn shared_volumes(&self) -> impl Iterator<Item = &Arc<VolumeRecord>> {
         self.volumes.values()
     }
 
@@ -266,7 +272,7 @@ impl ControlState {
             limits: VolumeLimits::default(),
             retention_seconds: None,
         };
-        self.volumes.insert(id, record);
+        self.volumes.insert(id, Arc::new(record));
         Ok(Outcome::VolumeCreated { id })
     }
 
@@ -306,7 +312,7 @@ impl ControlState {
         if let Some(clone) = self.clones(id).next() {
             return Err(Rejection::HasClones { volume: name.clone(), clone: clone.name.clone() });
         }
-        let origin = self.volumes.remove(&id).and_then(|record| record.origin);
+        let origin = self.volumes.remove(&id).and_then(|record| record.origin.clone());
         let awaiting = self.nodes.keys().cloned().collect();
         self.tombstones.insert(id, Tombstone { name: name.clone(), deleted_unix_ms, awaiting, origin });
         Ok(Outcome::VolumeDeleted { id })
@@ -335,7 +341,7 @@ impl ControlState {
         if let Some(unknown) = in_sync.iter().find(|node| !self.nodes.contains_key(*node)) {
             return Err(Rejection::NoSuchNode(unknown.clone()));
         }
-        let record = self.volumes.get_mut(&id).ok_or(Rejection::NoSuchVolumeId(id))?;
+        let record = self.volume_by_id_mut(id)?;
         let volume = record.name.clone();
         record.check_epoch(expected_epoch)?;
         if !record.in_sync.contains(&primary) {
@@ -376,7 +382,7 @@ impl ControlState {
         if !self.nodes.contains_key(&primary) {
             return Err(Rejection::NoSuchNode(primary));
         }
-        let record = self.volumes.get_mut(&id).ok_or(Rejection::NoSuchVolumeId(id))?;
+        let record = self.volume_by_id_mut(id)?;
         let volume = record.name.clone();
         record.check_epoch(expected_epoch)?;
         // A member needs no force, unless it has lost what was acknowledged, and a local volume has nothing anywhere
@@ -400,7 +406,7 @@ impl ControlState {
     pub(super) fn record_watermarks(&mut self, watermarks: BTreeMap<VolumeId, Watermark>) -> Outcome {
         let mut outcome = Outcome::Unchanged;
         for (id, watermark) in watermarks {
-            let Some(record) = self.volumes.get_mut(&id) else { continue };
+            let Ok(record) = self.volume_by_id_mut(id) else { continue };
             // A primary may go on into an epoch with writes of the one before in flight.
             let is_kept = watermark.epoch <= record.epoch
                 && record
@@ -421,7 +427,7 @@ impl ControlState {
         registration_count: u32,
         encoded: Vec<u8>,
     ) -> Result<Outcome, Rejection> {
-        let record = self.volumes.get_mut(&id).ok_or(Rejection::NoSuchVolumeId(id))?;
+        let record = self.volume_by_id_mut(id)?;
         record.check_epoch(epoch)?;
         let current = record.reservations.revision;
         if let Some(expected) = expected_revision.filter(|expected| *expected != current) {
@@ -438,7 +444,11 @@ impl ControlState {
 
     pub(super) fn volume_mut(&mut self, name: &VolumeName) -> Result<&mut VolumeRecord, Rejection> {
         let found = self.volumes.values_mut().find(|record| record.name == *name);
-        found.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))
+        found.map(Arc::make_mut).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))
+    }
+
+    pub(super) fn volume_by_id_mut(&mut self, id: VolumeId) -> Result<&mut VolumeRecord, Rejection> {
+        self.volumes.get_mut(&id).map(Arc::make_mut).ok_or(Rejection::NoSuchVolumeId(id))
     }
 }
 
@@ -604,7 +614,7 @@ fn check_size(size_bytes: u64) -> Result<(), Rejection> {
 }
 
 /// More than the LUNs that any hypervisor's host takes (1024).
-const MOST_VOLUMES: usize = 4096;
+pub const MOST_VOLUMES: usize = 4096;
 /// A replica that was away for more epochs than this is compared as a whole.
 const MOST_EPOCH_STARTS: usize = 1024;
 /// An operator who forces more often has other worries than comparing a replica as a whole.

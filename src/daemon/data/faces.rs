@@ -7,6 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::{LocalBoxFuture, select};
@@ -37,7 +38,9 @@ pub(super) struct Faces<P: Pool> {
 pub(super) struct Face<P: Pool> {
     pub(super) unit: Rc<Unit<P>>,
     pub(super) saver_epoch: Rc<Cell<u32>>,
-    pub(super) record: VolumeRecord,
+    pub(super) record: Arc<VolumeRecord>,
+    /// Whether the unit had its device when it was told that: then it was not told all.
+    pub(super) had_device: bool,
     pub(super) groups: Vec<(NodeName, u16)>,
     /// What the unit was told of its groups.
     pub(super) told: Vec<GroupAccess>,
@@ -93,10 +96,10 @@ impl<P: Pool> Faces<P> {
                 state: if *name == self.own { own } else { peer },
                 preferred: *name == face.record.primary,
             };
-            let states: Vec<GroupAccess> = face.groups.iter().map(group).collect();
-            if states == face.told {
+            if face.groups.iter().map(group).eq(face.told.iter().cloned()) {
                 return;
             }
+            let states: Vec<GroupAccess> = face.groups.iter().map(group).collect();
             face.told.clone_from(&states);
             (face.unit.clone(), states)
         };
@@ -131,7 +134,7 @@ pub(super) struct Presented<P: Pool> {
 }
 
 impl<P: Pool> Presented<P> {
-    fn face(&self, volume: VolumeId) -> Option<(Rc<Unit<P>>, VolumeRecord)> {
+    fn face(&self, volume: VolumeId) -> Option<(Rc<Unit<P>>, Arc<VolumeRecord>)> {
         let known = self.faces.known.borrow();
         known.get(&volume).map(|face| (face.unit.clone(), face.record.clone()))
     }

@@ -16,6 +16,7 @@ use futures::future::LocalBoxFuture;
 use super::faces::{Face, Faces, Presented, reservations};
 use super::peer_room;
 use super::pool::{Pool, PoolError};
+use super::promises::PromiseSaver;
 use super::volumes::Volumes;
 use crate::base::buffer::BufferPool;
 use crate::base::runtime::RuntimeHandle;
@@ -122,6 +123,7 @@ impl<P: Pool> Mirrored<P> {
             peer: peer.clone(),
             quorum: quorum.clone(),
             records: records.clone(),
+            promises: PromiseSaver::start(records.clone()),
             seen_index: seen_index.clone(),
             health: health.clone(),
             events: events.clone(),
@@ -226,7 +228,7 @@ impl<P: Pool> Mirrored<P> {
     /// Whether the other node should have what this one has of a volume.
     pub fn is_mirrored(&self, volume: VolumeId) -> bool {
         let state = self.quorum.state();
-        state.volumes().any(|record| record.id == volume && record.redundancy == Redundancy::Mirrored)
+        state.volume_by_id(volume).is_some_and(|record| record.redundancy == Redundancy::Mirrored)
     }
 
     /// Follows the control state, the lease and the reachability of the peer until the quorum has ended.
@@ -326,7 +328,9 @@ impl<P: Pool> Mirrored<P> {
             }
         }
         self.pool.allow_format(state.format());
-        let records = state.volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
+        let groups: Vec<_> =
+            state.nodes().map(|(name, node)| (name.clone(), node.portal_group_tag)).collect();
+        let records = state.shared_volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
         for record in records {
             let is_known = self.faces.known.borrow().contains_key(&record.id);
             if !is_known && let Err(error) = self.present(state, record).await {
@@ -336,7 +340,7 @@ impl<P: Pool> Mirrored<P> {
                 continue;
             }
             self.awaited.borrow_mut().remove(&record.id);
-            self.update(state, record);
+            self.update(state, record, &groups);
         }
         let gone: Vec<VolumeId> = {
             let faces = self.faces.known.borrow();
@@ -356,7 +360,11 @@ impl<P: Pool> Mirrored<P> {
     }
 
     /// Makes a volume known to the pool, and its logical unit to initiators.
-    async fn present(self: &Rc<Self>, state: &ControlState, record: &VolumeRecord) -> Result<(), String> {
+    async fn present(
+        self: &Rc<Self>,
+        state: &ControlState,
+        record: &Arc<VolumeRecord>,
+    ) -> Result<(), String> {
         // What was never served lacks nothing. What is new to a pool that joins an older volume lacks everything. So does
         // what is new to the pool of a node that has promised an epoch of the volume before: its disks are others
         // than those that it had then. And so does what was served before the node's records were there: the machine
@@ -395,6 +403,7 @@ impl<P: Pool> Mirrored<P> {
             unit,
             saver_epoch,
             record: record.clone(),
+            had_device: false,
             groups: Vec::new(),
             told: Vec::new(),
             unreached: Instant::now(),
@@ -421,11 +430,14 @@ impl<P: Pool> Mirrored<P> {
     }
 
     /// Tells a unit what has changed.
-    fn update(&self, state: &ControlState, record: &VolumeRecord) {
+    fn update(&self, state: &ControlState, record: &Arc<VolumeRecord>, groups: &[(NodeName, u16)]) {
         {
             let mut faces = self.faces.known.borrow_mut();
             let Some(face) = faces.get_mut(&record.id) else { return };
-            face.groups = state.nodes().map(|(name, node)| (name.clone(), node.portal_group_tag)).collect();
+            if face.record == *record && face.groups == groups && face.had_device == face.unit.has_device() {
+                return;
+            }
+            (face.groups, face.had_device) = (groups.to_vec(), face.unit.has_device());
             face.saver_epoch.set(record.epoch);
             if face.record.primary != record.primary {
                 face.unreached = Instant::now();
@@ -555,6 +567,7 @@ struct Around {
     peer: NodeName,
     quorum: QuorumHandle,
     records: Arc<StateDirectory>,
+    promises: PromiseSaver,
     seen_index: Rc<Cell<u64>>,
     health: Rc<Cell<StoreHealth>>,
     events: EventReporter,
@@ -620,9 +633,7 @@ impl Surroundings for Around {
     }
 
     fn save_promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool> {
-        let records = self.records.clone();
-        let saved = tokio::task::spawn_blocking(move || records.save_promise(volume.0, epoch));
-        Box::pin(async move { matches!(saved.await, Ok(Ok(()))) })
+        self.promises.save(volume, epoch)
     }
 
     fn event(&self, volume: &VolumeRecord, message: String) {

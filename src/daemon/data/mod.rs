@@ -19,6 +19,7 @@ pub mod memory_pool;
 pub mod mirrored;
 mod peer_room;
 pub mod pool;
+mod promises;
 pub mod reservations;
 pub mod runtime;
 pub mod scrubber;

@@ -129,21 +129,23 @@ impl Worker {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         self.take_effects();
+        let mut come = Vec::new();
         loop {
             tokio::select! {
                 _ = ticks.tick() => self.tick(),
-                input = inputs.recv() => match input {
-                    Some(Input::Stop(reply)) => {
-                        self.quorum.give_back(clock_ms());
-                        self.take_effects();
-                        // The links send by themselves; what is not sent in time is waited for by the others.
-                        tokio::time::sleep(LAST_MOMENT).await;
-                        let _ = reply.send(());
-                        return;
-                    }
-                    Some(input) => self.take(input),
-                    None => return,
-                },
+                count = inputs.recv_many(&mut come, QUEUE) => if count == 0 { return },
+            }
+            // All that has come meanwhile shares one sync of the log.
+            for input in come.drain(..) {
+                if let Input::Stop(reply) = input {
+                    self.quorum.give_back(clock_ms());
+                    self.take_effects();
+                    // The links send by themselves; what is not sent in time is waited for by the others.
+                    tokio::time::sleep(LAST_MOMENT).await;
+                    let _ = reply.send(());
+                    return;
+                }
+                self.take(input);
             }
             self.take_effects();
             self.publish_status();

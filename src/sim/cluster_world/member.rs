@@ -281,7 +281,7 @@ impl Member {
         self.changed.notify();
     }
 
-    pub(super) fn handle_frame(&self, from: usize, frame: Frame) {
+    pub(super) fn handle_frame(self: &Rc<Self>, from: usize, frame: Frame) {
         let message = match frame {
             Frame::Message(bytes) => Message::decode(&bytes),
             Frame::Ping(store, sees_other_node) => {
@@ -302,7 +302,15 @@ impl Member {
         if let Err(error) = taken {
             self.cluster.fail(format!("a message of consensus cannot be read: {error}"));
         }
-        self.take_effects();
+        if self.cluster.setting.is_orderly || self.cluster.random.below(8) > 0 {
+            return self.take_effects();
+        }
+        // What comes meanwhile shares the sync of the log, or a crash comes before it.
+        let (member, later) = (self.clone(), self.world.sleep(micros(self.cluster.random.below(100))));
+        self.world.spawn(Box::pin(async move {
+            later.await;
+            member.take_effects();
+        }));
     }
 
     /// What came of a proposal is told when this life lasts so long.

@@ -400,6 +400,14 @@ impl Cluster {
         self.processes.borrow().get(member).unwrap_or_else(|| panic!("{member} does not run")).id()
     }
 
+    /// What a member has resident.
+    pub fn memory_bytes(&self, member: &str) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid(member))).expect("it runs");
+        let kibibytes =
+            |line: &str| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok();
+        status.lines().find_map(kibibytes).expect("Linux says it") << 10
+    }
+
     /// Runs the command line against a node.
     pub fn gemel(&self, node: &str, arguments: &[&str]) -> Output {
         self.command(node, arguments).output().expect("gemel can be run")

@@ -64,6 +64,12 @@ impl Host {
         }
     }
 
+    /// The same host at a clone of its volume as that is now.
+    pub fn of_clone(&self, target: &str) -> Self {
+        let (name, target, blocks) = (self.name.clone(), target.to_owned(), self.blocks.clone());
+        Self { name, target, blocks, paths: [None, None], ..*self }
+    }
+
     fn path(&mut self) -> Option<&mut Session> {
         let active = self.active;
         if self.paths[active].is_none() {

@@ -191,8 +191,7 @@ fn watermarks_only_grow_and_belong_to_their_epoch() {
     machine.must(epoch(1, 2, Transition::Restart, "a", &["a"]));
     machine
         .state
-        .volumes
-        .get_mut(&VolumeId(1))
+        .volume_by_id_mut(VolumeId(1))
         .unwrap()
         .forks
         .insert(3, KeptThrough { epoch: 2, sequence: 30 });

@@ -1,5 +1,7 @@
 //! What is read: states of this format and of older ones, and nothing else.
 
+use std::sync::Arc;
+
 use super::*;
 
 #[test]
@@ -56,7 +58,11 @@ fn check_read(fixture: &[u8], state: &ControlState) {
 fn format_1_is_still_read() {
     let mut state = made_by(include_str!("../fixtures/commands-1.json"));
     // Format 1 did not say why an epoch began.
-    state.volumes.values_mut().for_each(|record| (record.began_by, record.started_in) = (None, 0));
+    state
+        .volumes
+        .values_mut()
+        .map(Arc::make_mut)
+        .for_each(|record| (record.began_by, record.started_in) = (None, 0));
     let fixture = include_bytes!("../fixtures/state-1.json");
     assert_eq!(ControlState::decode(fixture).unwrap(), state);
 }
@@ -65,7 +71,7 @@ fn format_1_is_still_read() {
 fn format_2_is_still_read() {
     let mut state = made_by(include_str!("../fixtures/commands-2.json"));
     // Format 2 kept no reasons, and missed what a force had given up.
-    state.volumes.values_mut().for_each(|record| {
+    state.volumes.values_mut().map(Arc::make_mut).for_each(|record| {
         record.reason.clear();
         record.started_in = 0;
         record.watermark = Watermark { epoch: 4, sequence: 33 };
@@ -78,7 +84,7 @@ fn format_2_is_still_read() {
 fn format_3_is_still_read() {
     let mut state = made_by(include_str!("../fixtures/commands-3.json"));
     // Format 3 did not remember starts.
-    state.volumes.values_mut().for_each(|record| record.started_in = 0);
+    state.volumes.values_mut().map(Arc::make_mut).for_each(|record| record.started_in = 0);
     let fixture = include_bytes!("../fixtures/state-3.json");
     assert_eq!(ControlState::decode(fixture).unwrap(), state);
 }
@@ -87,7 +93,7 @@ fn format_3_is_still_read() {
 fn format_4_is_still_read() {
     let mut state = made_by(include_str!("../fixtures/commands-4.json"));
     // Format 4 did not remember starts.
-    state.volumes.values_mut().for_each(|record| record.started_in = 0);
+    state.volumes.values_mut().map(Arc::make_mut).for_each(|record| record.started_in = 0);
     let fixture = include_bytes!("../fixtures/state-4.json");
     assert_eq!(ControlState::decode(fixture).unwrap(), state);
 }
