@@ -4,8 +4,9 @@ MINUTES ?= 60
 SECONDS ?= 60
 SEEDS ?= 2000
 FAILOVERS ?= 300
+CLONES ?= 2000
 
-.PHONY: demo test verify conformance model sim mutants fuzz bench bench-map failovers soak upgrade deb try-deb
+.PHONY: demo test verify conformance model sim mutants fuzz bench bench-map failovers clones soak upgrade deb try-deb
 
 # A whole cluster on this machine, two nodes and a witness, until Ctrl-C.
 demo:
@@ -50,18 +51,20 @@ fuzz:
 			-max_total_time=$(SECONDS) || exit 1; \
 	done
 
-# End to end over iSCSI on loopback, beside tgtd and the raw disk; then write amplification, and the map of a large pool. With
-# CASES=random-write-32 some of the first alone.
+# End to end over iSCSI on loopback, beside tgtd and the raw disk; then write amplification, compression, and the map of a large
+# pool. With CASES=random-write-32 some of the first alone. With FULL=1 also what takes hours: recovery after MINUTES of writes
+# instead of one, and the map at a sixteenth and an eighth of 16 TiB.
 bench:
 	scripts/prerequisites.sh bench
-	cargo bench --features memory-pool --bench e2e -- $(CASES)
+	MINUTES=$(if $(FULL),$(MINUTES),1) cargo bench --features memory-pool --bench e2e -- $(CASES)
 ifeq ($(CASES),)
 	cargo test --locked --test store_sim_amplification -- --nocapture --include-ignored --test-threads 1
-	cargo bench --bench map -- 512
+	cargo bench --features memory-pool --bench parts -- LZ4
+	for part in 64 $(if $(FULL),16 8); do cargo bench --features memory-pool --bench map -- $$part || exit 1; done
 endif
 
 # The map of a large pool, filled to 1/PART of 16 TiB: inserts, lookups, memory, opening it (docs/map.md). In sequence
-# and at random, or in one ORDER.
+# and at random, or in one ORDER. PART=1 is the full size: it takes a day, and 200 GB in TMPDIR.
 bench-map:
 	scripts/prerequisites.sh bench
 	cargo bench --bench map -- $(or $(PART),512) $(ORDER)
@@ -69,6 +72,10 @@ bench-map:
 # A mirrored volume under load while one node after the other is killed; prints how long the host waited.
 failovers:
 	FAILOVERS=$(FAILOVERS) cargo test --test failover killing_either_node -- --nocapture
+
+# So many clones on a pair, each a mirrored volume, while nodes are killed and stopped; prints how long hosts waited.
+clones:
+	CLONES=$(CLONES) cargo test --test pair_many_volumes -- --nocapture
 
 # Verified load for MINUTES each: on a pair whose members are killed, paused, stopped and given new disks, and on a
 # single node that is killed at any moment. Then on one with a disk that is slow until it is retired.

@@ -38,7 +38,8 @@ for unit in gemeld.service gemel-witness.service; do
     ! command -v systemd-analyze >/dev/null || {
         systemd-analyze verify "$units/$unit" || fail "$unit is wrong"
         # In tenths, from 0 (nothing allowed) to 100.
-        systemd-analyze security --offline=true --threshold=40 "$units/$unit" | tail -n 1
+        exposure=$(systemd-analyze security --offline=true --threshold=40 "$units/$unit") || fail "$unit is too exposed: $exposure"
+        echo "$exposure" | tail -n 1
     }
 done
 

@@ -216,12 +216,15 @@ grep -q '^To: staff@example.org' "$place/mails" || fail "the alert has not arriv
 kill -KILL "$(cat "$place/b.pid")"
 boot new 2
 install_on new
-until_true "b is not missed" on a gemel cluster token b
-follow a "gemel cluster token b"
+sed -n '/^## When a machine is lost/,/^## What/p' docs/install.md >"$place/lost"
+ask_token=$(grep '^gemel ' "$place/lost")
+accept=$(grep -o 'left, `gemel [^`]*' "$place/lost" | cut -d '`' -f 2)
+until_true "b is not missed" on a sh -c "$ask_token"
+follow a "$ask_token"
 token_b=$(grep -o 'gemel-join-1-[^ ]*' "$place/said")
 grep '^b ' "$place/guide" >"$place/again"
 # Its service has started once it is accepted.
-until_true "b is not replaced" on a gemel node replace b &
+until_true "b is not replaced" on a sh -c "$accept" &
 while read -r _ command; do
     follow new "$command" </dev/null
 done <"$place/again"

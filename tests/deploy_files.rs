@@ -325,6 +325,11 @@ fn systemd_reads_the_units_and_never_gives_them_up() {
     let folder = units();
     for unit in UNITS {
         systemd_analyze(folder.path(), &["verify", &format!("./{unit}")]);
+        // In tenths, from 0 (nothing allowed) to 100.
+        systemd_analyze(
+            folder.path(),
+            &["security", "--offline=true", "--threshold=40", &format!("./{unit}")],
+        );
         let text = read(unit);
         let (head, service) = text.split_once("[Service]").unwrap();
         assert!(head.contains("\nStartLimitIntervalSec=0\n"), "{unit}");

@@ -162,6 +162,26 @@ fn a_quota_is_told_to_the_host_and_everything_goes_on_when_there_is_space() {
 }
 
 #[test]
+fn a_host_is_warned_once_when_space_becomes_short() {
+    let cluster = Cluster::start(ClusterSettings::default());
+    let target = cluster.create_volume("data", "64M", &["--primary", "a"]);
+    cluster.wait_in_sync("a", "data");
+    cluster.administer("a", &["volume", "set", "data", "--quota", "16M"]);
+    // Through the node that does not serve it.
+    let mut session = open(&cluster, "b", &target);
+    // THIN PROVISIONING SOFT THRESHOLD REACHED, in so many commands that the space has been looked at more than once.
+    let warnings = |session: &mut Session| {
+        let is_warned = |_: &u32| session.read(0, 0, 8).unwrap().sense_codes() == Some((6, 0x38, 7));
+        (0..200).filter(is_warned).count()
+    };
+    (0..8).for_each(|mebibyte| assert_eq!(write(&mut session, mebibyte, 1), None));
+    assert_eq!(warnings(&mut session), 0, "at half of its quota");
+    let large = session.write(0, 8 * 2048, Bytes::from(vec![1; 6 << 20])).unwrap();
+    assert!(large.is_good(), "{large:?}");
+    assert_eq!(warnings(&mut session), 1, "at seven eighths");
+}
+
+#[test]
 fn a_full_replica_is_told_to_the_host_and_stays_in_sync() {
     // Node b has its map on its disks, and so less space.
     let settings = ClusterSettings { disks: 3, disk_bytes: 128 << 20, ..ClusterSettings::default() };

@@ -249,10 +249,8 @@ fn scenario_30_an_upgrade_goes_over_to_the_newer_format_when_the_last_member_has
 }
 
 #[test]
+#[ignore = "`make upgrade` builds that release first"]
 fn scenario_30_an_upgrade_from_the_programs_of_an_older_release() {
-    let Some(folder) = std::env::var_os("PREVIOUS") else {
-        println!("skipped: PREVIOUS names no folder with the programs of an older release");
-        return;
-    };
+    let folder = std::env::var_os("PREVIOUS").expect("PREVIOUS names the folder with its programs");
     upgrade_from(&Release::Programs(folder.into()));
 }

@@ -85,20 +85,28 @@ impl LinuxHost {
         self.read_until("log ended").0
     }
 
-    /// As docs/install.md has it.
+    /// By the commands of docs/install.md, and the files that it shows.
     fn log_in(&mut self, cluster: &Cluster) {
         let deploy = |file| std::fs::read_to_string(Path::new("deploy/hosts").join(file)).unwrap();
         self.put("/etc/multipath/conf.d/gemel.conf", &deploy("multipath-gemel.conf"));
         self.put("/etc/multipath/conf.d/clusters.conf", "defaults {\nreservation_key file\n}");
         self.put("/etc/iscsi/iscsid.conf", &deploy("iscsid-gemel.conf"));
         self.put("/etc/iscsi/initiatorname.iscsi", "InitiatorName=iqn.1993-08.org.debian:01:host1");
+        let guide = include_str!("../docs/install.md");
+        let (_, commands) =
+            guide.split_once("```sh\nsystemctl enable --now open-iscsi multipathd\n").unwrap();
+        // What systemd would start.
         self.run("iscsid\nmultipathd");
-        // One node names the other one, too, as soon as that has said where it is.
-        let [asked, named] = NODES.map(|node| cluster.portal(node));
-        self.run(&format!(
-            "until iscsiadm -m discovery -t sendtargets -p {asked} | grep {named}; do sleep 1; done"
-        ));
-        self.run("iscsiadm -m node -L all");
+        let [asked, named] = NODES.map(|node| cluster.portal(node).to_string());
+        for command in commands.lines().take_while(|line| *line != "```") {
+            match command.replace("192.0.2.1", &asked) {
+                // One node names the other one, too, as soon as that has said where it is.
+                asking if asking != command => {
+                    self.run(&format!("until {asking} | grep {named}; do sleep 1; done"))
+                }
+                command => self.run(&command),
+            };
+        }
         self.run("until multipath -ll | grep -c 'active ready running' | grep -q 2; do sleep 1; done");
     }
 

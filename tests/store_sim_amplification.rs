@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used)] // tests
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use gemel::array::superblock::{LogKey, Uuid};
@@ -14,6 +15,7 @@ use gemel::array::{Array, FormatOptions};
 use gemel::base::buffer::{AlignedBuf, BufferPool};
 use gemel::base::checksum::Crc32;
 use gemel::base::event::discard;
+use gemel::base::runtime::Runtime;
 use gemel::base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel::disk::Disk;
 use gemel::sim::disk::SimulatedDisk;
@@ -37,7 +39,9 @@ fn random_overwrites_cost_no_more_than_they_should() {
             cost.written, cost.moved, cost.checkpoints
         );
         assert!(cost.written <= most, "{percent} % full, {load}: {cost:?}");
-        assert!(cost.checkpoints <= MOST_FOR_THE_MAP * cost.written, "{percent} % full, {load}: {cost:?}");
+        // Of what hosts write; in a pool that is fuller than it should be, of all that is written.
+        let written = if percent <= 70 { 1.0 } else { cost.written };
+        assert!(cost.checkpoints <= MOST_FOR_THE_MAP * written, "{percent} % full, {load}: {cost:?}");
         if is_skewed {
             assert!(cost.written < uniform, "what dies soon is waited for");
         }
@@ -55,19 +59,29 @@ fn live_data_in_most_of_all_segments_costs_more() {
     assert!(cost.written <= 3.0, "{cost:?}");
 }
 
-/// The same in a pool that keeps its map on its disks: `cargo test --test store_sim_amplification on_the_disks -- --ignored
-/// --nocapture`. The pool is larger, for the segments that are the tables'.
+/// The same in a pool that keeps its map on its disks, as all but small ones do, and what a read costs there that finds nothing of
+/// the map in the cache: `cargo test --test store_sim_amplification on_the_disks -- --ignored --nocapture`. The pool is larger, for
+/// the segments that are the tables'.
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes minutes"]
 fn a_map_on_the_disks_costs_little_more() {
-    println!("{:>6} {:>8} {:>8} {:>8}", "full", "written", "moved", "maps");
-    for (percent, most) in [(50, 1.8), (70, 2.7)] {
-        let tree = TreeOptions { memtable_statements: 4096, ..TreeOptions::within(64 << 20) };
+    println!(
+        "{:>6} {:>8} {:>8} {:>8} {:>8}  reads with 0, 1, 2, more of the map",
+        "full", "load", "written", "moved", "maps"
+    );
+    let mut uniform = 0.0;
+    for (percent, is_skewed, most) in [(50, false, 1.6), (70, false, 2.5), (70, true, 2.5)] {
+        let tree = TreeOptions { memtable_statements: 4096, cache_bytes: 0, ..TreeOptions::within(64 << 20) };
         let options = StoreOptions { map_memory_bytes: 0, tree, ..StoreOptions::default() };
-        let cost = measure(Full::OfUsable(percent), false, 1200, options);
-        println!("{percent:>5}% {:>8.2} {:>8.2} {:>8.2}", cost.written, cost.moved, cost.checkpoints);
-        assert!(cost.written <= most, "{percent} % full: {cost:?}");
-        assert!(cost.checkpoints <= MOST_FOR_THE_MAP * cost.written, "{percent} % full: {cost:?}");
+        let cost = measure(Full::OfUsable(percent), is_skewed, 1200, options);
+        let (full, load) = (format!("{percent}%"), if is_skewed { "skewed" } else { "uniform" });
+        println!(
+            "{full:>6} {load:>8} {:>8.2} {:>8.2} {:>8.2}  {:?}",
+            cost.written, cost.moved, cost.checkpoints, cost.reads
+        );
+        assert!(cost.written <= most && (!is_skewed || cost.written < uniform), "{full}, {load}: {cost:?}");
+        assert!(cost.checkpoints <= MOST_FOR_THE_MAP && cost.reads[3] == 0, "{full}, {load}: {cost:?}");
+        uniform = cost.written;
     }
 }
 
@@ -86,6 +100,8 @@ struct Cost {
     written: f64,
     moved: f64,
     checkpoints: f64,
+    /// Of random reads afterwards, how many took no, one, two and more disk reads besides that of the data.
+    reads: [u32; 4],
 }
 
 fn measure(full: Full, is_skewed: bool, segments: u64, options: StoreOptions) -> Cost {
@@ -93,8 +109,10 @@ fn measure(full: Full, is_skewed: bool, segments: u64, options: StoreOptions) ->
     let executor = Executor::new(percent);
     let world = executor.world("node");
     let medium = |n| SimulatedMedium::new(&format!("disk{n}"), (1 << 20) + segments * SEGMENT_BYTES, n);
-    let open = |n| -> Rc<dyn Disk> { SimulatedDisk::open(&medium(n), world.clone()) };
-    let disks: Vec<_> = (0..4).map(open).collect();
+    let media: Vec<_> = (0..4).map(medium).collect();
+    let open = |medium| -> Rc<dyn Disk> { SimulatedDisk::open(medium, world.clone()) };
+    let disks: Vec<_> = media.iter().map(open).collect();
+    let disk_reads = || media.iter().map(|medium| medium.counters().reads).sum::<u64>();
     let run = async {
         let format = FormatOptions {
             segment_bytes: Some(SEGMENT_BYTES),
@@ -120,7 +138,14 @@ fn measure(full: Full, is_skewed: bool, segments: u64, options: StoreOptions) ->
         let after = load.counts();
         let received = after[0] - before[0];
         let share = |index: usize| (after[index] - before[index]) / received;
-        Cost { written: share(1) + share(3), moved: share(2), checkpoints: share(3) }
+        world.sleep(Duration::from_secs(10)).await; // until nobody else reads
+        let (mut reads, random) = ([0; 4], Random::new(percent));
+        for _ in 0..READS {
+            let before = disk_reads();
+            load.store.read(VOLUME, BlockAddress(random.below(blocks)), 1).await.unwrap();
+            reads[(disk_reads() - before - 1).min(3) as usize] += 1;
+        }
+        Cost { written: share(1) + share(3), moved: share(2), checkpoints: share(3), reads }
     };
     executor.block_on(run).unwrap()
 }
@@ -180,9 +205,10 @@ impl Load {
     }
 }
 
-/// Checkpoints and tables, of all that is written.
+/// Checkpoints and tables, of what is written.
 const MOST_FOR_THE_MAP: f64 = 0.1;
 const VOLUME: VolumeId = VolumeId(1);
 const DEPTH: u64 = 32;
+const READS: u32 = 5000;
 const SEGMENTS: u64 = 160;
 const SEGMENT_BYTES: u64 = 64 * BLOCK_SIZE as u64;
