@@ -492,6 +492,7 @@ fn small_log() -> (Vec<u8>, SimulatedMedium) {
         member.handle_tick().unwrap();
         if number > 15 {
             member.propose(vec![number; 20]).unwrap();
+            member.sync().unwrap();
         }
     }
     member.handle_tick().unwrap();
