@@ -19,6 +19,5 @@ if [ ! -e "$folder/.git" ]; then
     git worktree prune
     git worktree add --quiet --detach "$folder" "$revision"
 fi
-# What is asked of them is what they say, not how fast: without optimization they are built in a third of the time.
-(cd "$folder" && CARGO_PROFILE_DEV_OPT_LEVEL=0 CARGO_INCREMENTAL=0 cargo build --locked --bins)
+(cd "$folder" && cargo build --locked --bins)
 PREVIOUS=$PWD/$folder/target/debug cargo test --locked --test mixed_versions -- --nocapture --ignored older_release
