@@ -1,5 +1,5 @@
-//! The scrub of a node's pool: segment by segment through the whole pool, on a schedule or when asked, slowly enough
-//! that hosts do not notice, resumed after a restart.
+//! The scrub of a node's pool: segment by segment through the whole pool, on a schedule or when asked, a quarter
+//! of the time, resumed after a restart.
 //!
 //! Left to the store: what scrubbing a segment is (`store::scrub`). Left to the pair: blocks that parity can't give
 //! back.
