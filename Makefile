@@ -64,7 +64,7 @@ ifeq ($(CASES),)
 endif
 
 # The map of a large pool, filled to 1/PART of 16 TiB: inserts, lookups, memory, opening it (docs/map.md). In sequence
-# and at random, or in one ORDER. PART=1 is the full size: it takes a day, and 200 GB in TMPDIR.
+# and at random, or in one ORDER. PART=1 is the full size, which nobody has run yet: reckon with a day, and over 60 GB in TMPDIR.
 bench-map:
 	scripts/prerequisites.sh bench
 	cargo bench --bench map -- $(or $(PART),512) $(ORDER)
