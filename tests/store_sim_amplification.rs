@@ -49,14 +49,19 @@ fn random_overwrites_cost_no_more_than_they_should() {
     }
 }
 
-/// Where 70 % of *all* that the segments hold is live, which is 84 % of what volumes may fill. It is above 2.5: headers, and
-/// segments that have to be free, leave the rest four fifths full, and uniform overwrites empty no segment sooner than others.
+/// Where 70 % of *all* that the segments hold is live, which is 84 % of what volumes may fill, and 95 % with the map on the disks.
+/// It is above 2.5: headers, and segments that have to be free, leave the rest four fifths full, and uniform overwrites empty no
+/// segment sooner than others.
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "takes minutes"]
 fn live_data_in_most_of_all_segments_costs_more() {
-    let cost = measure(Full::OfAll(70), false, 1200, StoreOptions::default());
-    println!("70% of all segments: {cost:.2?}");
-    assert!(cost.written <= 3.0, "{cost:?}");
+    for (map, options, most) in
+        [("in memory", StoreOptions::default(), 3.0), ("on the disks", with_tree(), 3.3)]
+    {
+        let cost = measure(Full::OfAll(70), false, 1200, options);
+        println!("70% of all segments, the map {map}: {cost:.2?}");
+        assert!(cost.written <= most, "{cost:?}");
+    }
 }
 
 /// The same in a pool that keeps its map on its disks, as all but small ones do, and what a read costs there that finds nothing of
@@ -71,8 +76,8 @@ fn a_map_on_the_disks_costs_little_more() {
     );
     let mut uniform = 0.0;
     for (percent, is_skewed, most) in [(50, false, 1.6), (70, false, 2.5), (70, true, 2.5)] {
-        let tree = TreeOptions { memtable_statements: 4096, cache_bytes: 0, ..TreeOptions::within(64 << 20) };
-        let options = StoreOptions { map_memory_bytes: 0, tree, ..StoreOptions::default() };
+        let mut options = with_tree();
+        options.tree.cache_bytes = 0;
         let cost = measure(Full::OfUsable(percent), is_skewed, 1200, options);
         let (full, load) = (format!("{percent}%"), if is_skewed { "skewed" } else { "uniform" });
         println!(
@@ -83,6 +88,12 @@ fn a_map_on_the_disks_costs_little_more() {
         assert!(cost.checkpoints <= MOST_FOR_THE_MAP && cost.reads[3] == 0, "{full}, {load}: {cost:?}");
         uniform = cost.written;
     }
+}
+
+/// The map is on the disks, and has memtables in proportion to the pool.
+fn with_tree() -> StoreOptions {
+    let tree = TreeOptions { memtable_statements: 4096, ..TreeOptions::within(64 << 20) };
+    StoreOptions { map_memory_bytes: 0, tree, ..StoreOptions::default() }
 }
 
 /// How many percent hold live data.

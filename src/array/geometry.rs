@@ -244,6 +244,12 @@ impl Place {
         Self(u64::from(segment.0) << 32 | self.0 & u64::from(u32::MAX))
     }
 
+    /// The place so many rows further down its column.
+    #[must_use]
+    pub fn down(self, rows: u32) -> Self {
+        Self(self.0 + u64::from(rows * SECTORS_PER_ROW))
+    }
+
     /// Segment of the place.
     #[must_use]
     pub fn segment(self) -> SegmentIndex {

@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use super::units::BlockIdentity;
+use super::units::{BlockAddress, BlockIdentity};
 
 /// CRC-32 of stored data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -33,14 +33,36 @@ impl Crc32 {
         let mut bytes = [0u8; IDENTITY_BYTES];
         bytes[0..4].copy_from_slice(&identity.volume.0.to_le_bytes());
         bytes[4..8].copy_from_slice(&identity.version.epoch.to_le_bytes());
-        bytes[8..16].copy_from_slice(&identity.address.0.to_le_bytes());
+        bytes[ADDRESS_AT..16].copy_from_slice(&identity.address.0.to_le_bytes());
         bytes[16..24].copy_from_slice(&identity.version.sequence.to_le_bytes());
         let shares = bytes.iter().zip(&*IDENTITY_SHARES).map(|(byte, shares)| shares[usize::from(*byte)]);
         Self(shares.fold(self.0, |sum, share| sum ^ share))
     }
 }
 
+/// Does [`Crc32::bind`] for one block after the other: neighbours of one version cost one look at a table, not 24.
+#[derive(Default)]
+pub struct Binder {
+    /// The last identity without the low byte of its address, and what binding to that adds.
+    last: Option<(BlockIdentity, Crc32)>,
+}
+
+impl Binder {
+    /// What `checksum.bind(identity)` gives.
+    #[inline]
+    pub fn bind(&mut self, checksum: Crc32, identity: &BlockIdentity) -> Crc32 {
+        let near = BlockIdentity { address: BlockAddress(identity.address.0 & !0xff), ..*identity };
+        let share = match self.last {
+            Some((last, share)) if last == near => share,
+            _ => self.last.insert((near, Crc32(0).bind(&near))).1,
+        };
+        Crc32(checksum.0 ^ share.0 ^ IDENTITY_SHARES[ADDRESS_AT][usize::from(identity.address.0 as u8)])
+    }
+}
+
 const IDENTITY_BYTES: usize = 24;
+/// Where the address stands in them.
+const ADDRESS_AT: usize = 8;
 
 /// What each value of each byte adds to the checksum of an identity; those of the first byte have that of zeros in them.
 /// A CRC is affine, so none depends on another; `crc32fast` takes so few bytes one after the other, several times as long.
@@ -77,7 +99,7 @@ impl Crc32c {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::units::{BlockAddress, Version, VolumeId};
+    use crate::base::units::{Version, VolumeId};
 
     #[test]
     fn binding_tells_identities_apart_and_is_its_own_inverse() {
@@ -102,6 +124,20 @@ mod tests {
             version: Version { epoch: 0x0807_0605, sequence: 0x1817_1615_1413_1211 },
         };
         assert_eq!(Crc32(0).bind(&identity), Crc32::of(&Vec::from_iter(1..=24)));
+    }
+
+    #[test]
+    fn neighbours_are_bound_as_each_by_itself() {
+        let mut binder = Binder::default();
+        for address in 0..2000 {
+            let identity = BlockIdentity {
+                volume: VolumeId(address as u32 / 700),
+                address: BlockAddress((1 << 40) - 900 + address),
+                version: Version { epoch: address as u32 / 450, sequence: address / 300 },
+            };
+            let checksum = Crc32::of(&address.to_le_bytes());
+            assert_eq!(binder.bind(checksum, &identity), checksum.bind(&identity), "{identity:?}");
+        }
     }
 
     #[test]

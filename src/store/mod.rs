@@ -31,6 +31,7 @@ mod rebuild;
 mod recovery;
 mod restore;
 mod rollback;
+mod runs;
 mod scrub;
 mod shared;
 mod sharing;

@@ -9,29 +9,12 @@ use crate::array::{Array, MemberSet, Place, SegmentIndex};
 use crate::base::checksum::Crc32;
 use crate::base::event::{Event, Severity};
 use crate::base::mutant::{self, Mutant};
-use crate::base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
+use crate::base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::interface::StoreError;
 use super::log::zero_block;
-use super::map::{Map, MapEntry, MapValue};
+use super::runs::{Run, Source};
 use super::shared::{Shared, add};
-
-/// Consecutive blocks that one operation gives.
-pub(super) struct Run {
-    pub(super) first: BlockAddress,
-    pub(super) count: u32,
-    pub(super) source: Source,
-}
-
-pub(super) enum Source {
-    Zeros,
-    Lost,
-    /// Consecutive rows of one column, and the blocks' own checksums.
-    Rows {
-        place: Place,
-        checksums: Vec<Crc32>,
-    },
-}
 
 /// Reads `count` blocks of a volume, as it is or in the view at a snapshot.
 pub(super) async fn read(
@@ -82,44 +65,11 @@ async fn plan(
     address: BlockAddress,
     count: u64,
 ) -> Result<Vec<Run>, StoreError> {
-    let mut runs: Vec<Run> = Vec::new();
-    let found = |block: BlockAddress, shown| extend(&mut runs, block, shown);
     let lookup = {
         let contents = shared.contents.borrow();
-        let lineage = contents.lineage(volume, at)?;
-        contents.map.look_up(&lineage, address, count, found)
+        contents.map.runs(&contents.lineage(volume, at)?, address, count)
     };
-    lookup.await?;
-    Ok(runs)
-}
-
-/// Adds a block, of which the map shows this, to the last run where it continues it, else begins a new one.
-#[inline]
-pub(super) fn extend(runs: &mut Vec<Run>, block: BlockAddress, shown: Option<(VolumeId, MapEntry)>) {
-    let last = runs.last_mut().map(|last| (&mut last.count, &mut last.source));
-    let source = match shown.map(|(owner, entry)| (owner, entry.version, entry.value)) {
-        None | Some((.., MapValue::Hole)) => {
-            if let Some((count, Source::Zeros)) = last {
-                *count += 1;
-                return;
-            }
-            Source::Zeros
-        }
-        Some((.., MapValue::Lost)) => Source::Lost,
-        Some((owner, version, MapValue::Data { place, checksum })) => {
-            let checksum = checksum.bind(&BlockIdentity { volume: owner, address: block, version });
-            if let Some((count, Source::Rows { place: first, checksums })) = last
-                && place == Place::of_row(first.segment(), first.slot(), first.row() + *count)
-                && checksums.len() < MAX_RUN_BLOCKS
-            {
-                *count += 1;
-                checksums.push(checksum);
-                return;
-            }
-            Source::Rows { place, checksums: vec![checksum] }
-        }
-    };
-    runs.push(Run { first: block, count: 1, source });
+    Ok(lookup.await?.all)
 }
 
 async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Vec<Bytes>, StoreError> {
@@ -140,7 +90,7 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
     // Something is wrong with some of the blocks: take them one by one.
     let mut blocks = Vec::with_capacity(checksums.len());
     for (offset, checksum) in (0u32..).zip(checksums) {
-        let place = Place::of_row(place.segment(), place.slot(), place.row() + offset);
+        let place = place.down(offset);
         let members = shared.contents.borrow().segments.get(place.segment()).members;
         let address = run.first.offset(u64::from(offset));
         match read_verified(array, members, place, *checksum).await {
@@ -237,5 +187,3 @@ impl Drop for Held {
 
 /// So many lost blocks are told one by one; then each time that there are twice as many.
 const LOST_TOLD_SINGLY: u64 = 16;
-/// Most blocks that one disk read gives: 1 MiB.
-const MAX_RUN_BLOCKS: usize = 256;

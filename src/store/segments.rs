@@ -269,8 +269,12 @@ impl SegmentTable {
 
 impl References for SegmentTable {
     fn gained(&mut self, place: Place) {
+        self.gained_rows(place, 1);
+    }
+
+    fn gained_rows(&mut self, first: Place, rows: u32) {
         if self.counting {
-            self.get_mut(place.segment()).live_blocks += 1;
+            self.get_mut(first.segment()).live_blocks += rows;
         }
     }
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::array::{Array, Geometry, MemberSet, Place, SegmentIndex, Slot};
-use crate::base::checksum::Crc32;
 use crate::base::event::EventSink;
 use crate::base::mutant::{self, Mutant};
 use crate::base::runtime::RuntimeHandle;
@@ -21,7 +20,7 @@ use super::compaction::Merges;
 use super::defragment::Quiet;
 use super::log::{CLEANING, FOREGROUND, Log};
 use super::map::lsm::{TreeOptions, Turn};
-use super::map::{Covered, Map, MapEntry, MapValue, MemoryMap, StoreMap, TreeMap, View};
+use super::map::{Covered, Map, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View};
 use super::root::Root;
 use super::segments::SegmentTable;
 use super::sharing::{self, SharedRange, Sharing};
@@ -401,24 +400,24 @@ impl Contents {
         let Some(state) = self.volumes.get_mut(&volume) else { return };
         state.note_write(version);
         let range = SharedRange { volume, address, version, count: blocks };
-        let is_within = |places: &Vec<(Place, Crc32)>| {
-            places.iter().all(|(place, _)| place.segment().index() < self.segments.count())
+        let is_within = |extents: &Vec<MapExtent>| {
+            extents.iter().all(|extent| extent.place.segment().index() < self.segments.count())
         };
-        let places = record.and_then(|record| sharing::places(record, blocks)).filter(is_within);
-        let entries: Vec<MapEntry> = match places {
-            Some(places) => {
-                let mut last = None;
-                for (place, _) in &places {
-                    if last.replace(place.segment()) != Some(place.segment()) {
-                        self.segments.share(place.segment(), range);
-                    }
-                }
-                let value = |(place, checksum)| MapValue::Data { place, checksum };
-                places.into_iter().map(|block| MapEntry { version, value: value(block) }).collect()
+        let extents = record.and_then(|record| sharing::extents(record, blocks, version)).filter(is_within);
+        let (snapshots, mut next) = (state.snapshots.versions(), address);
+        let Some(extents) = extents else {
+            let lost = MapEntry { version, value: MapValue::Lost };
+            for block in (0..u64::from(blocks)).map(|offset| address.offset(offset)) {
+                self.map.apply(volume, block, lost, snapshots, &mut self.segments);
             }
-            None => vec![MapEntry { version, value: MapValue::Lost }; usize::from(blocks)],
+            return;
         };
-        self.map.apply_all(volume, address, &entries, state.snapshots.versions(), &mut self.segments);
+        for extent in extents {
+            self.segments.share(extent.place.segment(), range);
+            let first = next;
+            next = first.offset(extent.blocks());
+            self.map.apply_extent(volume, first, extent, snapshots, &mut self.segments);
+        }
     }
 
     fn apply_block(&mut self, entry: &Entry, place: Option<Place>) -> Option<Entry> {

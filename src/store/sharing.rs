@@ -1,7 +1,7 @@
 //! Blocks that lie at one place for several volumes: how a copy inside the pool moves no data.
 //!
 //! A copy says where its blocks lie, not what is in them. Its statements ([`Content::Shared`]) have records that name
-//! places and checksums, these bound to the blocks' new identities; in the map they are entries like all others. So reads,
+//! places and checksums, these bound to the blocks' new identities; the map takes them as extents, and shows them as entries like all others. So reads,
 //! snapshots, resyncs and the end of volumes know nothing of sharing. Blocks count as taken for each volume that has them, so
 //! there is room for all when they part. What has to know:
 //!
@@ -25,14 +25,14 @@ use futures::future::join_all;
 
 use super::batch::{Content, Entry};
 use super::interface::{BlockStore, MAX_SHARED_BLOCKS, Prepared, SharedBlocks, StoreError};
-use super::map::{Map, MapEntry, MapValue};
+use super::map::{Map, MapEntry, MapExtent, MapValue};
 use super::pool::{Store, record_block};
-use super::read::{Run, Source, extend};
+use super::runs::{Run, Runs, Source};
 use super::shared::Shared;
 use crate::array::geometry::MAX_ROWS;
 use crate::array::{Place, SegmentIndex};
-use crate::base::checksum::Crc32;
-use crate::base::codec::{CutShort, Reader, Writer};
+use crate::base::checksum::{Binder, Crc32};
+use crate::base::codec::{Reader, Writer};
 use crate::base::mutant::{self, Mutant};
 use crate::base::signal::Signal;
 use crate::base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
@@ -179,12 +179,6 @@ async fn look(
     from: BlockAddress,
     count: u64,
 ) -> Result<Option<Look>, StoreError> {
-    let (mut runs, mut newest) = (Vec::new(), Version::default());
-    let found = |address: BlockAddress, shown: Option<(VolumeId, MapEntry)>| {
-        let own = shown.filter(|(owner, _)| *owner == source);
-        newest = newest.max(own.map_or(Version::default(), |(_, entry)| entry.version));
-        extend(&mut runs, address, shown);
-    };
     let lookup = {
         let contents = shared.contents.borrow();
         let state = contents.volumes.get(&source).filter(|state| !state.is_dropping);
@@ -193,9 +187,9 @@ async fn look(
             return Ok(None);
         }
         let lineage = contents.lineage(source, None)?;
-        contents.map.look_up(&lineage, from, count, found)
+        contents.map.runs(&lineage, from, count)
     };
-    lookup.await?;
+    let Runs { all: runs, newest, .. } = lookup.await?;
     let is_damaged = runs.iter().any(|run| matches!(run.source, Source::Lost));
     let segment = |run: &Run| match run.source {
         Source::Rows { place, .. } => Some(place.segment()),
@@ -364,8 +358,8 @@ struct Record {
 }
 
 impl Record {
-    fn put(&mut self, place: Place, mut checksums: &[Crc32], all: &mut Vec<(Entry, Option<Bytes>)>) {
-        let mut row = place.row();
+    fn put(&mut self, mut place: Place, mut checksums: &[Crc32], all: &mut Vec<(Entry, Option<Bytes>)>) {
+        let mut binder = Binder::default();
         while !checksums.is_empty() {
             let room = BLOCK_SIZE.saturating_sub(self.bytes.len() + RUN_HEAD_BYTES) / 4;
             if room == 0 {
@@ -373,16 +367,15 @@ impl Record {
                 continue;
             }
             let (now, rest) = checksums.split_at(room.min(checksums.len()));
-            self.bytes.put_u64(Place::of_row(place.segment(), place.slot(), row).bits());
+            self.bytes.put_u64(place.bits());
             self.bytes.put_u16(now.len() as u16);
             for checksum in now {
                 let address = self.address.offset(u64::from(self.blocks));
                 let identity = BlockIdentity { volume: self.volume, address, version: self.version };
-                self.bytes.put_u32(checksum.bind(&identity).0);
+                self.bytes.extend_from_slice(&binder.bind(*checksum, &identity).0.to_le_bytes());
                 self.blocks += 1;
             }
-            row += now.len() as u32;
-            checksums = rest;
+            (place, checksums) = (place.down(now.len() as u32), rest);
         }
     }
 
@@ -401,22 +394,20 @@ impl Record {
     }
 }
 
-/// Where the blocks of a statement lie, with their checksums; none when the record makes no sense.
-pub(super) fn places(record: &[u8], blocks: u16) -> Option<Vec<(Place, Crc32)>> {
-    let mut reader = Reader::new(record);
-    let mut all = Vec::with_capacity(usize::from(blocks));
-    let mut read_run = || -> Result<(), CutShort> {
-        let (place, count) = (Place::from_bits(reader.u64()?), u32::from(reader.u16()?));
-        if place.row() + count > MAX_ROWS {
-            return Err(CutShort);
+/// Where the blocks of a statement of this version lie, one extent behind the other; none when the record makes no sense.
+pub(super) fn extents(record: &[u8], blocks: u16, version: Version) -> Option<Vec<MapExtent>> {
+    let (mut reader, mut all) = (Reader::new(record), Vec::new());
+    while reader.remaining() > 0 {
+        let (place, count) = (Place::from_bits(reader.u64().ok()?), reader.u16().ok()?);
+        if count == 0 || place.row() + u32::from(count) > MAX_ROWS {
+            return None;
         }
-        for row in place.row()..place.row() + count {
-            all.push((Place::of_row(place.segment(), place.slot(), row), Crc32(reader.u32()?)));
-        }
-        Ok(())
-    };
-    while read_run().is_ok() {}
-    (reader.remaining() == 0 && all.len() == usize::from(blocks)).then_some(all)
+        let (checksums, _) = reader.bytes(4 * usize::from(count)).ok()?.as_chunks();
+        let checksums = checksums.iter().map(|bytes| Crc32(u32::from_le_bytes(*bytes))).collect();
+        let place = Place::of_row(place.segment(), place.slot(), place.row());
+        all.push(MapExtent { version, place, checksums });
+    }
+    (all.iter().map(MapExtent::blocks).sum::<u64>() == u64::from(blocks)).then_some(all)
 }
 
 /// The blocks that lie in a segment under names that its headers do not have.
@@ -585,16 +576,20 @@ mod tests {
                 Content::Hole { count } => next += count,
                 Content::Shared { blocks, length, .. } => {
                     let record = &payload.as_ref().unwrap()[..usize::from(length)];
-                    said.extend(places(record, blocks).unwrap());
-                    assert_eq!(places(&record[1..], blocks), None);
+                    let extents = extents(record, blocks, version).unwrap();
+                    said.extend(extents.iter().flat_map(MapExtent::entries).map(|entry| entry.value));
+                    assert_eq!(super::extents(&record[1..], blocks, version), None);
                     next += u64::from(blocks);
                 }
                 other => panic!("{other:?}"),
             }
         }
         assert_eq!((next, said.len()), (1605, 1502));
-        assert_eq!((said[1499].0, said[1501].0), (place(1, 1508), place(2, 1)));
-        let identity = BlockIdentity { volume: VolumeId(2), address: BlockAddress(1604), version };
-        assert_eq!(said[1501].1.bind(&identity), Crc32(1));
+        let data = |place, checksum, address| {
+            let identity = BlockIdentity { volume: VolumeId(2), address: BlockAddress(address), version };
+            MapValue::Data { place, checksum: Crc32(checksum).bind(&identity) }
+        };
+        assert_eq!(said[1499], data(place(1, 1508), 1499, 1599));
+        assert_eq!(said[1501], data(place(2, 1), 1, 1604));
     }
 }

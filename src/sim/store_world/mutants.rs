@@ -25,7 +25,11 @@ fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
             versions::run(seed, &mut versions::Met::default());
             Ok(())
         }
-        Mutant::SpaceKnownUnderHole | Mutant::HoleForgottenUnderMemtable => {
+        Mutant::SpaceKnownUnderHole
+        | Mutant::HoleForgottenUnderMemtable
+        | Mutant::JoinedRowsNotParted
+        | Mutant::ExtentBetweenRows
+        | Mutant::ExtentsCountedInCheckpoint => {
             histories::run(seed);
             Ok(())
         }

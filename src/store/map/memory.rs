@@ -1,7 +1,6 @@
 //! The map in memory: 24 bytes a block and its page, about 70 an older version that a snapshot shows; saved
 //! whole by each checkpoint.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, ready};
 use std::ops::Range;
@@ -14,7 +13,9 @@ use crate::base::units::{BlockAddress, Version, VolumeId};
 
 use super::older::{OlderEntries, is_kept};
 use super::record::{self, PAGE_BLOCKS};
-use super::{Covered, Lineage, Map, MapEntry, MapValue, References, SavePosition, Uncounted, View};
+use super::{
+    Covered, Lineage, Map, MapEntry, MapExtent, MapValue, References, SavePosition, Uncounted, View,
+};
 use crate::store::interface::{ChangedRun, Changes, StoreError};
 
 /// The map of all volumes, in memory.
@@ -93,6 +94,20 @@ impl MemoryMap {
         address: BlockAddress,
     ) -> Option<(VolumeId, MapEntry)> {
         self.neighbours().shown(views, address)
+    }
+
+    /// [`Map::look_up`], which never waits here.
+    pub(super) fn show(
+        &self,
+        lineage: &Lineage,
+        address: BlockAddress,
+        count: u64,
+        mut found: impl FnMut(BlockAddress, Option<(VolumeId, MapEntry)>),
+    ) {
+        let mut neighbours = self.neighbours();
+        for block in (0..count).map(|offset| address.offset(offset)) {
+            found(block, neighbours.shown(lineage.views(), block));
+        }
     }
 
     fn neighbours(&self) -> Neighbours<'_> {
@@ -257,13 +272,9 @@ impl Map for MemoryMap {
         lineage: &Lineage,
         address: BlockAddress,
         count: u64,
-        mut found: F,
+        found: F,
     ) -> impl Future<Output = Result<(), StoreError>> + use<F> {
-        let mut neighbours = self.neighbours();
-        for offset in 0..count {
-            let block = address.offset(offset);
-            found(block, neighbours.shown(lineage.views(), block));
-        }
+        self.show(lineage, address, count, found);
         ready(Ok(()))
     }
 
@@ -345,35 +356,36 @@ impl Map for MemoryMap {
         }
     }
 
-    fn apply_all(
+    fn apply_extent(
         &mut self,
         volume: VolumeId,
         address: BlockAddress,
-        mut entries: &[MapEntry],
+        extent: MapExtent,
         snapshots: &[Version],
         references: &mut impl References,
     ) {
-        let mut address = address;
-        while !entries.is_empty() {
-            let (key, index) = locate(volume, address);
-            let (here, rest) = entries.split_at(entries.len().min(PAGE_BLOCKS - index));
-            if let Entry::Vacant(page) = self.pages.entry(key) {
-                // Nothing to be replaced in all of the page.
-                let page = page.insert(Box::new([Slot::ABSENT; PAGE_BLOCKS]));
-                for (slot, entry) in page[index..].iter_mut().zip(here) {
-                    *slot = Slot::pack(entry);
-                    entry.value.place().into_iter().for_each(|place| references.gained(place));
-                }
-                let mapped = here.iter().filter(|entry| entry.value.is_mapped()).count() as u64;
-                self.entry_count += here.len() as u64;
-                *self.mapped_blocks.entry(volume).or_default() += mapped;
-                self.total_mapped_blocks += mapped;
+        let mut done = 0;
+        while done < extent.blocks() {
+            let (key, index) = locate(volume, address.offset(done));
+            let count = (extent.blocks() - done).min((PAGE_BLOCKS - index) as u64);
+            let page = self.pages.entry(key).or_insert_with(|| Box::new([Slot::ABSENT; PAGE_BLOCKS]));
+            let (slots, offsets) = (&mut page[index..index + count as usize], done..done + count);
+            if slots.iter().all(|slot| slot.place == ABSENT) {
+                // Nothing is replaced.
+                slots
+                    .iter_mut()
+                    .zip(offsets)
+                    .for_each(|(slot, offset)| *slot = Slot::pack(&extent.entry(offset)));
+                references.gained_rows(extent.place.down(done as u32), count as u32);
+                self.entry_count += count;
+                *self.mapped_blocks.entry(volume).or_default() += count;
+                self.total_mapped_blocks += count;
             } else {
-                for (offset, entry) in (0..).zip(here) {
-                    self.apply(volume, address.offset(offset), *entry, snapshots, references);
+                for offset in offsets {
+                    self.apply(volume, address.offset(offset), extent.entry(offset), snapshots, references);
                 }
             }
-            (address, entries) = (address.offset(here.len() as u64), rest);
+            done += count;
         }
     }
 

@@ -108,10 +108,45 @@ const KIND_DATA: u8 = 1;
 const KIND_HOLE: u8 = 2;
 const KIND_LOST: u8 = 3;
 
+/// Data of one version that lies as it follows in the volume: in one row after the other of a column. Copies are made of these.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MapExtent {
+    /// Of all its blocks.
+    pub version: Version,
+    /// Where the first one is.
+    pub place: Place,
+    /// One for each block, bound to its identity.
+    pub checksums: Vec<Crc32>,
+}
+
+impl MapExtent {
+    /// How many blocks it has.
+    #[must_use]
+    pub fn blocks(&self) -> u64 {
+        self.checksums.len() as u64
+    }
+
+    /// The entry of the block so many behind the first one.
+    #[inline]
+    fn entry(&self, offset: u64) -> MapEntry {
+        let (place, checksum) = (self.place.down(offset as u32), self.checksums[offset as usize]);
+        MapEntry { version: self.version, value: MapValue::Data { place, checksum } }
+    }
+
+    /// Those of all blocks, in order.
+    pub fn entries(&self) -> impl Iterator<Item = MapEntry> {
+        (0..self.blocks()).map(|offset| self.entry(offset))
+    }
+}
+
 /// Who is told of places: counts of live blocks follow them.
 pub trait References {
     /// The map refers to this place from now on.
     fn gained(&mut self, place: Place);
+    /// The same of so many rows, from this place on down its column.
+    fn gained_rows(&mut self, first: Place, rows: u32) {
+        (0..rows).for_each(|row| self.gained(first.down(row)));
+    }
     /// The map does not refer to this place any more.
     fn lost(&mut self, place: Place);
 }
@@ -236,12 +271,12 @@ pub trait Map {
         references: &mut impl References,
     );
 
-    /// [`Self::apply`] for blocks that follow each other, an entry each.
-    fn apply_all(
+    /// [`Self::apply`] for each block of an extent, of which the first one has this address.
+    fn apply_extent(
         &mut self,
         volume: VolumeId,
         address: BlockAddress,
-        entries: &[MapEntry],
+        extent: MapExtent,
         snapshots: &[Version],
         references: &mut impl References,
     );

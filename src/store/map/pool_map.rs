@@ -12,13 +12,16 @@ use std::rc::Rc;
 use foldhash::HashMap;
 use futures::future::Either;
 
-use super::lsm::{DataEntries, LsmMap, TreeOptions, Turn};
-use super::{Covered, Lineage, Map, MapEntry, MapValue, MemoryMap, References, SavePosition, Uncounted};
+use super::lsm::{DataEntries, LsmMap, Shown, TreeOptions, Turn};
+use super::{
+    Covered, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition, Uncounted,
+};
 use crate::array::{Geometry, Place, SegmentIndex};
 use crate::base::codec::{CutShort, Reader};
 use crate::base::mutant::{self, Mutant};
 use crate::base::units::{BlockAddress, Version, VolumeId};
 use crate::store::interface::{ChangedRun, Changes, StoreError};
+use crate::store::runs::Runs;
 use crate::store::segments::SegmentTable;
 use crate::store::tables::PoolTables;
 
@@ -124,7 +127,11 @@ struct Named<'a, R> {
 
 impl<R: References> References for Named<'_, R> {
     fn gained(&mut self, place: Place) {
-        self.uses.found(place).into_iter().for_each(|place| self.references.gained(place));
+        self.gained_rows(place, 1);
+    }
+
+    fn gained_rows(&mut self, first: Place, rows: u32) {
+        self.uses.found(first).into_iter().for_each(|first| self.references.gained_rows(first, rows));
     }
 
     fn lost(&mut self, place: Place) {
@@ -212,6 +219,40 @@ impl StoreMap {
             Self::Memory(map) => Some(map),
             Self::Tree(_) => None,
         }
+    }
+
+    /// What [`Map::look_up`] finds, as runs.
+    pub(in crate::store) fn runs(
+        &self,
+        lineage: &Lineage,
+        address: BlockAddress,
+        count: u64,
+    ) -> impl Future<Output = Result<Runs, StoreError>> + use<> {
+        let mut runs = Runs::new(lineage.view.volume);
+        let map = match self {
+            Self::Memory(map) => {
+                map.show(lineage, address, count, |block, shown| runs.push(block, shown));
+                return Either::Left(ready(Ok(runs)));
+            }
+            Self::Tree(map) => map,
+        };
+        let (looking, uses) = (map.tree.show(lineage, address, count), map.uses.clone());
+        Either::Right(async move {
+            for (block, shown) in (address.0..).map(BlockAddress).zip(looking.await?) {
+                match shown {
+                    Shown::Nothing => runs.push(block, None),
+                    Shown::Entry(volume, entry) => runs.push(block, Some((volume, uses.find_entry(entry)))),
+                    Shown::Extent(volume, extent) => match uses.found(extent.place) {
+                        Some(place) => runs.push_extent(block, volume, MapExtent { place, ..*extent }),
+                        None => (0..).zip(extent.entries()).for_each(|(offset, entry)| {
+                            runs.push(block.offset(offset), Some((volume, uses.find_entry(entry))));
+                        }),
+                    },
+                    Shown::InExtent => {}
+                }
+            }
+            Ok(runs)
+        })
     }
 
     /// The version of a block's entry that follows `version`.
@@ -318,19 +359,19 @@ impl Map for StoreMap {
         }
     }
 
-    fn apply_all(
+    fn apply_extent(
         &mut self,
         volume: VolumeId,
         address: BlockAddress,
-        entries: &[MapEntry],
+        extent: MapExtent,
         snapshots: &[Version],
         references: &mut impl References,
     ) {
         match self {
-            Self::Memory(map) => map.apply_all(volume, address, entries, snapshots, references),
+            Self::Memory(map) => map.apply_extent(volume, address, extent, snapshots, references),
             Self::Tree(TreeMap { tree, uses }) => {
-                let entries: Vec<MapEntry> = entries.iter().map(|entry| uses.name_entry(*entry)).collect();
-                tree.apply_all(volume, address, &entries, snapshots, &mut Named { references, uses });
+                let extent = MapExtent { place: uses.named(extent.place), ..extent };
+                tree.apply_extent(volume, address, extent, snapshots, &mut Named { references, uses });
             }
         }
     }

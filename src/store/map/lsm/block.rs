@@ -53,7 +53,7 @@ pub(super) fn sign(table: TableId, number: u32, bytes: &mut [u8]) {
 
 type Fields = [u64; COLUMNS];
 
-#[inline]
+#[inline(always)]
 fn fields_of(row: &Row) -> Fields {
     let statement = &row.statement;
     let (kind, place, checksum) = statement.value.parts();
@@ -74,7 +74,7 @@ fn fields_of(row: &Row) -> Fields {
     ]
 }
 
-#[inline]
+#[inline(always)]
 fn row_of(volume: VolumeId, fields: &Fields) -> Option<Row> {
     let [start, length, epoch, sequence, _, kind, segment, slot, sectors, sector, checksum] = *fields;
     let place = Place::from_bits(segment << 32 | slot << 24 | (sectors * SECTORS + sector));
@@ -120,7 +120,7 @@ impl BlockBuilder {
     }
 
     /// Makes room for a row's fields in the columns, unless the block would be too large with one row more.
-    #[inline]
+    #[inline(always)]
     fn widen(&mut self, row: &Row) -> bool {
         let fields = fields_of(row);
         match row.statement.place() {
@@ -130,9 +130,10 @@ impl BlockBuilder {
     }
 
     /// The same where only the first columns are there.
-    #[inline]
+    #[inline(always)]
     fn widen_first<const THERE: usize>(&mut self, fields: &Fields) -> bool {
-        let is_held = (0..THERE).all(|at| self.least[at] <= fields[at] && fields[at] <= self.widest[at]);
+        let holds = |at: usize| (self.least[at] <= fields[at]) & (fields[at] <= self.widest[at]);
+        let is_held = (0..THERE).fold(true, |all, at| all & holds(at));
         let has_room = if is_held { self.rows.len() < self.room } else { self.lay_out_for(&fields[..THERE]) };
         if has_room {
             (0..THERE).for_each(|at| self.greatest[at] = self.greatest[at].max(fields[at]));
@@ -157,7 +158,7 @@ impl BlockBuilder {
     }
 
     /// Takes a row, if there is room for it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, row: Row) -> bool {
         if self.rows.first().is_some_and(|first| first.volume != row.volume) {
             return false;
@@ -301,11 +302,16 @@ impl<'a> Packed<'a> {
         for first in rows.clone().step_by(ROWS_AT_A_TIME) {
             let some = &mut some[..ROWS_AT_A_TIME.min(rows.end - first)];
             for column in (0..COLUMNS).filter(|column| self.columns[*column].width > 0) {
-                for (row, fields) in (first..).zip(&mut *some) {
-                    fields[column] = self.field(column, row)?;
+                let Column { base, width } = self.columns[column];
+                let mut at = self.begins[column] + first * width as usize;
+                for fields in &mut *some {
+                    fields[column] = base.checked_add(bits::get(self.bits, at, width))?;
+                    at += width as usize;
                 }
             }
-            some.iter().try_for_each(|fields| row_of(self.volume, fields).map(&mut found))?;
+            for fields in &*some {
+                found(row_of(self.volume, fields)?);
+            }
         }
         Some(())
     }

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use futures::future::join_all;
 
-use super::super::{Lineage, MapEntry, View};
+use super::super::{Lineage, MapEntry, MapExtent, View};
 use super::cache::{Cache, Pins, Unreadable};
 use super::gathering::{Gathering, Wanted};
 use super::statement::{Key, Resolved, Row, Statement, resolve, shown_at};
@@ -35,8 +35,27 @@ pub(super) struct Tree<S> {
 /// Versions of blocks that may be in a segment, and where to go on.
 type Candidates = (Vec<(VolumeId, u64, Version)>, Option<Key>);
 
-/// For each of some blocks what is shown, and the volume whose entry it is.
-type Shown = Vec<Option<(VolumeId, MapEntry)>>;
+/// What is shown of a block, with the volume whose entry it is.
+pub(in crate::store) enum Shown {
+    Nothing,
+    Entry(VolumeId, MapEntry),
+    /// Of this one and of those behind it.
+    Extent(VolumeId, Box<MapExtent>),
+    InExtent,
+}
+
+impl Shown {
+    fn is_nothing(&self) -> bool {
+        matches!(self, Self::Nothing)
+    }
+
+    /// This is shown, unless a nearer view has shown something else.
+    fn or_entry(&mut self, volume: VolumeId, entry: MapEntry) {
+        if self.is_nothing() {
+            *self = Self::Entry(volume, entry);
+        }
+    }
+}
 
 /// What keeps a try from being the last one.
 enum Stop {
@@ -69,6 +88,21 @@ impl<S: TableStorage> Tree<S> {
         }
     }
 
+    /// What is shown of each of some blocks, up to the first one that can't be looked up; and why that is.
+    pub(super) async fn show(
+        &self,
+        lineage: &Lineage,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<(Vec<Shown>, Option<StoreError>), StoreError> {
+        let blocks = address.0..address.0 + count;
+        self.attempt(|state, attempt| match attempt.shown(state, lineage, blocks.clone()) {
+            Err(Stop::Failed(_)) => attempt.shown_until_error(state, lineage, blocks.clone()),
+            shown => Ok((shown?, None)),
+        })
+        .await
+    }
+
     /// As [`Map::look_up`](super::super::Map::look_up) says.
     pub(super) async fn look_up(
         &self,
@@ -77,15 +111,18 @@ impl<S: TableStorage> Tree<S> {
         count: u64,
         mut found: impl FnMut(BlockAddress, Option<(VolumeId, MapEntry)>),
     ) -> Result<(), StoreError> {
-        let blocks = address.0..address.0 + count;
-        let shown =
-            |state: &State, attempt: &Attempt<'_, S>| match attempt.shown(state, lineage, blocks.clone()) {
-                Err(Stop::Failed(_)) => attempt.shown_until_error(state, lineage, blocks.clone()),
-                shown => Ok((shown?, None)),
-            };
-        let (all, error) = self.attempt(shown).await?;
-        for (offset, shown) in (0..).zip(all) {
-            found(address.offset(offset), shown);
+        let (all, error) = self.show(lineage, address, count).await?;
+        for (block, shown) in (address.0..).map(BlockAddress).zip(all) {
+            match shown {
+                Shown::Nothing => found(block, None),
+                Shown::Entry(volume, entry) => found(block, Some((volume, entry))),
+                Shown::Extent(volume, extent) => {
+                    for (offset, entry) in (0..).zip(extent.entries()) {
+                        found(block.offset(offset), Some((volume, entry)));
+                    }
+                }
+                Shown::InExtent => {}
+            }
         }
         error.map_or(Ok(()), Err)
     }
@@ -244,18 +281,28 @@ impl<S: TableStorage> Attempt<'_, S> {
     }
 
     /// For each block, what the first view shows that knows it.
-    fn shown(&self, state: &State, lineage: &Lineage, blocks: Range<u64>) -> Result<Shown, Stop> {
-        let mut all: Shown = vec![None; (blocks.end - blocks.start) as usize];
-        for view in lineage.views() {
-            let unknown = all.iter().position(Option::is_none).zip(all.iter().rposition(Option::is_none));
+    fn shown(&self, state: &State, lineage: &Lineage, blocks: Range<u64>) -> Result<Vec<Shown>, Stop> {
+        let mut all: Vec<Shown> = blocks.clone().map(|_| Shown::Nothing).collect();
+        for View { volume, at } in lineage.views() {
+            let unknown = all.iter().position(Shown::is_nothing).zip(all.iter().rposition(Shown::is_nothing));
             let Some((first, last)) = unknown else { break };
             let unknown = blocks.start + first as u64..blocks.start + last as u64 + 1;
-            self.gather(state, view.volume, unknown, Wanted::ShownAt(view.at), |address, kept| {
-                let shown = &mut all[(address - blocks.start) as usize];
-                if shown.is_none() {
-                    *shown = shown_at(kept, view.at).map(|entry| (view.volume, entry.entry()));
+            let extents = self.gather(state, volume, unknown, Wanted::ShownAt(at), |address, kept| {
+                if let Some(shown) = shown_at(kept, at) {
+                    all[(address - blocks.start) as usize].or_entry(volume, shown.entry());
                 }
             })?;
+            for (address, extent) in extents {
+                let here = &mut all[(address - blocks.start) as usize..][..extent.checksums.len()];
+                if here.iter().all(Shown::is_nothing) {
+                    here.fill_with(|| Shown::InExtent);
+                    here[0] = Shown::Extent(volume, Box::new(extent));
+                } else {
+                    here.iter_mut()
+                        .zip(extent.entries())
+                        .for_each(|(shown, entry)| shown.or_entry(volume, entry));
+                }
+            }
         }
         Ok(all)
     }
@@ -266,7 +313,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         state: &State,
         lineage: &Lineage,
         blocks: Range<u64>,
-    ) -> Result<(Shown, Option<StoreError>), Stop> {
+    ) -> Result<(Vec<Shown>, Option<StoreError>), Stop> {
         let mut all = Vec::new();
         for block in blocks {
             match self.shown(state, lineage, block..block + 1) {
@@ -284,7 +331,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         Ok(entries)
     }
 
-    /// Gives the wanted entries of each of some blocks that has any.
+    /// Gives the wanted entries of each of some blocks that has any, as [`Gathering::resolve`] does.
     fn gather(
         &self,
         state: &State,
@@ -292,8 +339,8 @@ impl<S: TableStorage> Attempt<'_, S> {
         blocks: Range<u64>,
         wanted: Wanted,
         found: impl FnMut(u64, &[Statement]),
-    ) -> Result<(), Stop> {
-        let Some(volume_state) = state.volumes.get(&volume) else { return Ok(()) };
+    ) -> Result<Vec<(u64, MapExtent)>, Stop> {
+        let Some(volume_state) = state.volumes.get(&volume) else { return Ok(Vec::new()) };
         let (mut gathering, mut missing) = (Gathering::new(blocks.clone(), wanted), Vec::new());
         for memtable in state.memtables() {
             memtable.rows_about(volume, &blocks, |row| gathering.take(&row, &blocks));
@@ -323,8 +370,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         if !missing.is_empty() {
             return Err(Stop::Missing(missing));
         }
-        gathering.resolve(&volume_state.history, found);
-        Ok(())
+        Ok(gathering.resolve(&volume_state.history, found))
     }
 
     /// Gives the rows of a table that are about some blocks. Returns what has to be read for them to be all.
@@ -340,15 +386,15 @@ impl<S: TableStorage> Attempt<'_, S> {
         if blocks.end > blocks.start + 1 {
             numbers.end = index.blocks_of((volume, blocks.end - 1)).end;
         }
-        let mut of_volume = |row: Row| {
-            if row.volume == volume {
-                found(row);
-            }
-        };
         let mut missing = Vec::new();
         for number in numbers.filter(|number| index.may_have(*number, volume, blocks)) {
             let bytes = self.pins.block((table.meta.id, number));
-            if bytes.and_then(|bytes| block::rows_about(&bytes, blocks, &mut of_volume)).is_none() {
+            let of_volume = |row: Row| {
+                if row.volume == volume {
+                    found(row);
+                }
+            };
+            if bytes.and_then(|bytes| block::rows_about(&bytes, blocks, of_volume)).is_none() {
                 missing.push(Missing::Blocks(table.clone(), number..number + 1));
             }
         }

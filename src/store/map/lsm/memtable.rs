@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::array::Place;
+use crate::base::mutant::{self, Mutant};
 use crate::base::units::{Version, VolumeId};
 
+use super::super::MapExtent;
 use super::super::older::is_kept;
+use super::extents::Extents;
 use super::sorted_rows::SortedRows;
 use super::statement::{END_OF_KEYS, History, Key, Resolved, Row, Statement, resolve};
 
@@ -14,8 +17,10 @@ use super::statement::{END_OF_KEYS, History, Key, Resolved, Row, Statement, reso
 #[derive(Default)]
 pub(super) struct Memtable {
     points: SortedRows,
-    /// Of most blocks it says without a search that there is nothing.
+    /// Of most blocks it says without a search that there is no such row.
     present: Presence,
+    /// Older than the rows about their blocks: so those, which are resolved as they come, are neighbours in the log.
+    extents: Extents,
     /// Holes over several blocks, with the block behind the last, in classes of alike lengths, so that those that
     /// reach a block are found in a bounded part of each.
     ranges: [BTreeMap<MemoryKey, (u64, Statement)>; LENGTH_CLASSES],
@@ -30,22 +35,40 @@ type MemoryKey = (VolumeId, u64, u32);
 impl Memtable {
     /// Statements in it.
     pub(super) fn len(&self) -> usize {
-        self.points.len() + self.range_count
+        self.points.len() + self.range_count + self.extents.blocks()
+    }
+
+    /// The memory that it takes, in statements about single blocks.
+    pub(super) fn weight(&self) -> usize {
+        self.points.len() + self.range_count + self.extents.weight()
     }
 
     /// Takes a statement about one block; what is left of those before is in `found`.
     #[inline]
     pub(super) fn insert(&mut self, row: Row, history: &History, found: &mut Resolved) {
-        let order = self.note(&row);
+        let order = self.note(row.volume, row.statement.version);
         self.present.note(row.volume, row.start);
         found.lost.clear();
         found.counted = 0;
         self.points.insert(Row { order, ..row }, RESOLVED_TOGETHER, |rows| kept_of(rows, history, found));
     }
 
+    /// Whether an extent over these blocks may be inserted.
+    pub(super) fn takes_extent(&self, volume: VolumeId, blocks: &Range<u64>) -> bool {
+        let next = self.points.from((volume, blocks.start)).next();
+        let is_first = next.is_none_or(|row| row.key() >= (volume, blocks.end));
+        (is_first || mutant::is(Mutant::ExtentBetweenRows)) && self.extents.has_place_for(volume, blocks)
+    }
+
+    /// Takes such an extent; `counts` is that of each of its statements.
+    pub(super) fn insert_extent(&mut self, first: Key, extent: MapExtent, counts: bool) {
+        let order = self.note(first.0, extent.version);
+        self.extents.insert(first, extent, order, counts);
+    }
+
     /// Takes a hole over several blocks, in the place of the last one over the same blocks where no snapshot shows that.
     pub(super) fn insert_range(&mut self, row: Row, history: &History) {
-        let serial = self.note(&row);
+        let serial = self.note(row.volume, row.statement.version);
         let ranges = &mut self.ranges[length_class(row.end - row.start)];
         let last = ranges.range((row.volume, row.start, 0)..(row.volume, row.start, serial)).next_back();
         let is_hidden = |end: u64, version: Version| {
@@ -62,7 +85,14 @@ impl Memtable {
     /// Gives all rows about some blocks; `order` says which came first.
     pub(super) fn rows_about(&self, volume: VolumeId, blocks: &Range<u64>, mut found: impl FnMut(Row)) {
         let end = (volume, blocks.end, 0);
-        if blocks.clone().any(|address| self.present.may_have(volume, address)) {
+        if self.extents.blocks() > 0 {
+            let rows = self.extents.from((volume, blocks.start));
+            rows.take_while(|row| row.key() < (volume, blocks.end)).for_each(&mut found);
+        }
+        // Of many blocks a search tells sooner.
+        if blocks.end - blocks.start > 64
+            || blocks.clone().any(|address| self.present.may_have(volume, address))
+        {
             let points = self.points.from((volume, blocks.start)).copied();
             points.take_while(|row| row.key() < (volume, blocks.end)).for_each(&mut found);
         }
@@ -96,12 +126,16 @@ impl Memtable {
     /// The same without those that begin before.
     pub(super) fn rows_beginning(&self, from: Key, limit: usize) -> (Vec<Row>, Key) {
         let mut rows = Vec::with_capacity(limit.min(self.len()));
-        let mut until = take_some(self.points.from(from).copied(), limit, &mut rows);
-        if self.range_count > 0 {
-            for ranges in &self.ranges {
-                let holes = ranges.range((from.0, from.1, 0)..).map(hole_row);
-                until = until.min(take_some(holes.take_while(|row| row.key() < until), limit, &mut rows));
-            }
+        let mut until = take_some(self.extents.from(from), limit, &mut rows);
+        let copied = rows.len();
+        let points = self.points.from(from).copied().take_while(|row| row.key() < until);
+        until = until.min(take_some(points, limit, &mut rows));
+        let of_one_kind = copied.max(rows.len() - copied);
+        for ranges in self.ranges.iter().filter(|ranges| !ranges.is_empty()) {
+            let holes = ranges.range((from.0, from.1, 0)..).map(hole_row);
+            until = until.min(take_some(holes.take_while(|row| row.key() < until), limit, &mut rows));
+        }
+        if rows.len() > of_one_kind {
             rows.retain(|row| row.key() < until);
             rows.sort_by_key(|row| (row.key(), row.order));
         }
@@ -118,11 +152,10 @@ impl Memtable {
         self.oldest.keys().copied()
     }
 
-    /// Takes note of a row; which statement of this table it is.
+    /// Takes note of a statement; which one of this table it is.
     #[inline]
-    fn note(&mut self, row: &Row) -> u32 {
-        let version = row.statement.version;
-        let oldest = self.oldest.entry(row.volume).or_insert(version);
+    fn note(&mut self, volume: VolumeId, version: Version) -> u32 {
+        let oldest = self.oldest.entry(volume).or_insert(version);
         *oldest = version.min(*oldest);
         self.next_serial += 1;
         self.next_serial
@@ -130,7 +163,9 @@ impl Memtable {
 
     /// Every place that it refers to.
     pub(super) fn places(&self) -> impl Iterator<Item = Place> {
-        self.points.from((VolumeId(0), 0)).filter_map(|row| row.statement.place())
+        let first = (VolumeId(0), 0);
+        let copied = self.extents.from(first).filter(|_| !mutant::is(Mutant::ExtentsCountedInCheckpoint));
+        self.points.from(first).copied().chain(copied).filter_map(|row| row.statement.place())
     }
 }
 

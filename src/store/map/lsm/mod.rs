@@ -15,6 +15,7 @@
 
 mod block;
 mod cache;
+mod extents;
 mod gathering;
 mod index;
 mod lookup;
@@ -35,13 +36,14 @@ use std::future::Future;
 use std::ops::Range;
 use std::rc::Rc;
 
-use super::{Covered, Lineage, Map, MapEntry, References, SavePosition};
+use super::{Covered, Lineage, Map, MapEntry, MapExtent, References, SavePosition};
 use crate::array::{Geometry, Place, SegmentIndex};
 use crate::base::codec::{CutShort, Reader};
 use crate::base::units::{BlockAddress, Version, VolumeId};
 use crate::store::interface::{ChangedRun, Changes, StoreError};
 pub use block::is_intact;
 use cache::Cache;
+pub(in crate::store) use lookup::Shown;
 use lookup::Tree;
 pub(in crate::store) use manifest::TAG_TREE;
 pub use merge::Turn;
@@ -104,12 +106,10 @@ impl<S: TableStorage> LsmMap<S> {
         Self { tree: Rc::new(Tree { storage, state: RefCell::new(state), cache }), saving: Vec::new() }
     }
 
-    /// Statements in memory, in memtables' worths: at one and more it is time to flush.
+    /// What is in memory, in memtables' worths: at one and more it is time to flush.
     #[must_use]
     pub fn memtables(&self) -> usize {
-        let state = self.tree.state.borrow();
-        let statements: usize = state.memtables().map(memtable::Memtable::len).sum();
-        statements / state.options.memtable_statements
+        self.tree.state.borrow().memtables_worth()
     }
 
     /// Runs that no merge has met, in the number of them that is merged together: at some of it merges are behind.
@@ -148,6 +148,20 @@ impl<S: TableStorage> LsmMap<S> {
     ) -> impl Future<Output = Result<DataEntries, StoreError>> + use<S> {
         let tree = self.tree.clone();
         async move { tree.data_entries(from).await }
+    }
+
+    /// What [`Map::look_up`] finds, with extents as they are; nothing where it ends in an error.
+    pub(in crate::store) fn show(
+        &self,
+        lineage: &Lineage,
+        address: BlockAddress,
+        count: u64,
+    ) -> impl Future<Output = Result<Vec<Shown>, StoreError>> + use<S> {
+        let (tree, lineage) = (self.tree.clone(), lineage.clone());
+        async move {
+            let (all, error) = tree.show(&lineage, address, count).await?;
+            error.map_or(Ok(all), Err)
+        }
     }
 
     /// The memtable takes nothing more. Once [`Self::flush`] has said that there is nothing to flush, all statements
@@ -318,10 +332,6 @@ impl<S: TableStorage> LsmMap<S> {
             index_reads: cache.index_reads,
         }
     }
-
-    fn statement(entry: MapEntry, is_move: bool) -> Statement {
-        Statement { version: entry.version, value: entry.value, is_move, counts: false }
-    }
 }
 
 impl<S: TableStorage> Map for LsmMap<S> {
@@ -384,19 +394,19 @@ impl<S: TableStorage> Map for LsmMap<S> {
         snapshots: &[Version],
         references: &mut impl References,
     ) {
-        self.apply_all(volume, address, &[entry], snapshots, references);
+        let mut state = self.tree.state.borrow_mut();
+        state.apply((volume, address.0), [Statement::of(entry)], Some(snapshots), references);
     }
 
-    fn apply_all(
+    fn apply_extent(
         &mut self,
         volume: VolumeId,
         address: BlockAddress,
-        entries: &[MapEntry],
+        extent: MapExtent,
         snapshots: &[Version],
         references: &mut impl References,
     ) {
-        let statements = entries.iter().map(|entry| Self::statement(*entry, false));
-        self.tree.state.borrow_mut().apply((volume, address.0), statements, Some(snapshots), references);
+        self.tree.state.borrow_mut().apply_extent((volume, address.0), extent, snapshots, references);
     }
 
     fn apply_move(
@@ -407,7 +417,12 @@ impl<S: TableStorage> Map for LsmMap<S> {
         references: &mut impl References,
     ) {
         let mut state = self.tree.state.borrow_mut();
-        state.apply((volume, address.0), [Self::statement(entry, true)], None, references);
+        state.apply(
+            (volume, address.0),
+            [Statement { is_move: true, ..Statement::of(entry) }],
+            None,
+            references,
+        );
     }
 
     /// One statement, however many blocks; there is never anything left to be done.

@@ -41,7 +41,13 @@ impl KnownSpace {
         self.marks_around(address, newest) & bit(address) != 0
     }
 
-    /// The same of each of some blocks, in order.
+    /// How many of some blocks do.
+    pub(super) fn count(&self, blocks: &Range<u64>, newest: Option<Version>) -> u64 {
+        let marked = |(address, mask): (u64, u64)| (self.marks_around(address, newest) & mask).count_ones();
+        words_of(blocks.clone()).map(marked).map(u64::from).sum()
+    }
+
+    /// [`Self::has`] of each of some blocks, in order.
     pub(super) fn have(&self, blocks: Range<u64>, newest: Option<Version>, mut found: impl FnMut(u64, bool)) {
         let mut marks = 0;
         for address in blocks.clone() {
@@ -93,13 +99,26 @@ impl KnownSpace {
     /// are known in part. Whether it was marked before.
     #[inline]
     pub(super) fn mark(&mut self, address: u64, version: Version, limit: usize) -> bool {
+        self.mark_in_word(address, bit(address), version, limit) & bit(address) != 0
+    }
+
+    /// The same for each of some blocks.
+    pub(super) fn mark_all(&mut self, blocks: Range<u64>, version: Version, limit: usize) {
+        for (address, mask) in words_of(blocks) {
+            self.mark_in_word(address, mask, version, limit);
+        }
+    }
+
+    /// Sets these marks of the word in which a block has its bit. What the word was before.
+    #[inline]
+    fn mark_in_word(&mut self, address: u64, mask: u64, version: Version, limit: usize) -> u64 {
         let number = address / REGION_BLOCKS;
         if self.floor.is_some_and(|floor| version <= floor) || self.is_full(number) {
-            return self.has(address, None);
+            return self.marks_around(address, None);
         }
         let bits = self.mixed.entry(number).or_insert_with(|| Box::new([0; WORDS]));
-        let was_marked = bits[word(address)] & bit(address) != 0;
-        bits[word(address)] |= bit(address);
+        let before = bits[word(address)];
+        bits[word(address)] |= mask;
         if bits[word(address)] == u64::MAX && bits.iter().all(|word| *word == u64::MAX) {
             self.mixed.remove(&number);
             self.set_full(number, true);
@@ -107,7 +126,7 @@ impl KnownSpace {
         if self.mixed.len() > limit {
             self.forget_one(number);
         }
-        was_marked
+        before
     }
 
     /// Nothing is known of these blocks any more.
@@ -183,6 +202,15 @@ impl KnownSpace {
     }
 }
 
+/// For each word of marks that some blocks reach: the first of them that is in it, and their bits.
+fn words_of(blocks: Range<u64>) -> impl Iterator<Item = (u64, u64)> {
+    let firsts = std::iter::successors(Some(blocks.start), |address| Some((address | 63) + 1));
+    firsts.take_while(move |first| *first < blocks.end).map(move |first| {
+        let last = (first | 63).min(blocks.end - 1);
+        (first, (u64::MAX << (first % 64)) & (u64::MAX >> (63 - last % 64)))
+    })
+}
+
 fn word(address: u64) -> usize {
     (address % REGION_BLOCKS / 64) as usize
 }
@@ -229,5 +257,19 @@ mod tests {
         assert!(!space.has(0, Some(version(9))));
         space.mark(0, version(10), 4);
         assert!(space.has(0, Some(version(9))) && space.has(0, None));
+    }
+
+    #[test]
+    fn blocks_are_marked_and_counted_together_as_one_by_one() {
+        let version = Version { epoch: 1, sequence: 1 };
+        for blocks in [0..0, 0..1, 63..65, 64..128, 5..60, 1..3 * REGION_BLOCKS - 1] {
+            let mut space = KnownSpace::default();
+            space.mark_all(blocks.clone(), version, 4);
+            space.have(0..4 * REGION_BLOCKS, None, |address, has| assert_eq!(has, blocks.contains(&address)));
+            for asked in [0..64, 30..64, 59..66, 100..2 * REGION_BLOCKS] {
+                let both = asked.clone().filter(|address| blocks.contains(address)).count();
+                assert_eq!(space.count(&asked, None), both as u64, "{asked:?} of {blocks:?}");
+            }
+        }
     }
 }

@@ -28,6 +28,12 @@ pub(super) struct Statement {
 }
 
 impl Statement {
+    /// That a block has this entry; it does not count as space yet.
+    #[inline]
+    pub(super) fn of(entry: MapEntry) -> Self {
+        Self { version: entry.version, value: entry.value, is_move: false, counts: false }
+    }
+
     pub(super) fn entry(&self) -> MapEntry {
         MapEntry { version: self.version, value: self.value }
     }

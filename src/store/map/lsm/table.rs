@@ -198,7 +198,7 @@ impl TableBuilder {
     }
 
     /// Appends a row. Its key is not less than those before, and no row before reaches beyond its first block.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, row: Row, is_older: bool) {
         self.sum_up(&row, is_older);
         self.first.get_or_insert((row.volume, row.start));
@@ -229,6 +229,7 @@ impl TableBuilder {
         self.block.extend(index, row.end)
     }
 
+    #[inline(always)]
     fn sum_up(&mut self, row: &Row, is_older: bool) {
         let version = row.statement.version;
         if self.volumes.last().is_none_or(|last| last.volume != row.volume) {

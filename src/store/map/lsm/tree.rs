@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 
-use super::super::{MapValue, References};
+use super::super::{MapExtent, MapValue, References};
 use super::memtable::Memtable;
 use super::space::{FULL_REGION_BYTES, KnownSpace, REGION_BLOCKS, REGION_BYTES};
 use super::statement::{History, Key, Resolved, Row, Statement};
@@ -15,7 +15,7 @@ use crate::base::units::{Version, VolumeId};
 /// Knobs of a tree.
 #[derive(Clone, Debug)]
 pub struct TreeOptions {
-    /// Statements after which the memtable is to be written to a table.
+    /// Statements after which the memtable is to be written to a table; some twelve times as many where they are in extents.
     pub memtable_statements: usize,
     /// Most rows of a data block.
     pub block_rows: usize,
@@ -205,6 +205,11 @@ impl State {
         std::iter::once(&self.active).chain(self.frozen.iter().rev().map(|memtable| &**memtable))
     }
 
+    /// How many full ones would take the memory that they do.
+    pub(super) fn memtables_worth(&self) -> usize {
+        self.memtables().map(Memtable::weight).sum::<usize>() / self.options.memtable_statements
+    }
+
     pub(super) fn set_snapshots(&mut self, volume: VolumeId, snapshots: &[Version]) {
         if self.dropped.contains(&volume) {
             return;
@@ -249,6 +254,33 @@ impl State {
             state.in_memory = state.in_memory.saturating_add_signed(self.found.counted);
             self.found.lost.iter().for_each(|place| references.lost(*place));
         }
+        self.bound_space();
+    }
+
+    /// Takes an extent: as it is where the same is to be said of all its blocks, else block by block.
+    pub(super) fn apply_extent(
+        &mut self,
+        (volume, first): Key,
+        extent: MapExtent,
+        snapshots: &[Version],
+        references: &mut impl References,
+    ) {
+        if self.dropped.contains(&volume) {
+            return;
+        }
+        let (blocks, state) = (first..first + extent.blocks(), self.volumes.entry(volume).or_default());
+        let with_space = state.space.count(&blocks, state.history.newest_snapshot());
+        let is_alike = with_space == 0 || with_space == extent.blocks();
+        if !is_alike || extent.version < state.history.newest || !self.active.takes_extent(volume, &blocks) {
+            let statements = extent.entries().map(Statement::of);
+            return self.apply((volume, first), statements, Some(snapshots), references);
+        }
+        state.observe(extent.version, Some(snapshots));
+        state.changes += 1;
+        state.space.mark_all(blocks, extent.version, self.options.mixed_regions);
+        state.in_memory += extent.blocks() - with_space;
+        references.gained_rows(extent.place, extent.blocks() as u32);
+        self.active.insert_extent((volume, first), extent, with_space == 0);
         self.bound_space();
     }
 
@@ -360,6 +392,22 @@ mod tests {
     use crate::array::{Place, SegmentIndex, Slot};
     use crate::base::checksum::Crc32;
     use crate::store::map::Uncounted;
+
+    /// In extents as they are of what was written in batches of 1 MiB to four disks.
+    #[test]
+    fn a_copy_of_ten_gigabytes_fits_one_memtable() {
+        let (mut state, volume, blocks) = (State::new(TreeOptions::default()), VolumeId(1), 10 << 18);
+        for first in (0..blocks).step_by(80) {
+            let extent = MapExtent {
+                version: Version { epoch: 1, sequence: 1 + first / 4096 },
+                place: Place::of_row(SegmentIndex(first as u32 / 80), Slot(0), 1),
+                checksums: vec![Crc32(0); 80],
+            };
+            state.apply_extent((volume, first), extent, &[], &mut Uncounted);
+        }
+        assert_eq!((state.active.len() as u64, state.volumes[&volume].counted()), (blocks, blocks));
+        assert!(state.active.weight() < state.options.memtable_statements, "{}", state.active.weight());
+    }
 
     #[test]
     fn what_is_known_of_many_volumes_is_bounded() {

@@ -104,13 +104,14 @@ fn shown_at_6(map: &MemoryMap) -> Option<(VolumeId, MapEntry)> {
 #[test]
 fn blocks_that_follow_each_other_are_taken_as_one_by_one() {
     let snapshots = [version(50)];
-    let entries: Vec<MapEntry> = (0..150).map(|number| entry(90, 1000 + number)).collect();
+    let extent =
+        MapExtent { version: version(90), place: place(1000), checksums: (0..150).map(Crc32).collect() };
     let first = BlockAddress(100);
     let (mut together, mut told) = (filled(130, 1), Told::default());
-    together.apply_all(VOLUME, first, &entries, &snapshots, &mut told);
+    together.apply_extent(VOLUME, first, extent.clone(), &snapshots, &mut told);
     let (mut single, mut told_singly) = (filled(130, 1), Told::default());
-    for (offset, entry) in (0..).zip(&entries) {
-        single.apply(VOLUME, first.offset(offset), *entry, &snapshots, &mut told_singly);
+    for (offset, entry) in (0..).zip(extent.entries()) {
+        single.apply(VOLUME, first.offset(offset), entry, &snapshots, &mut told_singly);
     }
     assert!(together.newest_entries().eq(single.newest_entries()));
     assert!(together.older_entries().eq(single.older_entries()));

@@ -24,13 +24,16 @@ use crate::sim::executor::{Executor, World};
 use crate::sim::random::Random;
 use crate::store::interface::{ChangedRun, StoreError};
 use crate::store::map::{
-    Covered, Lineage, Map, MapEntry, MapValue, MemoryMap, References, SavePosition, Uncounted, View,
+    Covered, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition, Uncounted,
+    View,
 };
 
 /// A statement of the log.
 #[derive(Clone, Copy, Debug)]
 enum Op {
     Apply(VolumeId, u64, MapEntry),
+    /// An extent of so many blocks, of which this is the first.
+    Copy(VolumeId, u64, MapEntry, u32),
     Move(VolumeId, u64, MapEntry),
     Hole(VolumeId, u64, u64, Version),
     Snapshot(VolumeId, Version),
@@ -90,6 +93,9 @@ struct World_ {
     compared: RefCell<u64>,
 }
 
+/// Blocks of a copy, at most.
+const MOST_COPIED: u32 = 24;
+
 fn version(sequence: u64) -> Version {
     Version { epoch: 1 + (sequence / 97) as u32, sequence }
 }
@@ -105,7 +111,7 @@ impl World_ {
         Place::of_row(
             crate::array::SegmentIndex((*next / 16) as u32),
             crate::array::Slot((*next % 3) as u8),
-            *next as u32 % 500,
+            *next as u32 % 16 * MOST_COPIED,
         )
     }
 
@@ -123,16 +129,25 @@ impl World_ {
     fn apply(&self, op: Op, volumes: &mut Volumes, is_new: bool) {
         let (tree, mut model, mut counts) = (self.tree(), self.model.borrow_mut(), self.counts.borrow_mut());
         let mut tree = tree.borrow_mut();
-        let (counts, mut uncounted) = (&mut *counts, Counts::default());
+        let counts = &mut *counts;
         let snapshots =
             |volumes: &Volumes, volume: &VolumeId| volumes.get(volume).map(|v| v.snapshots.clone());
-        uncounted.0.entry(Place::from_bits(0)).or_default();
         let mut ignored = Uncounted;
         match op {
             Op::Apply(volume, address, entry) => {
                 let Some(snapshots) = snapshots(volumes, &volume) else { return };
                 tree.apply(volume, BlockAddress(address), entry, &snapshots, counts);
                 if is_new {
+                    model.apply(volume, BlockAddress(address), entry, &snapshots, &mut ignored);
+                }
+            }
+            Op::Copy(volume, address, MapEntry { version, value }, count) => {
+                let Some(snapshots) = snapshots(volumes, &volume) else { return };
+                let (_, place, first) = value.parts();
+                let checksums = (0..count).map(|offset| Crc32(first.0 + offset)).collect();
+                let extent = MapExtent { version, place, checksums };
+                tree.apply_extent(volume, BlockAddress(address), extent.clone(), &snapshots, counts);
+                for (address, entry) in (address..).zip(extent.entries()).filter(|_| is_new) {
                     model.apply(volume, BlockAddress(address), entry, &snapshots, &mut ignored);
                 }
             }
@@ -200,16 +215,30 @@ impl World_ {
         };
         let version = version(sequence);
         Some(match random.below(100) {
-            0..=54 => {
-                let value =
-                    MapValue::Data { place: self.place(), checksum: Crc32(random.below(1 << 20) as u32) };
-                Op::Apply(volume, address, MapEntry { version, value })
+            0..=49 => Op::Apply(volume, address, self.data(version)),
+            50..=54 => {
+                let (volume, address, version) = match self.log.borrow().last() {
+                    // What a resync has brought may come again, as the copy that it was.
+                    Some(&Op::Apply(of, address, entry)) if of == volume && !has_clones && random.coin() => {
+                        (of, address, entry.version)
+                    }
+                    _ => (volume, address, version),
+                };
+                if version.sequence <= state.floor {
+                    return None;
+                }
+                Op::Copy(volume, address, self.data(version), 1 + random.below(u64::from(MOST_COPIED)) as u32)
             }
             55..=69 if self.features & 32 != 0 => {
                 // Of an entry that is there, or was, or with other data.
                 let model = self.model.borrow();
                 let all: Vec<_> = model.data_entries().take(400).collect();
-                let (volume, address, mut entry, _) = *all.get(random.index(all.len().max(1)))?;
+                let (volume, address, mut entry) = match self.log.borrow().last() {
+                    Some(&Op::Copy(volume, address, entry, _)) => (volume, BlockAddress(address), entry),
+                    _ => all
+                        .get(random.index(all.len().max(1)))
+                        .map(|(of, at, entry, _)| (*of, *at, *entry))?,
+                };
                 if let MapValue::Data { checksum, .. } = entry.value {
                     let checksum = if random.chance(100_000) { Crc32(checksum.0 ^ 1) } else { checksum };
                     entry.value = MapValue::Data { place: self.place(), checksum };
@@ -240,6 +269,11 @@ impl World_ {
         })
     }
 
+    fn data(&self, version: Version) -> MapEntry {
+        let checksum = Crc32(self.random.below(1 << 20) as u32);
+        MapEntry { version, value: MapValue::Data { place: self.place(), checksum } }
+    }
+
     fn address(&self) -> u64 {
         let spread = [60, 400, 1 << 20][self.random.index(3)];
         self.random.below(spread)
@@ -253,7 +287,7 @@ impl World_ {
         let Some(op) = self.next_op() else { return };
         let mut volumes = self.volumes.borrow_mut();
         let newest = match op {
-            Op::Apply(volume, _, entry) => Some((volume, entry.version)),
+            Op::Apply(volume, _, entry) | Op::Copy(volume, _, entry, _) => Some((volume, entry.version)),
             Op::Hole(volume, _, _, version) | Op::Snapshot(volume, version) => Some((volume, version)),
             _ => None,
         };
@@ -280,6 +314,9 @@ impl World_ {
     fn is_hidden(&self, op: &Op, newest: impl Fn(VolumeId) -> u64) -> bool {
         let (volume, start, end, version) = match *op {
             Op::Apply(volume, address, entry) => (volume, address, address + 1, entry.version),
+            Op::Copy(volume, address, entry, count) => {
+                (volume, address, address + u64::from(count), entry.version)
+            }
             Op::Hole(volume, address, count, version) => (volume, address, address + count, version),
             _ => return false,
         };

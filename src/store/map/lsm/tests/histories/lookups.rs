@@ -15,7 +15,7 @@ fn of_model(model: &MemoryMap, lineage: &Lineage, address: u64) -> Option<(Volum
 /// A lookup that is compared when it completes. Says whether it was an error.
 pub(super) async fn look_up(world: Rc<World_>, may_fail: bool) -> bool {
     let (lineage, address, life) = (world.lineage(), world.address(), *world.life.borrow());
-    let count = 1 + world.random.below(12);
+    let count = 1 + world.random.below(6 << world.random.below(4));
     let is_current = |world: &World_| *world.life.borrow() == life && world.is_there(&lineage);
     let tree = world.tree();
     match world.random.below(4) {
