@@ -190,6 +190,17 @@ fn a_node_with_new_disks_gets_clones_after_what_they_are_made_of() {
     host.check_all();
 }
 
+/// Has the volume `data` be one file for some seconds, and another one from then on. A time at which it was the first.
+fn put_for_a_moment(cluster: &Cluster, node: &str, first: &Path, second: &Path) -> String {
+    put(cluster, node, "data", first);
+    std::thread::sleep(Duration::from_secs(3));
+    let then = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    std::thread::sleep(Duration::from_secs(1));
+    put(cluster, node, "data", second);
+    std::thread::sleep(Duration::from_secs(3));
+    then
+}
+
 /// What a volume was is there at any second, through either node and after a failover, until the window is given up.
 #[test]
 fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
@@ -205,12 +216,7 @@ fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
     );
     cluster.administer("b", &["snapshot", "window", "data", "2h"]);
 
-    put(&cluster, "a", "data", &old);
-    std::thread::sleep(Duration::from_secs(3));
-    let then = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-    std::thread::sleep(Duration::from_secs(1));
-    put(&cluster, "b", "data", &new);
-    std::thread::sleep(Duration::from_secs(3));
+    let then = put_for_a_moment(&cluster, "b", &old, &new);
     let shown = cluster.try_ask("a", &["volume", "show", "data"]).unwrap();
     assert_eq!(shown["retention_seconds"], 7200, "{shown}");
     assert!(shown["kept_since_ms"].is_u64() && shown["snapshots"] == 0, "{shown}");
@@ -233,9 +239,20 @@ fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
     let back = ["snapshot", "rollback", "data", "--at", &then, "--confirm", "data"];
     cluster.wait_until("it is rolled back", || cluster.gemel("b", &back).status.success());
     assert!(is_at(&cluster, "b", "data", &old));
+
+    // Each second is kept by one node alone too, and the other one gets it.
+    let during = file("during", 7, 4);
+    cluster.wait_until("the rollback is through", || {
+        cluster.gemel("b", &["snapshot", "create", "data@through"]).status.success()
+    });
+    let alone = put_for_a_moment(&cluster, "b", &during, &new);
     cluster.spawn("a");
     cluster.wait_in_sync("b", "data");
     cluster.wait_in_sync("b", "then");
+    cluster.move_volume("data", "a");
+    cluster.administer("a", &["volume", "clone", "data", "alone", "--at", &alone]);
+    cluster.administer("a", &["access", "allow", "alone", "*"]);
+    assert!(is_at(&cluster, "a", "alone", &during) && is_at(&cluster, "a", "data", &new));
 
     // Given up, but for what the clone needs.
     cluster.administer("a", &["snapshot", "window", "data", "off"]);

@@ -72,8 +72,9 @@ pub struct ResyncProgress {
     pub unreadable_blocks: u64,
     /// One of them.
     pub first_unreadable: Option<BlockAddress>,
-    /// Snapshots that the replica had not when the present run began, moments included.
-    pub lacking_snapshots: u64,
+    /// Through which version the replica has all of the volume, while there is something to copy: it is given each snapshot
+    /// that this does not cover.
+    pub common: Option<Version>,
     /// Speed of the present run so far.
     pub bytes_per_second: u64,
 }
@@ -136,11 +137,14 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
         common_point: impl Fn(Version) -> Version,
     ) -> Result<(), ResyncError> {
         // Not what another replica has lacked.
-        self.note(|progress| progress.lacking_snapshots = 0);
+        self.note(|progress| progress.common = None);
         let (mark, durable) = self.volume.append_mark().ok_or(ResyncError::Closed)?;
         drop(durable); // it goes on by itself
         joiner.until_sent(mark).await?;
         let parts = parts(&joiner.reconciled().await?, common_point);
+        self.note(|progress| {
+            progress.common = parts.iter().map(|(_, common)| *common).reduce(Version::common_with)
+        });
         self.begin_counting(&parts).await?;
         let began = self.runtime.now();
         let mut run = Run {
@@ -155,6 +159,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
             run.sweep(blocks, since).await?;
         }
         run.drain(0, END).await?;
+        self.note(|progress| progress.common = None);
         match run.first_untold {
             Some(first) => {
                 Err(ResyncError::Unreadable { first, count: self.progress.get().unreadable_blocks })
@@ -165,17 +170,16 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
 
     /// Counts what is to be copied, as far as this node can tell.
     async fn begin_counting(&self, parts: &[(Range<u64>, Version)]) -> Result<(), ResyncError> {
-        let (mut to_copy_blocks, mut lacking_snapshots) = (0, 0);
+        let mut to_copy_blocks = 0;
         for (blocks, common) in parts {
             let stages = Stages::new(&self.snapshots()?, *common);
-            lacking_snapshots = lacking_snapshots.max(stages.head() as u64);
             to_copy_blocks += self.count_news(blocks, &stages).await?;
         }
-        let copied_in_all_blocks = self.progress.get().copied_in_all_blocks;
+        let ResyncProgress { copied_in_all_blocks, common, .. } = self.progress.get();
         self.progress.set(ResyncProgress {
             to_copy_blocks,
             copied_in_all_blocks,
-            lacking_snapshots,
+            common,
             ..Default::default()
         });
         Ok(())

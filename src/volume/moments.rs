@@ -41,12 +41,14 @@ pub enum Surplus {
     Before(u64),
     /// Every second one of the older half, so that there is room for others.
     EverySecond,
-    /// All but [`COARSE_MOMENTS`], evenly: a replica that lacks them is given each that is left.
-    Fine,
+    /// Of those that a replica lacks, and would be given one by one, all but some that are evenly spread.
+    Lacked {
+        /// Through which version it has everything: what this covers stays.
+        common: Version,
+        /// None goes unless it lacks more than so many; half as many are left then.
+        most: usize,
+    },
 }
-
-/// What is left of a window that is given to a replica.
-pub const COARSE_MOMENTS: usize = 64;
 
 /// What a volume was at a time, of the moments in its window, oldest first: the newest one that is not younger. None for times of
 /// which not all moments are kept. Of one that begins a gap it is not known.
@@ -150,9 +152,11 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                 let older = moments[..moments.len() / 2].iter().skip(1).step_by(2);
                 older.filter(|moment| !moment.times.begins_gap()).copied().collect()
             }
-            Surplus::Fine => {
-                let each_is = moments.len().div_ceil(COARSE_MOMENTS).max(1);
-                let newest_first = moments.iter().skip(1).rev().enumerate();
+            Surplus::Lacked { common, most } => {
+                let is_lacked = |moment: &&Moment| !moment.version.is_covered_by(common);
+                let lacked: Vec<&Moment> = moments.iter().filter(is_lacked).collect();
+                let each_is = if lacked.len() > most { (2 * lacked.len()).div_ceil(most.max(1)) } else { 1 };
+                let newest_first = lacked.into_iter().skip(1).rev().enumerate();
                 let fine =
                     newest_first.filter(|(index, moment)| index % each_is != 0 && !moment.times.begins_gap());
                 fine.map(|(_, moment)| *moment).collect()
@@ -530,10 +534,13 @@ mod tests {
                 volume.write(0, block(second)).await.unwrap();
                 assert_eq!(volume.take_moment(u64::from(second) * 1000, &[]).await, Ok(true));
             }
-            assert_eq!(volume.drop_moments(Surplus::Fine, &[]).await, Ok(149));
+            let lacked = |common| Surplus::Lacked { common, most: 128 };
+            let had = volume.moments().unwrap();
+            assert_eq!(volume.drop_moments(lacked(had[71].version), &[]).await, Ok(0), "it lacks few");
+            assert_eq!(volume.drop_moments(lacked(Version::default()), &[]).await, Ok(149));
             let left = times(&volume);
             assert_eq!((left[..3].to_vec(), left.last()), (vec![1000, 4000, 8000], Some(&200_000)));
-            assert_eq!(volume.drop_moments(Surplus::Fine, &[]).await, Ok(0));
+            assert_eq!(volume.drop_moments(lacked(Version::default()), &[]).await, Ok(0));
             assert_eq!(
                 (volume.kept_since(None), volume.take_moment(201_000, &[]).await),
                 (Some(1000), Ok(false))

@@ -2,8 +2,9 @@
 //!
 //! The node that serves a volume takes a *moment* of it every second in which something is written, and drops those that are
 //! older than the window (`crate::volume`; [`super::window`] says what is due). A window that would have more moments than a volume
-//! may have is coarser. While the other node is behind, few are taken: each one would be looked through when that node is brought up
-//! to date, and redundancy comes first. When space is short, moments go before anything else does.
+//! may have is coarser. The other node has to be given each one that it lacks, and redundancy comes first: so they become rarer when it is away
+//! for long, are thinned out where it lacks many all the same, and few are taken while it is brought up to date.
+//! When space is short, moments go before anything else does.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::snapshots::refusal;
-use super::window::{Due, Look, Progress};
+use super::window::{Due, Look, MOST_FOR_REPLICA, Progress};
 use super::{Control, Refusal, now_ms};
 use crate::base::clocks::Clocks;
 use crate::base::units::VolumeId;
@@ -37,6 +38,8 @@ struct Kept {
     window_ms: u64,
     /// Between two moments.
     pace_ms: u64,
+    /// The other node is not in sync.
+    is_behind: bool,
     quota_bytes: u64,
 }
 
@@ -130,16 +133,16 @@ impl Control {
             _ => self.take_moment(kept, progress, clocks).await,
         }
         let Some(report) = report else { return };
+        let resync = report.volume(kept.id).and_then(|volume| volume.part.as_ref()?.resync);
+        progress.looked(clocks, kept.is_behind, resync.is_some());
         let Some(volume) = report.volume(kept.id).filter(|volume| volume.moments > 0) else { return };
-        let resync = volume.part.as_ref().and_then(|part| part.resync);
+        if let Some(common) = resync.and_then(|resync| resync.common)
+            && volume.moments > MOST_FOR_REPLICA as u64
+        {
+            self.drop_moments(kept, Surplus::Lacked { common, most: MOST_FOR_REPLICA }).await;
+        }
         let (is_short, used_bytes) = (self.is_short_of_space(kept, report), report.pool.used_bytes);
-        let look = Look {
-            window_ms: kept.window_ms,
-            moments: volume.moments,
-            is_short,
-            used_bytes,
-            lacking_snapshots: resync.map_or(0, |resync| resync.lacking_snapshots),
-        };
+        let look = Look { window_ms: kept.window_ms, moments: volume.moments, is_short, used_bytes };
         match progress.due(clocks, look) {
             Due::Nothing => {}
             Due::Shorten => {
@@ -232,13 +235,13 @@ impl Kept {
     fn new(record: &VolumeRecord) -> Self {
         let window_ms = record.retention_seconds.map_or(0, |seconds| u64::from(seconds.get()) * 1000);
         // A few are left for those that clones keep, and for what is dropped late.
-        let finest_ms = (window_ms / (MAX_MOMENTS as u64 * 7 / 8)).max(TICK.as_millis() as u64) - SLACK_MS;
-        let is_behind = record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2;
+        let pace_ms = (window_ms / (MAX_MOMENTS as u64 * 7 / 8)).max(TICK.as_millis() as u64) - SLACK_MS;
         Self {
             id: record.id,
             name: record.name.clone(),
             window_ms,
-            pace_ms: if is_behind { PACE_ALONE_MS.max(finest_ms) } else { finest_ms },
+            pace_ms,
+            is_behind: record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2,
             quota_bytes: record.limits.quota_bytes,
         }
     }
@@ -296,8 +299,6 @@ fn two_shown(volume: &VolumeName, at_ms: u64, first: Moment, second: Moment) -> 
 const TICK: Duration = Duration::from_secs(1);
 /// What a tick may be early.
 const SLACK_MS: u64 = 100;
-/// Between two moments while the other node is behind.
-const PACE_ALONE_MS: u64 = 900_000;
 /// Ticks between two looks at how much space there is, and at what may go.
 const TICKS_A_LOOK: u64 = 5;
 /// From which part of its quota on a volume gives up moments.

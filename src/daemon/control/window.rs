@@ -5,7 +5,7 @@
 
 use crate::base::clocks::{CertainPast, Clocks};
 use crate::store::interface::MAX_MOMENTS;
-use crate::volume::{COARSE_MOMENTS, Surplus};
+use crate::volume::Surplus;
 
 /// How a window and its space are.
 #[derive(Clone, Copy, Debug)]
@@ -18,8 +18,6 @@ pub(super) struct Look {
     pub is_short: bool,
     /// Of the pool.
     pub used_bytes: u64,
-    /// Snapshots, moments included, that the other node has to be given, while it is brought up to date.
-    pub lacking_snapshots: u64,
 }
 
 /// What is to be done with the moments that there are.
@@ -49,16 +47,32 @@ pub(super) struct Progress {
     failing_ms: Option<u64>,
     is_failure_told: bool,
     past: CertainPast,
+    /// Since when the other node is not in sync.
+    alone_ms: Option<u64>,
+    /// At how many looks in a row the other node was being brought up to date.
+    looks_at_resync: u32,
 }
 
 impl Progress {
     /// Whether a moment is to be taken.
     pub fn is_moment_due(&self, clocks: Clocks, pace_ms: u64) -> bool {
         let since = |then_ms: u64| clocks.uptime_ms.saturating_sub(then_ms);
+        let pace_ms = pace_ms.max(match self.alone_ms.map(since) {
+            // A resync plans anew behind each moment, so a long one is left in peace.
+            _ if self.looks_at_resync > 1 => SLOWEST_PACE_MS,
+            Some(alone_ms) if alone_ms > FINE_ALONE_MS => (alone_ms / PACES_ALONE).min(SLOWEST_PACE_MS),
+            _ => 0,
+        });
         match self.is_closed {
             true => since(self.lacking_ms) >= self.pause_ms,
             false => self.taken_ms.is_none_or(|taken_ms| since(taken_ms) >= pace_ms),
         }
+    }
+
+    /// It was looked whether the other node is behind, and is being brought up to date.
+    pub fn looked(&mut self, clocks: Clocks, is_behind: bool, is_resyncing: bool) {
+        self.alone_ms = is_behind.then(|| self.alone_ms.unwrap_or(clocks.uptime_ms));
+        self.looks_at_resync = if is_resyncing { self.looks_at_resync.saturating_add(1) } else { 0 };
     }
 
     /// One was taken, or nothing was new. Whether a new window begins with it.
@@ -129,9 +143,6 @@ impl Progress {
         if look.moments >= MOST_MOMENTS {
             return Due::Drop(Surplus::EverySecond);
         }
-        if look.lacking_snapshots.min(look.moments) > MOST_FOR_REPLICA {
-            return Due::Drop(Surplus::Fine);
-        }
         match is_past(self.dropped_ms, (look.window_ms / DROPS_A_WINDOW).min(LONGEST_BETWEEN_DROPS_MS)) {
             true => Due::Drop(Surplus::Before(oldest_ms)),
             false => Due::Nothing,
@@ -141,8 +152,14 @@ impl Progress {
 
 /// From how many on moments are thinned: more than a window has of its own, and so few that there is room for others meanwhile.
 const MOST_MOMENTS: u64 = MAX_MOMENTS as u64 * 15 / 16;
-/// More than these a replica is not given: redundancy comes before a fine window.
-const MOST_FOR_REPLICA: u64 = COARSE_MOMENTS as u64 * 2;
+/// More moments than these the other node is not given: redundancy comes before a fine window.
+pub(super) const MOST_FOR_REPLICA: usize = 1024;
+/// For so long the other node may be away before moments become rarer: a server restarts in that time.
+const FINE_ALONE_MS: u64 = 600_000;
+/// From then on they are this part of its absence apart, so that it lacks fewer than it may be given after a day.
+const PACES_ALONE: u64 = 64;
+/// Between two moments at most, and while it is brought up to date.
+const SLOWEST_PACE_MS: u64 = 900_000;
 /// How often moments are dropped in the time of a window: so much longer than it is it may be.
 const DROPS_A_WINDOW: u64 = 64;
 const LONGEST_BETWEEN_DROPS_MS: u64 = 900_000;
@@ -170,7 +187,7 @@ mod tests {
     }
 
     fn look() -> Look {
-        Look { window_ms: 8 * HOUR, moments: 100, is_short: false, used_bytes: 90, lacking_snapshots: 0 }
+        Look { window_ms: 8 * HOUR, moments: 100, is_short: false, used_bytes: 90 }
     }
 
     #[test]
@@ -221,15 +238,34 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_lacks_much_is_given_a_coarse_window() {
+    fn only_a_long_resync_makes_moments_rare() {
         let mut progress = Progress::default();
-        progress.dropped(clocks(0, 0));
-        let mut due = |moments, lacking_snapshots| {
-            progress.due(clocks(5000, 0), Look { moments, lacking_snapshots, ..look() })
+        progress.taken(clocks(0, 0));
+        let mut is_due = |is_resyncing, uptime_ms| {
+            progress.looked(clocks(uptime_ms, 0), true, is_resyncing);
+            progress.is_moment_due(clocks(uptime_ms, 0), 900)
         };
-        assert_eq!(due(20_000, 12), Due::Nothing, "it was away for a short time");
-        assert_eq!(due(20_000, 20_000), Due::Drop(Surplus::Fine));
-        assert_eq!(due(COARSE_MOMENTS as u64 + 1, 20_000), Due::Nothing, "that was done");
+        assert!(is_due(true, 5000) && !is_due(true, 10_000) && is_due(true, SLOWEST_PACE_MS));
+        assert!(is_due(false, SLOWEST_PACE_MS - 1));
+    }
+
+    #[test]
+    fn a_node_that_is_away_for_a_day_lacks_no_more_than_it_is_given() {
+        let (mut progress, mut taken) = (Progress::default(), Vec::new());
+        for second in 0..=24 * 3600 {
+            let now = clocks(second * 1000, 0);
+            progress.looked(now, true, false);
+            if progress.is_moment_due(now, 900) {
+                progress.taken(now);
+                taken.push(second);
+            }
+        }
+        assert!(taken[..=600].iter().copied().eq(0..=600), "each second, at first");
+        assert!(taken.len() < MOST_FOR_REPLICA, "{}", taken.len());
+        assert!(taken.windows(2).all(|pair| pair[1] > 3600 || pair[1] - pair[0] <= 60));
+        let back = clocks(taken[taken.len() - 1] * 1000 + 1000, 0);
+        progress.looked(back, false, false);
+        assert!(progress.is_moment_due(back, 900));
     }
 
     #[test]

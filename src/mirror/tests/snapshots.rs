@@ -220,7 +220,7 @@ fn the_volume_is_gone_through_once_for_all_snapshots() {
     let before = looks();
     let progress = pair.resync(&volume, kept);
     let [here, there] = [0, 1].map(|side| looks()[side] - before[side]);
-    assert_eq!((progress.copied_blocks, progress.lacking_snapshots), (SNAPSHOTS, SNAPSHOTS));
+    assert_eq!((progress.copied_blocks, progress.common), (SNAPSHOTS, None));
     assert!(here < SNAPSHOTS / 3 && there < 4, "{here} looks here, {there} there");
     pair.assert_equal();
 }

@@ -5,7 +5,7 @@
 use super::snapshots::{count, heals_with_snapshots};
 use super::*;
 use crate::base::units::Version;
-use crate::volume::{COARSE_MOMENTS, Moment, Surplus, moment_at};
+use crate::volume::{Moment, Surplus, moment_at};
 
 /// Writes, and takes a moment behind that, so many times.
 async fn keep(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u64) -> Vec<Moment> {
@@ -62,23 +62,20 @@ fn a_window_goes_on_through_a_failover() {
     scenario(a_window_through_a_failover);
 }
 
-/// As a node's control does it: few moments are left for a replica that lacks many.
+/// As a node's control does it: few are left of the moments that a replica lacks, and all of those that it has.
 #[test]
 fn a_replica_that_was_away_for_long_gets_a_coarser_window() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
-        let mut kept = keep(&cluster, &one, P, 4).await;
+        let mut kept = keep(&cluster, &one, P, 40).await;
         lose_replica(&cluster).await;
-        kept.extend(keep(&cluster, &one, P, 196).await);
+        kept.extend(keep(&cluster, &one, P, 160).await);
         cluster.start(S).unwrap();
-        let lacks_many = || {
-            let report = cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME));
-            let resync = report.and_then(|report| report.resync);
-            resync.is_some_and(|resync| resync.lacking_snapshots > 2 * COARSE_MOMENTS as u64)
-        };
-        until(&cluster, "the replica is known to lack many", lacks_many).await;
-        let left = kept.len() - cluster.drop_moments(VOLUME, Surplus::Fine).await.unwrap();
-        assert!((2..=COARSE_MOMENTS).contains(&left), "{left} are left");
+        let common = || cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME)?.resync?.common);
+        until(&cluster, "it is known what the replica lacks", || common().is_some()).await;
+        let lacked = Surplus::Lacked { common: common().unwrap(), most: 64 };
+        let left = kept.len() - cluster.drop_moments(VOLUME, lacked).await.unwrap();
+        assert!((40 + 16..=40 + 33).contains(&left), "{left} are left");
         heals_with_snapshots(&cluster).await;
         assert_eq!((count(&cluster, P), count(&cluster, S)), (left, left));
         cluster.crash(P);
@@ -87,6 +84,7 @@ fn a_replica_that_was_away_for_long_gets_a_coarser_window() {
         let is_not_younger =
             |(told, moment): (&Option<Version>, &Moment)| told.is_some_and(|told| told <= moment.version);
         assert!(told.iter().zip(&kept).all(is_not_younger), "it goes back as far");
+        assert_eq!(told[..40], versions(&kept[..40]), "what both had is as fine as it was");
         told.dedup();
         assert_eq!(told.len(), left, "each is told for its time");
         heals_with_snapshots(&cluster).await;
