@@ -284,6 +284,12 @@ impl<S: SnapshotStore + 'static> Shared<S> {
         now < self.stopping_until.get()
     }
 
+    /// Whether the peer was well when the parts were last told to look. Else they are not told when it is found so again, though
+    /// one of them may have seen it well in between.
+    pub(super) fn was_peer_well(&self) -> bool {
+        self.seen.get().is_some_and(|seen| seen.is_peer_alive && seen.stores.1 == StoreHealth::Well)
+    }
+
     /// How long a stream may take to begin. The peer begins them one after the other, and all at once are asked of it when it returns.
     pub(super) fn patience_to_begin(&self) -> Duration {
         self.services.patience.replica * (1 + self.parts.borrow().len() as u32 / STREAMS_IN_PATIENCE)

@@ -221,7 +221,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             }
             Some(serving) => serving.is_attached && node.link().is_none(),
             None if record.in_sync.contains(own) => {
-                record.primary != *own && self.peer_missed_since.get().is_none()
+                record.primary != *own && self.peer_missed_since.get().is_none() && node.was_peer_well()
             }
             None => true,
         };

@@ -392,8 +392,14 @@ impl<M: Medium> Quorum<M> {
             } else if let Some(message) = self.inbox.pop_front() {
                 // A member has no bad messages for itself.
                 let _ = self.take(self.setup.name.clone(), self.own(), message);
-            } else if !self.send_proposals() && !self.sync() {
-                break;
+            } else if !self.send_proposals() {
+                let synced = self.member.sync();
+                self.note(synced);
+                match self.member.poll_effect() {
+                    Some(effect) => self.handle_effect(effect),
+                    None if self.failure.is_none() => break,
+                    None => {}
+                }
             }
         }
         if !Arc::ptr_eq(&before, &self.state) {
@@ -402,14 +408,6 @@ impl<M: Medium> Quorum<M> {
         }
         self.count_grant();
         self.compact();
-    }
-
-    /// Syncs the log; whether anything came of that.
-    fn sync(&mut self) -> bool {
-        let synced = self.member.sync();
-        self.note(synced);
-        let effect = self.member.poll_effect();
-        effect.map(|effect| self.handle_effect(effect)).is_some() || self.failure.is_some()
     }
 
     fn handle_effect(&mut self, effect: raft::Effect) {

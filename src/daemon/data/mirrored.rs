@@ -17,6 +17,8 @@ use super::faces::{Face, Faces, Presented, reservations};
 use super::peer_room;
 use super::pool::{Pool, PoolError};
 use super::promises::PromiseSaver;
+use super::replica_records::{Kept, recorded_coverage};
+use super::surroundings::Around;
 use super::volumes::Volumes;
 use crate::base::buffer::BufferPool;
 use crate::base::runtime::RuntimeHandle;
@@ -32,17 +34,16 @@ use crate::daemon::floating::{FloatingAddresses, FloatingConfig, is_chosen};
 use crate::daemon::listen::listen;
 use crate::daemon::state_directory::StateDirectory;
 use crate::daemon::steady_clock::SteadyClock;
-use crate::mirror::{Coverage, Records};
-use crate::pair::{Node, NodeServices, Patience, Surroundings};
+use crate::mirror::Coverage;
+use crate::pair::{Node, NodeServices, Patience};
 use crate::peer::hello::Introduction;
 use crate::peer::mirror_stream::{MirrorConnections, MirrorSetup};
-use crate::peer::quorum::{LeaseView, QuorumHandle, clock_ms, unix_ms};
+use crate::peer::quorum::{LeaseView, QuorumHandle, clock_ms};
 use crate::peer::settings::PeerSettings;
 use crate::peer::tls::Keys;
 use crate::scsi::asymmetric_access::{AccessAuthority, ActivationFailed};
 use crate::scsi::forward::front::FrontUnit;
 use crate::volume::device::DeviceGeometry;
-use crate::volume::snapshot::SnapshotRecord;
 
 /// What a node of a pair is started with.
 pub struct PairSetup {
@@ -560,143 +561,3 @@ const FAREWELL: Duration = Duration::from_millis(20);
 
 /// Longest that a host waits for a move that it has asked for.
 const LONGEST_MOVE: Duration = Duration::from_secs(10);
-
-/// The cluster, for the parts.
-struct Around {
-    own: NodeName,
-    peer: NodeName,
-    quorum: QuorumHandle,
-    records: Arc<StateDirectory>,
-    promises: PromiseSaver,
-    seen_index: Rc<Cell<u64>>,
-    health: Rc<Cell<StoreHealth>>,
-    events: EventReporter,
-}
-
-impl Surroundings for Around {
-    fn propose(&self, mut command: Command) {
-        let (quorum, own) = (self.quorum.clone(), self.own.clone());
-        if let Command::ForcePrimary { forced_unix_ms, .. } = &mut command {
-            *forced_unix_ms = unix_ms();
-        }
-        tokio::task::spawn_local(async move {
-            let text = format!("{command:?}");
-            match quorum.apply(command).await {
-                Ok(outcome) => tracing::info!(node = %own, proposed = text, ?outcome),
-                Err(error) => tracing::info!(node = %own, proposed = text, %error),
-            }
-        });
-    }
-
-    fn has_lease(&self) -> bool {
-        self.health.get() != StoreHealth::Gone
-            && self.quorum.lease().is_held(clock_ms(), self.seen_index.get())
-    }
-
-    fn may_learn(&self) -> bool {
-        self.has_lease() && self.quorum.status().view.failure.is_none()
-    }
-
-    fn is_peer_alive(&self) -> bool {
-        let status = self.quorum.status();
-        // Without a link the witness knows: only the network between the nodes may be cut, and not that of the mirrors.
-        status.view.is_told_of_other_node
-            || status.peers.iter().any(|peer| peer.name == self.peer && peer.is_reachable)
-    }
-
-    fn stores(&self) -> (StoreHealth, StoreHealth) {
-        let status = self.quorum.status();
-        let peer = status.peers.iter().find(|peer| peer.name == self.peer);
-        (self.health.get(), peer.map_or(StoreHealth::Well, |peer| peer.store))
-    }
-
-    fn peer_trouble(&self) -> String {
-        let status = self.quorum.status();
-        let Some(peer) = status.peers.iter().find(|peer| peer.name == self.peer) else {
-            return "is not configured".to_owned();
-        };
-        match (peer.is_reachable, peer.store) {
-            (true, StoreHealth::Gone) => "has stopped, or its pool is offline".to_owned(),
-            (true, StoreHealth::Stuck) => {
-                "cannot serve: its disks complete nothing, or it takes no part in decisions any more"
-                    .to_owned()
-            }
-            (true, StoreHealth::Well) => "gives no answer over the connection for mirrors".to_owned(),
-            (false, _) if peer.reason.is_empty() => "cannot be reached".to_owned(),
-            (false, _) => format!("cannot be reached ({})", peer.reason),
-        }
-    }
-
-    fn promised(&self, volume: VolumeId) -> u32 {
-        // A directory that can't be read has no promise to break: saving the next one fails too.
-        self.records.promise(volume.0).unwrap_or(u32::MAX)
-    }
-
-    fn save_promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool> {
-        self.promises.save(volume, epoch)
-    }
-
-    fn event(&self, volume: &VolumeRecord, message: String) {
-        self.events.warning("volume-mirror", message, &[("volume", volume.name.to_string())]);
-    }
-}
-
-/// What a replica keeps in its pool.
-struct Kept<P: Pool> {
-    own: NodeName,
-    pool: Rc<P>,
-    quorum: QuorumHandle,
-    clock: Arc<SteadyClock>,
-    events: EventReporter,
-}
-
-fn recorded_coverage(pool: &impl Pool, volume: VolumeId) -> Coverage {
-    let record = pool.volume_record(volume);
-    let coverage = record.and_then(|record| Coverage::decode(&record));
-    // What can't be read proves nothing.
-    coverage.unwrap_or_else(|| Coverage::through(Version::default()))
-}
-
-impl<P: Pool> Records for Kept<P> {
-    fn coverage(&self, volume: VolumeId) -> Coverage {
-        recorded_coverage(&*self.pool, volume)
-    }
-
-    fn save_coverage(&self, volume: VolumeId, coverage: Coverage) -> LocalBoxFuture<'static, bool> {
-        let pool = self.pool.clone();
-        Box::pin(async move { pool.save_volume_record(volume, &coverage.encode()).await.is_ok() })
-    }
-
-    fn settled(&self, volume: VolumeId, version: Version) {
-        self.pool.keep_holes_after(volume, version);
-    }
-
-    fn unix_ms(&self) -> u64 {
-        unix_ms()
-    }
-
-    fn must_stay(
-        &self,
-        volume: VolumeId,
-        epoch: u32,
-        snapshot: Version,
-        record: &SnapshotRecord,
-    ) -> Option<bool> {
-        if !record.is_protected(self.clock.read_for(record.taken_unix_ms, unix_ms(), clock_ms())) {
-            return Some(false);
-        }
-        let state = self.quorum.state();
-        let of = state.volume_by_id(volume).filter(|of| of.epoch >= epoch)?;
-        let must_stay = of.has_given_up(snapshot);
-        if must_stay {
-            let (own, name) = (&self.own, &of.name);
-            let message = format!(
-                "volume {name} lacks its protected snapshot {name}@{} since its primary was forced: node {own} keeps it apart. \
-                 `gemel snapshot list {name}` shows it; to have its contents, move the volume to node {own} and export it",
-                record.name
-            );
-            self.events.warning("snapshot-set-aside", message, &[("volume", name.to_string())]);
-        }
-        Some(must_stay)
-    }
-}

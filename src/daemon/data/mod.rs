@@ -20,10 +20,12 @@ pub mod mirrored;
 mod peer_room;
 pub mod pool;
 mod promises;
+mod replica_records;
 pub mod reservations;
 pub mod runtime;
 pub mod scrubber;
 mod snapshots;
+mod surroundings;
 pub mod volumes;
 
 use std::path::PathBuf;
