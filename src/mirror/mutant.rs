@@ -50,6 +50,8 @@ seeded_bugs! {
         VoidLeftInHistory,
         /// A hole over a block of which history was put below is not stated again.
         HoleNotRestated,
+        /// What older snapshots show is not copied where newer ones show a wide hole.
+        HistoryUnderHoleSkipped,
         /// A replica that dropped a snapshot, in an epoch that is void, counts as having what it showed.
         VoidDropCounts,
         /// The last consistent state of a replica is dropped before it has another one.

@@ -10,7 +10,7 @@
 //! Guarantees: nothing is counted as copied before the replica has it on stable media; what was passed is
 //! on the replica's record, so another [`Resync::run`], over another stream, in another life of either
 //! side, goes on from there; memory is bounded by a report, a chunk and the window; hosts wait for no more
-//! than the reading of [`CHUNK_BLOCKS`].
+//! than the reading of [`CHUNK_BLOCKS`], or a look at what is unmapped.
 //!
 //! A block that can't be read here is copied as such, with the checksum that its data had: a replica that has that, as a copy
 //! of an earlier run, keeps it, and gives it back when both are equal (`healing`). Else nobody has it any more, and reading
@@ -323,9 +323,9 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         let mut at = blocks.start;
         while at < blocks.end {
             at = match self.next_difference(at..blocks.end, plan).await? {
-                Some(first) => {
-                    let chunk = first..blocks.end.min(first.saturating_add(CHUNK_BLOCKS));
-                    match self.copy(chunk, plan).await? {
+                Some((first, hole_blocks)) => {
+                    let (chunk, here) = self.chunk(first..blocks.end, hole_blocks, plan).await?;
+                    match self.copy(chunk, &here, plan).await? {
                         Some(behind) => behind,
                         None => return Ok(at),
                     }
@@ -337,31 +337,96 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok(at)
     }
 
-    /// The first block that either side has changed, in some view. What has not changed here now has not in any.
-    async fn next_difference(&self, blocks: Range<u64>, plan: &Plan) -> Result<Option<u64>, ResyncError> {
+    /// The first block that either side has changed, in some view. What has not changed here now has not in any. Also how
+    /// many from there on are known to be a hole here now.
+    async fn next_difference(
+        &self,
+        blocks: Range<u64>,
+        plan: &Plan,
+    ) -> Result<Option<(u64, u64)>, ResyncError> {
         let there = plan.there.next_from(blocks.start).filter(|there| *there < blocks.end);
         let (mut from, end) = (blocks.start, there.unwrap_or(blocks.end));
         while from < end {
             let changes = self.resync.changed(plan.stages.common(), BlockAddress(from), 1).await?;
             match (changes.runs.first(), changes.next) {
-                (Some(first), _) if first.address.0 < end => return Ok(Some(first.address.0)),
+                (Some(first), _) if first.address.0 < end => {
+                    return Ok(Some((first.address.0, if first.is_mapped { 0 } else { first.count })));
+                }
                 (None, Some(next)) => from = next.0,
                 _ => break,
             }
         }
-        Ok(there)
+        Ok(there.map(|first| (first, 0)))
     }
 
-    /// Copies what differs in `chunk`, or in the first blocks of it, stage by stage; up to where that was. None when the plan
-    /// does not hold any more; then the chunk is to be begun again.
-    async fn copy(&mut self, mut chunk: Range<u64>, plan: &Plan) -> Result<Option<u64>, ResyncError> {
-        let (resync, stages) = (self.resync, &plan.stages);
-        let mut here = News::default();
-        if stages.head() > 0 {
-            let (history, until) = resync.history(stages, chunk.start, chunk.end - chunk.start).await?;
-            here = stages.news(&history);
-            chunk.end = until;
+    /// The first of these blocks that are copied together, and what is news of them in the views of snapshots. Those of a hole,
+    /// which may be terabytes, are many where no view has anything else to copy.
+    async fn chunk(
+        &self,
+        blocks: Range<u64>,
+        hole_blocks: u64,
+        plan: &Plan,
+    ) -> Result<(Range<u64>, News), ResyncError> {
+        let (first, stages) = (blocks.start, &plan.stages);
+        let up_to = |count: u64| blocks.end.min(first.saturating_add(count));
+        let end =
+            up_to(hole_blocks.min(HOLE_CHUNK_BLOCKS)).min(plan.there.next_from(first).unwrap_or(u64::MAX));
+        if let Some(holes) = self.holes(first..end, stages).await? {
+            return Ok(holes);
         }
+        let end = up_to(CHUNK_BLOCKS);
+        if stages.head() == 0 {
+            return Ok((first..end, News::default()));
+        }
+        let (history, until) = self.resync.history(stages, first, end - first).await?;
+        Ok((first..until, stages.news(&history)))
+    }
+
+    /// The first of these blocks of which all news in the views of snapshots is holes, and these; none unless they are more than
+    /// a chunk.
+    async fn holes(
+        &self,
+        mut blocks: Range<u64>,
+        stages: &Stages,
+    ) -> Result<Option<(Range<u64>, News)>, ResyncError> {
+        let (local, volume, first) =
+            (&self.resync.local, self.resync.volume.id(), BlockAddress(blocks.start));
+        let is_wide = |blocks: &Range<u64>| blocks.end - blocks.start > CHUNK_BLOCKS;
+        let (mut news, mut view) = (News::default(), stages.head().checked_sub(1));
+        while let Some((asked, at)) =
+            view.and_then(|view| Some((view, stages.at(view)?))).filter(|_| is_wide(&blocks))
+        {
+            let changes = match local.changed_between(volume, stages.common(), at, first, 1).await {
+                Ok(changes) => changes,
+                // The plan is made anew when that is seen.
+                Err(StoreError::NoSuchSnapshot { .. }) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            };
+            let Some(run) = changes.runs.first().filter(|run| run.address == first) else {
+                let next = changes.runs.first().map(|run| run.address).or(changes.next);
+                blocks.end = next.map_or(blocks.end, |next| blocks.end.min(next.0));
+                break;
+            };
+            if run.is_mapped {
+                return Ok(None);
+            }
+            let stage = stages.of(run.version).min(asked);
+            blocks.end = blocks.end.min(run.end().0);
+            news.add(stage, *run);
+            view = stage.checked_sub(1).filter(|_| !mutant::is(Mutant::HistoryUnderHoleSkipped));
+        }
+        Ok(is_wide(&blocks).then_some((blocks, news)))
+    }
+
+    /// Copies what differs in `chunk`, stage by stage; up to where that was. `here` is what snapshots show of it. None when the plan
+    /// does not hold any more; then the chunk is to be begun again.
+    async fn copy(
+        &mut self,
+        chunk: Range<u64>,
+        here: &News,
+        plan: &Plan,
+    ) -> Result<Option<u64>, ResyncError> {
+        let (resync, stages) = (self.resync, &plan.stages);
         let mut with_news = here.stages(&chunk);
         with_news.extend(plan.there.stages(&chunk));
         with_news.insert(stages.head());
@@ -385,6 +450,10 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
                 None => Some(self.news_now(&chunk, stages.since(stage)).await?),
                 Some(_) => None,
             };
+            // Much was written in what was a wide hole: that is too much for one copy.
+            if now.as_ref().is_some_and(|now| now.statements(&chunk) > CHUNK_BLOCKS) {
+                return Ok(None);
+            }
             let source = now.as_ref().unwrap_or(here.of(stage));
             let mut mirrored_after = self.joiner.mirrored_after();
             if mutant::is(Mutant::MirroredInOlderStream) {
@@ -578,6 +647,8 @@ fn push_blocks(address: BlockAddress, pieces: &[bytes::Bytes], writes: &mut Vec<
 
 /// Blocks that are held and copied together, at most: 256 KiB.
 pub const CHUNK_BLOCKS: u64 = 64;
+/// The same of blocks that are unmapped: 256 MiB.
+const HOLE_CHUNK_BLOCKS: u64 = 1 << 16;
 /// Copies on their way, at most; the window bounds their bytes.
 const MOST_COPIES: usize = 256;
 /// The replica is told how far it is every so many blocks of the volume that were passed. With what the

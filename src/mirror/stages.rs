@@ -132,6 +132,13 @@ impl Report {
         self.0.get(index).map(|run| run.address.0.max(block))
     }
 
+    /// Most statements that a copy of `chunk` takes for this: one for a hole, and one for each block of data.
+    pub(super) fn statements(&self, chunk: &Range<u64>) -> u64 {
+        let within =
+            |run: &ChangedRun| run.end().0.min(chunk.end).saturating_sub(run.address.0.max(chunk.start));
+        self.0.iter().map(|run| if run.is_mapped { within(run) } else { within(run).min(1) }).sum()
+    }
+
     /// The runs of `chunk` whose blocks are to be copied in a stage, where the source has this, and the replica `there`. What is
     /// newer than `mirrored_after` goes over the stream. `restated` has the blocks of the chunk of which history was sent.
     pub(super) fn wanted(

@@ -58,6 +58,7 @@ impl MemoryStore {
                 found: RefCell::default(),
                 is_prepared: Cell::new(false),
                 reach: Cell::new(Reach::Here),
+                remembers_all_holes: Cell::new(false),
                 look_count: Cell::new(0),
                 append_count: Cell::new(0),
                 read_count: Cell::new(0),
@@ -78,6 +79,11 @@ impl MemoryStore {
     /// Sets what [`BlockStore::reach`] says.
     pub fn set_reach(&self, reach: Reach) {
         self.shared.reach.set(reach);
+    }
+
+    /// Has holes leave a trace also where nothing was ever written, as they do in a map on the disks.
+    pub fn remember_all_holes(&self) {
+        self.shared.remembers_all_holes.set(true);
     }
 
     /// Takes the store offline, or back.
@@ -402,6 +408,7 @@ struct Shared {
     /// For the next snapshot that comes late.
     is_prepared: Cell<bool>,
     reach: Cell<Reach>,
+    remembers_all_holes: Cell<bool>,
     look_count: Cell<u64>,
     append_count: Cell<u64>,
     read_count: Cell<u64>,

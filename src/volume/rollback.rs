@@ -156,14 +156,23 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             shared.services.runtime.give_way().await;
             let end = self.size_bytes() / BLOCK_BYTES;
             let runs = changes.runs.iter().map(|run| run.address.0..run.end().0.min(end));
-            // One run may be a hole of terabytes.
-            let pieces = runs.flat_map(pieces_of);
-            let mut pieces =
-                pieces.step_by(if mutant::is(Mutant::MarkDroppedEarly) { 2 } else { 1 }).peekable();
-            while pieces.peek().is_some() {
-                let together = pieces.by_ref().take(PIECES_AT_A_TIME);
+            let (mut runs, mut rest) = (runs.peekable(), 0..0);
+            while !rest.is_empty() || runs.peek().is_some() {
+                let mut pieces = Vec::new();
+                while pieces.len() < PIECES_AT_A_TIME {
+                    let Some(run) = Some(rest).filter(|rest| !rest.is_empty()).or_else(|| runs.next()) else {
+                        rest = 0..0;
+                        break;
+                    };
+                    let start = self.put_back_holes(run.clone()).await?;
+                    let piece = start..run.end.min(start + PIECE_BLOCKS);
+                    rest = piece.end..run.end;
+                    pieces.extend(Some(piece).filter(|piece| !piece.is_empty()));
+                }
+                let pieces =
+                    pieces.into_iter().step_by(if mutant::is(Mutant::MarkDroppedEarly) { 2 } else { 1 });
                 for put_back in
-                    join_all(together.map(|blocks| self.put_back(blocks, mark, gives_up_unreadable))).await
+                    join_all(pieces.map(|blocks| self.put_back(blocks, mark, gives_up_unreadable))).await
                 {
                     match put_back {
                         Err(SnapshotError::Store(error @ StoreError::Medium { .. })) => {
@@ -184,6 +193,35 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let (ended, noted) = join(ended, self.note_gap(gap, turn)).await;
         ended.and(noted)?;
         Ok(Restored::All)
+    }
+
+    /// Writes the first of these blocks as holes, as far as they show none and are more than a piece: a host may have unmapped
+    /// terabytes. The first block that is left.
+    async fn put_back_holes(&self, mut blocks: Range<u64>) -> Result<u64, SnapshotError> {
+        let shared = &self.shared;
+        let unmapped = async |first: u64, count: u64| {
+            let runs = shared.services.store.allocation(shared.id, BlockAddress(first), count, 1).await;
+            // What can't be looked up is met again when it is read.
+            runs.ok()
+                .and_then(|runs| runs.first().filter(|run| !run.mapped).map(|run| run.count))
+                .unwrap_or(0)
+        };
+        // Hosts wait for no lock where there is data.
+        while blocks.start + PIECE_BLOCKS < blocks.end
+            && unmapped(blocks.start, PIECE_BLOCKS).await == PIECE_BLOCKS
+        {
+            let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
+            let held = blocks.start..blocks.end.min(blocks.start + HOLE_BLOCKS);
+            let alone = shared.locks.acquire(held.clone(), LockMode::Exclusive).await;
+            let count = unmapped(held.start, held.end - held.start).await;
+            if count == 0 {
+                break;
+            }
+            self.settle(vec![BlockWrite::Hole { address: BlockAddress(held.start), count }], alone).await?;
+            blocks.start += count;
+            shared.restored_until.set(blocks.start);
+        }
+        Ok(blocks.start)
     }
 
     /// Writes blocks as they show themselves. All that can be read are, when some can't; those are given up, if they may be.
@@ -274,14 +312,11 @@ fn statement(record: &SnapshotRecord) -> BlockWrite {
     BlockWrite::Snapshot { record: record.encode().into() }
 }
 
-fn pieces_of(blocks: Range<u64>) -> impl Iterator<Item = Range<u64>> {
-    let end = blocks.end;
-    blocks.step_by(PIECE_BLOCKS as usize).map(move |start| start..end.min(start + PIECE_BLOCKS))
-}
-
 /// Blocks that are locked and written together.
 const PIECE_BLOCKS: u64 = 64;
 const PIECES_AT_A_TIME: usize = 8;
+/// The same where they are unmapped: 256 MiB.
+const HOLE_BLOCKS: u64 = 1 << 16;
 const RUNS_AT_A_TIME: usize = 64;
 /// Until what failed is tried again: a pool may have space again, or a node its right to serve.
 const PAUSE: Duration = Duration::from_secs(1);

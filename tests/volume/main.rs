@@ -1,10 +1,11 @@
-//! Volumes over a store in memory, under the deterministic executor.
+//! Volumes over a store in memory or on simulated disks, under the deterministic executor.
 
 #![allow(clippy::unwrap_used)] // a failure here is a failed test
 
 mod behaviour;
 mod model;
 mod resize;
+mod rollback;
 
 use std::rc::Rc;
 use std::time::Duration;

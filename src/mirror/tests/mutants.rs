@@ -103,6 +103,9 @@ fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
         Mutant::HoleNotRestated => {
             Some(snapshots::a_hole_over_nothing_hides_history_that_is_put_below_it as fn())
         }
+        Mutant::HistoryUnderHoleSkipped => {
+            Some(snapshots::wide_holes_are_copied_in_few_steps_and_hide_no_history as fn())
+        }
         Mutant::VoidDropCounts => {
             Some(snapshots::what_only_a_snapshot_showed_comes_back_when_its_dropping_is_void as fn())
         }

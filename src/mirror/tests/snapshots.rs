@@ -19,6 +19,8 @@ use crate::volume::{SnapshotError, Volume, take_group_snapshot};
 
 /// Blocks that the tests look at.
 const BLOCKS: u64 = 12;
+/// Those of a hole that is much more than a chunk of a resync.
+const WIDE: u64 = 20_000;
 
 type Served = Volume<Mirror<MemoryStore>>;
 
@@ -78,6 +80,18 @@ impl Pair {
             self.run(store.allocation(VOLUME, BlockAddress(0), BLOCKS, 100)).unwrap()
         };
         assert_eq!(runs(&self.here), runs(&self.there));
+    }
+
+    /// Both have data in the same of many blocks, in each snapshot and now.
+    fn assert_equally_mapped(&self) {
+        let (stores, first) = ([&self.here, &self.there], BlockAddress(0));
+        for at in self.list(&self.here) {
+            let [here, there] =
+                stores.map(|store| self.run(store.allocation_at(VOLUME, at, first, WIDE, 100)).unwrap());
+            assert_eq!(here, there, "at {at:?}");
+        }
+        let [here, there] = stores.map(|store| self.run(store.allocation(VOLUME, first, WIDE, 100)).unwrap());
+        assert_eq!(here, there);
     }
 
     /// The replica's store takes the next snapshot that comes late.
@@ -287,6 +301,51 @@ pub(super) fn a_hole_over_nothing_hides_history_that_is_put_below_it() {
     pair.run(resync.run(&joiner, kept)).unwrap();
     assert_eq!((pair.view(&pair.there, taken)[2], pair.blocks(&pair.there, 3)[2]), (7, 0));
     pair.assert_equal();
+}
+
+#[test]
+pub(super) fn wide_holes_are_copied_in_few_steps_and_hide_no_history() {
+    for seed in 0..3 {
+        let pair = Pair::new(seed, Requirement::Local);
+        pair.here.remember_all_holes();
+        pair.append_on_both(9, &[block(5, 1), block(7000, 1), block(WIDE - 1, 1)]);
+        pair.append_there(10, block(9000, 90));
+        let volume = pair.volume();
+        pair.write(&volume, 3000, 2);
+        pair.snapshot(&volume, "data");
+        for name in ["unmapped", "again"] {
+            pair.run(volume.unmap(0, WIDE)).unwrap();
+            pair.snapshot(&volume, name);
+        }
+        pair.run(volume.unmap(100, WIDE - 100)).unwrap();
+        pair.resync(&volume, kept);
+        pair.assert_equally_mapped();
+        let appends = pair.there.append_count();
+        assert!(appends < 50, "{appends}, where chunks would be {}", 3 * WIDE / resync::CHUNK_BLOCKS);
+    }
+}
+
+#[test]
+fn what_is_written_in_a_wide_hole_while_it_is_copied_stays() {
+    for seed in 0..20 {
+        let pair = Pair::new(seed, Requirement::Local);
+        pair.here.remember_all_holes();
+        pair.append_on_both(9, &(0..20).map(|n| block(n * 1000, 1)).collect::<Vec<_>>());
+        let volume = pair.volume();
+        pair.run(volume.unmap(0, WIDE)).unwrap();
+        pair.snapshot(&volume, "unmapped");
+        pair.run(volume.unmap(0, WIDE)).unwrap();
+        let (world, written) = (pair.world.clone(), volume.clone());
+        pair.world.spawn(Box::pin(async move {
+            world.sleep(Duration::from_micros(5000 + seed * 150)).await;
+            for _ in 0..8 {
+                written.write(world.random() % (WIDE - 70), data(3, 70)).await.unwrap();
+            }
+        }));
+        pair.resync(&volume, kept);
+        pair.executor.run_for(Duration::from_millis(100)).unwrap();
+        pair.assert_equally_mapped();
+    }
 }
 
 #[test]

@@ -147,6 +147,11 @@ impl Shared {
             // Was expanded, or refused.
             BlockWrite::Shared { .. } => {}
             BlockWrite::Hole { address, count } => {
+                if self.remembers_all_holes.get() {
+                    for offset in 0..count {
+                        self.blocks.borrow_mut().entry((volume, address.offset(offset))).or_default();
+                    }
+                }
                 let range = (volume, address)..(volume, address.offset(count));
                 for ((_, address), block) in self.blocks.borrow_mut().range_mut(range) {
                     self.unreadable.borrow_mut().remove(&(volume, *address, version));

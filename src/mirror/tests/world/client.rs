@@ -65,8 +65,10 @@ impl Primary {
 
     pub(super) async fn write(&self, index: usize, count: u64, unmaps: bool) -> bool {
         let stamps = (0..count).map(|_| if unmaps { 0 } else { self.life.cluster.stamp() }).collect();
+        // What reaches a client's last block takes all with it up to the next one's: a wide hole.
+        let behind = if (index as u64 + count).is_multiple_of(BLOCKS) { APART - BLOCKS } else { 0 };
         self.alter(index, stamps, async |stamps| match unmaps {
-            true => self.volume.unmap(address_of(index), count).await,
+            true => self.volume.unmap(address_of(index), count + behind).await,
             false => {
                 self.volume.write(address_of(index), stamps.iter().map(|stamp| block(*stamp)).collect()).await
             }
