@@ -99,7 +99,6 @@ fn some_size(bytes: u64) -> String {
     if bytes == 0 { String::new() } else { size(bytes) }
 }
 
-/// What a volume does in a second at most.
 /// Back to when it can be looked at.
 fn window_of(volume: &Volume) -> String {
     let Volume { retention_seconds: seconds, kept_since_ms, .. } = *volume;
@@ -107,8 +106,12 @@ fn window_of(volume: &Volume) -> String {
         (0, _) => String::new(),
         (_, None) => format!("{}, nothing in it yet", show_duration(seconds)),
         (_, Some(since)) => {
+            let steps = match crate::volume::seconds_between_moments(seconds) {
+                1 => String::new(),
+                step => format!(", in steps of {step} seconds (up to 8h it has each second)"),
+            };
             format!(
-                "{}: as it was at any time since {}",
+                "{}: as it was at any time since {}{steps}",
                 show_duration(seconds),
                 crate::rpc::time::show_seconds(since)
             )
@@ -116,6 +119,7 @@ fn window_of(volume: &Volume) -> String {
     }
 }
 
+/// What a volume does in a second at most.
 fn limits_of(volume: &Volume) -> String {
     let operations = (volume.iops_limit > 0).then(|| format!("{} operations", volume.iops_limit));
     let bytes = (volume.bytes_per_second_limit > 0).then(|| size(volume.bytes_per_second_limit));

@@ -67,7 +67,7 @@ pub enum SnapshotVerb {
     Window {
         /// The volume.
         volume: String,
-        /// How far back, such as 8h or 2days; `off` for not at all.
+        /// How far back, such as 8h or 2days; `off` for not at all. Up to 8h each second is kept, of a day every third.
         #[arg(value_name = "TIME|off", value_parser = window)]
         window: Duration,
     },

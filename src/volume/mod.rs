@@ -40,7 +40,9 @@ pub use self::copying::HeldBlocks;
 pub use self::gate::Freeze;
 pub use self::group::{InStep, Lead, in_step, lead_group, take_group_snapshot};
 pub use self::history::{HeldSnapshots, SnapshotError};
-pub use self::moments::{Moment, Surplus, moment_at, newer_half_since, shown_before_clock_was_put_back};
+pub use self::moments::{
+    Moment, Surplus, moment_at, newer_half_since, seconds_between_moments, shown_before_clock_was_put_back,
+};
 pub use self::resize::{ResizeError, Shrinking};
 pub use self::rollback::Rollback;
 

@@ -50,6 +50,13 @@ pub enum Surplus {
     },
 }
 
+/// How far apart the moments of a window of so many seconds are: a second up to eight hours. That leaves a tenth of
+/// [`MAX_MOMENTS`](crate::store::interface::MAX_MOMENTS) for those that clones keep, and for what is dropped late.
+#[must_use]
+pub fn seconds_between_moments(window_seconds: u64) -> u64 {
+    window_seconds.div_ceil(8 * 3600).max(1)
+}
+
 /// What a volume was at a time, of the moments in its window, oldest first: the newest one that is not younger. None for times of
 /// which not all moments are kept. Of one that begins a gap it is not known.
 #[must_use]

@@ -25,9 +25,11 @@ use crate::daemon::engine::{EngineReport, Request, VolumeSnapshot};
 use crate::peer::quorum::clock_ms;
 use crate::rpc::management as messages;
 use crate::rpc::time::{show as show_time, show_duration, show_seconds};
-use crate::store::interface::{MAX_MOMENTS, MomentTimes, kept_since};
+use crate::store::interface::{MomentTimes, kept_since};
 use crate::volume::snapshot::{SnapshotKind, SnapshotRecord};
-use crate::volume::{Moment, Surplus, moment_at, newer_half_since, shown_before_clock_was_put_back};
+use crate::volume::{
+    Moment, Surplus, moment_at, newer_half_since, seconds_between_moments, shown_before_clock_was_put_back,
+};
 
 /// A volume that this node serves, and its window.
 #[derive(Clone, Debug)]
@@ -234,8 +236,7 @@ impl Control {
 impl Kept {
     fn new(record: &VolumeRecord) -> Self {
         let window_ms = record.retention_seconds.map_or(0, |seconds| u64::from(seconds.get()) * 1000);
-        // A few are left for those that clones keep, and for what is dropped late.
-        let pace_ms = (window_ms / (MAX_MOMENTS as u64 * 7 / 8)).max(TICK.as_millis() as u64) - SLACK_MS;
+        let pace_ms = seconds_between_moments(window_ms / 1000) * 1000 - SLACK_MS;
         Self {
             id: record.id,
             name: record.name.clone(),

@@ -235,6 +235,11 @@ mod tests {
         let look = Look { window_ms: 720 * HOUR, moments: MOST_MOMENTS, ..look() };
         assert_eq!(progress.due(clocks(0, 0), look), Due::Drop(Surplus::EverySecond));
         assert!(MOST_MOMENTS < MAX_MOMENTS as u64 - 1000);
+        for (hours, step) in [(1, 1), (8, 1), (9, 2), (24, 3), (168, 21), (720, 90)] {
+            let seconds = hours * 3600;
+            assert_eq!(crate::volume::seconds_between_moments(seconds), step);
+            assert!((seconds + seconds / DROPS_A_WINDOW) / step < MOST_MOMENTS, "none is thinned by itself");
+        }
     }
 
     #[test]
