@@ -53,7 +53,7 @@ pub(super) fn encode_table(contents: &Contents, released: &[SegmentIndex]) -> Ve
     let mut in_memory = vec![0u32; count];
     tree.iter()
         .flat_map(|map| map.places_in_memory())
-        .for_each(|place| in_memory[place.segment().index()] += 1);
+        .for_each(|(place, rows)| in_memory[place.segment().index()] += rows);
     bytes.put_u32(count as u32);
     // With what follows it in a checkpoint's head.
     bytes.reserve(count * (SEGMENT_BYTES + 1));

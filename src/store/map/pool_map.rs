@@ -175,9 +175,12 @@ impl TreeMap {
         turn.lost.iter().for_each(|place| named.lost(*place));
     }
 
-    /// Places of statements that are in no table yet: a replay finds them again.
-    pub(in crate::store) fn places_in_memory(&self) -> impl Iterator<Item = Place> {
-        self.tree.places_in_memory().into_iter().filter_map(|place| self.uses.found(place))
+    /// Places of statements that are in no table yet, as so many rows from one on: a replay finds them again.
+    pub(in crate::store) fn places_in_memory(&self) -> impl Iterator<Item = (Place, u32)> {
+        self.tree
+            .places_in_memory()
+            .into_iter()
+            .filter_map(|(place, rows)| Some((self.uses.found(place)?, rows)))
     }
 
     /// As [`Map::set_snapshots`].

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use super::super::MapExtent;
 use super::statement::{Key, Row, Statement};
+use crate::array::Place;
 use crate::base::units::VolumeId;
 
 /// See the head of this file.
@@ -47,6 +48,11 @@ impl Extents {
     pub(super) fn insert(&mut self, (volume, first): Key, extent: MapExtent, order: u32, counts: bool) {
         self.blocks += extent.checksums.len();
         self.all.insert((volume, first + extent.blocks() - 1), Held { extent, order, counts });
+    }
+
+    /// Where each begins, and how many blocks it has.
+    pub(super) fn places(&self) -> impl Iterator<Item = (Place, u32)> {
+        self.all.values().map(|held| (held.extent.place, held.extent.checksums.len() as u32))
     }
 
     /// A row for each block, from a key on.

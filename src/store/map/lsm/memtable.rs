@@ -161,11 +161,10 @@ impl Memtable {
         self.next_serial
     }
 
-    /// Every place that it refers to.
-    pub(super) fn places(&self) -> impl Iterator<Item = Place> {
-        let first = (VolumeId(0), 0);
-        let copied = self.extents.from(first).filter(|_| !mutant::is(Mutant::ExtentsCountedInCheckpoint));
-        self.points.from(first).copied().chain(copied).filter_map(|row| row.statement.place())
+    /// Every place that it refers to, as so many rows from one on.
+    pub(super) fn places(&self) -> impl Iterator<Item = (Place, u32)> {
+        let copied = self.extents.places().filter(|_| !mutant::is(Mutant::ExtentsCountedInCheckpoint));
+        self.points.from((VolumeId(0), 0)).filter_map(|row| Some((row.statement.place()?, 1))).chain(copied)
     }
 }
 

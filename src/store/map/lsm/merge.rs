@@ -356,7 +356,7 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
         steps += 1 + take_plain(sweep, group.volume, rules, (&mut builder, whole), &mut made);
         // A flush has nothing to keep up with as long as there is room in memory.
         let is_leisurely =
-            || limit == u64::MAX && rules.state.borrow().memtables_worth() < PRESSING_MEMTABLES;
+            || limit == u64::MAX && rules.state.borrow().memtables_worth() < TreeOptions::PRESSING_MEMTABLES;
         let ready = builder.ready.len();
         if ready >= APPEND_BYTES || ready >= LEISURELY_BYTES && is_leisurely() {
             append(storage, &mut builder, &mut made).await?;
@@ -499,8 +499,6 @@ const NEW: u64 = u64::MAX;
 const APPEND_BYTES: usize = 16 * BLOCK_SIZE;
 /// The same where hosts come first: rows of copies are some thousand to a block.
 const LEISURELY_BYTES: usize = 2 * BLOCK_SIZE;
-/// From so many memtables' worths on writes are about to wait for a flush.
-const PRESSING_MEMTABLES: usize = TreeOptions::MOST_MEMTABLES - 1;
 /// Blocks of the map that a turn looks at for each block of its table, most of the time in vain.
 const STEPS_A_BLOCK: u64 = 4096;
 /// Places that a turn gives up at most, as when a volume was dropped: they are counted off in one go.

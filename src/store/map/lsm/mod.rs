@@ -306,9 +306,9 @@ impl<S: TableStorage> LsmMap<S> {
         state.runs.iter().flat_map(|run| run.tables.iter()).map(|table| table.meta.id).collect()
     }
 
-    /// Places to which statements refer that are in no table: replay finds them again.
+    /// Places to which statements refer that are in no table, as so many rows from one on: replay finds them again.
     #[must_use]
-    pub fn places_in_memory(&self) -> Vec<Place> {
+    pub fn places_in_memory(&self) -> Vec<(Place, u32)> {
         let state = self.tree.state.borrow();
         state.memtables().flat_map(memtable::Memtable::places).collect()
     }

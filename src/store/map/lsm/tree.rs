@@ -57,6 +57,8 @@ impl Default for TreeOptions {
 impl TreeOptions {
     /// Memtables' worths of statements at which writes have to wait.
     pub const MOST_MEMTABLES: usize = 4;
+    /// From so many on they are about to.
+    pub const PRESSING_MEMTABLES: usize = Self::MOST_MEMTABLES - 1;
 
     /// So much memory: a sixteenth for what is known of space, what memtables need, and the rest for indexes and cached
     /// blocks. Where memtables need more than a quarter, that comes on top.
