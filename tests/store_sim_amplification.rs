@@ -49,18 +49,19 @@ fn random_overwrites_cost_no_more_than_they_should() {
     }
 }
 
-/// Where 70 % of *all* that the segments hold is live, which is 84 % of what volumes may fill, and 95 % with the map on the disks.
-/// It is above 2.5: headers, and segments that have to be free, leave the rest four fifths full, and uniform overwrites empty no
-/// segment sooner than others.
+/// Where 70 % of *all* that the segments hold is live, which is 84 % of what volumes may fill, and over 90 % with the map on the
+/// disks. Hosts outrun the cleaner there. Some 70 segments have to be free in any pool, so a larger one costs less: `SEGMENTS=9600`
+/// takes 12 GB of memory.
 #[test]
 #[ignore = "takes minutes"]
 fn live_data_in_most_of_all_segments_costs_more() {
-    for (map, options, most) in
-        [("in memory", StoreOptions::default(), 3.0), ("on the disks", with_tree(), 3.3)]
-    {
-        let cost = measure(Full::OfAll(70), false, 1200, options);
-        println!("70% of all segments, the map {map}: {cost:.2?}");
-        assert!(cost.written <= most, "{cost:?}");
+    let segments = std::env::var("SEGMENTS").map_or(1200, |segments| segments.parse().unwrap());
+    let mut tree = with_tree();
+    tree.tree.memtable_statements *= (segments as usize / 1200).max(1);
+    for (map, options) in [("on the disks", tree), ("in memory", StoreOptions::default())] {
+        let cost = measure(Full::OfAll(70), false, segments, options);
+        println!("70% of all {segments} segments, the map {map}: {cost:.2?}");
+        assert!(cost.written <= 2.8, "{cost:?}");
     }
 }
 
@@ -176,8 +177,10 @@ impl Load {
 
     /// `count` overwrites, [`DEPTH`] at a time.
     async fn overwrite(&self, count: u64) {
+        // Never the same blocks in the same order as before.
+        let began = self.store.statistics().written_blocks.get();
         let host = async |host: u64| {
-            let random = Random::new(host);
+            let random = Random::new(began + host);
             for _ in 0..count / DEPTH {
                 self.write(host, vec![self.choose(&random)]).await;
             }

@@ -143,6 +143,7 @@ seeded_bugs! {
         SharedWhileCleaned,
         AllPinned,
         OrderTakesAllRoom,
+        HostsNotPaced,
         WrittenOverOneDisk,
         RestoredGivenUp,
     }

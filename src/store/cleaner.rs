@@ -32,6 +32,7 @@ use super::interface::StoreError;
 use super::log::{CLEANING, FOREGROUND, Item, MAX_BATCH_BLOCKS, Pending, Tracker};
 use super::map::lsm::TreeOptions;
 use super::map::{Map, MapEntry, MapValue, TreeMap};
+use super::pacing;
 use super::read::Held;
 use super::rebuild::note_damaged;
 use super::segments::{Segment, SegmentState, SegmentTable};
@@ -50,8 +51,8 @@ async fn run(shared: Rc<Shared>) {
             return;
         }
         let did_something = match next_task(&shared) {
-            Some(Task::Checkpoint) => checkpoint::write(&shared).await.is_ok(),
-            Some(Task::Clean(victims)) => clean(&shared, victims).await,
+            Some((task, None)) => task.run(&shared).await,
+            Some((task, Some(gain))) => pacing::paced(&shared, gain, task.run(&shared)).await,
             None => false,
         };
         if !did_something {
@@ -117,6 +118,16 @@ enum Task {
     Clean(Vec<SegmentIndex>),
 }
 
+impl Task {
+    /// Does it, and says whether anything changed.
+    async fn run(self, shared: &Rc<Shared>) -> bool {
+        match self {
+            Self::Checkpoint => checkpoint::write(shared).await.is_ok(),
+            Self::Clean(victims) => clean(shared, victims).await,
+        }
+    }
+}
+
 /// Whether a checkpoint is due, however much is free.
 fn is_checkpoint_due(shared: &Shared) -> bool {
     let contents = shared.contents.borrow();
@@ -126,16 +137,16 @@ fn is_checkpoint_due(shared: &Shared) -> bool {
         // Copies fill a memtable with hardly any log, and each checkpoint lists all segments: megabytes in a large pool.
         let list_bytes = (contents.segments.count() * checkpoint::SEGMENT_BYTES) as u64;
         let is_worth_it = shared.log_bytes.get() >= LOG_FOR_A_LIST * list_bytes;
-        let memtables = if is_worth_it { 1 } else { TreeOptions::MOST_MEMTABLES - 1 };
+        let memtables = if is_worth_it { 1 } else { TreeOptions::PRESSING_MEMTABLES };
         map.tree().memtables() >= memtables || (is_short && map.tree().retired_tables() > 0)
     };
     shared.log_bytes.get() >= shared.options.checkpoint_log_bytes || contents.tree().is_some_and(is_due_for)
 }
 
-/// What should be done next for space, if anything.
-fn next_task(shared: &Shared) -> Option<Task> {
+/// What should be done next for space, if anything; and where hosts are to be held to its pace, the blocks that it gains.
+fn next_task(shared: &Shared) -> Option<(Task, Option<u64>)> {
     if is_checkpoint_due(shared) {
-        return Some(Task::Checkpoint);
+        return Some((Task::Checkpoint, None));
     }
     let keep_free = shared.keep_free()[0];
     let contents = shared.contents.borrow();
@@ -145,7 +156,7 @@ fn next_task(shared: &Shared) -> Option<Task> {
     let needed = least_free(shared);
     let wanted = needed + shared.segments_for_order.get();
     if free >= wanted {
-        return on_one_disk(shared, &contents).map(|segment| Task::Clean(vec![segment]));
+        return on_one_disk(shared, &contents).map(|segment| (Task::Clean(vec![segment]), None));
     }
     let durable = shared.log.borrow().durable;
     // What a checkpoint now would free.
@@ -153,23 +164,26 @@ fn next_task(shared: &Shared) -> Option<Task> {
         |segment: &Segment| segment.is_empty() && segment.last_batch <= durable && segment.readers == 0;
     let is_free =
         |(index, segment): &(SegmentIndex, &Segment)| empty(segment) && !shared.sharing.is_pinned(*index);
-    let releasable = contents.segments.iter().filter(is_free).count() + retired;
+    let cleaned = contents.segments.iter().filter(is_free).count();
+    let releasable = cleaned + retired;
+    let is_behind = free + cleaned < keep_free + pacing::segments_in_hand(total);
     // A checkpoint gives back what is empty and costs the whole map: it has to be worth it, or nothing
     // else is left to do. (tests/store_sim_amplification.rs shows what these shares cost.)
     let worthwhile = (total / 32).max(2 * shared.checkpoint_segments());
-    if releasable >= worthwhile || (releasable > 0 && free <= keep_free) {
-        return Some(Task::Checkpoint);
+    // What tables give back is kept for tables: it is of no use to hosts.
+    let of_use = if has_room(shared, CLEANING) { cleaned } else { releasable };
+    if releasable >= worthwhile || (of_use > 0 && free <= keep_free) {
+        return Some((Task::Checkpoint, is_behind.then_some(0)));
     }
     // For order alone only what is soon done: else it would move all the pool has, again and again.
     let (least_gain, least_releasable) = match free >= needed {
         true => (GAIN_FOR_ORDER, wanted - free),
         false => (LEAST_GAIN, 1),
     };
-    let victims = choose_victims(&contents.segments, durable, shared, least_gain);
-    if victims.is_empty() {
-        return (releasable >= least_releasable).then_some(Task::Checkpoint);
-    }
-    Some(Task::Clean(victims))
+    let Some((victims, gain)) = choose_victims(&contents.segments, durable, shared, least_gain) else {
+        return (releasable >= least_releasable).then_some((Task::Checkpoint, None));
+    };
+    Some((Task::Clean(victims), is_behind.then_some(gain)))
 }
 
 /// A segment that an earlier release wrote over the one disk that was left of two. What is moved is on both again.
@@ -199,14 +213,14 @@ pub(super) fn least_free(shared: &Shared) -> usize {
     shared.keep_free()[FOREGROUND] + CLEANER_SEGMENTS + shared.contents.borrow().segments.count() / 64
 }
 
-/// The segments that are worth most to clean, as many as fill one with what lives in them; none when that would gain no
+/// The segments that are worth most to clean, as many as fill one with what lives in them, and the blocks that this gains; none when that is no
 /// more than `least_gain` percent of one.
 fn choose_victims(
     segments: &SegmentTable,
     durable: u64,
     shared: &Shared,
     least_gain: u64,
-) -> Vec<SegmentIndex> {
+) -> Option<(Vec<SegmentIndex>, u64)> {
     let (geometry, now) = (shared.array.geometry(), shared.runtime.now());
     // What is moved goes to segments over these disks, which may be more than those that work.
     let members = match mutant::is(Mutant::CleanForWorkingDisks) {
@@ -246,7 +260,7 @@ fn choose_victims(
     let is_sure =
         rows_to_move(live_sum as usize, data_columns(members)) < victims.len() * geometry.rows as usize;
     let is_worth_it = gain * 100 > output * least_gain && (is_sure || shared.stalled[FOREGROUND].get());
-    if is_worth_it { victims } else { Vec::new() }
+    is_worth_it.then_some((victims, gain))
 }
 
 /// Most rows that moves of so many blocks take while hosts write nothing: their batches, one header more where a segment ends,
@@ -371,7 +385,7 @@ async fn until_moved(shared: &Rc<Shared>, mut done: oneshot::Receiver<Result<(),
         if shared.stalled[CLEANING].get() {
             // A checkpoint that is under way gives back what it has taken.
             drop(shared.checkpointing.lock().await);
-            let is_due = || matches!(next_task(shared), Some(Task::Checkpoint));
+            let is_due = || matches!(next_task(shared), Some((Task::Checkpoint, _)));
             if has_room(shared, CLEANING) {
                 shared.work.notify();
             } else if !is_due() || checkpoint::write(shared).await.is_err() {

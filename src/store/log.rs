@@ -2,7 +2,8 @@
 //!
 //! Everything here is bookkeeping without input or output; `writer` moves the bytes. Batches are
 //! numbered without gaps and acknowledged in that order. Foreground writes and the cleaner's moves
-//! go to different heads (so that hot and cold data part), yet form one chain.
+//! go to different heads (so that hot and cold data part), yet form one chain. Only where a batch
+//! of the foreground would be filled up with zeros, moves that wait take their place.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -153,6 +154,13 @@ pub(super) struct Batch {
     pub(super) columns: Vec<Vec<Bytes>>,
 }
 
+impl Batch {
+    /// Rows times data columns.
+    pub(super) fn blocks(&self) -> u64 {
+        self.columns.iter().map(Vec::len).sum::<usize>() as u64
+    }
+}
+
 /// What building a batch may take from the pool.
 pub(super) struct Supply<'a> {
     pub(super) segments: &'a mut SegmentTable,
@@ -291,7 +299,13 @@ impl Log {
         let is_beside_hosts = head == CLEANING && self.next_number <= self.last_of_hosts + LATELY_BATCHES;
         let rows =
             if is_beside_hosts { rows.min(BESIDE_HOSTS_BLOCKS.div_ceil(columns) as u32) } else { rows };
-        let (items, trackers) = self.take_items(head, rows, columns);
+        let mut load = Load::default();
+        load.take(&mut self.queues[head], rows as usize, columns, |_| true);
+        if head == FOREGROUND && !load.items.is_empty() {
+            let rows = height(load.items.len(), load.payloads, columns);
+            load.take(&mut self.queues[CLEANING], rows, columns, lies_alone);
+        }
+        let Load { items, trackers, .. } = load;
         let (entries, payloads, new_blocks) = split_items(items);
         let records = record_payloads(&entries, &payloads);
         let format = entries.iter().map(|entry| entry.content.format()).max().unwrap_or(LEAST_FORMAT);
@@ -372,36 +386,6 @@ impl Log {
         }
     }
 
-    /// Takes the statements for a batch of at most `rows` rows.
-    fn take_items(&mut self, head: usize, rows: u32, columns: usize) -> (Vec<Item>, Vec<Rc<Tracker>>) {
-        let (mut items, mut trackers) = (Vec::new(), Vec::new());
-        let mut payload = 0;
-        while let Some(pending) = self.queues[head].front_mut() {
-            let tracker = pending.tracker.clone();
-            let before = items.len();
-            while let Some(item) = pending.items.front() {
-                let more = payload + usize::from(item.payload.is_some());
-                let fits = height(items.len() + 1, more, columns) <= rows as usize;
-                if !fits || more > MAX_BATCH_BLOCKS || items.len() >= MAX_ENTRIES {
-                    break;
-                }
-                payload = more;
-                items.extend(pending.items.pop_front());
-            }
-            if pending.items.is_empty() {
-                self.queues[head].pop_front();
-                trackers.push(tracker);
-            } else {
-                if items.len() > before {
-                    tracker.parts.set(tracker.parts.get() + 1);
-                    trackers.push(tracker);
-                }
-                break;
-            }
-        }
-        (items, trackers)
-    }
-
     fn head_records(&self) -> [HeadRecord; HEADS] {
         let record = |head: &Head| HeadRecord {
             current: head.current.map(|open| open.segment_use),
@@ -409,6 +393,57 @@ impl Log {
         };
         [record(&self.heads[0]), record(&self.heads[1])]
     }
+}
+
+/// What goes into a batch.
+#[derive(Default)]
+struct Load {
+    items: Vec<Item>,
+    /// How many of them have a payload.
+    payloads: usize,
+    trackers: Vec<Rc<Tracker>>,
+}
+
+impl Load {
+    /// Takes statements that wait, as far as the batch has at most `rows` rows then, and the first of those that are left of an
+    /// append `may_go`.
+    fn take(
+        &mut self,
+        queue: &mut VecDeque<Pending>,
+        rows: usize,
+        columns: usize,
+        may_go: impl Fn(&VecDeque<Item>) -> bool,
+    ) {
+        while let Some(pending) = queue.front_mut() {
+            let tracker = pending.tracker.clone();
+            let before = self.items.len();
+            while let Some(item) = pending.items.front().filter(|_| may_go(&pending.items)) {
+                let more = self.payloads + usize::from(item.payload.is_some());
+                let fits = height(self.items.len() + 1, more, columns) <= rows;
+                if !fits || more > MAX_BATCH_BLOCKS || self.items.len() >= MAX_ENTRIES {
+                    break;
+                }
+                self.payloads = more;
+                self.items.extend(pending.items.pop_front());
+            }
+            if pending.items.is_empty() {
+                queue.pop_front();
+                self.trackers.push(tracker);
+            } else {
+                if self.items.len() > before {
+                    tracker.parts.set(tracker.parts.get() + 1);
+                    self.trackers.push(tracker);
+                }
+                break;
+            }
+        }
+    }
+}
+
+/// Whether the first of these moves is not the last, and not followed by its neighbour: neighbours stay together.
+fn lies_alone(moves: &VecDeque<Item>) -> bool {
+    let name = |index: usize| moves.get(index).map(|item| (item.entry.volume, item.entry.address));
+    matches!((name(0), name(1)), (Some((volume, address)), Some(next)) if next != (volume, address.offset(1)))
 }
 
 fn split_items(items: Vec<Item>) -> (Vec<Entry>, Vec<Option<Bytes>>, Vec<u32>) {
@@ -473,3 +508,34 @@ const OVERLAP_BLOCKS: usize = 64;
 const BESIDE_HOSTS_BLOCKS: usize = 96;
 /// Hosts count as writing when one of the last so many batches was theirs.
 const LATELY_BATCHES: u64 = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::units::{BlockAddress, Version, VolumeId};
+    use crate::store::batch::Content;
+
+    fn waiting(addresses: &[u64]) -> (VecDeque<Pending>, oneshot::Receiver<Result<(), StoreError>>) {
+        let item = |address: &u64| {
+            let (volume, address, version) = (VolumeId(1), BlockAddress(*address), Version::default());
+            let entry = Entry { volume, address, version, content: Content::Moved { checksum: Crc32(0) } };
+            Item { entry, payload: Some(zero_block()), new_blocks: 0 }
+        };
+        let (tracker, done) = Tracker::new();
+        ([Pending { items: addresses.iter().map(item).collect(), tracker }].into(), done)
+    }
+
+    #[test]
+    fn moves_fill_a_row_but_for_neighbours_and_the_last_one() {
+        for (moves, taken) in
+            [(&[10, 20, 30, 40, 50][..], 3), (&[10, 20, 21, 40], 1), (&[10, 20], 1), (&[10], 0)]
+        {
+            let (mut load, (mut moves, mut done)) = (Load::default(), waiting(moves));
+            load.take(&mut waiting(&[1]).0, 100, 5, |_| true);
+            load.take(&mut moves, height(1, 1, 5), 5, lies_alone);
+            assert_eq!(load.items.len(), 1 + taken);
+            load.trackers.iter().for_each(|tracker| tracker.part_settled());
+            assert_eq!(done.try_recv(), Ok(None), "the others are still to be moved");
+        }
+    }
+}

@@ -24,6 +24,7 @@ mod compaction;
 mod defragment;
 mod image;
 mod log;
+mod pacing;
 mod peer_space;
 mod pool;
 mod read;

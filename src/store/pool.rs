@@ -111,6 +111,7 @@ impl Store {
             reported_stuck: Cell::new(false),
             segments_for_order: Cell::new(0),
             kept_for_order: Cell::new(0),
+            pacing: Default::default(),
             is_narrow: Cell::new(false),
             last_checkpoint: Cell::new(checkpoint_segments),
             discarding: Cell::new(0),

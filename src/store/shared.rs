@@ -116,6 +116,7 @@ pub(super) struct Shared {
     pub(super) segments_for_order: Cell<usize>,
     /// Segments that hosts leave free besides, while such blocks are on their way.
     pub(super) kept_for_order: Cell<usize>,
+    pub(super) pacing: super::pacing::Pacing,
     /// A disk has left, and new segments run over the others alone.
     pub(super) is_narrow: Cell<bool>,
     /// Segments that the newest checkpoint was counted with: so many the next one gives back.

@@ -53,6 +53,9 @@ fn start_batch(shared: &Rc<Shared>, head: usize) -> bool {
         shared.progress.notify(); // merges have to make haste
         return false;
     }
+    if head == FOREGROUND && shared.pacing.holds() {
+        return false;
+    }
     let started = build(shared, head);
     shared.stalled[head].set(!started);
     if !started {
@@ -73,7 +76,10 @@ fn needs_seal(shared: &Shared) -> bool {
 /// wait for the cleaner its own head has room for it.
 fn seal(shared: &Rc<Shared>) {
     if needs_seal(shared) && !mutant::is(Mutant::SealOmitted) {
-        let heads = if mutant::is(Mutant::SealNeedsRoom) { FOREGROUND..CLEANING } else { 0..HEADS };
+        // Hosts that are held to the cleaner's pace are not to go with it.
+        let heads = if shared.pacing.holds() { [CLEANING, FOREGROUND] } else { [FOREGROUND, CLEANING] };
+        let heads =
+            heads.into_iter().filter(|head| *head == FOREGROUND || !mutant::is(Mutant::SealNeedsRoom));
         let _sealed = heads.into_iter().any(|head| build(shared, head));
     }
 }
@@ -97,12 +103,15 @@ fn build(shared: &Rc<Shared>, head: usize) -> bool {
         shared.log.borrow_mut().build(head, &mut supply)
     };
     let Some(batch) = batch else { return false };
+    if head == FOREGROUND {
+        shared.pacing.spend(batch.blocks());
+    }
     shared.runtime.spawn(Box::pin(write_batch(shared.clone(), batch)));
     true
 }
 
 async fn write_batch(shared: Rc<Shared>, batch: Batch) {
-    let blocks = batch.columns.iter().map(Vec::len).sum::<usize>() as u64;
+    let blocks = batch.blocks();
     add(&shared.statistics.batches, 1);
     add(&shared.statistics.log_blocks, blocks);
     add(&shared.log_bytes, blocks * crate::base::units::BLOCK_SIZE as u64);

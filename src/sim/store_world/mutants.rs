@@ -37,6 +37,9 @@ fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
         _ => run_theme(seed, theme_for(mutant)).map(drop),
     };
     let test = match mutant {
+        Mutant::HostsNotPaced => {
+            Some(space::hosts_that_outrun_the_cleaner_cost_no_checkpoint_for_each_segment as fn())
+        }
         Mutant::AllPinned => Some(space::copies_on_their_way_leave_the_cleaner_enough as fn()),
         Mutant::SharedWhileCleaned => Some(space::what_is_copied_while_its_segment_is_cleaned_stays as fn()),
         Mutant::SharedPlacesNotPinned => {

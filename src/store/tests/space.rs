@@ -49,6 +49,21 @@ fn the_cleaner_comes_to_rest_in_a_small_pool_that_is_full() {
 }
 
 #[test]
+pub(crate) fn hosts_that_outrun_the_cleaner_cost_no_checkpoint_for_each_segment() {
+    let pool = Pool::new(3, 16, 2000, options_with_tree());
+    let counts = pool.store.statistics();
+    pool.write(VOLUME, 0..SCATTERED).unwrap();
+    pool.overwrite(VOLUME, SCATTERED);
+    let before = (counts.cleaned_segments.get(), counts.checkpoints.get());
+    pool.overwrite(VOLUME, SCATTERED / 4);
+    let (cleaned, checkpoints) =
+        (counts.cleaned_segments.get() - before.0, counts.checkpoints.get() - before.1);
+    println!("{cleaned} segments, {checkpoints} checkpoints");
+    assert!(checkpoints > 0 && cleaned >= 8 * checkpoints, "{cleaned} segments, {checkpoints} checkpoints");
+    pool.assert_no_alarm();
+}
+
+#[test]
 fn a_full_pool_with_its_map_on_disk_gets_back_what_dropped_snapshots_kept() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     let capacity = pool.capacity_blocks();
