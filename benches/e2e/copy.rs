@@ -10,8 +10,9 @@ use gemel::iscsi::initiator::{Command, LoginSettings};
 use crate::load::{self, Portal};
 use crate::node::{Node, NodeSettings};
 use crate::process::Usage;
+use crate::report::median;
 use crate::session::Session;
-use crate::{TARGET_CPU, gemeld};
+use crate::{TARGET_CPU, gemeld, pair, setting};
 
 /// Name on the command line.
 pub const NAME: &str = "copy";
@@ -24,60 +25,87 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 const SEGMENTS: usize = 64;
 /// The most that a token stands for.
 const TOKEN_BYTES: u64 = 256 << 20;
+/// Before each copy.
+const PAUSE: Duration = Duration::from_secs(3);
 
-/// Copies 10 GiB by EXTENDED COPY, and 10 GiB by tokens as Windows does it, in a pool with its map in memory and in a large one;
-/// prints a line for each.
+/// Copies 10 GiB by EXTENDED COPY, and 10 GiB by tokens as Windows does it, in a pool with its map in memory, in a large one, and
+/// on a pair with large ones; each `ROUNDS` times in a new pool. Prints a line for each.
 pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
     // What is shared counts for each who has it, so the pool has to have the room; nothing is written there.
     for (pool, hole_bytes) in [("30 GiB", (COPIES + 1) * SOURCE_BYTES), ("16 TiB", gemeld::LARGE_DISK_BYTES)]
     {
         let before = gemeld::before().map(|program| (gemeld::BEFORE, Some(program)));
         for (name, program) in [("gemeld", None)].into_iter().chain(before) {
-            println!("{NAME}: {name}, in a pool of {pool}");
-            let (disk_bytes, cpu) = (SOURCE_BYTES, Some(TARGET_CPU));
-            let settings = NodeSettings { program, disk_bytes, hole_bytes, cpu, ..NodeSettings::default() };
-            copy_at(&Node::start(tempfile::tempdir_in(folder)?.path(), settings))?;
+            in_rounds(folder, &format!("{name}, in a pool of {pool}"), |folder| {
+                let (program, disk_bytes, cpu) = (program.clone(), SOURCE_BYTES, Some(TARGET_CPU));
+                let settings =
+                    NodeSettings { program, disk_bytes, hole_bytes, cpu, ..NodeSettings::default() };
+                let node = Node::start(folder, settings);
+                copy_among(|name, bytes| Portal {
+                    address: node.portals[0],
+                    target_name: node.create_volume(name, &format!("{}M", bytes >> 20)),
+                    lun: 0,
+                    bytes,
+                    processes: vec![node.process_id()],
+                })
+            })?;
         }
+    }
+    in_rounds(folder, "a pair, in pools of 16 TiB; both nodes are counted", |folder| {
+        let cluster = pair::start_large(folder);
+        copy_among(|name, bytes| pair::volume(&cluster, name, bytes, true))
+    })
+}
+
+/// What a copy took.
+struct Took {
+    elapsed: Duration,
+    usage: Usage,
+}
+
+/// Has `measure` copy in both ways, in a new folder each time, and prints the medians.
+fn in_rounds(
+    folder: &Path,
+    title: &str,
+    measure: impl Fn(&Path) -> Result<[Took; 2], Box<dyn Error>>,
+) -> Result<(), Box<dyn Error>> {
+    println!("{NAME}: {title}");
+    let round = |_| measure(tempfile::tempdir_in(folder)?.path());
+    let rounds = (0..setting("ROUNDS", 3)).map(round).collect::<Result<Vec<_>, _>>()?;
+    for (index, how) in ["EXTENDED COPY", "tokens"].into_iter().enumerate() {
+        let all = |of: fn(&Took) -> f64| rounds.iter().map(move |round| of(&round[index]));
+        let seconds = || all(|took| took.elapsed.as_secs_f64());
+        println!(
+            "{NAME}: {} GiB by {how} in {:.2} s (at most {:.2}), {:.2} s of CPU, {:.1} MiB written, {:.1} MiB read",
+            (COPIES * SOURCE_BYTES) >> 30,
+            median(seconds()),
+            seconds().fold(0.0, f64::max),
+            median(all(|took| took.usage.cpu_ns as f64)) / 1e9,
+            median(all(|took| took.usage.disk_write_bytes as f64)) / f64::from(1 << 20),
+            median(all(|took| took.usage.disk_read_bytes as f64)) / f64::from(1 << 20),
+        );
     }
     Ok(())
 }
 
-fn copy_at(node: &Node) -> Result<(), Box<dyn Error>> {
-    let size = |bytes: u64| format!("{}M", bytes >> 20);
-    let portal = |target_name: String, bytes: u64| Portal {
-        address: node.portals[0],
-        target_name,
-        lun: 0,
-        bytes,
-        processes: vec![node.process_id()],
-    };
+/// Copies among volumes that `create` makes of a name and bytes.
+fn copy_among(create: impl Fn(&str, u64) -> Portal) -> Result<[Took; 2], Box<dyn Error>> {
     // Each has its own: what very many ranges share is copied.
-    let sources = ["source", "other-source"]
-        .map(|name| portal(node.create_volume(name, &size(SOURCE_BYTES)), SOURCE_BYTES));
-    let [extended, tokens] = ["extended", "tokens"]
-        .map(|name| portal(node.create_volume(name, &size(COPIES * SOURCE_BYTES)), COPIES * SOURCE_BYTES));
+    let sources = ["source", "other-source"].map(|name| create(name, SOURCE_BYTES));
+    let [extended, tokens] = ["extended", "tokens"].map(|name| create(name, COPIES * SOURCE_BYTES));
     sources.iter().try_for_each(load::fill)?;
-    time("EXTENDED COPY", &sources[0], || copy_extended(&sources[0], &extended))?;
-    time("tokens", &sources[1], || copy_by_tokens(&sources[1], &tokens))
+    Ok([
+        time(&sources[0], || copy_extended(&sources[0], &extended))?,
+        time(&sources[1], || copy_by_tokens(&sources[1], &tokens))?,
+    ])
 }
 
-fn time(
-    how: &str,
-    source: &Portal,
-    copy: impl FnOnce() -> Result<(), Box<dyn Error>>,
-) -> Result<(), Box<dyn Error>> {
+fn time(source: &Portal, copy: impl FnOnce() -> Result<(), Box<dyn Error>>) -> Result<Took, Box<dyn Error>> {
+    // What came before has left work to the node, and to the disk.
+    std::thread::sleep(PAUSE);
     let (before, start) = (Usage::of(&source.processes)?, Instant::now());
     copy()?;
-    let (elapsed, usage) = (start.elapsed(), Usage::of(&source.processes)?.since(&before));
-    println!(
-        "{NAME}: {} GiB by {how} in {:.2} s, {:.2} s of CPU, {:.1} MiB written, {:.1} MiB read",
-        (COPIES * SOURCE_BYTES) >> 30,
-        elapsed.as_secs_f64(),
-        usage.cpu_ns as f64 / 1e9,
-        usage.disk_write_bytes as f64 / f64::from(1 << 20),
-        usage.disk_read_bytes as f64 / f64::from(1 << 20),
-    );
-    Ok(())
+    Ok(Took { elapsed: start.elapsed(), usage: Usage::of(&source.processes)?.since(&before) })
 }
 
 fn copy_extended(source: &Portal, target: &Portal) -> Result<(), Box<dyn Error>> {
@@ -106,15 +134,16 @@ fn copy_by_tokens(source: &Portal, target: &Portal) -> Result<(), Box<dyn Error>
 }
 
 /// Executes a command that has to succeed; what it returns.
-fn execute(session: &mut Session, command: Command) -> Result<Vec<u8>, Box<dyn Error>> {
+pub fn execute(session: &mut Session, command: Command) -> Result<Vec<u8>, Box<dyn Error>> {
     let outcome = session.execute(command)?;
     if !outcome.is_good() {
-        return Err(format!("the copy failed: {outcome:?}").into());
+        return Err(format!("a command failed: {outcome:?}").into());
     }
     Ok(outcome.data)
 }
 
-fn open(portal: &Portal) -> Result<Session, Box<dyn Error>> {
+/// A session with a volume.
+pub fn open(portal: &Portal) -> Result<Session, Box<dyn Error>> {
     let settings = LoginSettings::normal("iqn.2026-11.io.gemel:copy", &portal.target_name);
     let mut session = Session::open(portal.address, settings)?;
     // TEST UNIT READY gets the unit attention of a new session.

@@ -7,7 +7,7 @@
 //! measured.
 //!
 //! Arguments are parts of names: `random-write tgtd` runs the cases with such a name against the
-//! targets with such a name; `copy`, `scrub` and `cleaning` are measurements of their own. `SECONDS` (2) and `ROUNDS` (3) set the length,
+//! targets with such a name; `copy`, `unmapped`, `scrub` and `cleaning` are measurements of their own. `SECONDS` (2) and `ROUNDS` (3) set the length,
 //! `BEFORE` the path of another release's `gemeld` to compare with, `ANY_CPU=1` lets `gemeld` run on all processors,
 //! `LARGE=1` gives it a pool of 16 TiB, most of it a hole, and `POOL` says what else stands in `[pool]` of `gemeld`'s configuration, such as `spin_us = 0`.
 
@@ -31,6 +31,7 @@ mod scrub;
 mod session;
 mod stream;
 mod tgtd;
+mod unmapped;
 
 use std::error::Error;
 use std::path::Path;
@@ -47,8 +48,12 @@ const TARGET_CPU: usize = 0;
 const LOAD_CPU: usize = 1;
 
 /// Measurements with a node of their own, before all others.
-const ALONE: [(&str, Alone); 3] =
-    [(copy::NAME, copy::run), (scrub::NAME, scrub::run), (cleaning::NAME, cleaning::run)];
+const ALONE: [(&str, Alone); 4] = [
+    (copy::NAME, copy::run),
+    (unmapped::NAME, unmapped::run),
+    (scrub::NAME, scrub::run),
+    (cleaning::NAME, cleaning::run),
+];
 type Alone = fn(&Path, Duration) -> Result<(), Box<dyn Error>>;
 
 /// Something that a case can be run against.

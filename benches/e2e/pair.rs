@@ -12,6 +12,7 @@ use gemel::disk::file::Allocation;
 
 use crate::case::Case;
 use crate::cluster::{Cluster, ClusterSettings};
+use crate::gemeld::LARGE_DISK_BYTES;
 use crate::load::{self, Measurement, Portal};
 use crate::{LOAD_CPU, TARGET_CPU, Target};
 
@@ -21,6 +22,8 @@ pub const LOCAL: &str = "pair-local";
 
 /// Bytes of each volume: node a has both, and the disk is to hold them three times over with parity and room to clean.
 const VOLUME_BYTES: u64 = 512 << 20;
+
+const CPUS: [(&str, usize); 3] = [("a", TARGET_CPU), ("b", LOAD_CPU), ("w", LOAD_CPU)];
 
 struct Volume {
     name: &'static str,
@@ -41,26 +44,42 @@ pub fn start(folder: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<Box<dyn
         allocation: Allocation::Preallocated,
         // In memory on both: in a pool as small as this tables would take the room of a volume.
         pool: "map_memory = \"512M\"".to_owned(),
-        cpus: [("a", TARGET_CPU), ("b", LOAD_CPU), ("w", LOAD_CPU)].into(),
+        cpus: CPUS.into(),
         ..ClusterSettings::default()
     };
     let cluster = Rc::new(Cluster::start_at(&folder.join("pair"), settings));
     let mut targets: Vec<Box<dyn Target>> = Vec::new();
     for name in names {
-        let local: &[&str] = if name == LOCAL { &["--local"] } else { &[] };
-        let size = format!("{}M", VOLUME_BYTES >> 20);
-        let target_name = cluster.create_volume(name, &size, &[&["--primary", "a"], local].concat());
-        let mut processes = vec![cluster.pid("a")];
-        if name == MIRRORED {
-            cluster.wait_in_sync("a", name);
-            processes.push(cluster.pid("b"));
-        }
-        let portal =
-            Portal { address: cluster.portal("a"), target_name, lun: 0, bytes: VOLUME_BYTES, processes };
+        let portal = volume(&cluster, name, VOLUME_BYTES, name == MIRRORED);
         load::fill(&portal)?;
         targets.push(Box::new(Volume { name, portal, _cluster: cluster.clone() }));
     }
     Ok(targets)
+}
+
+/// Starts a pair with pools of 16 TiB, of which the first gigabytes are written through.
+pub fn start_large(folder: &Path) -> Cluster {
+    let settings = ClusterSettings {
+        disk_bytes: 1 << 30,
+        hole_bytes: LARGE_DISK_BYTES,
+        allocation: Allocation::Preallocated,
+        cpus: CPUS.into(),
+        ..ClusterSettings::default()
+    };
+    Cluster::start_at(folder, settings)
+}
+
+/// Makes a volume that node a serves.
+pub fn volume(cluster: &Cluster, name: &str, bytes: u64, is_mirrored: bool) -> Portal {
+    let local: &[&str] = if is_mirrored { &[] } else { &["--local"] };
+    let size = format!("{}M", bytes >> 20);
+    let target_name = cluster.create_volume(name, &size, &[&["--primary", "a"], local].concat());
+    let mut processes = vec![cluster.pid("a")];
+    if is_mirrored {
+        cluster.wait_in_sync("a", name);
+        processes.push(cluster.pid("b"));
+    }
+    Portal { address: cluster.portal("a"), target_name, lun: 0, bytes, processes }
 }
 
 impl Target for Volume {

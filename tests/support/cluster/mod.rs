@@ -35,6 +35,8 @@ pub const MEMBERS: [&str; 3] = ["a", "b", "w"];
 pub struct ClusterSettings {
     pub disks: usize,
     pub disk_bytes: u64,
+    /// Bytes that each disk has behind these, as a hole.
+    pub hole_bytes: u64,
     pub allocation: Allocation,
     /// CPUs that members are kept on, by name.
     pub cpus: BTreeMap<&'static str, usize>,
@@ -67,6 +69,7 @@ impl Default for ClusterSettings {
         Self {
             disks: 4,
             disk_bytes: 256 << 20,
+            hole_bytes: 0,
             allocation: Allocation::Sparse,
             cpus: BTreeMap::new(),
             pool: String::new(),
@@ -225,6 +228,8 @@ impl Cluster {
     pub fn create_disk(&self, node: &str, number: usize) {
         let path = self.disk_path(node, number);
         create(&path, self.settings.disk_bytes, self.settings.allocation).expect("a disk can be created");
+        let file = std::fs::File::options().write(true).open(&path).expect("it is there");
+        file.set_len(self.settings.disk_bytes + self.settings.hole_bytes).expect("it can grow");
     }
 
     fn format(&self, node: &str) {

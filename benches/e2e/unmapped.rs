@@ -1,0 +1,58 @@
+//! A host unmaps all of a large volume, as `mkfs` and `fstrim` do: how long a node that was away takes to hear of that, and a
+//! rollback to undo it. No data is moved for either.
+
+use std::error::Error;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use gemel::iscsi::initiator::Command;
+
+use crate::cluster::holds_within;
+use crate::copy::{execute, open};
+use crate::load::Portal;
+use crate::pair;
+
+/// Name on the command line.
+pub const NAME: &str = "unmapped";
+
+const VOLUME_BYTES: u64 = 256 << 30;
+/// Sectors of one UNMAP: the most that volumes take.
+const SECTORS: u32 = 1 << 20;
+const PATIENCE: Duration = Duration::from_secs(900);
+
+/// Prints a line for the resync, and one for the rollback.
+pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
+    let folder = tempfile::tempdir_in(folder)?;
+    let cluster = pair::start_large(folder.path());
+    let portal = pair::volume(&cluster, NAME, VOLUME_BYTES, true);
+    let before = format!("{NAME}@before");
+    cluster.administer("a", &["snapshot", "create", &before]);
+    cluster.stop("b");
+    unmap(&portal)?;
+    cluster.administer("a", &["snapshot", "create", &format!("{NAME}@after")]);
+    cluster.spawn("b");
+    time("a node that was away is in sync", || cluster.volume("a", NAME, "state") == "in-sync")?;
+    cluster.administer("a", &["snapshot", "rollback", &before, "--confirm", NAME, "--force"]);
+    // No snapshot is taken until it has ended.
+    time("a rollback has ended", || cluster.gemel("a", &["snapshot", "create", NAME]).status.success())
+}
+
+fn time(what: &str, is_done: impl FnMut() -> bool) -> Result<(), Box<dyn Error>> {
+    let start = Instant::now();
+    if !holds_within(PATIENCE, is_done) {
+        return Err(format!("waited in vain until {what}").into());
+    }
+    println!("{NAME}: {} GiB were unmapped; {what} after {:.1?}", VOLUME_BYTES >> 30, start.elapsed());
+    Ok(())
+}
+
+fn unmap(portal: &Portal) -> Result<(), Box<dyn Error>> {
+    let mut session = open(portal)?;
+    for address in (0..portal.bytes / 512).step_by(SECTORS as usize) {
+        let head = [0, 22, 0, 16, 0, 0, 0, 0];
+        let list = [head.as_slice(), &address.to_be_bytes(), &SECTORS.to_be_bytes(), &[0; 4]].concat();
+        let command = Command::new(&[0x42, 0, 0, 0, 0, 0, 0, 0, 24, 0]).to_lun(portal.lun);
+        execute(&mut session, command.with_data_out(list.into()))?;
+    }
+    Ok(())
+}
