@@ -50,8 +50,8 @@ fn random_overwrites_cost_no_more_than_they_should() {
 }
 
 /// Where 70 % of *all* that the segments hold is live, which is 84 % of what volumes may fill, and over 90 % with the map on the
-/// disks. Hosts outrun the cleaner there. Some 70 segments have to be free in any pool, so a larger one costs less: `SEGMENTS=9600`
-/// takes 12 GB of memory.
+/// disks. Hosts outrun the cleaner there. Some 70 segments have to be free in any pool, so this small one costs a little more than others.
+/// `SEGMENTS` makes it larger; each is a mebibyte of simulated disks.
 #[test]
 #[ignore = "takes minutes"]
 fn live_data_in_most_of_all_segments_costs_more() {
