@@ -414,7 +414,7 @@ impl Load {
         columns: usize,
         may_go: impl Fn(&VecDeque<Item>) -> bool,
     ) {
-        while let Some(pending) = queue.front_mut() {
+        while let Some(pending) = queue.front_mut().filter(|pending| may_go(&pending.items)) {
             let tracker = pending.tracker.clone();
             let before = self.items.len();
             while let Some(item) = pending.items.front().filter(|_| may_go(&pending.items)) {
@@ -537,5 +537,15 @@ mod tests {
             load.trackers.iter().for_each(|tracker| tracker.part_settled());
             assert_eq!(done.try_recv(), Ok(None), "the others are still to be moved");
         }
+    }
+
+    /// A rebuild sends one, to have the cleaner's head leave its segment.
+    #[test]
+    fn an_empty_append_waits_for_a_batch_of_its_own_head() {
+        let (mut load, (mut moves, _done)) = (Load::default(), waiting(&[]));
+        load.take(&mut moves, 100, 5, lies_alone);
+        assert_eq!((moves.len(), load.trackers.len()), (1, 0));
+        load.take(&mut moves, 100, 5, |_| true);
+        assert_eq!((moves.len(), load.trackers.len()), (0, 1));
     }
 }
