@@ -54,6 +54,9 @@ fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
         }
         Mutant::RestoredGivenUp => Some(healing::what_is_put_back_while_its_segment_is_cleaned_stays as fn()),
         Mutant::RebuildSkipsOpenSegment => Some(healing::what_the_log_is_writing_to_is_rebuilt_too as fn()),
+        Mutant::ScrubNotFlushed => {
+            Some(healing::what_a_scrub_has_repaired_stays_so_when_the_power_fails as fn())
+        }
         Mutant::TableNotRebuilt => Some(healing::tables_of_the_map_are_rebuilt_too as fn()),
         _ => None,
     };
@@ -78,7 +81,6 @@ fn theme_for(mutant: Mutant) -> Theme {
         | Mutant::RebuildFromUnproven
         | Mutant::RebuildForgetsGeneration
         | Mutant::RebuildingCountsAsWhole
-        | Mutant::ScrubNotFlushed
         | Mutant::SpareTwice => Theme::Healing,
         Mutant::ScrubRepairsFromGarbage => Theme::TwoFaults,
         Mutant::ReservationLeaks | Mutant::OverwriteNeedsSpace | Mutant::ReleaseUnderReaders => {
@@ -113,10 +115,9 @@ const OF_TREES: [Mutant; 11] = [
 ];
 
 /// Those that take more seeds than that.
-const SLOW: [Mutant; 10] = [
+const SLOW: [Mutant; 9] = [
     Mutant::OrderTakesAllRoom,
     Mutant::HoleForgottenUnderMemtable,
-    Mutant::ScrubNotFlushed,
     Mutant::RebuildFromUnproven,
     Mutant::AcknowledgeBeforeExclusion,
     Mutant::AcknowledgeOutOfOrder,

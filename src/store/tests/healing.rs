@@ -142,6 +142,22 @@ fn what_is_wrong_on_another_disk_is_repaired_before_a_retired_one_is_let_go() {
 }
 
 #[test]
+pub(crate) fn what_a_scrub_has_repaired_stays_so_when_the_power_fails() {
+    let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+    pool.write(VOLUME, 0..200).unwrap();
+    // Then opening the pool reads nothing of that.
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    pool.wait(Duration::from_secs(1));
+    let is_full = |segment: &Segment| segment.state == SegmentState::Sealed && segment.live_blocks > 0;
+    let (index, _) = pool.store.segments().into_iter().find(|(_, segment)| is_full(segment)).unwrap();
+    pool.media[1].rot(first_row(index));
+    assert!(pool.block_on(pool.store.scrub_segment(index)).unwrap().repaired > 0);
+    pool.media.iter().for_each(|medium| medium.crash_keeping(0));
+    pool.restart();
+    assert_eq!(pool.block_on(pool.store.scrub_segment(index)).unwrap().found, 0);
+}
+
+#[test]
 fn a_pool_whose_disks_give_nothing_for_a_while_is_opened_whole_or_not_at_all() {
     for has_checkpoint in [false, true] {
         let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
