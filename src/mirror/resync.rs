@@ -46,7 +46,7 @@ use crate::base::units::{BLOCK_SIZE, BlockAddress, Version};
 use crate::store::interface::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Reach, SnapshotStore, StoreError,
 };
-use crate::volume::Volume;
+use crate::volume::{HOLE_BLOCKS, Volume};
 
 /// The resync of a volume's replica, for as long as this node is the volume's primary.
 pub struct Resync<S: BlockStore + 'static, V: BlockStore + 'static = Mirror<S>> {
@@ -369,8 +369,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
     ) -> Result<(Range<u64>, News), ResyncError> {
         let (first, stages) = (blocks.start, &plan.stages);
         let up_to = |count: u64| blocks.end.min(first.saturating_add(count));
-        let end =
-            up_to(hole_blocks.min(HOLE_CHUNK_BLOCKS)).min(plan.there.next_from(first).unwrap_or(u64::MAX));
+        let end = up_to(hole_blocks.min(HOLE_BLOCKS)).min(plan.there.next_from(first).unwrap_or(u64::MAX));
         if let Some(holes) = self.holes(first..end, stages).await? {
             return Ok(holes);
         }
@@ -647,8 +646,6 @@ fn push_blocks(address: BlockAddress, pieces: &[bytes::Bytes], writes: &mut Vec<
 
 /// Blocks that are held and copied together, at most: 256 KiB.
 pub const CHUNK_BLOCKS: u64 = 64;
-/// The same of blocks that are unmapped: 256 MiB.
-const HOLE_CHUNK_BLOCKS: u64 = 1 << 16;
 /// Copies on their way, at most; the window bounds their bytes.
 const MOST_COPIES: usize = 256;
 /// The replica is told how far it is every so many blocks of the volume that were passed. With what the

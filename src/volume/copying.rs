@@ -10,6 +10,9 @@ use super::range_lock::{LockMode, RangeGuard};
 use crate::base::units::{BlockAddress, Version};
 use crate::store::interface::{BlockStore, BlockWrite, StoreError};
 
+/// Unmapped blocks that a resync or a rollback holds and writes together, at most: 256 MiB.
+pub const HOLE_BLOCKS: u64 = 1 << 16;
+
 /// Blocks on which nothing is in flight, and nothing begins before this is dropped.
 #[derive(Debug)]
 #[must_use = "dropping it lets writes in again"]

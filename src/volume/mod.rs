@@ -36,7 +36,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 
-pub use self::copying::HeldBlocks;
+pub use self::copying::{HOLE_BLOCKS, HeldBlocks};
 pub use self::gate::Freeze;
 pub use self::group::{InStep, Lead, in_step, lead_group, take_group_snapshot};
 pub use self::history::{HeldSnapshots, SnapshotError};

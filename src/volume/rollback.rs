@@ -30,7 +30,7 @@ use super::history::SnapshotError;
 use super::mutant::{self, Mutant};
 use super::range_lock::LockMode;
 use super::snapshot::{SnapshotKind, SnapshotRecord};
-use super::{Shared, Volume};
+use super::{HOLE_BLOCKS, Shared, Volume};
 use crate::base::units::{BLOCK_SIZE, BlockAddress, Version};
 use crate::store::interface::{BlockWrite, Reach, SnapshotEntry, SnapshotStore, StoreError, rollback_of};
 
@@ -315,8 +315,6 @@ fn statement(record: &SnapshotRecord) -> BlockWrite {
 /// Blocks that are locked and written together.
 const PIECE_BLOCKS: u64 = 64;
 const PIECES_AT_A_TIME: usize = 8;
-/// The same where they are unmapped: 256 MiB.
-const HOLE_BLOCKS: u64 = 1 << 16;
 const RUNS_AT_A_TIME: usize = 64;
 /// Until what failed is tried again: a pool may have space again, or a node its right to serve.
 const PAUSE: Duration = Duration::from_secs(1);

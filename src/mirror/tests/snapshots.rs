@@ -349,6 +349,28 @@ fn what_is_written_in_a_wide_hole_while_it_is_copied_stays() {
 }
 
 #[test]
+fn a_long_write_that_a_wide_copy_has_waited_for_stays() {
+    let pair = Pair::new(1, Requirement::Local);
+    pair.here.remember_all_holes();
+    pair.append_on_both(9, &[block(5, 1), block(7000, 1)]);
+    let volume = pair.volume();
+    pair.run(volume.unmap(0, WIDE)).unwrap();
+    // The resync sees nothing but the hole, and then its lock stands behind the write's.
+    let held = pair.run(volume.hold(1000..1001)).unwrap();
+    let (world, written, there) = (pair.world.clone(), volume.clone(), pair.there.clone());
+    pair.world.spawn(Box::pin(async move { written.write(1000, data(3, 200)).await.unwrap() }));
+    pair.world.spawn(Box::pin(async move {
+        world.sleep(Duration::from_millis(100)).await;
+        let runs = there.allocation(VOLUME, BlockAddress(5), 1, 1).await.unwrap();
+        assert!(runs[0].mapped, "a narrow copy of the first blocks would not have waited");
+        drop(held);
+    }));
+    pair.resync(&volume, kept);
+    pair.assert_equally_mapped();
+    assert_eq!(pair.blocks(&pair.there, 1001)[999..], [0, 3]);
+}
+
+#[test]
 fn a_snapshot_whose_dropping_is_void_is_filled_again() {
     for seed in 0..10 {
         let pair = Pair::new(seed, Requirement::Local);
