@@ -28,20 +28,25 @@ const TOKEN_BYTES: u64 = 256 << 20;
 /// Before each copy.
 const PAUSE: Duration = Duration::from_secs(3);
 
-/// Copies 10 GiB by EXTENDED COPY, and 10 GiB by tokens as Windows does it, in a pool with its map in memory, in a large one, and
-/// on a pair with large ones; each `ROUNDS` times in a new pool. Prints a line for each.
+/// How a host has one volume copied to another one.
+type Method = fn(&Portal, &Portal) -> Result<(), Box<dyn Error>>;
+const METHODS: [(&str, Method); 2] = [("EXTENDED COPY", copy_extended), ("tokens", copy_by_tokens)];
+
+/// Copies 10 GiB by EXTENDED COPY, and by tokens as Windows does it, in a pool with its map in memory, in a large one, and
+/// on a pair with large ones; each `ROUNDS` times in a new pool. Then 10 GiB more, beside which a large pool writes the map of both
+/// to its tables. Prints a line for each.
 pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
     // What is shared counts for each who has it, so the pool has to have the room; nothing is written there.
     for (pool, hole_bytes) in [("30 GiB", (COPIES + 1) * SOURCE_BYTES), ("16 TiB", gemeld::LARGE_DISK_BYTES)]
     {
         let before = gemeld::before().map(|program| (gemeld::BEFORE, Some(program)));
         for (name, program) in [("gemeld", None)].into_iter().chain(before) {
-            in_rounds(folder, &format!("{name}, in a pool of {pool}"), |folder| {
+            in_rounds(folder, &format!("{name}, in a pool of {pool}"), |folder, method| {
                 let (program, disk_bytes, cpu) = (program.clone(), SOURCE_BYTES, Some(TARGET_CPU));
                 let settings =
                     NodeSettings { program, disk_bytes, hole_bytes, cpu, ..NodeSettings::default() };
                 let node = Node::start(folder, settings);
-                copy_among(|name, bytes| Portal {
+                copy_twice(method, |name, bytes| Portal {
                     address: node.portals[0],
                     target_name: node.create_volume(name, &format!("{}M", bytes >> 20)),
                     lun: 0,
@@ -51,9 +56,9 @@ pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
             })?;
         }
     }
-    in_rounds(folder, "a pair, in pools of 16 TiB; both nodes are counted", |folder| {
+    in_rounds(folder, "a pair, in pools of 16 TiB; both nodes are counted", |folder, method| {
         let cluster = pair::start_large(folder);
-        copy_among(|name, bytes| pair::volume(&cluster, name, bytes, true))
+        copy_twice(method, |name, bytes| pair::volume(&cluster, name, bytes, true))
     })
 }
 
@@ -63,41 +68,41 @@ struct Took {
     usage: Usage,
 }
 
-/// Has `measure` copy in both ways, in a new folder each time, and prints the medians.
+/// Has `measure` copy by each method, in a new folder each time, and prints the medians.
 fn in_rounds(
     folder: &Path,
     title: &str,
-    measure: impl Fn(&Path) -> Result<[Took; 2], Box<dyn Error>>,
+    measure: impl Fn(&Path, Method) -> Result<[Took; 2], Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {
     println!("{NAME}: {title}");
-    let round = |_| measure(tempfile::tempdir_in(folder)?.path());
-    let rounds = (0..setting("ROUNDS", 3)).map(round).collect::<Result<Vec<_>, _>>()?;
-    for (index, how) in ["EXTENDED COPY", "tokens"].into_iter().enumerate() {
-        let all = |of: fn(&Took) -> f64| rounds.iter().map(move |round| of(&round[index]));
-        let seconds = || all(|took| took.elapsed.as_secs_f64());
-        println!(
-            "{NAME}: {} GiB by {how} in {:.2} s (at most {:.2}), {:.2} s of CPU, {:.1} MiB written, {:.1} MiB read",
-            (COPIES * SOURCE_BYTES) >> 30,
-            median(seconds()),
-            seconds().fold(0.0, f64::max),
-            median(all(|took| took.usage.cpu_ns as f64)) / 1e9,
-            median(all(|took| took.usage.disk_write_bytes as f64)) / f64::from(1 << 20),
-            median(all(|took| took.usage.disk_read_bytes as f64)) / f64::from(1 << 20),
-        );
+    for (how, method) in METHODS {
+        let round = |_| measure(tempfile::tempdir_in(folder)?.path(), method);
+        let rounds = (0..setting("ROUNDS", 3)).map(round).collect::<Result<Vec<_>, _>>()?;
+        for (index, which) in ["", " more"].into_iter().enumerate() {
+            let all = |of: fn(&Took) -> f64| rounds.iter().map(move |round| of(&round[index]));
+            let seconds = || all(|took| took.elapsed.as_secs_f64());
+            println!(
+                "{NAME}: {} GiB{which} by {how} in {:.2} s (at most {:.2}), {:.2} s of CPU, {:.1} MiB written, {:.1} MiB read",
+                (COPIES * SOURCE_BYTES) >> 30,
+                median(seconds()),
+                seconds().fold(0.0, f64::max),
+                median(all(|took| took.usage.cpu_ns as f64)) / 1e9,
+                median(all(|took| took.usage.disk_write_bytes as f64)) / f64::from(1 << 20),
+                median(all(|took| took.usage.disk_read_bytes as f64)) / f64::from(1 << 20),
+            );
+        }
     }
     Ok(())
 }
 
 /// Copies among volumes that `create` makes of a name and bytes.
-fn copy_among(create: impl Fn(&str, u64) -> Portal) -> Result<[Took; 2], Box<dyn Error>> {
+fn copy_twice(method: Method, create: impl Fn(&str, u64) -> Portal) -> Result<[Took; 2], Box<dyn Error>> {
     // Each has its own: what very many ranges share is copied.
     let sources = ["source", "other-source"].map(|name| create(name, SOURCE_BYTES));
-    let [extended, tokens] = ["extended", "tokens"].map(|name| create(name, COPIES * SOURCE_BYTES));
+    let targets = ["target", "other-target"].map(|name| create(name, COPIES * SOURCE_BYTES));
     sources.iter().try_for_each(load::fill)?;
-    Ok([
-        time(&sources[0], || copy_extended(&sources[0], &extended))?,
-        time(&sources[1], || copy_by_tokens(&sources[1], &tokens))?,
-    ])
+    let copy = |index: usize| time(&sources[index], || method(&sources[index], &targets[index]));
+    Ok([copy(0)?, copy(1)?])
 }
 
 fn time(source: &Portal, copy: impl FnOnce() -> Result<(), Box<dyn Error>>) -> Result<Took, Box<dyn Error>> {

@@ -108,6 +108,9 @@ fn open(portal: &Portal, number: usize) -> Result<Session, Box<dyn Error>> {
     Err("the target refuses to read its first block".into())
 }
 
+/// The unit attention of a pair that has lost a node or got it back, as when the machine's disk does nothing for a second.
+const ACCESS_STATE_CHANGED: (u8, u8, u8) = (6, 0x2a, 6);
+
 /// Keeps the sessions busy for `duration`; returns how many operations ended.
 fn drive(
     portal: &Portal,
@@ -127,12 +130,19 @@ fn drive(
         for (session, load) in sessions.iter_mut().zip(loads.iter_mut()) {
             while let Some(event) = session.connection.poll_event() {
                 let Event::Completed { tag, outcome } = event else { continue };
-                if !outcome.is_good() {
+                if outcome.is_good() {
+                    let started = load.started[tag.0 as usize];
+                    latency_ns.record(now.duration_since(started).as_nanos() as u64)?;
+                    operations += 1;
+                } else if outcome.sense_codes() == Some(ACCESS_STATE_CHANGED) {
+                    // As a host does, the load goes on.
+                    println!(
+                        "disturbed: the pair has changed who has {}; did the disk stall?",
+                        portal.target_name
+                    );
+                } else {
                     return Err(format!("a command of the load ended in {outcome:?}").into());
                 }
-                let started = load.started[tag.0 as usize];
-                latency_ns.record(now.duration_since(started).as_nanos() as u64)?;
-                operations += 1;
                 load.submit(session, portal.lun, now);
             }
         }

@@ -23,6 +23,9 @@ pub const LOCAL: &str = "pair-local";
 /// Bytes of each volume: node a has both, and the disk is to hold them three times over with parity and room to clean.
 const VOLUME_BYTES: u64 = 512 << 20;
 
+/// The default, on both: tests give node b next to none.
+const MAP_MEMORY: &str = "map_memory = \"512M\"";
+
 const CPUS: [(&str, usize); 3] = [("a", TARGET_CPU), ("b", LOAD_CPU), ("w", LOAD_CPU)];
 
 struct Volume {
@@ -43,7 +46,7 @@ pub fn start(folder: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<Box<dyn
         disk_bytes: 2 * VOLUME_BYTES * 2 / 3 / (1 << 20) * (1 << 20),
         allocation: Allocation::Preallocated,
         // In memory on both: in a pool as small as this tables would take the room of a volume.
-        pool: "map_memory = \"512M\"".to_owned(),
+        pool: MAP_MEMORY.to_owned(),
         cpus: CPUS.into(),
         ..ClusterSettings::default()
     };
@@ -63,6 +66,7 @@ pub fn start_large(folder: &Path) -> Cluster {
         disk_bytes: 1 << 30,
         hole_bytes: LARGE_DISK_BYTES,
         allocation: Allocation::Preallocated,
+        pool: MAP_MEMORY.to_owned(),
         cpus: CPUS.into(),
         ..ClusterSettings::default()
     };

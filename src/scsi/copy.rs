@@ -6,11 +6,13 @@
 //! destination each copy is a task of that unit's own set, so that whoever changes reservations or
 //! resets the unit there waits for it (I16, I17).
 
+use std::cell::Cell;
+use std::future::ready;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use futures::lock::Mutex;
+use futures::{FutureExt, StreamExt, stream};
 
 use super::cdb::Cdb;
 use super::command::{Failure, Outcome, Reply, joined, total_length};
@@ -85,7 +87,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         loop {
             let mut copies: Vec<SegmentCopy<D>> = Vec::new();
             let is_free = |copies: &[SegmentCopy<D>], copy: &SegmentCopy<D>| {
-                copies.len() < SEGMENTS_AT_A_TIME && !copies.iter().any(|other| copy.needs_order(other))
+                !copies.iter().any(|other| copy.needs_order(other))
             };
             while let Some(Ok(copy)) =
                 plans.next_if(|plan| plan.as_ref().is_ok_and(|copy| is_free(&copies, copy)))
@@ -102,10 +104,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 let entered = together.enter(unit).await;
                 entered.map_err(|refused| as_refusal(refused, result.is_blank()))?;
             }
-            let copying = copies
-                .iter()
-                .map(|copy| together.copy((&*copy.source, copy.from), (&*copy.destination, copy.to)));
-            for (copy, outcome) in copies.iter().zip(join_all(copying).await) {
+            let pieces =
+                copies.iter().map(|copy| [(&*copy.source, copy.from), (&*copy.destination, copy.to)]);
+            for (copy, outcome) in copies.iter().zip(together.copy_all(pieces.collect()).await) {
                 result.segment_done(if outcome.is_ok() { copy.bytes } else { 0 });
                 outcome.map_err(as_copy_failure)?;
             }
@@ -190,6 +191,10 @@ impl<D: BlockDevice + 'static> SegmentCopy<D> {
     }
 }
 
+/// Blocks of one unit, and where they are copied to, in another one or the same: as many bytes, and at most what can be shared at
+/// a time. Both units have been entered.
+pub(super) type Piece<'a, D> = [(&'a LogicalUnit<D>, Extent); 2];
+
 /// Copies that go on together for one command, with a task on each unit that they reach: so whoever changes something there stops
 /// them and waits for them.
 pub(super) struct Copying<'a, D> {
@@ -231,13 +236,28 @@ impl<'a, D: BlockDevice + 'static> Copying<'a, D> {
         self.tasks.iter().any(|(_, task)| task.is_stopped())
     }
 
-    /// Copies blocks of one unit to another, or to other blocks of its own: as many bytes, and at most what can be shared at a
-    /// time. Both have been entered.
-    pub(super) async fn copy(
-        &self,
-        (source, from): (&LogicalUnit<D>, Extent),
-        (destination, to): (&LogicalUnit<D>, Extent),
-    ) -> Result<(), Failure> {
+    /// Copies pieces of which none needs another one first, and tells what became of them, in their order. None is begun once
+    /// one has failed, and those that were are waited for.
+    pub(super) async fn copy_all(&self, pieces: Vec<Piece<'_, D>>) -> Vec<Result<(), Failure>> {
+        let has_failed = Cell::new(false);
+        // Each is sent to the other node before the next one is looked up: else the two would take turns.
+        let in_turn = |(index, piece)| async move {
+            if index > 0 {
+                self.unit.services().runtime.give_way().await;
+            }
+            piece
+        };
+        let note = |outcome: &Result<(), Failure>| has_failed.set(has_failed.get() || outcome.is_err());
+        stream::iter(pieces.into_iter().enumerate())
+            .then(in_turn)
+            .take_while(|_| ready(!has_failed.get()))
+            .map(|piece| self.copy(piece).inspect(note))
+            .buffered(PIECES_AT_A_TIME)
+            .collect()
+            .await
+    }
+
+    async fn copy(&self, [(source, from), (destination, to)]: Piece<'_, D>) -> Result<(), Failure> {
         let (context, initiator) = (self.context, self.initiator);
         let (from_bytes, to_bytes) = (u64::from(source.block_bytes()), u64::from(destination.block_bytes()));
         let bytes = from.count * from_bytes;
@@ -280,7 +300,7 @@ impl<'a, D: BlockDevice + 'static> Copying<'a, D> {
 
 /// There was no place for a copy. Where nothing has been copied yet the host sends the whole command again; later it can't, as
 /// segments may need what others have written.
-pub(super) fn as_refusal(refused: Failure, is_blank: bool) -> Failure {
+fn as_refusal(refused: Failure, is_blank: bool) -> Failure {
     match refused {
         Failure::Status(_) if !is_blank => Sense::new(SenseKey::CopyAborted, AdditionalSense::NONE).into(),
         refused => refused,
@@ -314,8 +334,8 @@ fn unreachable_target() -> Failure {
     Sense::new(SenseKey::CopyAborted, AdditionalSense::COPY_TARGET_NOT_REACHABLE).into()
 }
 
-/// Segments that are copied side by side, so that they wait for the disks together.
-pub(super) const SEGMENTS_AT_A_TIME: usize = 8;
+/// Pieces that are on their way side by side, so that they wait for the disks and the other node together.
+const PIECES_AT_A_TIME: usize = 16;
 
 /// The nexus that copies have as tasks: no initiator's.
 pub(super) const COPY_MANAGER: NexusId = NexusId(u64::MAX);
@@ -435,6 +455,19 @@ mod tests {
         assert_eq!(sense_of(&copy(&bench, 1, &targets, &[(0, 1, 16, 0, 5)])), (0xa, 0x0d02));
         run(other.unit.reset(None).wait());
         assert_eq!(copy(&bench, 1, &targets, &[(0, 1, 16, 0, 5)]).status, Status::Good);
+    }
+
+    #[test]
+    fn segments_far_behind_one_that_fails_are_not_copied() {
+        let bench = Bench::new();
+        bench.send_data(&[0x0a, 0, 0, 0, 1, 0], &[3; 512]);
+        let mut segments: Vec<_> = (0..64).map(|at| (0, 0, 1, 0, 100 + at)).collect();
+        segments[20].4 = 1 << 40;
+        assert_eq!(sense_of(&copy(&bench, 1, &[own(&bench)], &segments)), (0xa, 0x0000));
+        assert!(good(&bench.send(&[0x08, 0, 0, 100, 20, 0])) == [3; 20 * 512]);
+        assert!(good(&bench.send(&[0x08, 0, 0, 140, 24, 0])) == [0; 24 * 512]);
+        let status = good(&bench.send(&[0x84, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 0, 0]));
+        assert_eq!(status[4..7], [2, 0, 21], "completed with errors, in that segment");
     }
 
     /// A parameter list that copies so many pieces of eight blocks to the second half of the unit.

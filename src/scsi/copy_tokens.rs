@@ -12,11 +12,10 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 
 use super::cdb::Cdb;
 use super::command::{Failure, Outcome, Reply, joined, total_length};
-use super::copy::{Copying, SEGMENTS_AT_A_TIME, as_copy_failure, as_refusal, sense_of};
+use super::copy::{Copying, as_copy_failure, sense_of};
 use super::copy_results::Results;
 use super::execution::Context;
 use super::identity::{InitiatorPort, NexusId};
@@ -150,17 +149,15 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let source_bytes = u64::from(source.block_bytes());
         let offset = request.offset.checked_mul(block_bytes).ok_or(Sense::invalid_parameter(8))?;
         let steps = steps(&extents, source_bytes, offset, &request.extents, block_bytes)?;
+        let mut copying = Copying::new(context, self, initiator);
+        for unit in [&*source, self] {
+            copying.enter(unit).await?;
+        }
         // None needs another one first: what writes a block of the token makes it void.
-        for (turn, together) in steps.chunks(SEGMENTS_AT_A_TIME).enumerate() {
-            let mut copying = Copying::new(context, self, initiator);
-            for unit in [&*source, self] {
-                copying.enter(unit).await.map_err(|refused| as_refusal(refused, turn == 0))?;
-            }
-            let copies = together.iter().map(|(from, to)| copying.copy((&source, *from), (self, *to)));
-            join_all(copies).await.into_iter().collect::<Result<(), _>>().map_err(as_copy_failure)?;
-            if watch.has_changed() {
-                return Err(Sense::illegal(AdditionalSense::TOKEN_REVOKED).into());
-            }
+        let pieces = steps.into_iter().map(|(from, to)| [(&*source, from), (self, to)]).collect();
+        copying.copy_all(pieces).await.into_iter().collect::<Result<(), _>>().map_err(as_copy_failure)?;
+        if watch.has_changed() {
+            return Err(Sense::illegal(AdditionalSense::TOKEN_REVOKED).into());
         }
         if request.deletes_token {
             source.tokens().held.borrow_mut().retain(|token| token.bytes != request.token);

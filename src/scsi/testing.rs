@@ -20,7 +20,7 @@ use super::logical_unit::{LogicalUnit, Services};
 use super::reservation::{PersistedReservations, ReservationStore, Volatile};
 use super::space::{PoolSpace, Space};
 use super::task_set::TaskAttribute;
-use crate::base::runtime::{Instant, LocalBoxFuture, Runtime};
+use crate::base::runtime::{Instant, LocalBoxFuture, Runtime, yield_now};
 use crate::store::space::{Room, Rooms};
 use crate::volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 use crate::volume::watch::{Watch, Watches};
@@ -64,7 +64,10 @@ impl MemoryDevice {
     async fn enter(&self) -> Result<(), DeviceError> {
         let (held, waiting) = (&self.shared.held, &self.shared.waiting);
         waiting.set(waiting.get() + 1);
-        std::future::poll_fn(|_| if held.get() { Poll::Pending } else { Poll::Ready(()) }).await;
+        // It wakes itself: the pieces of a copy are polled only when they were woken.
+        while held.get() {
+            yield_now().await;
+        }
         waiting.set(waiting.get() - 1);
         self.shared.failure.borrow().clone().map_or(Ok(()), Err)
     }
