@@ -8,7 +8,7 @@
 use super::{TREE_SEEDS, Theme, run_theme};
 use crate::base::mutant::{Mutant, with};
 use crate::sim::mutant_search::{self as search, Found};
-use crate::store::map::lsm::tests::histories;
+use crate::store::map::lsm::tests::{histories, runs};
 use crate::store::tests::{healing, space, versions};
 
 #[test]
@@ -26,7 +26,6 @@ fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
             Ok(())
         }
         Mutant::SpaceKnownUnderHole
-        | Mutant::HoleForgottenUnderMemtable
         | Mutant::JoinedRowsNotParted
         | Mutant::ExtentBetweenRows
         | Mutant::ExtentsCountedInCheckpoint => {
@@ -56,6 +55,9 @@ fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
         Mutant::RebuildSkipsOpenSegment => Some(healing::what_the_log_is_writing_to_is_rebuilt_too as fn()),
         Mutant::ScrubNotFlushed => {
             Some(healing::what_a_scrub_has_repaired_stays_so_when_the_power_fails as fn())
+        }
+        Mutant::HoleForgottenUnderMemtable => {
+            Some(runs::a_hole_stays_while_a_memtable_has_something_older_under_it as fn())
         }
         Mutant::TableNotRebuilt => Some(healing::tables_of_the_map_are_rebuilt_too as fn()),
         _ => None,
@@ -115,9 +117,8 @@ const OF_TREES: [Mutant; 11] = [
 ];
 
 /// Those that take more seeds than that.
-const SLOW: [Mutant; 9] = [
+const SLOW: [Mutant; 8] = [
     Mutant::OrderTakesAllRoom,
-    Mutant::HoleForgottenUnderMemtable,
     Mutant::RebuildFromUnproven,
     Mutant::AcknowledgeBeforeExclusion,
     Mutant::AcknowledgeOutOfOrder,

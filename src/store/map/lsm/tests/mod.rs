@@ -2,7 +2,7 @@
 
 mod amplification;
 pub(crate) mod histories;
-mod runs;
+pub(crate) mod runs;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -130,3 +130,19 @@ fn a_merge_that_forgets_holes_ends_though_old_versions_come_all_the_time() {
         assert_eq!((tree.has_merges(), tree.usage().rows), (false, rows), "moves: {is_move}");
     }
 }
+
+#[test]
+pub(crate) fn a_hole_stays_while_a_memtable_has_something_older_under_it() {
+    let (executor, mut tree) = (Executor::new(1), tree());
+    punch(&mut tree, 100..200, 5);
+    write(&mut tree, 7, 9, &[]);
+    tree.freeze();
+    executor.block_on(tree.flush()).unwrap().unwrap();
+    write(&mut tree, 150, 3, &[]);
+    assert!(tree.begin_full_merge());
+    executor.block_on(tree.merge(|_, _| true)).unwrap().unwrap();
+    assert!(!tree.has_merges());
+    let looking = tree.run_from(&Lineage::newest(VOLUME), BlockAddress(150));
+    let (_, is_mapped) = executor.block_on(looking).unwrap().unwrap();
+    assert!(!is_mapped, "what was unmapped has come back");
+}
