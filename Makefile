@@ -6,31 +6,41 @@ SEEDS ?= 2000
 FAILOVERS ?= 300
 CLONES ?= 2000
 
-.PHONY: demo test verify conformance model sim mutants fuzz bench bench-map failovers clones soak upgrade deb try-deb
+# `--workspace` selects the features that `make test` builds with, so that nothing is compiled twice.
+SYSTEM_TEST = cargo test --locked --workspace --test system --
+
+.PHONY: demo test test-full verify system conformance model sim mutants fuzz bench bench-map failovers clones soak upgrade deb try-deb
 
 # A whole cluster on this machine, two nodes and a witness, until Ctrl-C.
 demo:
 	scripts/prerequisites.sh demo
 	cargo build --locked --profile demo --bins
-	cargo run --locked --profile demo --bin gemel -- demo $(ARGS)
+	cargo run --quiet --locked --profile demo --bin gemel -- demo $(ARGS)
 
-# Everything that CI checks, after installing the system packages that are missing.
+# What CI checks, after installing the packages and tools that are missing. Ends with the time of each step.
 test:
-	scripts/prerequisites.sh test
-	$(MAKE) --no-print-directory verify
+	@scripts/verify.sh --install
 
-# What CI checks. Writes nothing outside target/.
+# The deep checks that `make test` leaves out. STEPS="sim mutants" picks some (scripts/test-full.sh).
+test-full:
+	@scripts/test-full.sh
+
+# `make test` without installing anything. Writes nothing outside target/.
 verify:
-	scripts/verify.sh
+	@scripts/verify.sh
+
+# The tests on real processes (tests/system) whose names contain one of the words in ONLY.
+system:
+	@. scripts/steps.sh && step system cargo nextest run --locked --workspace --test system --no-fail-fast $(ONLY)
 
 # The whole of libiscsi's iscsi-test-cu with both sector sizes; ends with a table.
 conformance:
 	scripts/prerequisites.sh test
-	cargo test --test conformance -- --nocapture
+	$(SYSTEM_TEST) conformance::every_test --ignored --nocapture
 
 # The mirror and quorum protocol in every state of its large scopes, and what each broken rule would do.
 model:
-	cargo test --release --test protocol_model -- --ignored --nocapture --test-threads 1
+	cargo test --locked -p gemel-protocol-model -- large_scopes does_harm --ignored --nocapture --test-threads 1
 
 # The simulator: random runs of the store, and of the whole cluster, with crashes and faults. SEED=n replays one seed,
 # WORLD=store or WORLD=cluster takes one of the two. Ends in the summary.
@@ -38,9 +48,10 @@ sim:
 	SEEDS=$(SEEDS) scripts/sim.sh
 
 # Every seeded bug, and the seed that finds it. SEEDS is the most that are tried for each; MUTANT=Name takes one.
+mutants: SEEDS = 5000
 mutants:
-	SEEDS=$(SEEDS) cargo test --lib -- every_mutant_is_found every_seeded_bug_is_found --nocapture --test-threads 1
-	cargo test --test protocol_model every_broken_rule_is_caught -- --nocapture
+	SEEDS=$(SEEDS) cargo test --locked --workspace --lib --no-fail-fast -- --include-ignored --nocapture --test-threads 1 \
+		every_mutant_is_found every_seeded_bug_is_found every_broken_rule_is_caught
 
 # Each fuzz target for SECONDS, with the nightly toolchain and cargo-fuzz. What it finds goes to fuzz/found, beside the
 # corpus that the tests replay.
@@ -58,7 +69,7 @@ bench:
 	scripts/prerequisites.sh bench
 	MINUTES=$(if $(FULL),$(MINUTES),1) cargo bench --features memory-pool --bench e2e -- $(CASES)
 ifeq ($(CASES),)
-	cargo test --locked --test store_sim_amplification -- --nocapture --include-ignored --test-threads 1
+	cargo test --locked -p gemel-store-sim amplification -- --nocapture --include-ignored --test-threads 1
 	cargo bench --features memory-pool --bench parts -- LZ4
 	for part in 64 $(if $(FULL),16 8); do cargo bench --features memory-pool --bench map -- $$part || exit 1; done
 endif
@@ -71,18 +82,18 @@ bench-map:
 
 # A mirrored volume under load while one node after the other is killed; prints how long the host waited.
 failovers:
-	FAILOVERS=$(FAILOVERS) cargo test --test failover killing_either_node -- --nocapture
+	FAILOVERS=$(FAILOVERS) $(SYSTEM_TEST) failover::killing_either_node --nocapture
 
 # So many clones on a pair, each a mirrored volume, while nodes are killed and stopped; prints how long hosts waited.
 clones:
-	CLONES=$(CLONES) cargo test --test pair_many_volumes -- --nocapture
+	CLONES=$(CLONES) $(SYSTEM_TEST) pair_many_volumes:: --nocapture
 
 # Verified load for MINUTES each: on a pair whose members are killed, paused, stopped and given new disks, and on a
 # single node that is killed at any moment. Then on one with a disk that is slow until it is retired.
 soak:
-	SOAK_MINUTES=$(MINUTES) cargo test --test pair_soak -- --nocapture
-	SOAK_MINUTES=$(MINUTES) cargo test --test real_initiators -- --nocapture nothing_acknowledged_is_lost_by_sigkill
-	cargo test --test disk_healing -- --ignored --nocapture
+	SOAK_MINUTES=$(MINUTES) $(SYSTEM_TEST) pair_soak:: --nocapture
+	SOAK_MINUTES=$(MINUTES) $(SYSTEM_TEST) real_initiators::nothing_acknowledged_is_lost_by_sigkill --nocapture
+	$(SYSTEM_TEST) disk_healing:: --ignored --nocapture
 
 # An upgrade under load from the programs of the last release, or of the revision PREVIOUS, which are built first, to those of this tree.
 upgrade:

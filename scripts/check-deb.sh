@@ -3,6 +3,8 @@
 # root), and checks what they promise: deploy/debian/README.md.
 set -eu
 cd "$(dirname "$0")/.."
+# shellcheck source=scripts/skip.sh
+. scripts/skip.sh
 
 if [ "${1:-}" != inside ]; then
     ls target/deb/*.deb >/dev/null
@@ -11,8 +13,7 @@ if [ "${1:-}" != inside ]; then
         mount -t overlay overlay -o lowerdir=/,upperdir=up,workdir=work all'
     mkdir -p target/deb-check
     if ! unshare -m sh -c "$needed" "$PWD/target/deb-check" 2>/dev/null; then
-        echo "check-deb: skipped: a copy of this system needs root, and overlays over its files"
-        exit 0
+        skip "a copy of this system needs root, and overlays over its files"
     fi
     exec unshare -m "$0" inside
 fi

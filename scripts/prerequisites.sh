@@ -1,11 +1,29 @@
 #!/bin/sh
 # Installs the Debian packages that a make target needs and that are missing, and says so first.
-# Usage: prerequisites.sh demo|test|bench|deb
+# Usage: prerequisites.sh demo|test|bench|deb|deny
 #
 # Installed packages are never replaced by other versions: where the installed qemu-utils has no
 # matching iSCSI module in the distribution, both are unpacked below target/tools/ and used from there.
 set -eu
 cd "$(dirname "$0")/.."
+
+# cargo_tool NAME: a cargo subcommand, into target/tools/bin. From conda-forge where micromamba is installed, else built from source.
+cargo_tool() {
+    PATH="$PWD/target/tools/bin:$PATH" command -v "$1" >/dev/null 2>&1 && return
+    echo "prerequisites: installing $1 into target/tools/bin"
+    if command -v micromamba >/dev/null 2>&1 &&
+        micromamba create --quiet --yes --prefix "$PWD/target/tools/$1" --channel conda-forge "$1"; then
+        mkdir -p target/tools/bin
+        ln -sf "../$1/bin/$1" target/tools/bin/
+    else
+        cargo install --locked --root target/tools "$1"
+    fi
+}
+
+if [ "$1" = deny ]; then
+    cargo_tool cargo-deny
+    exit
+fi
 
 missing=""
 need() { # need COMMAND PACKAGE
@@ -37,6 +55,10 @@ elif [ "$1" != demo ]; then
     need lsattr e2fsprogs
     need kmod kmod
     need cpio cpio
+    # What checks the udev rules, the units and the console's certificate.
+    need udevadm udev
+    need systemd-analyze systemd
+    need openssl openssl
     # A browser for the console.
     need chromium chromium
     need chromedriver chromium-driver
@@ -76,6 +98,8 @@ if [ -n "$missing" ]; then
 fi
 
 case "$1" in demo | deb) exit 0 ;; esac
+
+[ "$1" != test ] || cargo_tool cargo-nextest
 
 # Prometheus and its checker, promtool: the programs alone, as the package's service is not wanted.
 if [ "$1" = test ] && [ ! -x target/tools/prometheus/usr/bin/prometheus ] &&

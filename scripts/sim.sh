@@ -13,8 +13,8 @@ failed=0
 for world in ${WORLD:-store cluster}; do
     log="$logs/sim-$world.log"
     case $world in
-        store) set -- --test store_sim random ;;
-        cluster) set -- --lib random_lives_of_the_cluster ;;
+        store) set -- -p gemel-store-sim --test store random ;;
+        cluster) set -- -p gemel-cluster-sim random_lives_of_the_cluster ;;
         *) echo "there is no world called $world" >&2 && exit 2 ;;
     esac
     { cargo test --locked "$@" -- --nocapture 2>&1 || echo "the run failed"; } | tee "$log"

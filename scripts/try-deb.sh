@@ -5,6 +5,8 @@
 # sees; nothing of them is left. Takes root and a minute, the first time two more.
 set -eu
 cd "$(dirname "$0")/.."
+# shellcheck source=scripts/skip.sh
+. scripts/skip.sh
 base=target/tools/clean-root.tar
 place=$PWD/target/deb-try
 
@@ -19,8 +21,7 @@ if [ "${1:-}" != inside ]; then
         mount -t overlay overlay -o lowerdir=low,upperdir=up,workdir=work all &&
         ip link add lan type bridge && ip link add one type veth peer name other'
     if [ -z "$top" ] || ! unshare -mpfnC sh -c "$needed" "$place" 2>/dev/null || ! mkdir "$cgroups" 2>/dev/null; then
-        echo "try-deb: skipped: machines of their own need root, namespaces, overlays and control groups"
-        exit 0
+        skip "machines of their own need root, namespaces, overlays and control groups"
     fi
     # What runs in the machines ends with the first process of their namespace; then their groups can go.
     clean() {
@@ -39,8 +40,7 @@ if [ "${1:-}" != inside ]; then
         # shellcheck disable=SC2086 # a list of files
         if ! timeout --foreground 900 mmdebstrap --quiet --variant=apt --include=systemd --format=tar \
             "$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)" "$base.new" $sources; then
-            echo "try-deb: skipped: Debian's packages for a clean root can't be had, see above"
-            exit 0
+            skip "Debian's packages for a clean root can't be had, see above"
         fi
         mv "$base.new" "$base"
     fi

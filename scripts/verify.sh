@@ -1,33 +1,40 @@
 #!/bin/sh
-# Checks everything that CI checks; writes nothing outside target/. The first failure ends it.
+# The checks of `make test`. Writes nothing outside target/.
+# With --install it first installs what the tests need.
 set -eu
 cd "$(dirname "$0")/.."
+if [ "${1:-}" = --install ]; then
+    installing=$(date +%s)
+    scripts/prerequisites.sh test
+fi
+# shellcheck source=scripts/steps.sh
+. scripts/steps.sh
+if [ -n "${installing:-}" ]; then
+    began=$installing
+    note prerequisites "$installing" ok
+fi
 
-step() {
-    echo "== $*"
-    "$@"
+# Each commit tries simulator seeds of its own, and the same ones on every run. They stay below the seeds' flag bits.
+commit=$(git rev-parse HEAD 2>/dev/null || echo 0)
+SEED_OFFSET=${SEED_OFFSET:-$((0x$(echo "$commit" | cut -c 1-7)))}
+export SEED_OFFSET
+echo "simulator seeds: SEED_OFFSET=$SEED_OFFSET"
+
+binaries=target/tmp/test-binaries.json
+build_tests() {
+    cargo nextest list --locked --workspace --list-type binaries-only --message-format json >"$binaries"
+}
+# From the list, without cargo: that would wait for clippy's lock on target/.
+run_tests() {
+    cargo nextest run --binaries-metadata "$binaries" --no-fail-fast
+}
+idle() {
+    if chrt --idle 0 true 2>/dev/null; then chrt --idle 0 "$@"; else nice -n 19 "$@"; fi
 }
 
-step cargo fmt --check
-step cargo clippy --locked --all-targets --all-features -- -D warnings
-RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" step cargo doc --locked --no-deps --document-private-items
-
-if cargo deny --version >/dev/null 2>&1; then
-    step cargo deny --log-level error check licenses bans sources
-else
-    echo "== cargo deny: not installed, skipped (cargo install cargo-deny)"
-fi
-
-# The real initiators of the tests: an unpacked qemu (see prerequisites.sh) goes before the system's.
-if [ -x target/tools/qemu/usr/bin/qemu-img ]; then
-    PATH="$PWD/target/tools/qemu/usr/bin:$PATH"
-    QEMU_MODULE_DIR=$(echo "$PWD"/target/tools/qemu/usr/lib/*/qemu)
-    export PATH QEMU_MODULE_DIR
-fi
-
-if cargo nextest --version >/dev/null 2>&1; then
-    step cargo nextest run --locked --no-fail-fast
-    step cargo test --locked --doc
-else
-    step cargo test --locked --no-fail-fast
-fi
+step format cargo fmt --all --check
+step build build_tests
+# The tests wait more than they compute, so clippy runs beside them on the processor time that they leave.
+step clippy idle cargo clippy --quiet --locked --workspace --all-targets --all-features -- -D warnings &
+step tests run_tests || true
+wait

@@ -1,28 +1,22 @@
 //! gemel: two ordinary servers as one iSCSI storage array that survives the loss of either room.
 //!
-//! Modules are layers; a lower one never names a higher one (`tests/layering.rs` holds that):
-//! `daemon`, `witness`, `cli` over `rpc` and `peer` (the edges: sockets, clocks, threads) over `iscsi`, `scsi`,
-//! `mirror`, `cluster` (protocols without input or output) over `volume` over `store` over `array`
-//! over `disk` over `base`. `sim` is the simulated world that tests run the same code in.
+//! The code is in the crates under `crates/`, one for each layer (ARCHITECTURE.md). This library re-exports them under
+//! stable paths. The three programs do not use it: each links only the crates that it needs.
 
-/// As in `gemeld`: the simulator's worlds ask for memory all the time.
-#[cfg(test)]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+mod compat;
 
-pub mod array;
-pub mod base;
-pub mod cli;
-pub mod cluster;
-pub mod daemon;
-pub mod disk;
-pub mod iscsi;
-pub mod mirror;
-pub mod pair;
-pub mod peer;
-pub mod rpc;
-pub mod scsi;
-pub mod sim;
-pub mod store;
-pub mod volume;
-pub mod witness;
+pub use compat::{base, cli, daemon, peer, sim, store};
+pub use gemel_array as array;
+pub use gemel_cluster as cluster;
+pub use gemel_disk as disk;
+pub use gemel_iscsi as iscsi;
+pub use gemel_mirror as mirror;
+pub use gemel_pair as pair;
+pub use gemel_rpc as rpc;
+pub use gemel_scsi as scsi;
+pub use gemel_volume as volume;
+pub use gemel_witness as witness;
+
+// Cargo builds this library with every program and benchmark of the package, from the same features.
+#[cfg(not(debug_assertions))]
+const _: () = assert!(!gemel_base::mutant::ENABLED, "an optimized build must not contain seeded bugs");

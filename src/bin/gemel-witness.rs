@@ -1,5 +1,5 @@
 //! The `gemel-witness` binary.
 
 fn main() -> std::process::ExitCode {
-    gemel::witness::run()
+    gemel_witness::run()
 }

@@ -1,5 +1,5 @@
 //! The `gemel` binary: the command line.
 
 fn main() -> std::process::ExitCode {
-    gemel::cli::run()
+    gemel_setup::run_command_line()
 }

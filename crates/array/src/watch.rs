@@ -1,0 +1,159 @@
+//! What a disk was asked and has not done yet, and for how long it has been silent.
+//!
+//! A disk is silent while it completes nothing, though asked, and also when it leaves something undone and does what it
+//! was asked long after that. The age of its oldest operation says less: where many wait in a queue, it is high on a disk
+//! that is only slow.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use gemel_base::runtime::Instant;
+use gemel_base::signal::Signal;
+use gemel_disk::Operation;
+
+/// What is known of the operations of the disk in a slot.
+#[derive(Default)]
+pub(super) struct Watch {
+    /// When those began that are outstanding, by number. None for a discard: it is advice, and may take its time.
+    outstanding: RefCell<BTreeMap<u64, Option<Instant>>>,
+    begun: Cell<u64>,
+    /// Last time an operation completed, or the first one began after none was outstanding.
+    progress: Cell<Instant>,
+    /// When the newest of those began that have completed.
+    newest_done: Cell<Instant>,
+    pub(super) read_errors: Cell<u64>,
+    pub(super) repairs: Cell<u64>,
+    pub(super) operations: Cell<u64>,
+    pub(super) busy: Cell<Duration>,
+    /// Notified when a disk, this one or another, left.
+    pub(super) left: Signal,
+}
+
+/// An operation that is outstanding for as long as this lives: who gives up waiting for it blames nobody.
+pub(super) struct Outstanding<'a> {
+    watch: &'a Watch,
+    number: u64,
+    began: Instant,
+}
+
+impl Watch {
+    pub(super) fn begin(&self, operation: Operation, now: Instant) -> Outstanding<'_> {
+        if self.is_idle() {
+            self.progress.set(now);
+        }
+        let mut outstanding = self.outstanding.borrow_mut();
+        let number = self.begun.get();
+        self.begun.set(number + 1);
+        outstanding.insert(number, (operation != Operation::Discard).then_some(now));
+        Outstanding { watch: self, number, began: now }
+    }
+
+    /// Whether nothing is awaited of the disk, discards apart.
+    pub(super) fn is_idle(&self) -> bool {
+        self.oldest().is_none()
+    }
+
+    /// For how long the disk has been silent.
+    pub(super) fn silence(&self, now: Instant) -> Duration {
+        if self.is_idle() {
+            return Duration::ZERO;
+        }
+        let overtaken = self.oldest().map_or(Duration::ZERO, |oldest| self.newest_done.get().since(oldest));
+        overtaken.saturating_sub(SLOW).max(now.since(self.progress.get()))
+    }
+
+    /// For how long the oldest operation has been outstanding.
+    pub(super) fn longest_wait(&self, now: Instant) -> Duration {
+        self.oldest().map_or(Duration::ZERO, |oldest| now.since(oldest))
+    }
+
+    /// Whether the disk did something within `limit`, and left nothing undone for longer.
+    pub(super) fn works(&self, now: Instant, limit: Duration) -> bool {
+        now.since(self.progress.get()) < limit && self.silence(now) < limit
+    }
+
+    /// Errors of the disk that was in this slot before are not those of the one that is there now.
+    pub(super) fn reset_counts(&self) {
+        self.read_errors.set(0);
+        self.repairs.set(0);
+        self.operations.set(0);
+        self.busy.set(Duration::ZERO);
+    }
+
+    fn oldest(&self) -> Option<Instant> {
+        self.outstanding.borrow().values().flatten().next().copied()
+    }
+}
+
+impl Outstanding<'_> {
+    /// The disk has done it, or has left.
+    pub(super) fn end(self, now: Instant) {
+        let watch = self.watch;
+        watch.progress.set(now);
+        watch.newest_done.set(watch.newest_done.get().max(self.began));
+        watch.operations.set(watch.operations.get() + 1);
+        watch.busy.set(watch.busy.get() + now.since(self.began));
+    }
+}
+
+impl Drop for Outstanding<'_> {
+    fn drop(&mut self) {
+        self.watch.outstanding.borrow_mut().remove(&self.number);
+    }
+}
+
+/// For so long a disk that works may leave something undone while it does the rest: the flush of a full cache.
+const SLOW: Duration = Duration::from_secs(9);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(6);
+
+    fn at(seconds: u64) -> Instant {
+        Instant(seconds * 1_000_000_000)
+    }
+
+    #[test]
+    fn a_write_that_hangs_shows_although_reads_are_answered() {
+        let watch = Watch::default();
+        let _hangs = watch.begin(Operation::Write, at(10));
+        for second in 10..30 {
+            watch.begin(Operation::Read, at(second)).end(at(second));
+            assert_eq!(watch.silence(at(second)), Duration::from_secs(second - 10).saturating_sub(SLOW));
+            assert_eq!(watch.works(at(second), LIMIT), second < 25);
+        }
+    }
+
+    #[test]
+    fn a_slow_disk_with_a_long_queue_works() {
+        let watch = Watch::default();
+        let mut queue = std::collections::VecDeque::new();
+        for second in 10..60 {
+            queue.push_back(watch.begin(Operation::Write, at(second)));
+            if second >= 20 {
+                queue.pop_front().unwrap().end(at(second));
+                assert_eq!(watch.longest_wait(at(second)), Duration::from_secs(9));
+                assert!(watch.works(at(second), LIMIT));
+            }
+        }
+        assert_eq!(watch.silence(at(70)), Duration::from_secs(11), "it has stopped");
+    }
+
+    #[test]
+    fn what_is_not_awaited_any_more_and_discards_blame_nobody() {
+        let watch = Watch::default();
+        drop(watch.begin(Operation::Read, at(10)));
+        assert_eq!((watch.is_idle(), watch.silence(at(30))), (true, Duration::ZERO));
+        let _discard = watch.begin(Operation::Discard, at(30));
+        watch.begin(Operation::Write, at(40)).end(at(40));
+        assert_eq!((watch.silence(at(40)), watch.longest_wait(at(40))), (Duration::ZERO, Duration::ZERO));
+        assert_eq!(
+            (watch.is_idle(), watch.silence(at(90))),
+            (true, Duration::ZERO),
+            "nothing else is asked of it"
+        );
+    }
+}

@@ -1,0 +1,149 @@
+//! The two checksums, as distinct types because they use different polynomials.
+//!
+//! [`Crc32`] (ISO-HDLC polynomial, `crc32fast`) protects blocks on disk and on the mirror's wire;
+//! [`Crc32c`] (Castagnoli) is the iSCSI digest of RFC 7143 section 13.1.
+
+use std::sync::LazyLock;
+
+use super::units::{BlockAddress, BlockIdentity};
+
+/// CRC-32 of stored data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Crc32(pub u32);
+
+impl Crc32 {
+    /// Checksum of `data`.
+    #[must_use]
+    pub fn of(data: &[u8]) -> Self {
+        Self(crc32fast::hash(data))
+    }
+
+    /// Checksum of what `pieces` hold one after the other.
+    #[must_use]
+    pub fn of_pieces<T: AsRef<[u8]>>(pieces: &[T]) -> Self {
+        let mut hasher = crc32fast::Hasher::new();
+        pieces.iter().for_each(|piece| hasher.update(piece.as_ref()));
+        Self(hasher.finalize())
+    }
+
+    /// This checksum of a block's data, bound to the block's identity. Binding twice gives the
+    /// data's own checksum back.
+    #[must_use]
+    pub fn bind(self, identity: &BlockIdentity) -> Self {
+        let mut bytes = [0u8; IDENTITY_BYTES];
+        bytes[0..4].copy_from_slice(&identity.volume.0.to_le_bytes());
+        bytes[4..8].copy_from_slice(&identity.version.epoch.to_le_bytes());
+        bytes[ADDRESS_AT..16].copy_from_slice(&identity.address.0.to_le_bytes());
+        bytes[16..24].copy_from_slice(&identity.version.sequence.to_le_bytes());
+        let shares = bytes.iter().zip(&*IDENTITY_SHARES).map(|(byte, shares)| shares[usize::from(*byte)]);
+        Self(shares.fold(self.0, |sum, share| sum ^ share))
+    }
+}
+
+/// Does [`Crc32::bind`] for one block after the other: neighbours of one version cost one look at a table, not 24.
+#[derive(Default)]
+pub struct Binder {
+    /// The last identity without the low byte of its address, and what binding to that adds.
+    last: Option<(BlockIdentity, Crc32)>,
+}
+
+impl Binder {
+    /// What `checksum.bind(identity)` gives.
+    #[inline]
+    pub fn bind(&mut self, checksum: Crc32, identity: &BlockIdentity) -> Crc32 {
+        let near = BlockIdentity { address: BlockAddress(identity.address.0 & !0xff), ..*identity };
+        let share = match self.last {
+            Some((last, share)) if last == near => share,
+            _ => self.last.insert((near, Crc32(0).bind(&near))).1,
+        };
+        Crc32(checksum.0 ^ share.0 ^ IDENTITY_SHARES[ADDRESS_AT][usize::from(identity.address.0 as u8)])
+    }
+}
+
+const IDENTITY_BYTES: usize = 24;
+/// Where the address stands in them.
+const ADDRESS_AT: usize = 8;
+
+/// What each value of each byte adds to the checksum of an identity; those of the first byte have that of zeros in them.
+/// A CRC is affine, so none depends on another; `crc32fast` takes so few bytes one after the other, several times as long.
+static IDENTITY_SHARES: LazyLock<[[u32; 256]; IDENTITY_BYTES]> = LazyLock::new(|| {
+    let of = |position: usize, value: usize| {
+        let mut bytes = [0; IDENTITY_BYTES];
+        bytes[position] = value as u8;
+        crc32fast::hash(&bytes)
+    };
+    std::array::from_fn(|position| {
+        let zeros = if position == 0 { 0 } else { of(0, 0) };
+        std::array::from_fn(|value| of(position, value) ^ zeros)
+    })
+});
+
+/// CRC-32C of an iSCSI header or data segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Crc32c(pub u32);
+
+impl Crc32c {
+    /// Digest of `data`.
+    #[must_use]
+    pub fn of(data: &[u8]) -> Self {
+        Self(crc32c::crc32c(data))
+    }
+
+    /// Digest of what this digest covered, followed by `data`.
+    #[must_use]
+    pub fn append(self, data: &[u8]) -> Self {
+        Self(crc32c::crc32c_append(self.0, data))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::units::{Version, VolumeId};
+
+    #[test]
+    fn binding_tells_identities_apart_and_is_its_own_inverse() {
+        let identity = |volume, address, sequence| BlockIdentity {
+            volume: VolumeId(volume),
+            address: BlockAddress(address),
+            version: Version { epoch: 1, sequence },
+        };
+        let data = Crc32::of(&[0u8; 4096]);
+        let bound = data.bind(&identity(1, 2, 3));
+        assert_ne!(bound, data.bind(&identity(2, 2, 3)));
+        assert_ne!(bound, data.bind(&identity(1, 3, 3)));
+        assert_ne!(bound, data.bind(&identity(1, 2, 4)));
+        assert_eq!(bound.bind(&identity(1, 2, 3)), data);
+    }
+
+    #[test]
+    fn an_identity_is_hashed_as_the_format_says() {
+        let identity = BlockIdentity {
+            volume: VolumeId(0x0403_0201),
+            address: BlockAddress(0x100f_0e0d_0c0b_0a09),
+            version: Version { epoch: 0x0807_0605, sequence: 0x1817_1615_1413_1211 },
+        };
+        assert_eq!(Crc32(0).bind(&identity), Crc32::of(&Vec::from_iter(1..=24)));
+    }
+
+    #[test]
+    fn neighbours_are_bound_as_each_by_itself() {
+        let mut binder = Binder::default();
+        for address in 0..2000 {
+            let identity = BlockIdentity {
+                volume: VolumeId(address as u32 / 700),
+                address: BlockAddress((1 << 40) - 900 + address),
+                version: Version { epoch: address as u32 / 450, sequence: address / 300 },
+            };
+            let checksum = Crc32::of(&address.to_le_bytes());
+            assert_eq!(binder.bind(checksum, &identity), checksum.bind(&identity), "{identity:?}");
+        }
+    }
+
+    #[test]
+    fn digest_matches_the_standard_example() {
+        // RFC 3720 appendix B.4: 32 bytes of zeros.
+        assert_eq!(Crc32c::of(&[0u8; 32]).0, 0x8a91_36aa);
+        assert_eq!(Crc32c::of(&[0u8; 16]).append(&[0u8; 16]), Crc32c::of(&[0u8; 32]));
+    }
+}

@@ -1,0 +1,86 @@
+//! Disks for the pool: are they there, and which ones look unused.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::FileTypeExt;
+use std::path::PathBuf;
+
+use super::places::failed;
+use crate::error::CliError;
+use gemel_node::unused_disks;
+use gemel_rpc::size::show as show_size;
+
+/// Whether disks are named, each once, and are there. What is on them is looked at when they are formatted.
+///
+/// # Errors
+/// [`CliError::Usage`], with proposals where none is named.
+pub fn check(disks: &[PathBuf]) -> Result<(), CliError> {
+    if disks.is_empty() {
+        let unused = unused_disks();
+        let unused: Vec<_> =
+            unused.iter().map(|(path, size)| format!("\n    --disk {path}  # {size}")).collect();
+        let proposal = match unused.is_empty() {
+            true => "; no disk of this machine looks unused".to_owned(),
+            false => format!("; these look unused:{}", unused.join("")),
+        };
+        return Err(CliError::Usage(format!("name the disks of the pool with --disk{proposal}")));
+    }
+    let mut seen = BTreeSet::new();
+    for disk in disks {
+        let kind = fs::metadata(disk).map_err(|error| failed("find the disk", disk, &error))?.file_type();
+        if !kind.is_block_device() && !kind.is_file() {
+            return Err(CliError::Usage(format!("{} is neither a block device nor a file", disk.display())));
+        }
+        if !seen.insert(fs::canonicalize(disk).map_err(|error| failed("find the disk", disk, &error))?) {
+            return Err(CliError::Usage(format!("the disk {} is named twice", disk.display())));
+        }
+    }
+    Ok(())
+}
+
+/// The disks by names that hold from everywhere. Links stay links: their names are the ones that do not change.
+///
+/// # Errors
+/// [`CliError::Local`] when the present directory is not known.
+pub fn absolute(disks: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
+    let absolute = |disk: &PathBuf| std::path::absolute(disk).map_err(|error| failed("find", disk, &error));
+    disks.iter().map(absolute).collect()
+}
+
+/// Disks that somebody may choose from, and their sizes: those that look unused, and others that were named.
+pub fn offered(named: &[PathBuf]) -> Vec<(String, String)> {
+    let size =
+        |path: &PathBuf| fs::metadata(path).map_or_else(|_| String::new(), |file| show_size(file.len()));
+    let named = named.iter().map(|path| (path.display().to_string(), size(path)));
+    named.chain(unused_disks()).collect()
+}
+
+/// Those that look unused, with their sizes.
+fn unused_disks() -> Vec<(String, String)> {
+    unused_disks::find(&[]).into_iter().map(|disk| (disk.path, show_size(disk.bytes))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disks_are_there_and_named_once() {
+        let place = tempfile::tempdir().unwrap();
+        let disk = place.path().join("disk");
+        fs::write(&disk, "").unwrap();
+        check(std::slice::from_ref(&disk)).unwrap();
+        let link = place.path().join("link");
+        std::os::unix::fs::symlink(&disk, &link).unwrap();
+        let cases = [
+            (vec![], "--disk"),
+            (vec![disk.clone(), link], "named twice"),
+            (vec![place.path().to_owned()], "neither"),
+            (vec![place.path().join("none")], "cannot find the disk"),
+        ];
+        for (disks, what) in cases {
+            let error = check(&disks).unwrap_err().to_string();
+            assert!(error.contains(what), "{error}");
+        }
+    }
+}

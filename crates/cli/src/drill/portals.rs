@@ -1,0 +1,108 @@
+//! Where the host of a drill logs in: one portal of each node.
+//!
+//! A node that listens on all its addresses names none of them. Then the host takes the address at which the command line reaches
+//! that node, or else the one at which the other node does.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+
+use crate::client;
+use crate::error::CliError;
+use gemel_peer::settings::with_port;
+use gemel_rpc::MANAGEMENT_PORT;
+use gemel_rpc::management::{GetClusterRequest, Status};
+
+/// A portal of each node.
+///
+/// # Errors
+/// When none is known of one of them.
+pub(super) async fn find(
+    status: &Status,
+    endpoints: &[String],
+    identity: Option<&Path>,
+) -> Result<Vec<SocketAddr>, CliError> {
+    let addresses = addresses(endpoints, identity).await;
+    let portals = status.nodes.iter().map(|node| {
+        let known = addresses.get(&node.name).map_or(&[][..], Vec::as_slice);
+        choose(&node.portals, known).ok_or_else(|| {
+            CliError::Usage(format!(
+                "node {} listens on all its addresses, and none of them is known here: name both nodes with --cluster A,B, or a \
+                 portal of each with --portal",
+                node.name
+            ))
+        })
+    });
+    portals.collect()
+}
+
+/// The addresses of each node, the best one first.
+async fn addresses(endpoints: &[String], identity: Option<&Path>) -> BTreeMap<String, Vec<IpAddr>> {
+    let (mut reached, mut told) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+    for endpoint in endpoints {
+        // A node that is not reached by this is none that the host would reach.
+        let Ok(mut client) = client::connect(std::slice::from_ref(endpoint), identity).await else {
+            continue;
+        };
+        let Ok(cluster) = client.get_cluster(GetClusterRequest {}).await else { continue };
+        for member in cluster.into_inner().members {
+            let is_itself = member.kind == "node" && member.since_ms == 0;
+            if is_itself {
+                reached.entry(member.name).or_default().extend(resolve(endpoint).await);
+            } else {
+                told.push((member.name, member.addresses));
+            }
+        }
+    }
+    for (name, addresses) in told {
+        for address in addresses {
+            reached.entry(name.clone()).or_default().extend(resolve(&address).await);
+        }
+    }
+    reached
+}
+
+/// The addresses that an endpoint stands for.
+async fn resolve(endpoint: &str) -> Vec<IpAddr> {
+    if endpoint.starts_with("unix:") {
+        return vec![Ipv4Addr::LOCALHOST.into()];
+    }
+    let found = tokio::net::lookup_host(with_port(endpoint, MANAGEMENT_PORT)).await;
+    found.map_or_else(|_| Vec::new(), |found| found.map(|address| address.ip()).collect())
+}
+
+/// A portal that a node names, or else one that is on all its addresses, at the first of these that it can have.
+fn choose(portals: &[String], addresses: &[IpAddr]) -> Option<SocketAddr> {
+    let portals: Vec<SocketAddr> = portals.iter().filter_map(|portal| portal.parse().ok()).collect();
+    let named = portals.iter().find(|portal| !portal.ip().is_unspecified()).copied();
+    named.or_else(|| {
+        portals.iter().find_map(|portal| {
+            // [::] takes IPv4 as well.
+            let address = addresses.iter().find(|address| portal.is_ipv6() || address.is_ipv4())?;
+            Some(SocketAddr::new(*address, portal.port()))
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_portal_on_all_addresses_is_taken_where_the_node_is_reached() {
+        let cases: [(&[&str], &[&str], Option<&str>); 6] = [
+            (&["[::]:3260"], &["192.0.2.1", "2001:db8::1"], Some("192.0.2.1:3260")),
+            (&["[::]:3260"], &["2001:db8::1"], Some("[2001:db8::1]:3260")),
+            (&["0.0.0.0:3270"], &["2001:db8::1", "192.0.2.1"], Some("192.0.2.1:3270")),
+            (&["0.0.0.0:3260"], &["2001:db8::1"], None),
+            (&["[::]:3260", "198.51.100.1:3260"], &["192.0.2.1"], Some("198.51.100.1:3260")),
+            (&["[::]:3260"], &[], None),
+        ];
+        for (portals, addresses, expected) in cases {
+            let portals: Vec<String> = portals.iter().map(ToString::to_string).collect();
+            let addresses: Vec<IpAddr> = addresses.iter().map(|address| address.parse().unwrap()).collect();
+            let chosen = choose(&portals, &addresses).map(|portal| portal.to_string());
+            assert_eq!(chosen.as_deref(), expected, "{portals:?} {addresses:?}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Commands that documents and messages tell people to give are ones that the command line takes.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use clap::Parser;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use gemel_test_support::sources::{self, files, root};
+
+use super::args::Arguments;
+
+/// Words as a shell takes them, where quotes are around whole words.
+fn words(command: &str) -> Vec<String> {
+    let parts = command.split('\'').enumerate();
+    let words = parts.flat_map(|(index, part)| match index % 2 {
+        0 => part.split_whitespace().map(str::to_owned).collect(),
+        _ => vec![part.to_owned()],
+    });
+    words.collect()
+}
+
+/// Each of the commands that `on|off` stands for.
+fn alternatives(words: &[String]) -> Vec<Vec<String>> {
+    match words.iter().position(|word| word.contains('|')) {
+        None => vec![words.to_vec()],
+        Some(place) => {
+            let replaced = words[place].split('|').flat_map(|choice| {
+                let mut words = words.to_vec();
+                words[place] = choice.to_owned();
+                alternatives(&words)
+            });
+            replaced.collect()
+        }
+    }
+}
+
+/// Whether it stands for something that whoever gives the command knows.
+fn is_placeholder(word: &str) -> bool {
+    word.contains(['{', '…']) || word.starts_with(|first: char| first.is_ascii_uppercase())
+}
+
+/// Why the command line does not take a command. One that is only mentioned may lack its arguments.
+fn problem(command: &str, is_mentioned: bool) -> Option<String> {
+    let plain = command.replace(['[', ']', '\\'], "");
+    alternatives(&words(&plain)).into_iter().find_map(|words| {
+        let placeholders: BTreeSet<&String> = words.iter().filter(|word| is_placeholder(word)).collect();
+        let error = Arguments::try_parse_from(&words).err()?;
+        let given = match error.get(ContextKind::InvalidValue) {
+            Some(ContextValue::String(given)) => given.clone(),
+            _ => String::new(),
+        };
+        let is_fine = match error.kind() {
+            ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
+                placeholders.contains(&given) || is_mentioned && given.is_empty()
+            }
+            ErrorKind::MissingRequiredArgument
+            | ErrorKind::MissingSubcommand
+            | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => is_mentioned,
+            _ => false,
+        };
+        (!is_fine).then(|| format!("{}: {error}", words.join(" ")))
+    })
+}
+
+/// What of a shell's line is the command that begins it.
+fn first_command(line: &str) -> &str {
+    let ends = [" #", " | ", " > ", " && ", " || ", ") ", "; "];
+    ends.iter().fold(line, |line, end| line.split(end).next().unwrap_or(line)).trim_end_matches(')')
+}
+
+#[test]
+fn documents_name_commands_that_there_are() {
+    let root = root();
+    let mut documents = files(&root.join("docs"), "md");
+    documents.push(root.join("README.md"));
+    let (mut problems, mut count) = (Vec::new(), 0);
+    let mut check = |document: &Path, command: &str, is_mentioned| {
+        count += 1;
+        let found = problem(command, is_mentioned);
+        problems.extend(found.map(|problem| format!("{}: {problem}", document.display())));
+    };
+    for document in documents {
+        let text = std::fs::read_to_string(&document).unwrap().replace("\\\n", " ");
+        let (mut is_code, mut prose) = (false, String::new());
+        for line in text.lines().map(str::trim_start) {
+            if line.starts_with("```") {
+                is_code = !is_code;
+            } else if !is_code {
+                prose = prose + line + " ";
+            } else if let Some(command) = line.strip_prefix("gemel ") {
+                check(&document, first_command(&format!("gemel {command}")), false);
+            }
+        }
+        // What is no command of the command line is a key's name on disks.
+        let quoted = prose.split('`').skip(1).step_by(2).filter(|quoted| quoted.starts_with("gemel "));
+        quoted.filter(|quoted| !KEYS.contains(quoted)).for_each(|quoted| check(&document, quoted, true));
+    }
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+    assert!(count > 150, "only {count} commands were found");
+}
+
+#[test]
+fn messages_name_commands_that_there_are() {
+    let (mut problems, mut count) = (Vec::new(), 0);
+    for source in sources::all() {
+        let lines = source.code().lines().map(str::trim_start).filter(|line| !line.starts_with("//"));
+        // A string that goes on in the next line.
+        let code = lines.collect::<Vec<_>>().join("\n").replace("\\\n", "");
+        for (place, _) in code.match_indices("gemel ") {
+            let (before, rest) = code.split_at(place);
+            let end = match before.ends_with('`') {
+                // A release is no command.
+                _ if rest.starts_with("gemel {") => continue,
+                true => rest.find('`'),
+                false if BEFORE.iter().any(|known| before.ends_with(known)) => {
+                    rest.find(['"', '\\', ',', ';', ')', '`'])
+                }
+                false => continue,
+            };
+            count += 1;
+            let command = &rest[..end.unwrap_or(rest.len())];
+            problems.extend(problem(command, true).map(|problem| format!("{}: {problem}", source.name())));
+        }
+    }
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
+    assert!(count > 80, "only {count} commands were found");
+}
+
+#[test]
+fn a_command_that_there_is_not_is_found() {
+    for wrong in ["gemel volume grow x", "gemel status --all", "gemel node maintenance on|of b", "gemel disk"]
+    {
+        assert!(problem(wrong, false).is_some(), "{wrong}");
+    }
+    assert!(problem("gemel volume resize x --size much", true).is_some());
+    assert!(problem("gemel volume resize {name} --size SIZE", false).is_none());
+}
+
+/// What stands before a command in a message, besides quotes.
+const BEFORE: [&str; 5] = [": ", "; ", "then ", " (", "\\n    "];
+/// Texts from which keys are made.
+const KEYS: [&str; 2] = ["gemel encrypted", "gemel pool key 1"];

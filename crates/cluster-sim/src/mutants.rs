@@ -1,0 +1,155 @@
+//! Proof that the random lives find bugs: each seeded one, of the driver of the pair, of the SCSI layer, of the mirror
+//! and of the control plane, by some seed.
+
+use std::fmt::{self, Debug, Formatter};
+
+use super::runs::run;
+use super::{planned, scenarios};
+use gemel_cluster::mutant as cluster;
+use gemel_mirror::mutant as mirror;
+use gemel_pair::mutant as pair;
+use gemel_scsi::mutant as scsi;
+use gemel_test_support::mutant_search::{self as search, Found};
+use gemel_volume::mutant as volume;
+
+#[derive(Clone, Copy)]
+enum Mutant {
+    Pair(pair::Mutant),
+    Scsi(scsi::Mutant),
+    Mirror(mirror::Mutant),
+    Cluster(cluster::Mutant),
+    Volume(volume::Mutant),
+}
+
+impl Mutant {
+    /// Those that this world has to find. Of the mirror and the control plane, those that show in what hosts see. All of
+    /// these two are found in worlds of their own; here a vote that is forgotten, for one, shows too rarely.
+    fn all() -> Vec<Self> {
+        let pair = pair::Mutant::ALL.into_iter().map(Self::Pair);
+        let scsi = scsi::FOUND_IN_CLUSTER_WORLD.into_iter().map(Self::Scsi);
+        let volume = volume::Mutant::ALL.into_iter().map(Self::Volume);
+        let (mirror, cluster) = (MIRROR.map(Self::Mirror), CLUSTER.map(Self::Cluster));
+        pair.chain(scsi).chain(mirror).chain(cluster).chain(volume).collect()
+    }
+
+    fn name(self) -> String {
+        match self {
+            Self::Pair(mutant) => format!("pair {mutant:?}"),
+            Self::Scsi(mutant) => format!("scsi {mutant:?}"),
+            Self::Mirror(mutant) => format!("mirror {mutant:?}"),
+            Self::Cluster(mutant) => format!("cluster {mutant:?}"),
+            Self::Volume(mutant) => format!("volume {mutant:?}"),
+        }
+    }
+
+    fn with<T>(self, work: impl FnOnce() -> T) -> T {
+        match self {
+            Self::Pair(mutant) => pair::with(mutant, work),
+            Self::Scsi(mutant) => scsi::with(mutant, work),
+            Self::Mirror(mutant) => mirror::with(mutant, work),
+            Self::Cluster(mutant) => cluster::with(mutant, work),
+            Self::Volume(mutant) => volume::with(mutant, work),
+        }
+    }
+
+    /// What finds it.
+    fn find(self, seeds: u64) -> Option<Found> {
+        let directed: Option<fn() -> Result<(), String>> = match self {
+            Self::Pair(pair::Mutant::LeaseForNewerRecord) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_lease_that_comes_with_the_deposition))
+            }
+            Self::Pair(pair::Mutant::PromiseNotSaved) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_promise_and_a_crash))
+            }
+            Self::Pair(pair::Mutant::AttachUnsettled) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_read_of_what_is_in_doubt))
+            }
+            Self::Pair(pair::Mutant::HandOverUndrained) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_move_with_a_write_on_its_way))
+            }
+            Self::Pair(pair::Mutant::NoDrain) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_late_local_snapshot))
+            }
+            Self::Pair(pair::Mutant::ServeAfterFollow) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_paused_primary))
+            }
+            Self::Pair(pair::Mutant::ReadWithoutPermit) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_read_past_the_unit))
+            }
+            Self::Cluster(cluster::Mutant::ForeignEpochTaken) => {
+                Some(|| scenarios::epochs_of_former_lives().map(drop))
+            }
+            Self::Cluster(cluster::Mutant::HandedOverTwice) => {
+                Some(|| scenarios::epochs_handed_to_former_lives().map(drop))
+            }
+            Self::Cluster(cluster::Mutant::WallClockTrusted) => {
+                Some(|| scenarios::try_scenario(1, scenarios::schedules_and_clocks_that_jump))
+            }
+            Self::Cluster(cluster::Mutant::SchedulesMixed) => {
+                Some(|| scenarios::try_scenario(1, scenarios::several_schedules))
+            }
+            Self::Volume(volume::Mutant::RestoreTrustsVersions) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_resync_that_passes_a_rollback))
+            }
+            Self::Volume(volume::Mutant::WindowBegunAnew) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_window_through_a_failover))
+            }
+            Self::Volume(volume::Mutant::GroupNotHeld) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_group_of_both_nodes))
+            }
+            Self::Volume(volume::Mutant::MomentsDroppedNewestFirst) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_crash_while_moments_are_dropped))
+            }
+            Self::Mirror(mirror::Mutant::KeptStateInRollback) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_kept_state_in_a_rollback))
+            }
+            Self::Mirror(mirror::Mutant::IncompleteAdopted) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_protected_snapshot_and_a_force_in_a_resync))
+            }
+            Self::Mirror(mirror::Mutant::ProtectedGivenUp) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_protected_snapshot_and_a_force))
+            }
+            Self::Cluster(cluster::Mutant::CertificateKept) => {
+                Some(|| planned::try_all(planned::a_certificate_that_was_used))
+            }
+            _ => None,
+        };
+        let live = |seed| run(seed).map(drop);
+        let found = directed.and_then(|scenario| self.with(|| Found::by_scenario(scenario)));
+        found.or_else(|| Found::by_seed(1..=seeds, |seed| self.with(|| live(seed)), live))
+    }
+}
+
+impl Debug for Mutant {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name())
+    }
+}
+
+const MIRROR: [mirror::Mutant; 9] = [
+    mirror::Mutant::IncompleteAdopted,
+    mirror::Mutant::ProtectedGivenUp,
+    mirror::Mutant::RollbackInFlightShown,
+    mirror::Mutant::KeptStateInRollback,
+    mirror::Mutant::GapTaken,
+    mirror::Mutant::LocalNotAwaited,
+    mirror::Mutant::ReplicaChangesKept,
+    mirror::Mutant::HolesNotCopied,
+    mirror::Mutant::JoinNotRecorded,
+];
+
+const CLUSTER: [cluster::Mutant; 6] = [
+    cluster::Mutant::DeposeAtOnce,
+    cluster::Mutant::CertificateKept,
+    cluster::Mutant::ForeignEpochTaken,
+    cluster::Mutant::HandedOverTwice,
+    cluster::Mutant::WallClockTrusted,
+    cluster::Mutant::SchedulesMixed,
+];
+
+#[test]
+#[ignore = "takes minutes; make mutants runs it"]
+fn every_mutant_is_found() {
+    let seeds = search::seeds().unwrap_or(search::DEFAULT_SEEDS);
+    search::all_are_found("cluster", &Mutant::all(), |mutant| mutant.find(seeds));
+}

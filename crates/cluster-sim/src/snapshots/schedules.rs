@@ -1,0 +1,192 @@
+//! Schedules in the world: whoever serves a volume follows them, by clocks that are set forward and put right again. A second of theirs
+//! is a millisecond here.
+//!
+//! Checked by the time that has passed in truth, whenever a schedule is to let a snapshot go: as many newer ones of its own are there as it
+//! keeps, the snapshot is as old as that many periods, and it is not protected any more.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use crate::{Cluster, NAMES, micros};
+use gemel_base::clocks::{CertainPast, Clocks, SteadyTime};
+use gemel_base::runtime::Runtime;
+use gemel_base::units::VolumeId;
+use gemel_cluster::rotation::{self, Taken};
+use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule};
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+
+/// What is known of schedules, and of the clocks by which they are followed.
+#[derive(Default)]
+pub(super) struct Schedules {
+    /// By how much the clock of each node is ahead.
+    ahead_ms: [Cell<u64>; 2],
+    /// The steady clock of each node, and in which of its lives that was read.
+    steady: [Cell<Option<(u64, SteadyTime)>>; 2],
+    /// What is old for certain to who serves a volume, in this turn of service.
+    pasts: RefCell<BTreeMap<VolumeId, (u64, CertainPast)>>,
+    /// When each snapshot was taken by a schedule, in truth, and by which, by its name.
+    taken: RefCell<BTreeMap<String, (u64, SnapshotSchedule)>>,
+}
+
+impl Cluster {
+    /// Sets the clock of a node that runs so far ahead of the right time.
+    pub(in super::super) fn set_clock_ahead(&self, node: usize, ahead_ms: u64) {
+        // It has been right before.
+        if self.clocks(node).is_some() {
+            self.tell(|| format!("the clock of {} is {ahead_ms} ms ahead", NAMES[node]));
+            self.snapshots.schedules.ahead_ms[node].set(ahead_ms);
+        }
+    }
+
+    /// Asks for this schedule, beside those that the volume has.
+    pub(in super::super) fn add_schedule(
+        &self,
+        volume: VolumeId,
+        every_seconds: u64,
+        keep: u32,
+        protect_seconds: u64,
+    ) {
+        let schedule = SnapshotSchedule { every_seconds, keep, protect_seconds };
+        let (Some(record), Some(life)) = (self.record(volume), (0..2).find_map(|node| self.life(node)))
+        else {
+            return;
+        };
+        let state = self.newest_state.borrow().clone();
+        drop(life.member.propose(state.schedule_command(record.name, ScheduleChange::Set(schedule))));
+    }
+
+    /// Does what is due by a volume's schedules, as the control of the node that serves it does. How many snapshots they have then.
+    pub(in super::super) async fn follow_schedules(&self, volume: VolumeId) -> Option<usize> {
+        let schedules = self.record(volume)?.snapshot_schedules;
+        for schedule in rotation::due(&schedules, &self.listed(volume).await?.0, self.wall_ms(volume)?) {
+            self.take_by_schedule(volume, schedule).await?;
+        }
+        let (taken, turn) = self.listed(volume).await?;
+        let node = self.server(volume)?;
+        let clocks = self.clocks(node)?;
+        let steady = self.snapshots.schedules.steady[node].get()?.1;
+        let may_go: Vec<Taken> = {
+            let mut pasts = self.snapshots.schedules.pasts.borrow_mut();
+            let (of, past) = pasts.entry(volume).or_default();
+            if *of != turn {
+                (*of, *past) = (turn, CertainPast::default());
+            }
+            let time_for = |record: &SnapshotRecord| steady.since(record.taken_unix_ms);
+            rotation::superfluous(&schedules, &taken, (past, clocks), time_for).into_iter().cloned().collect()
+        };
+        let mut left = taken.iter().filter(|(_, record)| every(record).is_some()).count();
+        for (version, record) in &may_go {
+            self.check_may_go(&taken, record);
+            let time_ms = record.protected_until_unix_ms.unwrap_or(0);
+            if self.drop_snapshot_at(volume, *version, time_ms).await {
+                self.meet("snapshots let go by schedule");
+                left -= 1;
+            }
+        }
+        Some(left)
+    }
+
+    async fn take_by_schedule(&self, volume: VolumeId, schedule: SnapshotSchedule) -> Option<()> {
+        let taken_unix_ms = self.wall_ms(volume)?;
+        let scheduled = |record: SnapshotRecord| {
+            let mut all = self.snapshots.schedules.taken.borrow_mut();
+            all.insert(record.name.clone(), (self.true_ms(), schedule));
+            SnapshotRecord {
+                taken_unix_ms,
+                protected_until_unix_ms: schedule.protected_until_unix_ms(taken_unix_ms),
+                kind: SnapshotKind::Schedule { every_seconds: schedule.every_seconds },
+                ..record
+            }
+        };
+        self.take_snapshot_as(volume, scheduled).await?;
+        self.meet("snapshots taken by schedule");
+        Some(())
+    }
+
+    /// The volume's snapshots, and the turn of service in which they were listed.
+    async fn listed(&self, volume: VolumeId) -> Option<(Vec<Taken>, u64)> {
+        // Those in doubt are there or not from now on.
+        if !self.check_list(volume).await {
+            return None;
+        }
+        let served = self.served(volume)?;
+        let listed = self.with_served(&served, |volume| async move { volume.snapshots().await });
+        let mut taken = listed.await?.ok()?;
+        taken.retain(|(_, record)| !matches!(record.kind, SnapshotKind::Rollback { .. }));
+        Some((taken, served.turn))
+    }
+
+    /// The oracle: `taken` are all that the volume has, the oldest first.
+    fn check_may_go(&self, taken: &[Taken], record: &SnapshotRecord) {
+        let name = &record.name;
+        let Some((taken_ms, schedule)) = self.snapshots.schedules.taken.borrow().get(name).copied() else {
+            return self.fail(format!("a schedule drops snapshot {name}, which none has taken"));
+        };
+        let newer = taken.iter().skip_while(|(_, other)| other.name != *name).skip(1);
+        let newer = newer.filter(|(_, other)| every(other) == Some(schedule.every_seconds)).count();
+        if newer < schedule.keep as usize {
+            self.fail(format!("a schedule drops snapshot {name}, and has {newer} newer ones: {schedule:?}"));
+        }
+        let age_ms = self.true_ms() - taken_ms;
+        if age_ms < schedule.span_ms() {
+            self.fail(format!("a schedule drops snapshot {name} early, after {age_ms} ms: {schedule:?}"));
+        }
+        if age_ms < schedule.protect_seconds * 1000 {
+            self.fail(format!("a schedule drops snapshot {name}, which is protected: {schedule:?}"));
+        }
+    }
+
+    /// The clocks of a node that runs.
+    fn clocks(&self, node: usize) -> Option<Clocks> {
+        let life = self.life(node)?.number;
+        let Schedules { ahead_ms, steady, .. } = &self.snapshots.schedules;
+        let uptime_ms = self.true_ms();
+        let unix_ms = BEGIN_MS + uptime_ms + ahead_ms[node].get();
+        let now = match steady[node].get() {
+            Some((of, last)) if of == life => last,
+            // Nothing tells how long it was off.
+            Some((_, last)) => SteadyTime { uptime_ms, ..last },
+            None => SteadyTime { unix_ms, uptime_ms, began_ms: unix_ms },
+        };
+        let now = now.advanced(unix_ms, uptime_ms);
+        steady[node].set(Some((life, now)));
+        Some(Clocks { unix_ms, steady_ms: now.unix_ms, uptime_ms })
+    }
+
+    /// What the node that serves a volume takes for the time.
+    fn wall_ms(&self, volume: VolumeId) -> Option<u64> {
+        Some(self.clocks(self.server(volume)?)?.unix_ms)
+    }
+
+    fn true_ms(&self) -> u64 {
+        self.clock.now().0 / 1000
+    }
+}
+
+/// Which schedule took it.
+fn every(record: &SnapshotRecord) -> Option<u64> {
+    match record.kind {
+        SnapshotKind::Schedule { every_seconds } => Some(every_seconds),
+        _ => None,
+    }
+}
+
+/// Follows the schedules of a volume until `is_ending`, while clocks jump.
+pub(super) async fn keep(cluster: &Rc<Cluster>, volume: VolumeId, is_ending: &Cell<bool>) {
+    for (every_seconds, keep, protect_seconds) in [(60, 3, 0), (120, 1, 300)] {
+        cluster.add_schedule(volume, every_seconds, keep, protect_seconds);
+    }
+    while !is_ending.get() {
+        let random = &cluster.random;
+        cluster.clock.sleep(micros(random.below(10_000))).await;
+        if random.below(8) == 0 {
+            cluster.set_clock_ahead(random.index(2), [0, 0, 90_000, YEAR_MS][random.index(4)]);
+        }
+        cluster.follow_schedules(volume).await;
+    }
+}
+
+/// Some day in the year 2027.
+pub(super) const BEGIN_MS: u64 = 1_800_000_000_000;
+pub(in super::super) const YEAR_MS: u64 = 365 * 86_400_000;

@@ -1,0 +1,244 @@
+//! What is due by a volume's schedules of snapshots: when one is to be taken, and which of those that they took may go.
+//!
+//! Guarantees: each schedule takes one a period, whoever serves the volume, and lets go of its own alone, the oldest first, when there are as
+//! many newer ones as it keeps. None goes before its protection ends, nor before it is as old as the oldest that is kept has to be: a
+//! clock that is set forward, or was wrong when a snapshot was dated, takes one too many at most, and has none go early.
+//!
+//! Left to others: taking and dropping them, and those that clones need.
+
+use super::mutant::{self, Mutant};
+use super::state::schedule::{SnapshotSchedule, SnapshotSchedules};
+use gemel_base::clocks::{CertainPast, Clocks};
+use gemel_base::units::Version;
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+
+/// A snapshot of the volume.
+pub type Taken = (Version, SnapshotRecord);
+
+/// The schedules that are to take a snapshot now. `taken` are the volume's snapshots, the oldest first.
+#[must_use]
+pub fn due(schedules: &SnapshotSchedules, taken: &[Taken], now_unix_ms: u64) -> Vec<SnapshotSchedule> {
+    let is_due = |schedule: &SnapshotSchedule| {
+        let mut own = taken.iter().filter(|(_, record)| is_of(*schedule, schedules, record));
+        schedule.is_due(own.next_back().map(|(_, record)| record.taken_unix_ms), now_unix_ms)
+    };
+    schedules.iter().filter(is_due).collect()
+}
+
+/// The snapshots that schedules took and do not keep any more. `taken` are the volume's, the oldest first; `past` is of who serves it, since
+/// it does; `time_for` is the time with which the end of a snapshot's protection is compared when somebody wants to delete it.
+///
+/// What a schedule protects, it protects for so long, whatever the dates say that a wrong clock wrote, or how far behind the steady clock
+/// is: else such snapshots would stay for years, and the pool fill. `time_for` counts only where the steady clock is younger than the snapshot.
+pub fn superfluous<'a>(
+    schedules: &SnapshotSchedules,
+    taken: &'a [Taken],
+    (past, clocks): (&mut CertainPast, Clocks),
+    time_for: impl Fn(&SnapshotRecord) -> u64,
+) -> Vec<&'a Taken> {
+    let dated = taken.iter().zip(taken_before(taken, clocks.unix_ms));
+    let dated: Vec<(&Taken, u64)> = dated.collect();
+    let mut may_go = Vec::new();
+    for schedule in schedules.iter() {
+        let own = dated.iter().filter(|((_, record), _)| is_of(schedule, schedules, record));
+        let own: Vec<_> = own.collect();
+        let too_many = own.len().saturating_sub(schedule.keep as usize);
+        for (snapshot, taken_before_ms) in own.into_iter().take(too_many) {
+            let record = &snapshot.1;
+            let protected_until_ms = record.protected_until_unix_ms.unwrap_or(0);
+            let kept_ms = schedule.span_ms().max(protected_until_ms.saturating_sub(record.taken_unix_ms));
+            let is_old = match mutant::is(Mutant::WallClockTrusted) {
+                true => record.taken_unix_ms <= clocks.unix_ms.saturating_sub(kept_ms),
+                false => *taken_before_ms <= past.before_ms(clocks, kept_ms),
+            };
+            let time_ms = time_for(record);
+            let is_held = record.is_protected(time_ms) && time_ms < clocks.steady_ms;
+            if is_old && !is_held {
+                may_go.push(*snapshot);
+            }
+        }
+    }
+    may_go
+}
+
+/// Whether this one of a volume's schedules took the snapshot. Those of a release that knew one schedule a volume do not say it: they
+/// go with the one that reaches back furthest, as none is to go early when others are set beside it.
+fn is_of(schedule: SnapshotSchedule, schedules: &SnapshotSchedules, record: &SnapshotRecord) -> bool {
+    let SnapshotKind::Schedule { every_seconds } = record.kind else { return false };
+    match every_seconds {
+        _ if mutant::is(Mutant::SchedulesMixed) => true,
+        0 => schedules.iter().max_by_key(|other| other.span_ms()) == Some(schedule),
+        every_seconds => every_seconds == schedule.every_seconds,
+    }
+}
+
+/// Until when each of these, the oldest first, was taken for certain. Where a date is still to come, or is earlier than one before it, a
+/// clock was wrong: such a snapshot is only known to be older than the next one.
+fn taken_before(taken: &[Taken], now_unix_ms: u64) -> Vec<u64> {
+    let mut latest_ms = 0;
+    let mut dates: Vec<Option<u64>> = Vec::with_capacity(taken.len());
+    for (_, SnapshotRecord { taken_unix_ms, .. }) in taken {
+        let is_possible = (latest_ms..=now_unix_ms).contains(taken_unix_ms);
+        dates.push(is_possible.then_some(*taken_unix_ms));
+        latest_ms = if is_possible { *taken_unix_ms } else { latest_ms };
+    }
+    let mut next_ms = now_unix_ms;
+    let mut before: Vec<u64> = Vec::with_capacity(taken.len());
+    for date in dates.into_iter().rev() {
+        next_ms = date.unwrap_or(next_ms);
+        before.push(next_ms);
+    }
+    before.reverse();
+    before
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = 3_600_000;
+    const BEGIN: u64 = 1_800_000_000_000 / (24 * HOUR) * (24 * HOUR);
+
+    fn schedules(all: &[(u64, u32, u64)]) -> SnapshotSchedules {
+        all.iter().fold(SnapshotSchedules::default(), |schedules, (hours, keep, protect_hours)| {
+            schedules.with(SnapshotSchedule {
+                every_seconds: hours * 3600,
+                keep: *keep,
+                protect_seconds: protect_hours * 3600,
+            })
+        })
+    }
+
+    /// One that the schedule of so many hours took.
+    fn taken(sequence: u64, hours: u64, taken_unix_ms: u64, protected_until_unix_ms: Option<u64>) -> Taken {
+        let record = SnapshotRecord {
+            id: sequence,
+            name: format!("auto-{sequence}"),
+            taken_unix_ms,
+            protected_until_unix_ms,
+            kind: SnapshotKind::Schedule { every_seconds: hours * 3600 },
+            group: None,
+        };
+        (Version { epoch: 1, sequence }, record)
+    }
+
+    fn right(unix_ms: u64) -> Clocks {
+        Clocks { unix_ms, steady_ms: unix_ms, uptime_ms: unix_ms - BEGIN + HOUR }
+    }
+
+    /// Which go, by their sequence numbers.
+    fn going(
+        schedules: &SnapshotSchedules,
+        taken: &[Taken],
+        past: &mut CertainPast,
+        clocks: Clocks,
+    ) -> Vec<u64> {
+        let superfluous = superfluous(schedules, taken, (past, clocks), |_| clocks.steady_ms);
+        superfluous.iter().map(|(version, _)| version.sequence).collect()
+    }
+
+    fn hourly(count: u64) -> Vec<Taken> {
+        (1..=count).map(|hour| taken(hour, 1, BEGIN + hour * HOUR, None)).collect()
+    }
+
+    #[test]
+    fn each_schedule_takes_and_keeps_its_own() {
+        let both = schedules(&[(1, 3, 0), (24, 2, 0)]);
+        let now = BEGIN + 24 * HOUR;
+        let mut listed = hourly(23);
+        let which =
+            |due: Vec<SnapshotSchedule>| due.iter().map(|due| due.every_seconds / 3600).collect::<Vec<_>>();
+        assert_eq!(which(due(&both, &listed, now)), [1, 24]);
+        listed.push(taken(24, 24, now, None));
+        assert_eq!(which(due(&both, &listed, now)), [1]);
+        listed.push(taken(25, 1, now, None));
+        assert!(due(&both, &listed, now + HOUR - 1).is_empty());
+        let go = |schedules: &SnapshotSchedules| {
+            going(schedules, &listed, &mut CertainPast::default(), right(now))
+        };
+        assert_eq!(go(&both), (1..=21).collect::<Vec<_>>());
+        // One that has ended lets go of nothing, nor does one that is new.
+        assert!(go(&schedules(&[(24, 2, 0)])).is_empty() && go(&schedules(&[(2, 1, 0)])).is_empty());
+    }
+
+    #[test]
+    fn what_is_protected_stays_though_it_is_too_many() {
+        let kept = schedules(&[(1, 2, 0)]);
+        let mut listed = hourly(5);
+        listed[1].1.protected_until_unix_ms = Some(BEGIN + 50 * HOUR);
+        let at = |hour| going(&kept, &listed, &mut CertainPast::default(), right(BEGIN + hour * HOUR));
+        assert_eq!((at(5), at(49), at(50)), (vec![1, 3], vec![1, 3], vec![1, 2, 3]));
+        // By a date that a clock wrote which was a year behind it is over, but not as long as was promised.
+        let wrong_ms = BEGIN - 365 * 24 * HOUR;
+        listed[1] = taken(2, 1, wrong_ms, Some(wrong_ms + 6 * HOUR));
+        let at = |hour| going(&kept, &listed, &mut CertainPast::default(), right(BEGIN + hour * HOUR));
+        assert_eq!((at(8), at(9)), (vec![1, 3], vec![1, 2, 3]));
+    }
+
+    /// One is dated by a clock that is far ahead; and a machine came up with a clock of years ago, which the steady one still follows.
+    #[test]
+    fn what_is_protected_goes_in_the_end_whatever_a_clock_was() {
+        let (week, years) = (7 * 24, 16 * 365 * 24 * HOUR);
+        let kept = schedules(&[(1, 2, week)]);
+        let protected = |sequence, taken_ms| taken(sequence, 1, taken_ms, Some(taken_ms + week * HOUR));
+        let mut listed: Vec<Taken> = (1..=5).map(|hour| protected(hour, BEGIN + hour * HOUR)).collect();
+        listed[2] = protected(3, BEGIN + years);
+        let at = |hour| going(&kept, &listed, &mut CertainPast::default(), right(BEGIN + hour * HOUR));
+        assert_eq!((at(week + 1), at(week + 3), at(week + 4)), (vec![1], vec![1, 2], vec![1, 2, 3]));
+        let mut past = CertainPast::default();
+        let mut at = |hour| {
+            let now = right(BEGIN + hour * HOUR);
+            going(&kept, &listed, &mut past, Clocks { steady_ms: now.unix_ms - years, ..now })
+        };
+        assert_eq!((at(5), at(week + 4), at(week + 5)), (vec![], vec![], vec![1, 2, 3]));
+    }
+
+    #[test]
+    fn snapshots_of_an_earlier_release_go_with_the_schedule_that_reaches_back_furthest() {
+        let mut listed = hourly(30);
+        listed.iter_mut().for_each(|(_, record)| record.kind = SnapshotKind::Schedule { every_seconds: 0 });
+        let go = |all: &[(u64, u32, u64)]| {
+            going(&schedules(all), &listed, &mut CertainPast::default(), right(BEGIN + 30 * HOUR))
+        };
+        assert_eq!(go(&[(1, 24, 0)]), [1, 2, 3, 4, 5, 6], "the one that the volume has had");
+        assert!(go(&[(1, 24, 0), (24, 7, 0)]).is_empty(), "none is a week old");
+        assert!(due(&schedules(&[(1, 24, 0)]), &listed, BEGIN + 30 * HOUR + 5).is_empty());
+    }
+
+    /// The clock is set forward again and again, and put right: each time one more is taken.
+    #[test]
+    fn a_clock_that_jumps_has_none_go_early() {
+        let kept = schedules(&[(1, 24, 0)]);
+        let mut listed = hourly(24);
+        let (mut past, noon) = (CertainPast::default(), BEGIN + 24 * HOUR);
+        let year = 365 * 24 * HOUR;
+        for minute in 1..60 {
+            let steady_ms = noon + minute * 60_000;
+            let unix_ms = if minute % 2 == 1 { steady_ms + minute * year } else { steady_ms };
+            assert_eq!(due(&kept, &listed, unix_ms).len(), 1, "{minute}");
+            listed.push(taken(24 + minute, 1, unix_ms, None));
+            let clocks = Clocks { unix_ms, steady_ms, uptime_ms: steady_ms - BEGIN };
+            let gone = going(&kept, &listed, &mut past, clocks);
+            assert!(gone.is_empty() || gone == [1], "{minute}: {gone:?}");
+        }
+        // A day later all of them are old, and the clock is believed, whatever it says.
+        for ahead_ms in [0, year] {
+            let mut past = past;
+            let steady_ms = noon + 25 * HOUR;
+            let clocks = Clocks { unix_ms: steady_ms + ahead_ms, steady_ms, uptime_ms: steady_ms - BEGIN };
+            let gone = going(&kept, &listed, &mut past, clocks);
+            assert!(gone.len() >= 24, "{ahead_ms}: {gone:?}");
+        }
+    }
+
+    /// A machine comes up with the clock of years ago, takes one, and is put right.
+    #[test]
+    fn a_date_that_cannot_be_makes_nothing_older() {
+        let dates = [10, 20, 5, 30, 99, 40, 3];
+        let listed: Vec<Taken> =
+            (1..).zip(dates).map(|(sequence, date)| taken(sequence, 1, date, None)).collect();
+        assert_eq!(taken_before(&listed, 50), [10, 20, 30, 30, 40, 40, 50]);
+        // Put back now: of all that seems to be still to come nothing is known but that it is there.
+        assert_eq!(taken_before(&listed, 15), [10, 15, 15, 15, 15, 15, 15]);
+    }
+}

@@ -1,0 +1,190 @@
+//! The key by which the nodes of a cluster seal secrets that the witness is to keep and not to read.
+//!
+//! It is derived (HKDF-SHA256, RFC 5869) from the private key of the cluster's authority, which lies on both nodes and nowhere
+//! else. A secret is sealed by AES-256-GCM with a random nonce, and with its place as associated data (RFC 5116 section 2.1), so
+//! it opens with the same key in the same place only.
+//!
+//! As text: base64 of the version, one byte, the nonce, the encrypted secret and the tag.
+
+use std::fmt;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, UnboundKey};
+use ring::hkdf::{HKDF_SHA256, Salt};
+
+use super::state::secret::{Place, Secret};
+
+/// The key.
+pub struct SealingKey(LessSafeKey);
+
+/// A secret that does not open: it is damaged, of another place, or sealed by another key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the secret was not sealed by this cluster's key for what it is used for")]
+pub struct NotOpened;
+
+impl SealingKey {
+    /// The key of the cluster whose authority has this private key.
+    #[must_use]
+    pub fn derive(authority_key: &[u8; 32]) -> Self {
+        let extracted = Salt::new(HKDF_SHA256, &[]).extract(authority_key);
+        let expanded = extracted.expand(&[PURPOSE], &AES_256_GCM);
+        let key = UnboundKey::from(expanded.expect("an AES key is shorter than what HKDF gives at most"));
+        Self(LessSafeKey::new(key))
+    }
+
+    /// Seals a secret for its place. `nonce` is random, and used once. What is sealed already stays as it is.
+    pub fn seal(&self, place: &Place, secret: &mut Secret, nonce: [u8; NONCE_BYTES]) {
+        let Secret::Clear(text) = secret else { return };
+        let mut sealed = text.clone().into_bytes();
+        let associated = Aad::from(place.as_bytes());
+        let done =
+            self.0.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), associated, &mut sealed);
+        done.expect("a secret is shorter than 64 GiB");
+        let bytes = [&[VERSION], &nonce[..], &sealed].concat();
+        *secret = Secret::Sealed { sealed: STANDARD_NO_PAD.encode(bytes) };
+    }
+
+    /// Opens a secret that was sealed for this place. What is in clear text stays as it is.
+    ///
+    /// # Errors
+    /// [`NotOpened`]; then it stays sealed.
+    pub fn open(&self, place: &Place, secret: &mut Secret) -> Result<(), NotOpened> {
+        let Secret::Sealed { sealed } = secret else { return Ok(()) };
+        let bytes = STANDARD_NO_PAD.decode(sealed).map_err(|_| NotOpened)?;
+        let Some((&VERSION, rest)) = bytes.split_first() else { return Err(NotOpened) };
+        let (nonce, encrypted) = rest.split_first_chunk().ok_or(NotOpened)?;
+        let mut encrypted = encrypted.to_vec();
+        let associated = Aad::from(place.as_bytes());
+        let opened = self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), associated, &mut encrypted);
+        let text = std::str::from_utf8(opened.map_err(|_| NotOpened)?).map_err(|_| NotOpened)?;
+        *secret = Secret::Clear(text.to_owned());
+        Ok(())
+    }
+}
+
+impl fmt::Debug for SealingKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SealingKey(hidden)")
+    }
+}
+
+/// Length of a nonce.
+pub const NONCE_BYTES: usize = NONCE_LEN;
+/// Keys for other purposes are derived with another text.
+const PURPOSE: &[u8] = b"gemel: secrets in the control state";
+const VERSION: u8 = 1;
+const _: () = assert!(NONCE_BYTES == 12 && MAX_TAG_LEN == 16);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::name::InitiatorName;
+    use crate::state::access::{ChapCredentials, InitiatorChap};
+    use crate::state::alert::{AlertTarget, Channel, Level};
+    use crate::state::secret::{Placed, URL_SEALING_FORMAT};
+
+    const SECRET: &str = "a secret of a host";
+
+    fn chap(user: &str, incoming: &Secret, mutual: &Secret) -> InitiatorChap {
+        let credentials = |secret: &Secret| ChapCredentials { user: user.to_owned(), secret: secret.clone() };
+        InitiatorChap { incoming: credentials(incoming), mutual: Some(credentials(mutual)) }
+    }
+
+    /// Opens what `initiator` has, and says which of both could be.
+    fn opened(key: &SealingKey, initiator: &str, mut chap: InitiatorChap) -> Vec<bool> {
+        let initiator: InitiatorName = initiator.parse().unwrap();
+        let mut open = |(place, secret): (Place, &mut Secret)| {
+            let is_open = key.open(&place, secret).is_ok();
+            assert_eq!(secret.clear(), is_open.then_some(SECRET));
+            is_open
+        };
+        chap.secrets_mut(&initiator).into_iter().map(&mut open).collect()
+    }
+
+    #[test]
+    fn a_sealed_secret_opens_in_its_place_by_its_key_and_nowhere_else() {
+        let key = SealingKey::derive(&[7; 32]);
+        let initiator: InitiatorName = "iqn.2026-01.org:one".parse().unwrap();
+        let clear = Secret::new(SECRET.to_owned());
+        let mut sealed = chap("host", &clear, &clear);
+        for (number, (place, secret)) in (0..).zip(sealed.secrets_mut(&initiator)) {
+            key.seal(&place, secret, [number; NONCE_BYTES]);
+            let once = secret.clone();
+            key.seal(&place, secret, [9; NONCE_BYTES]);
+            assert_eq!(*secret, once, "it is sealed once");
+            assert!(!serde_json::to_string(secret).unwrap().contains(SECRET));
+        }
+        let InitiatorChap { incoming, mutual } = &sealed;
+        let (incoming, mutual) = (&incoming.secret, &mutual.as_ref().unwrap().secret);
+        assert_eq!(opened(&key, "iqn.2026-01.org:one", sealed.clone()), [true, true]);
+        assert_eq!(opened(&key, "iqn.2026-01.org:two", sealed.clone()), [false, false], "another host");
+        assert_eq!(opened(&key, "iqn.2026-01.org:one", chap("hos", incoming, mutual)), [false, false]);
+        assert_eq!(opened(&key, "iqn.2026-01.org:one", chap("host", mutual, incoming)), [false, false]);
+        let other = SealingKey::derive(&[8; 32]);
+        assert_eq!(opened(&other, "iqn.2026-01.org:one", sealed), [false, false], "another cluster");
+    }
+
+    #[test]
+    fn a_token_opens_with_the_url_that_it_is_for() {
+        let key = SealingKey::derive(&[7; 32]);
+        let (name, now) = ("pager".parse().unwrap(), URL_SEALING_FORMAT);
+        let [url, token] = ["https://pager/its-path", SECRET].map(|text| Secret::new(text.to_owned()));
+        let channel = Channel::Webhook { url, token: Some(token) };
+        let clear = AlertTarget { channel, least: Level::Error, repeat_hours: 0, summary_minute: None };
+        let open = |(place, secret): Placed<'_>| key.open(&place, secret);
+        let mut sealed = clear.clone();
+        // The token by an older release, and then the URL.
+        for format in [now - 1, now] {
+            let seal = |(place, secret): Placed<'_>| {
+                key.seal(&place, secret, [format as u8; NONCE_BYTES]);
+                Ok::<_, NotOpened>(())
+            };
+            sealed.change_secrets(&name, format, seal).unwrap();
+            assert_eq!(serde_json::to_string(&sealed).unwrap().contains("its-path"), format < now);
+        }
+        let mut opened = sealed.clone();
+        assert_eq!(opened.change_secrets(&name, now, open), Ok(()));
+        assert_eq!(opened, clear);
+        let Channel::Webhook { url, .. } = &mut sealed.channel else { panic!("it is a webhook") };
+        *url = Secret::new("https://elsewhere".to_owned());
+        assert_eq!(sealed.change_secrets(&name, now, open), Err(NotOpened));
+    }
+
+    #[test]
+    fn what_was_changed_does_not_open() {
+        let key = SealingKey::derive(&[7; 32]);
+        let initiator: InitiatorName = "iqn.2026-01.org:one".parse().unwrap();
+        let clear = Secret::new(SECRET.to_owned());
+        let mut chap = chap("host", &clear, &clear);
+        let (place, secret) = chap.secrets_mut(&initiator).remove(0);
+        key.seal(&place, secret, [1; NONCE_BYTES]);
+        let Secret::Sealed { sealed } = secret else { panic!("it is sealed") };
+        let bytes = STANDARD_NO_PAD.decode(&*sealed).unwrap();
+        let opens = |bytes: &[u8]| {
+            let mut changed = Secret::Sealed { sealed: STANDARD_NO_PAD.encode(bytes) };
+            key.open(&place, &mut changed).is_ok()
+        };
+        assert!(opens(&bytes));
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            assert!(!opens(&changed), "byte {at}");
+            assert!(!opens(&bytes[..at]), "{at} bytes");
+        }
+        assert_eq!(key.open(&place, &mut Secret::Sealed { sealed: "no base64!".to_owned() }), Err(NotOpened));
+    }
+
+    #[test]
+    fn the_key_stays_what_it_is() {
+        // What was sealed before; made by another implementation of the same standards.
+        let mut secret = Secret::Sealed {
+            sealed: "AQUFBQUFBQUFBQUFBcjCRmLJm3KG9+iWufoIJmhfx1vAbO9EXUuB4AlCpYgrkk8".to_owned(),
+        };
+        let initiator: InitiatorName = "iqn.2026-01.org:one".parse().unwrap();
+        let mut chap = chap("host", &secret, &secret);
+        let (place, _) = chap.secrets_mut(&initiator).remove(0);
+        SealingKey::derive(&[7; 32]).open(&place, &mut secret).unwrap();
+        assert_eq!(secret.clear(), Some(SECRET));
+    }
+}

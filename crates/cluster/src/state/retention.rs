@@ -1,0 +1,37 @@
+//! Retention windows in the control state: for how long a volume is kept as it was at any second.
+
+use std::num::NonZeroU32;
+
+use super::{ControlState, Outcome, Rejection};
+use crate::name::VolumeName;
+
+/// How far back a volume can be looked at, in seconds.
+pub type RetentionSeconds = NonZeroU32;
+
+/// The format that knows of them.
+pub(super) const RETENTION_FORMAT: u32 = 10;
+
+impl ControlState {
+    pub(super) fn set_retention_window(
+        &mut self,
+        volume: &VolumeName,
+        seconds: Option<RetentionSeconds>,
+    ) -> Result<Outcome, Rejection> {
+        if !seconds.is_none_or(is_possible) {
+            let (least, most) = (u64::from(SHORTEST_SECONDS), u64::from(LONGEST_SECONDS));
+            return Err(Rejection::BadSetting { name: "seconds of a retention window", least, most });
+        }
+        let record = self.volume_mut(volume)?;
+        let before = std::mem::replace(&mut record.retention_seconds, seconds);
+        Ok(if before == seconds { Outcome::Unchanged } else { Outcome::Changed })
+    }
+}
+
+pub(super) fn is_possible(seconds: RetentionSeconds) -> bool {
+    (SHORTEST_SECONDS..=LONGEST_SECONDS).contains(&seconds.get())
+}
+
+/// A minute.
+const SHORTEST_SECONDS: u32 = 60;
+/// Thirty days.
+const LONGEST_SECONDS: u32 = 30 * 86_400;

@@ -1,0 +1,332 @@
+//! Schedules of snapshots in the control state.
+//!
+//! A volume has several, which are told apart by their intervals. Up to format 12 it had one at most; such a state, and one of a volume that
+//! has no more still, is written as it was then. What is due by them says [`crate::rotation`].
+
+use serde::{Deserialize, Serialize};
+
+use super::{Command, ControlState, Outcome, Rejection};
+use crate::name::VolumeName;
+
+/// The format that knows several schedules a volume, and protection by them.
+pub const SCHEDULES_FORMAT: u32 = 13;
+
+/// When snapshots of a volume are taken by themselves, how many of these are kept, and for how long nobody deletes them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SnapshotSchedule {
+    /// Seconds between two, counted from 1970, so that it does not matter who serves the volume.
+    pub every_seconds: u64,
+    /// How many are kept.
+    pub keep: u32,
+    /// For how long each is protected, also when that makes more than are to be kept; zero for not at all. Since format 13.
+    #[serde(default, skip_serializing_if = "super::is_zero")]
+    pub protect_seconds: u64,
+}
+
+impl SnapshotSchedule {
+    /// Whether one is due, where the last that was taken by this schedule is from `last_unix_ms`. One that is further ahead than the
+    /// next period was taken by a wrong clock, and holds up none.
+    #[must_use]
+    pub fn is_due(self, last_unix_ms: Option<u64>, now_unix_ms: u64) -> bool {
+        let now = self.period(now_unix_ms);
+        last_unix_ms.is_none_or(|last| !(now..=now + 1).contains(&self.period(last)))
+    }
+
+    /// Until when one that is taken now is protected, in milliseconds since 1970.
+    #[must_use]
+    pub fn protected_until_unix_ms(self, now_unix_ms: u64) -> Option<u64> {
+        let protect_ms = self.protect_seconds.saturating_mul(1000);
+        (protect_ms > 0).then(|| now_unix_ms.saturating_add(protect_ms))
+    }
+
+    /// How old a snapshot is at least when as many newer ones are there as are kept: one less than that is a whole period apart.
+    #[must_use]
+    pub fn span_ms(self) -> u64 {
+        self.every_ms().saturating_mul(u64::from(self.keep.saturating_sub(1)))
+    }
+
+    /// When the next one is due after one that was taken now, in milliseconds since 1970.
+    fn next_unix_ms(self, now_unix_ms: u64) -> u64 {
+        (self.period(now_unix_ms) + 1).saturating_mul(self.every_ms())
+    }
+
+    /// How many of its snapshots there are in the long run.
+    fn held(self) -> u64 {
+        let protected = match self.protect_seconds {
+            0 => 0,
+            protect_seconds => protect_seconds / self.every_seconds.max(1) + 1,
+        };
+        protected.max(u64::from(self.keep))
+    }
+
+    fn period(self, unix_ms: u64) -> u64 {
+        unix_ms / self.every_ms()
+    }
+
+    fn every_ms(self) -> u64 {
+        self.every_seconds.saturating_mul(1000).max(1)
+    }
+
+    fn check(self) -> Result<(), Rejection> {
+        let out_of = |name, least, most| Err(Rejection::BadSetting { name, least, most });
+        if !(SHORTEST_SECONDS..=LONGEST_SECONDS).contains(&self.every_seconds) {
+            out_of("seconds between two snapshots", SHORTEST_SECONDS, LONGEST_SECONDS)
+        } else if !(1..=MOST_KEPT).contains(&u64::from(self.keep)) {
+            out_of("snapshots to keep", 1, MOST_KEPT)
+        } else if self.protect_seconds > LONGEST_PROTECTION_SECONDS {
+            Err(Rejection::ProtectedTooLong { most_days: LONGEST_PROTECTION_SECONDS / 86_400 })
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// The schedules of a volume, the shortest interval first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Option<Written>", into = "Option<Written>")]
+pub struct SnapshotSchedules(Vec<SnapshotSchedule>);
+
+impl SnapshotSchedules {
+    /// Each of them.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = SnapshotSchedule> + '_ {
+        self.0.iter().copied()
+    }
+
+    /// Whether none are taken by themselves.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The one of this interval.
+    #[must_use]
+    pub fn every(&self, seconds: u64) -> Option<SnapshotSchedule> {
+        self.iter().find(|schedule| schedule.every_seconds == seconds)
+    }
+
+    /// The same with this one, in the place of another one of its interval.
+    #[must_use]
+    pub fn with(&self, schedule: SnapshotSchedule) -> Self {
+        let mut all = self.without(schedule.every_seconds).0;
+        all.push(schedule);
+        all.sort_unstable_by_key(|schedule| schedule.every_seconds);
+        Self(all)
+    }
+
+    /// The same without the one of this interval.
+    #[must_use]
+    pub fn without(&self, every_seconds: u64) -> Self {
+        Self(self.iter().filter(|schedule| schedule.every_seconds != every_seconds).collect())
+    }
+
+    /// When something is due next after a look at `now_unix_ms`, in milliseconds since 1970.
+    #[must_use]
+    pub fn next_unix_ms(&self, now_unix_ms: u64) -> u64 {
+        self.iter().map(|schedule| schedule.next_unix_ms(now_unix_ms)).min().unwrap_or(u64::MAX)
+    }
+
+    /// Whether it is too early to look again, where that was to be done at `next_unix_ms`: no further ahead than a period, or the
+    /// clock was put back since.
+    #[must_use]
+    pub fn is_early(&self, next_unix_ms: u64, now_unix_ms: u64) -> bool {
+        let shortest_ms = self.0.first().map_or(u64::MAX, |schedule| schedule.every_ms());
+        now_unix_ms < next_unix_ms && next_unix_ms - now_unix_ms <= shortest_ms
+    }
+
+    /// Whether these can be the schedules of a volume.
+    pub(super) fn check(&self, volume: &VolumeName) -> Result<(), Rejection> {
+        self.iter().try_for_each(SnapshotSchedule::check)?;
+        let held: u64 = self.iter().map(SnapshotSchedule::held).sum();
+        if self.0.len() > MOST_SCHEDULES {
+            Err(Rejection::TooManySchedules { volume: volume.clone(), limit: MOST_SCHEDULES })
+        } else if held > MOST_KEPT {
+            Err(Rejection::TooManyScheduled { volume: volume.clone(), held, limit: MOST_KEPT })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether each interval is there once, and in its place.
+    pub(super) fn is_in_order(&self) -> bool {
+        self.0.is_sorted_by(|one, next| one.every_seconds < next.every_seconds)
+    }
+}
+
+/// As they are written.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Written {
+    One(SnapshotSchedule),
+    Several(Vec<SnapshotSchedule>),
+}
+
+impl From<Option<Written>> for SnapshotSchedules {
+    fn from(written: Option<Written>) -> Self {
+        Self(match written {
+            None => Vec::new(),
+            Some(Written::One(schedule)) => vec![schedule],
+            Some(Written::Several(schedules)) => schedules,
+        })
+    }
+}
+
+impl From<SnapshotSchedules> for Option<Written> {
+    fn from(schedules: SnapshotSchedules) -> Self {
+        match schedules.0[..] {
+            [] => None,
+            [schedule] => Some(Written::One(schedule)),
+            _ => Some(Written::Several(schedules.0)),
+        }
+    }
+}
+
+/// What somebody wants of a volume's schedules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScheduleChange {
+    /// This one beside the others, in the place of one of the same interval.
+    Set(SnapshotSchedule),
+    /// That of so many seconds ends.
+    End(u64),
+    /// All end.
+    EndAll,
+}
+
+impl ControlState {
+    /// The command for a change of a volume's schedules. While a member may be of a release that knows one schedule a volume it is
+    /// the one that this release knows, as long as there is no more to it.
+    #[must_use]
+    pub fn schedule_command(&self, volume: VolumeName, change: ScheduleChange) -> Command {
+        let is_alone = |every_seconds| {
+            let record = self.volume(&volume);
+            record.is_none_or(|record| record.snapshot_schedules.without(every_seconds).is_empty())
+        };
+        let is_old = |every_seconds| self.format() < SCHEDULES_FORMAT && is_alone(every_seconds);
+        match change {
+            ScheduleChange::Set(schedule)
+                if schedule.protect_seconds == 0 && is_old(schedule.every_seconds) =>
+            {
+                Command::SetSnapshotSchedule { volume, schedule: Some(schedule) }
+            }
+            ScheduleChange::Set(schedule) => Command::AddSnapshotSchedule { volume, schedule },
+            ScheduleChange::End(every_seconds) if !is_old(every_seconds) => {
+                Command::RemoveSnapshotSchedule { volume, every_seconds }
+            }
+            ScheduleChange::End(_) | ScheduleChange::EndAll => {
+                Command::SetSnapshotSchedule { volume, schedule: None }
+            }
+        }
+    }
+
+    pub(super) fn change_snapshot_schedules(
+        &mut self,
+        volume: &VolumeName,
+        change: impl FnOnce(&SnapshotSchedules) -> SnapshotSchedules,
+    ) -> Result<Outcome, Rejection> {
+        let record = self.volume_mut(volume)?;
+        let changed = change(&record.snapshot_schedules);
+        if changed == record.snapshot_schedules {
+            return Ok(Outcome::Unchanged);
+        }
+        changed.check(volume)?;
+        record.snapshot_schedules = changed;
+        Ok(Outcome::Changed)
+    }
+}
+
+impl From<Option<SnapshotSchedule>> for SnapshotSchedules {
+    fn from(schedule: Option<SnapshotSchedule>) -> Self {
+        Self(schedule.into_iter().collect())
+    }
+}
+
+/// A minute: each snapshot waits for both replicas.
+const SHORTEST_SECONDS: u64 = 60;
+/// A year and a day.
+const LONGEST_SECONDS: u64 = 366 * 86_400;
+/// As many as people think of: by the quarter of an hour, hour, day, week, month, quarter and year.
+const MOST_SCHEDULES: usize = 8;
+/// Of all schedules of a volume: a quarter of those that it may have, so that there is room for those of people.
+const MOST_KEPT: u64 = 1024;
+/// So long a pool may be full of what was overwritten, after a mistake that nobody can take back.
+const LONGEST_PROTECTION_SECONDS: u64 = 90 * 86_400;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_S: u64 = 3600;
+    const HOUR_MS: u64 = 3_600_000;
+
+    fn schedule(every_seconds: u64, keep: u32, protect_seconds: u64) -> SnapshotSchedule {
+        SnapshotSchedule { every_seconds, keep, protect_seconds }
+    }
+
+    fn all(schedules: &[SnapshotSchedule]) -> SnapshotSchedules {
+        schedules.iter().fold(SnapshotSchedules::default(), |all, schedule| all.with(*schedule))
+    }
+
+    #[test]
+    fn snapshots_are_due_once_a_period_whoever_takes_them() {
+        let hourly = schedule(HOUR_S, 24, 0);
+        assert!(hourly.is_due(None, 0));
+        assert!(!hourly.is_due(Some(5 * HOUR_MS + 7), 6 * HOUR_MS - 1));
+        assert!(hourly.is_due(Some(5 * HOUR_MS + 7), 6 * HOUR_MS));
+        assert!(!hourly.is_due(Some(6 * HOUR_MS), 5 * HOUR_MS), "a clock that was put back takes none twice");
+        let both = all(&[schedule(24 * HOUR_S, 30, 0), hourly]);
+        assert_eq!(both.next_unix_ms(5 * HOUR_MS + 7), 6 * HOUR_MS);
+        assert_eq!(both.without(HOUR_S).next_unix_ms(5 * HOUR_MS + 7), 24 * HOUR_MS);
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_holds_up_none() {
+        let hourly = schedule(HOUR_S, 24, 0);
+        assert!(
+            hourly.is_due(Some(9 * HOUR_MS), 5 * HOUR_MS)
+                && !hourly.is_due(Some(5 * HOUR_MS), 5 * HOUR_MS + 7)
+        );
+        let both = all(&[hourly, schedule(24 * HOUR_S, 30, 0)]);
+        let next_ms = both.next_unix_ms(9 * HOUR_MS);
+        assert!(!both.is_early(next_ms, 5 * HOUR_MS) && both.is_early(next_ms, 9 * HOUR_MS));
+        assert!(!both.is_early(next_ms, next_ms));
+    }
+
+    #[test]
+    fn schedules_have_limits() {
+        let volume: VolumeName = "v".parse().unwrap();
+        let check = |schedules: &[SnapshotSchedule]| all(schedules).check(&volume);
+        let one =
+            |every_seconds, keep, protect_seconds| check(&[schedule(every_seconds, keep, protect_seconds)]);
+        assert!(one(60, 1, 0).is_ok() && one(366 * 86_400, 1024, 90 * 86_400).is_ok());
+        assert!(one(59, 1, 0).is_err() && one(u64::MAX, 1, 0).is_err());
+        assert!(one(60, 0, 0).is_err() && one(60, 1025, 0).is_err());
+        assert_eq!(one(86_400, 1, 90 * 86_400 + 1), Err(Rejection::ProtectedTooLong { most_days: 90 }));
+        // What is protected is there, however few are to be kept.
+        assert!(one(3600, 1, 1023 * 3600).is_ok());
+        let too_many = |held| Err(Rejection::TooManyScheduled { volume: volume.clone(), held, limit: 1024 });
+        assert_eq!(one(3600, 1, 1024 * 3600), too_many(1025));
+        assert_eq!(check(&[schedule(60, 1000, 0), schedule(3600, 25, 0)]), too_many(1025));
+        let several = |count| (1..=count).map(|hours| schedule(hours * 3600, 1, 0)).collect::<Vec<_>>();
+        assert!(check(&several(8)).is_ok());
+        assert_eq!(check(&several(9)), Err(Rejection::TooManySchedules { volume: volume.clone(), limit: 8 }));
+    }
+
+    #[test]
+    fn a_single_schedule_is_written_as_it_always_was() {
+        let (hourly, daily) = (schedule(HOUR_S, 24, 0), schedule(24 * HOUR_S, 30, 7 * 86_400));
+        let (one, other) = (
+            r#"{"every_seconds":3600,"keep":24}"#,
+            r#"{"every_seconds":86400,"keep":30,"protect_seconds":604800}"#,
+        );
+        for (schedules, written) in [
+            (all(&[]), "null".to_owned()),
+            (all(&[hourly]), one.to_owned()),
+            (all(&[daily, hourly]), format!("[{one},{other}]")),
+        ] {
+            assert_eq!(serde_json::to_string(&schedules).unwrap(), written);
+            assert_eq!(serde_json::from_str::<SnapshotSchedules>(&written).unwrap(), schedules);
+        }
+        let twice: SnapshotSchedules = serde_json::from_str(&format!("[{one},{one}]")).unwrap();
+        assert!(!twice.is_in_order());
+    }
+}

@@ -1,0 +1,289 @@
+//! The certificate of the console: the site's, from files that are read again when they change, with a warning when it is soon
+//! over; or one that the node makes (`own_certificate`) and renews long before that.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, Instant, SystemTime};
+
+use rustls::ServerConfig;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+
+use sha2::{Digest, Sha256};
+
+use super::own_certificate::{OwnCertificate, host, is_plain, last_day};
+use gemel_node::config::Config;
+use gemel_node::event_log::EventReporter;
+use gemel_peer::authority::self_signed;
+
+/// How often the files are looked at.
+const LOOK: Duration = Duration::from_secs(600);
+/// How long before the site's is over that is told, and how often.
+const SOON: Duration = Duration::from_secs(21 * 24 * 3600);
+const AGAIN: Duration = Duration::from_secs(7 * 24 * 3600);
+
+/// The certificate that is shown now.
+#[derive(Debug)]
+pub struct Certificate {
+    certificate: PathBuf,
+    key: PathBuf,
+    /// What the node makes itself; none where the site has one.
+    own: Option<OwnCertificate>,
+    // A lock because connections are made by tasks that may move between threads; held for copies only.
+    now: RwLock<Arc<CertifiedKey>>,
+}
+
+/// Why there is no certificate. The text says what to do.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the console's certificate {0}: {1}; console.certificate and console.key in the configuration name it"
+)]
+pub struct CertificateError(pub(super) PathBuf, pub(super) String);
+
+impl Certificate {
+    /// The certificate of a node's console.
+    ///
+    /// # Errors
+    /// [`CertificateError`].
+    pub fn open(config: &Config) -> Result<Arc<Self>, CertificateError> {
+        let console = &config.console;
+        let (certificate, key, own) = match (&console.certificate, &console.key) {
+            (Some(certificate), Some(key)) => (certificate.clone(), key.clone(), None),
+            _ => {
+                let [certificate, key] =
+                    ["console.pem", "console.key"].map(|name| config.state_dir.join(name));
+                (certificate, key, Some(OwnCertificate::new(config)))
+            }
+        };
+        if let Some(own) = &own
+            && let Err(error) = own.find_authority()
+        {
+            tracing::warn!(%error, "the console's certificate cannot be of the cluster's authority");
+        }
+        let made = own.as_ref().map_or(Ok(()), |own| own.keep(&certificate, &key));
+        let now = match (made, read(&certificate, &key)) {
+            (Err(error), Ok(old)) => {
+                // A full disk keeps no node from starting.
+                tracing::warn!(%error, "the console's certificate cannot be renewed");
+                old
+            }
+            (made, now) => made.and(now)?,
+        };
+        let now = RwLock::new(Arc::new(now));
+        Ok(Arc::new(Self { certificate, key, own, now }))
+    }
+
+    /// How connections are protected by it.
+    ///
+    /// # Errors
+    /// [`CertificateError`].
+    pub fn server(self: &Arc<Self>) -> Result<Arc<ServerConfig>, CertificateError> {
+        server(self.clone()).map_err(|error| self.error(&error.to_string()))
+    }
+
+    /// The certificate of the authority that this one is of, where that is the cluster's: for who is to trust it.
+    #[must_use]
+    pub fn authority_pem(&self) -> Option<&str> {
+        self.own.as_ref()?.authority_pem()
+    }
+
+    /// Shows what is new, and tells when the site's is soon over, for ever.
+    pub async fn watch(self: Arc<Self>, events: EventReporter) {
+        let mut seen = self.changed_at();
+        let mut told: Option<Instant> = None;
+        loop {
+            match self.warning(SystemTime::now()) {
+                None => told = None,
+                Some(warning) if told.is_none_or(|at| at.elapsed() >= AGAIN) => {
+                    events.warning("certificate-expires", warning, &[]);
+                    told = Some(Instant::now());
+                }
+                Some(_) => {}
+            }
+            tokio::time::sleep(LOOK).await;
+            self.look(&mut seen);
+        }
+    }
+
+    /// Shows what is new since the files were `seen`.
+    fn look(&self, seen: &mut [Option<SystemTime>; 2]) {
+        let made = self.own.as_ref().map_or(Ok(()), |own| {
+            // What is missing was said at the start.
+            let _ = own.find_authority();
+            own.keep(&self.certificate, &self.key)
+        });
+        let now = self.changed_at();
+        if made.is_ok() && now == *seen {
+            return;
+        }
+        match made.and_then(|()| read(&self.certificate, &self.key)) {
+            Ok(certificate) => {
+                *self.now.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(certificate);
+                tracing::info!(path = %self.certificate.display(), "the console's certificate is a new one");
+                *seen = now;
+            }
+            // The old one goes on: it may be good for a while yet.
+            Err(error) => tracing::warn!(%error, "the console's certificate cannot be renewed"),
+        }
+    }
+
+    /// What there is to say when the site's certificate is over soon, or already.
+    fn warning(&self, now: SystemTime) -> Option<String> {
+        if self.own.is_some() {
+            return None;
+        }
+        let end = last_second(self.shown().cert.first()?).filter(|end| *end <= now + SOON)?;
+        let (path, end) = (self.certificate.display(), humantime::format_rfc3339_seconds(end));
+        Some(format!(
+            "the console's certificate {path} is good until {end} only: put the next one in its place, with its key"
+        ))
+    }
+
+    fn shown(&self) -> Arc<CertifiedKey> {
+        self.now.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn changed_at(&self) -> [Option<SystemTime>; 2] {
+        [&self.certificate, &self.key]
+            .map(|path| std::fs::metadata(path).and_then(|file| file.modified()).ok())
+    }
+
+    fn error(&self, reason: &str) -> CertificateError {
+        CertificateError(self.certificate.clone(), reason.to_owned())
+    }
+}
+
+impl ResolvesServerCert for Certificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.shown())
+    }
+}
+
+/// Connections protected by a certificate that is made now and kept nowhere, and its SHA-256 fingerprint, for a machine that is
+/// reached at `address`.
+///
+/// # Errors
+/// [`CertificateError`].
+pub fn temporary(address: &std::net::IpAddr) -> Result<(Arc<ServerConfig>, String), CertificateError> {
+    let failed = |error: &dyn std::error::Error| CertificateError(PathBuf::new(), error.to_string());
+    let names =
+        [host(), "localhost".to_owned(), address.to_string()].into_iter().filter(|name| is_plain(name));
+    let (certificate, key) =
+        self_signed(&names.collect::<Vec<_>>(), last_day()).map_err(|error| failed(&error))?;
+    let certificate =
+        CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|error| failed(&error))?;
+    let fingerprint: Vec<_> = Sha256::digest(&certificate).iter().map(|byte| format!("{byte:02X}")).collect();
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| failed(&error))?;
+    let signing = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|error| failed(&error))?;
+    let certified = Arc::new(CertifiedKey::new(vec![certificate], signing));
+    let server = server(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
+    Ok((server.map_err(|error| failed(&error))?, fingerprint.join(":")))
+}
+
+fn server(certificate: Arc<dyn ResolvesServerCert>) -> Result<Arc<ServerConfig>, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let versions = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let mut server = versions.with_no_client_auth().with_cert_resolver(certificate);
+    server.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(server))
+}
+
+/// Until when a certificate is good.
+fn last_second(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let seconds = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
+    Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
+}
+
+/// What is in both files.
+pub(super) fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, CertificateError> {
+    let failed =
+        |path: &Path, error: &dyn std::error::Error| CertificateError(path.to_owned(), error.to_string());
+    let chain = CertificateDer::pem_file_iter(certificate).map_err(|error| failed(certificate, &error))?;
+    let chain: Vec<_> = chain.collect::<Result<_, _>>().map_err(|error| failed(certificate, &error))?;
+    let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| failed(key, &error))?;
+    let signing =
+        rustls::crypto::ring::sign::any_supported_type(&secret).map_err(|error| failed(key, &error))?;
+    let certified = CertifiedKey::new(chain, signing);
+    match certified.keys_match() {
+        Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => Ok(certified),
+        Err(error) => Err(failed(certificate, &error)),
+    }
+}
+
+/// Addresses under which the console is reached, for people.
+#[must_use]
+pub fn addresses(config: &Config) -> Vec<String> {
+    let scheme = if config.console.tls { "https" } else { "http" };
+    let host = host();
+    let shown = config.console.listen.iter().map(|address| match address.ip().is_unspecified() {
+        true => format!("{scheme}://{host}:{}", address.port()),
+        false => format!("{scheme}://{address}"),
+    });
+    shown.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of a single node with its records in this folder.
+    fn config(state_dir: &Path) -> Config {
+        let text = format!(
+            "node = \"a\"\ncluster = \"demo\"\nstate_dir = {state_dir:?}\n[pool]\ndisks = [\"/dev/x\"]\n"
+        );
+        Config::parse(Path::new("gemeld.toml"), &text).unwrap()
+    }
+
+    #[test]
+    fn a_full_disk_keeps_no_node_from_starting() {
+        let place = tempfile::tempdir().unwrap();
+        let config = config(place.path());
+        let first = Certificate::open(&config).unwrap();
+        let old = SystemTime::now() - Duration::from_secs(370 * 24 * 3600);
+        let file = std::fs::File::options().write(true).open(&first.certificate).unwrap();
+        file.set_modified(old).unwrap();
+        // Where the next key would be written.
+        let in_the_way = place.path().join("console.key.new");
+        std::fs::create_dir(&in_the_way).unwrap();
+        assert_eq!(Certificate::open(&config).unwrap().shown().cert, first.shown().cert);
+        std::fs::remove_dir(&in_the_way).unwrap();
+        assert_ne!(Certificate::open(&config).unwrap().shown().cert, first.shown().cert);
+        std::fs::create_dir(&in_the_way).unwrap();
+        std::fs::remove_file(&first.key).unwrap();
+        assert!(Certificate::open(&config).is_err(), "there is nothing to go on with");
+    }
+
+    #[test]
+    fn the_sites_own_is_read_again_when_it_is_whole_and_its_end_is_told() {
+        let place = tempfile::tempdir().unwrap();
+        let (certificate, key) = (place.path().join("site.pem"), place.path().join("site.key"));
+        let [old, new] = [2030, 2031].map(|year| self_signed(&["a".to_owned()], (year, 1, 1)).unwrap());
+        std::fs::write(&certificate, &old.0).unwrap();
+        std::fs::write(&key, &old.1).unwrap();
+        let now = RwLock::new(Arc::new(read(&certificate, &key).unwrap()));
+        let site = Certificate { certificate, key, own: None, now };
+        let is_shown =
+            |pem: &str| site.shown().cert[0] == CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let mut seen = site.changed_at();
+        std::fs::write(&site.certificate, &new.0).unwrap();
+        let later = SystemTime::now() + Duration::from_secs(60);
+        std::fs::File::options().write(true).open(&site.certificate).unwrap().set_modified(later).unwrap();
+        site.look(&mut seen);
+        assert!(is_shown(&old.0), "the new one has no key yet");
+        std::fs::write(&site.key, &new.1).unwrap();
+        site.look(&mut seen);
+        assert!(is_shown(&new.0));
+
+        let end = humantime::parse_rfc3339("2031-01-01T00:00:00Z").unwrap();
+        assert_eq!(site.warning(end - SOON - Duration::from_secs(1)), None);
+        assert!(site.warning(end - SOON).unwrap().contains("until 2031-01-01"));
+        // The node renews its own by itself.
+        assert_eq!(
+            Certificate { own: Some(OwnCertificate::new(&config(place.path()))), ..site }.warning(end),
+            None
+        );
+    }
+}

@@ -1,0 +1,239 @@
+//! The console's connections: TLS, and on the same port plain HTTP, so that who forgets the `s` is shown the way and a
+//! Prometheus on the same machine needs no certificates.
+//!
+//! Guarantees: at most [`MOST`] at a time, of which one address has a part only; a handshake that does not get on ends by
+//! itself, and so does a connection on which nothing moves. What may be answered without TLS is for the pages to decide; they
+//! learn it from [`Peer`].
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use axum::extract::connect_info::Connected;
+use axum::serve::IncomingStream;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::{Instant, Sleep};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use gemel_control::accounts::network;
+use gemel_peer::incoming::{Census, Place};
+
+/// Connections at a time.
+const MOST: usize = 256;
+/// How long a handshake may take.
+const HANDSHAKE: Duration = Duration::from_secs(10);
+/// A connection ends when nothing was read or written on it for so long, as when a laptop was closed.
+const LONGEST_IDLE: Duration = Duration::from_secs(5 * 60);
+/// How long to wait when no connection can be accepted, for want of descriptors perhaps.
+const PAUSE: Duration = Duration::from_millis(200);
+/// First byte of a TLS record that begins a handshake (RFC 8446 section 5.1).
+const HANDSHAKE_RECORD: u8 = 22;
+
+/// Who is at the other end, and how.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer {
+    /// His address.
+    pub address: SocketAddr,
+    /// Whether the connection is protected.
+    pub is_tls: bool,
+}
+
+/// Accepts connections.
+pub struct ConsoleListener {
+    ready: mpsc::Receiver<(Connection, Peer)>,
+    address: SocketAddr,
+    accepting: tokio::task::JoinHandle<()>,
+}
+
+/// A connection, protected or not.
+pub struct Connection {
+    stream: Stream,
+    /// Ends when nothing has moved for too long.
+    idle: Pin<Box<Sleep>>,
+    _places: (OwnedSemaphorePermit, Place),
+}
+
+enum Stream {
+    Plain(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
+}
+
+impl ConsoleListener {
+    /// Accepts connections on `listener`; protected ones where there is a way to.
+    ///
+    /// # Errors
+    /// The socket's.
+    pub fn start(listener: TcpListener, tls: Option<TlsAcceptor>) -> io::Result<Self> {
+        let address = listener.local_addr()?;
+        let (sender, ready) = mpsc::channel(1);
+        let accepting = tokio::spawn(accept_all(listener, tls, sender));
+        Ok(Self { ready, address, accepting })
+    }
+}
+
+impl Drop for ConsoleListener {
+    fn drop(&mut self) {
+        self.accepting.abort();
+    }
+}
+
+async fn accept_all(
+    listener: TcpListener,
+    tls: Option<TlsAcceptor>,
+    sender: mpsc::Sender<(Connection, Peer)>,
+) {
+    let (permits, census) = (Arc::new(Semaphore::new(MOST)), Census::default());
+    loop {
+        let Ok(permit) = permits.clone().acquire_owned().await else { return };
+        let (stream, address) = match listener.accept().await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::debug!(%error, "the console cannot accept a connection");
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+        };
+        let Some(place) = census.enter(network(address.ip())) else { continue };
+        let (tls, sender) = (tls.clone(), sender.clone());
+        tokio::spawn(async move {
+            let begun = tokio::time::timeout(HANDSHAKE, begin(stream, tls)).await;
+            // Who does not get through to the end of the handshake is nobody's concern.
+            if let Ok(Ok(stream)) = begun {
+                let is_tls = matches!(stream, Stream::Tls(_));
+                let idle = Box::pin(tokio::time::sleep(LONGEST_IDLE));
+                let connection = Connection { stream, idle, _places: (permit, place) };
+                let _ = sender.send((connection, Peer { address, is_tls })).await;
+            }
+        });
+    }
+}
+
+async fn begin(stream: TcpStream, tls: Option<TlsAcceptor>) -> io::Result<Stream> {
+    stream.set_nodelay(true)?;
+    let mut first = [0];
+    if stream.peek(&mut first).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    match tls.filter(|_| first[0] == HANDSHAKE_RECORD) {
+        Some(tls) => Ok(Stream::Tls(Box::new(tls.accept(stream).await?))),
+        None => Ok(Stream::Plain(stream)),
+    }
+}
+
+impl axum::serve::Listener for ConsoleListener {
+    type Io = Connection;
+    type Addr = Peer;
+
+    async fn accept(&mut self) -> (Connection, Peer) {
+        match self.ready.recv().await {
+            Some(ready) => ready,
+            // The accepting task has ended, as the runtime does.
+            None => std::future::pending().await,
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<Peer> {
+        Ok(Peer { address: self.address, is_tls: false })
+    }
+}
+
+impl Connected<IncomingStream<'_, ConsoleListener>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, ConsoleListener>) -> Self {
+        *stream.remote_addr()
+    }
+}
+
+impl Connection {
+    /// What came of reading or writing; an error when nothing has for too long.
+    fn watched<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if polled.is_ready() {
+            self.idle.as_mut().reset(Instant::now() + LONGEST_IDLE);
+            return polled;
+        }
+        self.idle.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let polled = match &mut self.stream {
+            Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+        };
+        self.watched(context, polled)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let polled = match &mut self.stream {
+            Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+        };
+        self.watched(context, polled)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = match &mut self.stream {
+            Stream::Plain(stream) => Pin::new(stream).poll_flush(context),
+            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
+        };
+        self.watched(context, polled)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = match &mut self.stream {
+            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+        };
+        self.watched(context, polled)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::serve::Listener;
+    use gemel_peer::incoming::MOST_OF_ONE_ADDRESS;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[test]
+    fn nobody_keeps_all_connections_to_himself() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let mut listener = ConsoleListener::start(listener, None).unwrap();
+            let mut kept = Vec::new();
+            for _ in 0..MOST_OF_ONE_ADDRESS {
+                let mut caller = TcpStream::connect(listener.address).await.unwrap();
+                caller.write_all(b"G").await.unwrap();
+                kept.push((listener.accept().await.0, caller));
+            }
+            let mut refused = TcpStream::connect(listener.address).await.unwrap();
+            assert!(matches!(refused.read(&mut [0]).await, Ok(0) | Err(_)), "one more is closed");
+
+            // What moves goes on, what does not ends.
+            let (connection, _caller) = &mut kept[0];
+            let long_ago = Instant::now();
+            connection.idle.as_mut().reset(long_ago);
+            assert_eq!(connection.read(&mut [0; 8]).await.unwrap(), 1);
+            assert!(connection.idle.deadline() > long_ago);
+            connection.idle.as_mut().reset(long_ago);
+            assert_eq!(connection.read(&mut [0; 8]).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        });
+    }
+}

@@ -1,0 +1,288 @@
+//! The certificate that a node makes for its own console, and renews long before it is over.
+//!
+//! In a cluster it is of the [authority](ConsoleAuthority) that both nodes are: who trusts that once trusts both consoles, and goes on
+//! with it after each renewal. That of a single node vouches for itself, and so does the first one of a node that lacks the authority's
+//! key.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::time::{Duration, SystemTime};
+
+use super::certificate::{CertificateError, read};
+use gemel_cluster::name::ClusterName;
+use gemel_cluster::state::ClusterUuid;
+use gemel_node::config::Config;
+use gemel_node::own_addresses::of_portals;
+use gemel_peer::authority::{Authority, AuthorityError, self_signed, write_public, write_secret};
+use gemel_peer::console_authority::ConsoleAuthority;
+
+/// The file of the authority's certificate, in the state directory and for whoever asks the console: as Windows and Debian want
+/// authorities to be called.
+pub const AUTHORITY_NAME: &str = "console-ca.crt";
+
+/// How long it is good from when it is made.
+const GOOD: Duration = Duration::from_secs(397 * 24 * 3600);
+/// When it is made anew.
+const OLD: Duration = Duration::from_secs(300 * 24 * 3600);
+
+/// What a node's own certificate is made of.
+#[derive(Debug)]
+pub struct OwnCertificate {
+    names: Vec<String>,
+    /// The cluster, and where its keys are; none for a single node.
+    cluster: Option<(ClusterName, ClusterUuid, PathBuf)>,
+    /// Once its key was there.
+    authority: OnceLock<ConsoleAuthority>,
+}
+
+impl OwnCertificate {
+    /// For the console of this node. Nothing is read or written yet.
+    pub fn new(config: &Config) -> Self {
+        let cluster = config
+            .pair
+            .as_ref()
+            .map(|pair| (config.cluster.clone(), pair.cluster_uuid, pair.tls_dir.clone()));
+        Self { names: names(config), cluster, authority: OnceLock::new() }
+    }
+
+    /// The certificate of the authority that this one is of; none for a single node, and without the authority's key.
+    pub fn authority_pem(&self) -> Option<&str> {
+        self.authority.get().map(ConsoleAuthority::certificate_pem)
+    }
+
+    /// Looks for the cluster's authority, unless it is there, or there is no cluster.
+    ///
+    /// # Errors
+    /// When its files can't be read, or are not those of this cluster.
+    pub fn find_authority(&self) -> Result<(), AuthorityError> {
+        if let (None, Some((name, uuid, directory))) = (self.authority.get(), &self.cluster) {
+            let found = Authority::load(directory, *uuid)?.of_consoles(name)?;
+            self.authority.get_or_init(|| found);
+        }
+        Ok(())
+    }
+
+    /// Makes the certificate, unless there is one that has these names, is of the authority, and is not old. Where the authority is
+    /// missing, one that it has issued before will do.
+    ///
+    /// # Errors
+    /// When it can't be made or written.
+    pub fn keep(&self, certificate: &Path, key: &Path) -> Result<(), CertificateError> {
+        let failed =
+            |error: &dyn std::error::Error| CertificateError(certificate.to_owned(), error.to_string());
+        let issuer = self.authority_pem().unwrap_or_default();
+        let issuer_path = certificate.with_file_name(AUTHORITY_NAME);
+        if !issuer.is_empty() && !std::fs::read_to_string(&issuer_path).is_ok_and(|text| text == issuer) {
+            write_public(&issuer_path, issuer).map_err(|error| failed(&error))?;
+        }
+        let head = format!("Made by gemeld for {}\n", self.names.join(", "));
+        let age = std::fs::metadata(certificate).and_then(|file| file.modified());
+        let is_new = age.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < OLD));
+        let is_ours = std::fs::read_to_string(certificate)
+            .is_ok_and(|text| text.starts_with(&head) && text.ends_with(issuer));
+        if is_new && is_ours && read(certificate, key).is_ok() {
+            return Ok(());
+        }
+        let made = match self.authority.get() {
+            Some(authority) => authority.issue(&self.names, last_day()),
+            None => self_signed(&self.names, last_day()),
+        };
+        let (made, made_key) = made.map_err(|error| failed(&error))?;
+        write_secret(key, &made_key).map_err(|error| failed(&error))?;
+        // With the authority's: who was given this file trusts the next certificate too.
+        write_public(certificate, &format!("{head}{made}{issuer}")).map_err(|error| failed(&error))
+    }
+}
+
+/// Year, month and day on which a certificate that is made now is over.
+pub fn last_day() -> (i32, u8, u8) {
+    let text = humantime::format_rfc3339_seconds(SystemTime::now() + GOOD).to_string();
+    let mut parts = text[..10].split('-').map(|part| part.parse::<i32>().unwrap_or(1));
+    let mut next = || parts.next().unwrap_or(1);
+    (next(), u8::try_from(next()).unwrap_or(1), u8::try_from(next()).unwrap_or(1))
+}
+
+/// What this node may be called.
+fn names(config: &Config) -> Vec<String> {
+    let mut addresses = config.console.listen.clone();
+    if let Some(pair) = &config.pair {
+        addresses.extend(&pair.listen);
+        // Who trusts the authority is not asked again when the machine has another address.
+        addresses.extend(of_portals(&config.console.listen).into_iter().map(|(address, _)| address));
+    }
+    addresses.extend(&config.iscsi.portals);
+    let addresses = addresses.iter().map(SocketAddr::ip).chain(config.floating_addresses());
+    let addresses = addresses.filter(|address| !address.is_unspecified());
+    let texts = [config.node.to_string(), host(), "localhost".to_owned()];
+    let mut names: Vec<String> = Vec::new();
+    for name in texts.into_iter().chain(addresses.map(|address| address.to_string())) {
+        if is_plain(&name) && !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names
+}
+
+/// The name of this machine.
+pub fn host() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+}
+
+/// Whether a certificate may name it.
+pub fn is_plain(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-".contains(&byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Arc;
+
+    use rustls::client::danger::ServerCertVerifier;
+    use rustls_pki_types::CertificateDer;
+    use rustls_pki_types::pem::PemObject;
+
+    const CLUSTER: ClusterUuid = ClusterUuid([3; 16]);
+
+    /// What a node with these names makes its certificate of, and the folder where it has it and its keys.
+    struct Node(OwnCertificate, tempfile::TempDir);
+
+    impl Node {
+        fn new(names: &[&str], authority: Option<&Authority>) -> Self {
+            let place = tempfile::tempdir().unwrap();
+            if let Some(authority) = authority {
+                authority.save(place.path()).unwrap();
+            }
+            let cluster = authority.map(|_| ("main".parse().unwrap(), CLUSTER, place.path().to_owned()));
+            let names = names.iter().map(|name| (*name).to_owned()).collect();
+            Self(OwnCertificate { names, cluster, authority: OnceLock::new() }, place)
+        }
+
+        /// As after a start with these names.
+        fn called(self, names: &[&str]) -> Self {
+            let names = names.iter().map(|name| (*name).to_owned()).collect();
+            Self(OwnCertificate { names, authority: OnceLock::new(), ..self.0 }, self.1)
+        }
+
+        fn file(&self, name: &str) -> PathBuf {
+            self.1.path().join(name)
+        }
+
+        /// The file of the certificate, after the node has looked at it.
+        fn kept(&self) -> String {
+            let _ = self.0.find_authority();
+            self.0.keep(&self.file("console.pem"), &self.file("console.key")).unwrap();
+            std::fs::read_to_string(self.file("console.pem")).unwrap()
+        }
+
+        fn chain(&self) -> Vec<CertificateDer<'static>> {
+            read(&self.file("console.pem"), &self.file("console.key")).unwrap().cert
+        }
+
+        fn grow_old(&self) {
+            let old = SystemTime::now() - OLD - Duration::from_secs(1);
+            let file = std::fs::File::options().write(true).open(self.file("console.pem")).unwrap();
+            file.set_modified(old).unwrap();
+        }
+    }
+
+    /// Whether a browser that trusts what is in `file`, and nothing else, takes this chain for that of `name`.
+    fn is_trusted(file: &str, chain: &[CertificateDer<'static>], name: &str) -> bool {
+        let mut roots = rustls::RootCertStore::empty();
+        for certificate in CertificateDer::pem_slice_iter(file.as_bytes()) {
+            roots.add(certificate.unwrap()).unwrap();
+        }
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
+        let (name, now) = (name.to_owned().try_into().unwrap(), rustls_pki_types::UnixTime::now());
+        let verified = verifier.build().unwrap().verify_server_cert(&chain[0], &chain[1..], &name, &[], now);
+        verified.is_ok()
+    }
+
+    #[test]
+    fn an_own_certificate_is_made_kept_and_made_again_for_other_names() {
+        let node = Node::new(&["a", "127.0.0.1"], None);
+        let first = node.kept();
+        assert_eq!(node.chain().len(), 1);
+        assert_eq!(node.kept(), first);
+        assert!(is_trusted(&first, &node.chain(), "127.0.0.1"));
+        let node = node.called(&["a", "192.0.2.1"]);
+        let second = node.kept();
+        assert_ne!(second, first);
+        node.grow_old();
+        let third = node.kept();
+        assert_ne!(third, second);
+        // Another's key is no key of it.
+        std::fs::write(node.file("console.key"), self_signed(&["x".to_owned()], last_day()).unwrap().1)
+            .unwrap();
+        assert!(read(&node.file("console.pem"), &node.file("console.key")).is_err());
+        assert_ne!(node.kept(), third, "the node begins with a new one");
+        assert!(read(&node.file("console.pem"), &node.file("none")).is_err());
+    }
+
+    #[test]
+    fn who_trusts_the_authority_of_one_node_trusts_the_other_one_too() {
+        let authority = Authority::create(CLUSTER).unwrap();
+        let names = [["a", "storage-a.example.org", "192.0.2.1"], ["b", "2001:db8::2", "192.0.2.2"]];
+        let [a, b] = names.map(|names| Node::new(&names, Some(&authority)));
+        let (of_a, of_b) = (a.kept(), b.kept());
+        let known = std::fs::read_to_string(a.file(AUTHORITY_NAME)).unwrap();
+        assert_eq!(std::fs::read_to_string(b.file(AUTHORITY_NAME)).unwrap(), known);
+        assert_eq!(b.0.authority_pem(), Some(&*known));
+        for (node, names) in [(&a, names[0]), (&b, names[1])] {
+            assert!(names.iter().all(|name| is_trusted(&known, &node.chain(), name)));
+        }
+        assert!(!is_trusted(&known, &b.chain(), "192.0.2.1"), "that is the other one's address");
+        let other = Node::new(&names[1], Some(&Authority::create(CLUSTER).unwrap()));
+        other.kept();
+        assert!(!is_trusted(&known, &other.chain(), "b"), "another cluster, if of the same name");
+
+        // A script that was given the certificate of a node goes on with it when that is renewed, and with the other node.
+        b.grow_old();
+        assert_ne!(b.kept(), of_b);
+        assert_eq!(std::fs::read_to_string(b.file(AUTHORITY_NAME)).unwrap(), known);
+        for file in [&known, &of_a, &of_b] {
+            assert!(is_trusted(file, &b.chain(), "192.0.2.2"));
+        }
+    }
+
+    #[test]
+    fn openssl_takes_the_certificate_too() {
+        let node = Node::new(&["a", "192.0.2.1"], Some(&Authority::create(CLUSTER).unwrap()));
+        node.kept();
+        let verify = |address: &str| {
+            let mut command = std::process::Command::new("openssl");
+            command.args(["verify", "-x509_strict", "-purpose", "sslserver", "-verify_ip", address]);
+            command.arg("-CAfile").arg(node.file(AUTHORITY_NAME)).arg(node.file("console.pem")).output()
+        };
+        let Ok(verified) = verify("192.0.2.1") else {
+            gemel_test_support::skip("there is no openssl here");
+            return;
+        };
+        assert!(verified.status.success(), "{verified:?}");
+        assert!(!verify("192.0.2.2").unwrap().status.success());
+    }
+
+    #[test]
+    fn a_node_begins_and_goes_on_with_what_it_has() {
+        // A single node's certificate, as earlier releases made it in clusters too.
+        let node = Node::new(&["a"], None);
+        let alone = node.kept();
+        let authority = Authority::create(CLUSTER).unwrap();
+        let cluster = Some(("main".parse().unwrap(), CLUSTER, node.1.path().to_owned()));
+        let node = Node(OwnCertificate { cluster, ..node.0 }, node.1);
+        assert!(node.0.find_authority().is_err());
+        assert_eq!(node.kept(), alone, "the authority's key is not there");
+        authority.save(node.1.path()).unwrap();
+        let issued = node.kept();
+        assert_eq!(node.chain().len(), 2);
+        // The key is lost: what was issued is good for a while yet, and then the node vouches for itself.
+        std::fs::remove_file(node.file(gemel_peer::tls::CA_KEY_NAME)).unwrap();
+        let node = node.called(&["a"]);
+        assert_eq!(node.kept(), issued);
+        node.grow_old();
+        node.kept();
+        assert_eq!(node.chain().len(), 1);
+    }
+}

@@ -1,0 +1,251 @@
+//! The array as a picture: two rooms with their disks, the witness, and the links between them. What is broken has a
+//! broken outline, and what is not known from here a dotted one, so it can be told without colours too.
+
+use std::fmt::Write;
+
+use super::page::escape;
+use super::words::Words;
+use gemel_control::control::attention::Kind;
+use gemel_rpc::in_room;
+use gemel_rpc::management::{DiskState, Node, NodeState, PoolState, Status, VolumeState};
+
+/// Width of the picture, in its own units.
+const WIDTH: u32 = 640;
+/// Width of a node.
+const NODE: u32 = 220;
+/// Where nodes begin from the top.
+const TOP: u32 = 100;
+/// Side of a disk, and from one to the next.
+const DISK: [u32; 2] = [16, 22];
+/// Disks in a row of a node.
+const DISKS_A_ROW: usize = 9;
+/// Characters of a room's name that fit beside the witness and under a node.
+const ROOM_CHARACTERS: usize = 32;
+
+/// The picture as SVG.
+pub fn draw(status: &Status, words: &Words) -> String {
+    let mut shapes = String::new();
+    let mut told = Vec::new();
+    let nodes: Vec<_> = status.nodes.iter().take(2).collect();
+    let rows =
+        status.pools.iter().map(|pool| pool.disks.len().div_ceil(DISKS_A_ROW)).max().unwrap_or(1).max(1);
+    let height = 70 + DISK[1] * rows as u32;
+    // Writing to a string does not fail.
+    if let Some(witness) = &status.witness {
+        let is_there = is_witness_there(&nodes);
+        for (index, node) in nodes.iter().enumerate() {
+            let class = outline(node.reaches_witness);
+            let x = center(index, nodes.len());
+            let _ = write!(
+                shapes,
+                "<line class=\"{class}\" x1=\"{}\" y1=\"50\" x2=\"{x}\" y2=\"{TOP}\"/>",
+                WIDTH / 2
+            );
+        }
+        let class = outline(is_there);
+        let _ = write!(
+            shapes,
+            "<rect class=\"box {class}\" x=\"{}\" y=\"10\" width=\"120\" height=\"40\" rx=\"8\"/>\
+             <text x=\"{}\" y=\"35\" text-anchor=\"middle\">{} {}</text>",
+            WIDTH / 2 - 60,
+            WIDTH / 2,
+            words.witness,
+            mark(is_there)
+        );
+        shapes += &room([WIDTH / 2 + 70, 35], "start", &witness.room);
+        told.push(format!("{}{} {}", words.witness, in_room(&escape(&witness.room)), said(is_there, words)));
+    }
+    if nodes.len() == 2 {
+        let is_mirrored = status.volumes.iter().all(|volume| volume.state() == VolumeState::InSync);
+        let is_link_lost = status.attention.iter().any(|item| {
+            item.kind == Kind::LinkLost.name() && nodes.iter().any(|node| node.name == item.about)
+        });
+        let class = match (nodes.iter().all(|node| is_reached(node)), is_mirrored && !is_link_lost) {
+            (true, true) => "ok",
+            (true, false) => "reduced",
+            (false, _) => "gone",
+        };
+        let y = TOP + height / 2;
+        let (from, to) = (center(0, 2) + NODE / 2, center(1, 2) - NODE / 2);
+        let _ = write!(shapes, "<line class=\"{class}\" x1=\"{from}\" y1=\"{y}\" x2=\"{to}\" y2=\"{y}\"/>");
+    }
+    for (index, node) in nodes.iter().enumerate() {
+        let pool = status.pools.iter().find(|pool| pool.node == node.name);
+        let is_there = is_node_there(node);
+        let class = match (is_there, pool.map(|pool| pool.state())) {
+            (Some(true), Some(PoolState::Offline)) => "gone",
+            (Some(true), Some(PoolState::Ok)) => "ok",
+            (Some(true), _) => "reduced",
+            (unseen, _) => outline(unseen),
+        };
+        let left = center(index, nodes.len()) - NODE / 2;
+        let served = status.volumes.iter().filter(|volume| volume.primary == node.name).count();
+        let name = escape(&node.name);
+        let _ = write!(
+            shapes,
+            "<rect class=\"box {class}\" x=\"{left}\" y=\"{TOP}\" width=\"{NODE}\" height=\"{height}\" rx=\"10\"/>\
+             <text x=\"{}\" y=\"{}\">{} {name} {}</text><text x=\"{}\" y=\"{}\">{}: {served}</text>",
+            left + 12,
+            TOP + 24,
+            words.node,
+            mark(is_there),
+            left + 12,
+            TOP + 44,
+            words.volumes,
+        );
+        if is_there.is_none() {
+            let _ = write!(shapes, "<text x=\"{}\" y=\"{}\">{}</text>", left + 12, TOP + 64, words.unseen);
+        }
+        for (place, disk) in pool.iter().flat_map(|pool| &pool.disks).enumerate() {
+            let class = match disk.state() {
+                DiskState::Ok => "ok",
+                DiskState::Spare | DiskState::Rebuilding | DiskState::Failing => "reduced",
+                _ => "gone",
+            };
+            let x = left + 12 + DISK[1] * (place % DISKS_A_ROW) as u32;
+            let y = TOP + 56 + DISK[1] * (place / DISKS_A_ROW) as u32;
+            let title = escape(&format!("{} {}", disk.path, words.state_of::<DiskState>(disk.state)));
+            let _ = write!(
+                shapes,
+                "<rect class=\"box disk {class}\" x=\"{x}\" y=\"{y}\" width=\"{0}\" height=\"{0}\" rx=\"3\">\
+                 <title>{title}</title></rect>",
+                DISK[0]
+            );
+        }
+        shapes += &room([center(index, nodes.len()), TOP + height + 18], "middle", &node.room);
+        told.push(format!("{} {name}{} {}", words.node, in_room(&escape(&node.room)), said(is_there, words)));
+    }
+    format!(
+        "<svg class=\"picture\" role=\"img\" aria-label=\"{}\" viewBox=\"0 0 {WIDTH} {}\">{shapes}</svg>",
+        told.join(", "),
+        TOP + height + 26
+    )
+}
+
+/// The name of a room, at this place. One that is too long is cut off, and whole where a pointer rests on it.
+fn room([x, y]: [u32; 2], anchor: &str, name: &str) -> String {
+    let shown: String = match name.char_indices().nth(ROOM_CHARACTERS) {
+        Some(_) => name.chars().take(ROOM_CHARACTERS - 1).chain(['…']).collect(),
+        None => name.to_owned(),
+    };
+    if name.is_empty() {
+        return shown;
+    }
+    let (shown, name) = (escape(&shown), escape(name));
+    format!("<text x=\"{x}\" y=\"{y}\" text-anchor=\"{anchor}\">{shown}<title>{name}</title></text>")
+}
+
+/// The middle of a node.
+fn center(index: usize, count: usize) -> u32 {
+    match (count, index) {
+        (2, 0) => 130,
+        (2, _) => WIDTH - 130,
+        _ => WIDTH / 2,
+    }
+}
+
+/// Whether the node that shows the picture reaches it, or is this one.
+fn is_reached(node: &Node) -> bool {
+    node.state() != NodeState::Down
+}
+
+/// Whether a node is there. Of one that is not reached only the witness can tell; without its word nobody knows.
+fn is_node_there(node: &Node) -> Option<bool> {
+    (is_reached(node) || node.reaches_witness == Some(true)).then_some(true)
+}
+
+/// Whether the witness is there: one node that reaches it is enough, and to say that it is gone takes all.
+fn is_witness_there(nodes: &[&Node]) -> Option<bool> {
+    let is_said = |reaches: Option<bool>| nodes.iter().any(|node| node.reaches_witness == reaches);
+    if is_said(Some(true)) { Some(true) } else { (!is_said(None)).then_some(false) }
+}
+
+/// The class of what is there, gone, or not known from here.
+fn outline(is_there: Option<bool>) -> &'static str {
+    match is_there {
+        Some(true) => "ok",
+        Some(false) => "gone",
+        None => "unknown",
+    }
+}
+
+/// A sign that needs no colour.
+fn mark(is_there: Option<bool>) -> &'static str {
+    match is_there {
+        Some(true) => "✓",
+        Some(false) => "✕",
+        None => "?",
+    }
+}
+
+/// The same for those who have the picture read to them.
+fn said(is_there: Option<bool>, words: &Words) -> &'static str {
+    if is_there.is_none() { words.unseen } else { mark(is_there) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::words::Language;
+    use super::*;
+    use gemel_rpc::management::Witness;
+
+    fn drawn(state: NodeState, reaches_witness: [Option<bool>; 2]) -> String {
+        let [own, other] = reaches_witness;
+        let node = |name: &str, state: NodeState, reaches_witness| Node {
+            name: name.into(),
+            state: state.into(),
+            reaches_witness,
+            ..Node::default()
+        };
+        let nodes = vec![node("a", NodeState::Up, own), node("b", state, other)];
+        draw(
+            &Status { nodes, witness: Some(Witness::default()), ..Status::default() },
+            Language::English.words(),
+        )
+    }
+
+    #[test]
+    fn nothing_is_drawn_dead_that_is_only_not_seen() {
+        for (state, reaches_witness, told) in [
+            (NodeState::Up, [Some(true); 2], "witness ✓, Node a ✓, Node b ✓"),
+            // Only the link between the rooms is cut, and the witness says so.
+            (NodeState::Down, [Some(true); 2], "witness ✓, Node a ✓, Node b ✓"),
+            (NodeState::Down, [Some(true), None], "witness ✓, Node a ✓, Node b not known from here"),
+            (
+                NodeState::Down,
+                [Some(false), None],
+                "witness not known from here, Node a ✓, Node b not known from here",
+            ),
+            (NodeState::Up, [Some(false), Some(true)], "witness ✓, Node a ✓, Node b ✓"),
+            (NodeState::Up, [Some(false); 2], "witness ✕, Node a ✓, Node b ✓"),
+        ] {
+            let picture = drawn(state, reaches_witness);
+            assert!(picture.contains(&format!("aria-label=\"{told}\"")), "{told} in {picture}");
+        }
+    }
+
+    #[test]
+    fn rooms_have_their_names() {
+        let node = |name: &str, room: &str| Node { name: name.into(), room: room.into(), ..Node::default() };
+        let nodes = vec![node("a", "Building <A>"), node("b", &"é".repeat(33))];
+        let witness = Some(Witness { room: "attic".into(), ..Witness::default() });
+        let picture = draw(&Status { nodes, witness, ..Status::default() }, Language::English.words());
+        let long = format!(">{}…<title>{}</title>", "é".repeat(31), "é".repeat(33));
+        for part in
+            [">attic<", "witness (attic) ", ">Building &lt;A&gt;<", "Node a (Building &lt;A&gt;) ", &long]
+        {
+            assert!(picture.contains(part), "{part} in {picture}");
+        }
+    }
+
+    #[test]
+    fn a_link_that_is_cut_is_drawn_as_one() {
+        let lines = |picture: String| {
+            let classes = picture.split("<line class=\"").skip(1).filter_map(|line| line.split('"').next());
+            classes.map(str::to_owned).collect::<Vec<_>>()
+        };
+        assert_eq!(lines(drawn(NodeState::Up, [Some(true), Some(false)])), ["ok", "gone", "ok"]);
+        assert_eq!(lines(drawn(NodeState::Down, [Some(true); 2])), ["ok", "ok", "gone"]);
+        assert_eq!(lines(drawn(NodeState::Down, [Some(true), None])), ["ok", "unknown", "gone"]);
+    }
+}

@@ -1,0 +1,528 @@
+//! The way in to the management service, for everybody: the command line, the console's forms and the REST API.
+//!
+//! Here stands what each call takes: which role, and how it reads in the audit log. Guarantees: no call is done for one
+//! who may not have it done; whatever changes something leaves an event `audit` with who asked for it, from where, and
+//! how it went, also when it was refused; but nobody drives out what else there is in the log by being refused again and
+//! again. What one node passes on to the other was judged and noted there already.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::Stream;
+use serde_json::Value;
+use tokio::time::Instant;
+use tonic::transport::server::UdsConnectInfo;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::management::ManagementService;
+use gemel_cluster::state::user::Role;
+use gemel_node::event_log::EventReporter;
+use gemel_rpc::management::management_server::Management;
+use gemel_rpc::management::*;
+use gemel_rpc::size::show as size;
+
+/// Who asks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Actor {
+    /// Name of the user, the token, the administrator's identity, or the account on this machine.
+    pub name: String,
+    /// What he may do.
+    pub role: Role,
+    /// How he came.
+    pub way: Way,
+    /// From where.
+    pub from: String,
+}
+
+/// How somebody came.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Way {
+    /// By the command line.
+    CommandLine,
+    /// By the console.
+    Console,
+    /// By the REST API.
+    Script,
+    /// The other node passes on what somebody has asked it for.
+    Member,
+}
+
+impl Way {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::CommandLine => "command line",
+            Self::Console => "console",
+            Self::Script => "REST API",
+            Self::Member => "the other node",
+        }
+    }
+}
+
+/// The way in.
+pub struct Calls {
+    service: Arc<ManagementService>,
+    events: EventReporter,
+    // A lock because calls are tasks that may move between threads; held for a count.
+    refusals: Mutex<Refusals>,
+}
+
+impl Calls {
+    /// The way in to `service`.
+    #[must_use]
+    pub fn new(service: Arc<ManagementService>, events: EventReporter) -> Self {
+        Self { service, events, refusals: Mutex::default() }
+    }
+
+    /// The service, for what everybody may look at who is let in at all.
+    #[must_use]
+    pub fn look(&self) -> &ManagementService {
+        &self.service
+    }
+
+    /// Looks at how things are, in the name of nobody.
+    ///
+    /// # Errors
+    /// As the service has it.
+    pub async fn status(&self) -> Result<gemel_rpc::management::Status, Status> {
+        let answer = self.service.get_status(Request::new(GetStatusRequest {})).await?;
+        Ok(answer.into_inner())
+    }
+
+    /// Notes who had something done, and how that went.
+    pub fn note(&self, actor: &Actor, act: &str, refusal: Option<&str>) {
+        if actor.way == Way::Member {
+            return;
+        }
+        let Actor { name, role, way, from } = actor;
+        let (act, result) = match refusal {
+            None => (act.to_owned(), "done".to_owned()),
+            Some(reason) => {
+                let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+                let Some(more) = refusals.count(name, Instant::now()) else { return };
+                (shortened(act), format!("refused: {}{more}", shortened(reason)))
+            }
+        };
+        let evidence = [
+            ("user", name.clone()),
+            ("role", role.to_string()),
+            ("way", way.as_str().to_owned()),
+            ("from", from.clone()),
+            ("act", act.clone()),
+            ("result", result.clone()),
+        ];
+        let message = format!("{name} ({role}, {}, {from}): {act}: {result}", way.as_str());
+        self.events.info("audit", message, &evidence);
+    }
+
+    fn note_answer(&self, actor: &Actor, act: Option<String>, refusal: Option<&Status>) {
+        if let Some(act) = act {
+            self.note(actor, &act, refusal.map(Status::message));
+        }
+    }
+
+    #[allow(clippy::result_large_err)] // as the service wants it
+    fn admit(&self, actor: &Actor, least: Role, act: Option<&str>, call: &str) -> Result<(), Status> {
+        if actor.role >= least {
+            return Ok(());
+        }
+        let reason = format!("that takes the role {least}, and {} is {}", actor.name, actor.role);
+        self.note(actor, act.unwrap_or(call), Some(&reason));
+        Err(Status::permission_denied(reason))
+    }
+}
+
+/// How often each was refused something lately.
+#[derive(Debug, Default)]
+struct Refusals(BTreeMap<String, (Instant, u32)>);
+
+impl Refusals {
+    /// Counts a refusal. What there is to add to its note; nothing where there were so many that it gets none.
+    fn count(&mut self, name: &str, now: Instant) -> Option<&'static str> {
+        self.0.retain(|_, (since, _)| now.duration_since(*since) < REFUSALS_TIME);
+        let (_, count) = self.0.entry(name.to_owned()).or_insert((now, 0));
+        *count = count.saturating_add(1);
+        match *count {
+            ..MOST_REFUSALS => Some(""),
+            MOST_REFUSALS => Some(" (so often that the next ones are not noted for some minutes)"),
+            _ => None,
+        }
+    }
+}
+
+/// What was refused may be of any length.
+fn shortened(text: &str) -> String {
+    match text.char_indices().nth(LONGEST_REFUSED) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
+/// Refusals of one that are noted in [`REFUSALS_TIME`].
+const MOST_REFUSALS: u32 = 10;
+const REFUSALS_TIME: Duration = Duration::from_secs(10 * 60);
+/// Characters that are noted of an act that was refused, and of the reason.
+const LONGEST_REFUSED: usize = 300;
+
+/// The role of who asks, as [`Calls`] has found it; the least where nobody is known to ask.
+#[must_use]
+pub fn role_of<T>(request: &Request<T>) -> Role {
+    request.extensions().get::<Actor>().map_or(Role::Viewer, |actor| actor.role)
+}
+
+/// Who sends a request: put there by who let him in, or known by the socket file that he opened.
+#[allow(clippy::result_large_err)] // as the service wants it
+fn actor_of<T>(request: &mut Request<T>) -> Result<Actor, Status> {
+    let extensions = request.extensions();
+    let local = extensions.get::<UdsConnectInfo>().map(|socket| {
+        let name = match socket.peer_cred.map(|account| account.uid()) {
+            Some(0) => "root".to_owned(),
+            Some(number) => format!("user {number}"),
+            None => "somebody".to_owned(),
+        };
+        let from = "this machine".to_owned();
+        Actor { name, role: Role::Administrator, way: Way::CommandLine, from }
+    });
+    let actor = extensions.get::<Actor>().cloned().or(local);
+    let actor = actor.ok_or_else(|| Status::unauthenticated("nobody is known to ask for this"))?;
+    request.extensions_mut().insert(actor.clone());
+    if actor.way != Way::Member {
+        // Only a node passes on.
+        gemel_node::others::not_passed_on(request);
+    }
+    Ok(actor)
+}
+
+type Answer<T> = Result<Response<T>, Status>;
+
+/// Writes down each call: request, answer, the least role that it takes of this actor, and how it reads in the audit
+/// log, as a command of the command line; what is only looked at is not noted.
+macro_rules! calls {
+    (
+        json { $($method:ident($Request:ty) -> $Answer:ty, $least:expr, $act:expr;)* }
+        other { $($other_method:ident($OtherRequest:ty) -> $OtherAnswer:ty, $other_least:expr, $other_act:expr;)* }
+    ) => {
+        #[tonic::async_trait]
+        impl Management for Calls {
+            type StreamEventsStream = Pin<Box<dyn Stream<Item = Result<Event, Status>> + Send>>;
+            type ReadVolumeStream = <ManagementService as Management>::ReadVolumeStream;
+            type WriteVolumeStream = <ManagementService as Management>::WriteVolumeStream;
+            type JoinSnapshotGroupStream = <ManagementService as Management>::JoinSnapshotGroupStream;
+
+            $(async fn $method(&self, mut request: Request<$Request>) -> Answer<$Answer> {
+                let actor = actor_of(&mut request)?;
+                let (least, act): (fn(&$Request, &Actor) -> Role, fn(&$Request) -> Option<String>) =
+                    ($least, $act);
+                let (least, act) = (least(request.get_ref(), &actor), act(request.get_ref()));
+                self.admit(&actor, least, act.as_deref(), stringify!($method))?;
+                let answered = self.service.$method(request).await;
+                self.note_answer(&actor, act, answered.as_ref().err());
+                answered
+            })*
+
+            $(async fn $other_method(&self, mut request: Request<$OtherRequest>) -> Answer<$OtherAnswer> {
+                let actor = actor_of(&mut request)?;
+                let (least, act): (fn(&$OtherRequest, &Actor) -> Role, fn(&$OtherRequest) -> Option<String>) =
+                    ($other_least, $other_act);
+                let (least, act) = (least(request.get_ref(), &actor), act(request.get_ref()));
+                self.admit(&actor, least, act.as_deref(), stringify!($other_method))?;
+                let answered = self.service.$other_method(request).await;
+                self.note_answer(&actor, act, answered.as_ref().err());
+                answered
+            })*
+
+            async fn stream_events(
+                &self,
+                mut request: Request<StreamEventsRequest>,
+            ) -> Answer<Self::StreamEventsStream> {
+                actor_of(&mut request)?;
+                self.service.stream_events(request).await
+            }
+
+            async fn read_volume(
+                &self,
+                mut request: Request<ReadVolumeRequest>,
+            ) -> Answer<Self::ReadVolumeStream> {
+                let (actor, message) = (actor_of(&mut request)?, request.get_ref());
+                let (least, act) = if message.ranges_only {
+                    (Role::Viewer, None)
+                } else {
+                    (Role::Operator, say(format!("volume export {}@{}", message.volume, message.snapshot)))
+                };
+                self.admit(&actor, least, act.as_deref(), "read_volume")?;
+                let answered = self.service.read_volume(request).await;
+                self.note_answer(&actor, act, answered.as_ref().err());
+                answered
+            }
+
+            async fn join_snapshot_group(
+                &self,
+                mut request: Request<Streaming<JoinSnapshotGroupRequest>>,
+            ) -> Answer<Self::JoinSnapshotGroupStream> {
+                match actor_of(&mut request)?.way {
+                    Way::Member => self.service.join_snapshot_group(request).await,
+                    _ => Err(Status::permission_denied("one node asks this of the other")),
+                }
+            }
+
+            async fn write_volume(
+                &self,
+                mut request: Request<Streaming<WriteVolumeRequest>>,
+            ) -> Answer<Self::WriteVolumeStream> {
+                let actor = actor_of(&mut request)?;
+                // Its name comes with the stream.
+                let act = say("volume import".to_owned());
+                self.admit(&actor, Role::Administrator, act.as_deref(), "write_volume")?;
+                let answered = self.service.write_volume(request).await;
+                self.note_answer(&actor, act, answered.as_ref().err());
+                answered
+            }
+        }
+
+        impl Calls {
+            /// Calls by name, with a request and an answer in JSON.
+            ///
+            /// # Errors
+            /// As the service has them; a request of another form is an invalid argument.
+            pub async fn call(&self, actor: Actor, name: &str, request: Value) -> Result<Value, Status> {
+                match name {
+                    $(stringify!($method) => {
+                        let message: $Request = serde_path_to_error::deserialize(request)
+                            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+                        let mut request = Request::new(message);
+                        request.extensions_mut().insert(actor);
+                        let answer = Management::$method(self, request).await?.into_inner();
+                        serde_json::to_value(&answer).map_err(|error| Status::internal(error.to_string()))
+                    })*
+                    _ => Err(Status::unimplemented(format!("there is no call {name}"))),
+                }
+            }
+
+            /// Whether a call can be made by name.
+            #[must_use]
+            pub fn has(name: &str) -> bool {
+                [$(stringify!($method)),*].contains(&name)
+            }
+        }
+    };
+}
+
+calls! {
+    json {
+        get_status(GetStatusRequest) -> gemel_rpc::management::Status, view, nothing;
+        get_cluster(GetClusterRequest) -> Cluster, view, nothing;
+        list_volumes(ListVolumesRequest) -> ListVolumesResponse, view, nothing;
+        get_volume(GetVolumeRequest) -> Volume, view, nothing;
+        list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse, view, nothing;
+        list_disks(ListDisksRequest) -> ListDisksResponse, view, nothing;
+        get_pool(GetPoolRequest) -> Pool, view, nothing;
+        list_access(ListAccessRequest) -> ListAccessResponse, view, nothing;
+        list_host_groups(ListHostGroupsRequest) -> ListHostGroupsResponse, view, nothing;
+        list_alerts(ListAlertsRequest) -> ListAlertsResponse, view, nothing;
+
+        create_volume(CreateVolumeRequest) -> Volume, operate, |m| {
+            let local = if m.local { " --local" } else { "" };
+            say(format!("volume create {} --size {}{local}", m.name, size(m.size_bytes)))
+        };
+        resize_volume(ResizeVolumeRequest) -> Volume,
+            |m, _| if m.shrink { Role::Administrator } else { Role::Operator }, |m| {
+            let shrink = if m.shrink { " --shrink" } else { "" };
+            say(format!("volume resize {} --size {}{shrink}", m.name, size(m.size_bytes)))
+        };
+        move_volume(MoveVolumeRequest) -> Volume, operate, |m| say(format!("volume move {} --to {}", m.name, m.to));
+        set_volume_home(SetVolumeHomeRequest) -> Volume, operate,
+            |m| say(format!("volume home {} {}", m.name, if m.home.is_empty() { "none" } else { &m.home }));
+        set_volume(SetVolumeRequest) -> Volume, operate, |m| {
+            let iops = m.iops.map(|limit| format!(" --iops {limit}"));
+            let bytes = m.bandwidth_bytes_per_second.map(|limit| format!(" --bandwidth {}", size(limit)));
+            let quota = m.quota_bytes.map(|bytes| format!(" --quota {}", size(bytes)));
+            let reserved = m.reserved_bytes.map(|bytes| format!(" --reserve {}", size(bytes)));
+            let limits = [iops, bytes, quota, reserved].map(Option::unwrap_or_default);
+            say(format!("volume set {}{}", m.name, limits.concat()))
+        };
+        delete_volume(DeleteVolumeRequest) -> DeleteVolumeResponse, administer,
+            |m| say(format!("volume delete {}{}", m.name, forced(m.force)));
+        force_primary(ForcePrimaryRequest) -> Volume, administer,
+            |m| say(format!("force primary {} --on {}", m.name, m.node));
+
+        create_snapshot(CreateSnapshotRequest) -> Snapshot, operate, |m| {
+            let name = if m.name.is_empty() { String::new() } else { format!("@{}", m.name) };
+            let until = m.protected_until_ms.map(gemel_rpc::time::show_seconds);
+            let until = until.map_or_else(String::new, |until| format!(" --protect-until {until}"));
+            say(format!("snapshot create {}{name}{until}", m.volume))
+        };
+        create_snapshot_group(CreateSnapshotGroupRequest) -> ListSnapshotsResponse, operate,
+            |m| say(format!("snapshot create {}@{}", m.volumes.join(" "), m.name));
+        roll_back_snapshot(RollBackSnapshotRequest) -> Snapshot, administer,
+            |m| say(format!("snapshot rollback {}{}{}", m.volume, looked_at(&m.name, m.at_ms), forced(m.force)));
+        clone_volume(CloneVolumeRequest) -> Volume, operate, |m| {
+            say(format!("volume clone {}{} {}", m.volume, looked_at(&m.snapshot, m.at_ms), m.name))
+        };
+        delete_snapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse, administer,
+            |m| say(format!("snapshot delete {}@{}", m.volume, m.name));
+        // Fewer snapshots to keep, or a shorter window, and what was kept is gone.
+        set_retention_window(SetRetentionWindowRequest) -> Volume, administer,
+            |m| say(format!("snapshot window {} {}s", m.volume, m.seconds.unwrap_or_default()));
+        set_snapshot_schedule(SetSnapshotScheduleRequest) -> Volume, administer, |m| {
+            let when = match (&m.schedule, m.every_seconds) {
+                (Some(when), _) if when.protect_seconds > 0 => {
+                    let (every, keep, protect) = (when.every_seconds, when.keep, when.protect_seconds);
+                    format!("--every {every}s --keep {keep} --protect-for {protect}s")
+                }
+                (Some(when), _) => format!("--every {}s --keep {}", when.every_seconds, when.keep),
+                (None, 0) => "--off".to_owned(),
+                (None, every) => format!("--every {every}s --off"),
+            };
+            say(format!("snapshot schedule {} {when}", m.volume))
+        };
+
+        allow_access(AllowAccessRequest) -> AllowAccessResponse, operate,
+            |m| say(format!("access allow {} {}", m.volume, m.initiator));
+        deny_access(DenyAccessRequest) -> DenyAccessResponse, operate,
+            |m| say(format!("access deny {} {}", m.volume, m.initiator));
+        change_host_group(ChangeHostGroupRequest) -> HostGroup, operate, |m| {
+            let part = |what: &str, names: &[String]| match names {
+                [] => String::new(),
+                names => format!(" {what} {}", names.join(" ")),
+            };
+            say(format!("access group change {}{}{}", m.name, part("--add", &m.added), part("--remove", &m.removed)))
+        };
+        remove_host_group(RemoveHostGroupRequest) -> RemoveHostGroupResponse, operate,
+            |m| say(format!("access group remove {}", m.name));
+        set_chap(SetChapRequest) -> SetChapResponse, operate, |m| say(format!("access chap set {}", m.initiator));
+        clear_chap(ClearChapRequest) -> ClearChapResponse, operate,
+            |m| say(format!("access chap clear {}", m.initiator));
+
+        fail_disk(FailDiskRequest) -> Disk, administer,
+            |m| say(format!("disk fail {}{}{}", m.disk, on(&m.node), forced(m.force)));
+        replace_disk(ReplaceDiskRequest) -> Disk,
+            |m, _| if m.force { Role::Administrator } else { Role::Operator },
+            |m| say(format!("disk replace {} {}{}{}", m.disk, m.path, on(&m.node), forced(m.force)));
+        change_spare(ChangeSpareRequest) -> Pool, operate, |m| {
+            let verb = if m.keep { "add" } else { "remove" };
+            say(format!("disk spare {verb} {}{}", m.path, on(&m.node)))
+        };
+        set_rebuild_priority(SetRebuildPriorityRequest) -> Pool, operate,
+            |m| say(format!("pool rebuild-priority {}{}", m.priority, on(&m.node)));
+        control_scrub(ControlScrubRequest) -> Scrub,
+            |m, _| if m.action == "status" { Role::Viewer } else { Role::Operator },
+            |m| (m.action != "status").then(|| format!("pool scrub {}{}", m.action, on(&m.node)));
+
+        set_maintenance(SetMaintenanceRequest) -> Node, operate,
+            |m| say(format!("node maintenance {} {}", if m.on { "on" } else { "off" }, m.node));
+        set_room(SetRoomRequest) -> SetRoomResponse, operate, |m| say(format!("node room {} '{}'", m.name, m.room));
+        shutdown_node(ShutdownNodeRequest) -> ShutdownNodeResponse, administer,
+            |m| say(format!("node shutdown {}{}", m.node, forced(m.force)));
+        shutdown_cluster(ShutdownClusterRequest) -> ShutdownClusterResponse, administer,
+            |m| say(format!("cluster shutdown{}", forced(m.force)));
+        change_settings(ChangeSettingsRequest) -> Cluster, administer, |m| {
+            let limit = m.resync_limit_bytes_per_second.map(|limit| format!(" --resync-limit {}", size(limit)));
+            let warning = m.space_warning_percent.map(|percent| format!(" --space-warning {percent}"));
+            let error = m.space_error_percent.map(|percent| format!(" --space-error {percent}"));
+            let settings = [limit, warning, error].map(Option::unwrap_or_default);
+            say(format!("cluster set{}", settings.concat()))
+        };
+        replace_member(ReplaceMemberRequest) -> Cluster, administer, |m| say(format!("node replace {}", m.name));
+        remove_member(RemoveMemberRequest) -> Cluster, administer, |m| say(format!("cluster remove {}", m.name));
+        revoke_administrator(RevokeAdministratorRequest) -> RevokeAdministratorResponse, administer,
+            |m| say(format!("cluster administrator revoke {}", m.name));
+        create_join_token(CreateJoinTokenRequest) -> JoinToken, administer,
+            |m| say(format!("cluster token {}", m.name));
+
+        set_alert(SetAlertRequest) -> Alert, administer, |m| {
+            say(format!("alert add {}", m.alert.as_ref().map_or("", |alert| alert.name.as_str())))
+        };
+        remove_alert(RemoveAlertRequest) -> RemoveAlertResponse, administer,
+            |m| say(format!("alert remove {}", m.name));
+        test_alerts(TestAlertsRequest) -> TestAlertsResponse, operate, |m| say(format!("alert test {}", m.name));
+
+        list_users(ListUsersRequest) -> ListUsersResponse, administer, nothing;
+        add_user(AddUserRequest) -> UserAccess, administer, |m| say(format!("user add {} --role {}", m.name, m.role));
+        remove_user(RemoveUserRequest) -> RemoveUserResponse, administer, |m| say(format!("user remove {}", m.name));
+        set_user_role(SetUserRoleRequest) -> User, administer, |m| say(format!("user role {} {}", m.name, m.role));
+        set_password(SetPasswordRequest) -> UserAccess, administer, |m| {
+            let link = if m.password.is_empty() { " --link" } else { "" };
+            say(format!("user password {}{link}", m.name))
+        };
+        create_api_token(CreateApiTokenRequest) -> ApiToken, |m, actor| own(&m.user, actor),
+            |m| say(format!("user token create {} {}", m.user, m.name));
+        remove_api_token(RemoveApiTokenRequest) -> RemoveApiTokenResponse, |m, actor| own(&m.user, actor),
+            |m| say(format!("user token remove {} {}", m.user, m.name));
+    }
+    other {
+        get_activity(GetActivityRequest) -> GetActivityResponse, view, nothing;
+        create_administrator(CreateAdministratorRequest) -> Administrator, administer,
+            |m| say(format!("cluster administrator add {}", m.name));
+        get_backup(GetBackupRequest) -> Backup, administer, |_| say("cluster backup".to_owned());
+        stop_volumes(StopVolumesRequest) -> StopVolumesResponse, administer, |_| say("volumes stopped".to_owned());
+    }
+}
+
+fn view<T>(_: &T, _: &Actor) -> Role {
+    Role::Viewer
+}
+
+fn operate<T>(_: &T, _: &Actor) -> Role {
+    Role::Operator
+}
+
+fn administer<T>(_: &T, _: &Actor) -> Role {
+    Role::Administrator
+}
+
+fn say(act: String) -> Option<String> {
+    Some(act.trim_end().to_owned())
+}
+
+fn nothing<T>(_: &T) -> Option<String> {
+    None
+}
+
+fn forced(force: bool) -> &'static str {
+    if force { " --force" } else { "" }
+}
+
+/// What is looked at of a volume: a snapshot, or a time.
+fn looked_at(snapshot: &str, at_ms: Option<u64>) -> String {
+    match at_ms {
+        Some(at_ms) => format!(" --at {}", gemel_rpc::time::show_seconds(at_ms)),
+        None if snapshot.is_empty() => String::new(),
+        None => format!("@{snapshot}"),
+    }
+}
+
+fn on(node: &str) -> String {
+    if node.is_empty() { String::new() } else { format!(" --node {node}") }
+}
+
+/// Everybody has tokens made and removed for himself at his console; with a token nobody makes another one.
+fn own(user: &str, actor: &Actor) -> Role {
+    if user == actor.name && actor.way == Way::Console { Role::Viewer } else { Role::Administrator }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_is_refused_again_and_again_fills_no_log() {
+        let (mut refusals, start) = (Refusals::default(), Instant::now());
+        let noted = |refusals: &mut Refusals, name: &str, now| {
+            (0..10_000).filter_map(|_| refusals.count(name, now)).collect::<Vec<_>>()
+        };
+        let first = noted(&mut refusals, "mallory", start);
+        assert_eq!(first.len(), MOST_REFUSALS as usize);
+        assert!(first[0].is_empty() && first.last().unwrap().contains("not noted"), "{first:?}");
+        assert_eq!(refusals.count("anne", start), Some(""), "others are noted");
+        assert_eq!(refusals.count("mallory", start + REFUSALS_TIME), Some(""), "and he later");
+        assert_eq!(refusals.0.len(), 1, "who is quiet is forgotten");
+    }
+
+    #[test]
+    fn what_is_refused_is_noted_in_short() {
+        assert_eq!(shortened("volume delete data"), "volume delete data");
+        let long = shortened(&"é".repeat(60_000));
+        assert_eq!((long.chars().count(), long.ends_with('…')), (LONGEST_REFUSED + 1, true));
+    }
+}

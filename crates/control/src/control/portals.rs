@@ -1,0 +1,137 @@
+//! Has the cluster know where hosts reach this node, so that discovery at the other one names it too.
+//!
+//! Guarantees: nothing is said that a member of an older release can't read, and nothing of addresses for hosts without multipath
+//! (`[floating]`, `iscsi.redirecting_portals`).
+//!
+//! Left to others: which host is told of which portal (the iSCSI server of the other node).
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use super::Control;
+use gemel_cluster::state::Command;
+use gemel_cluster::state::portals::{MOST_PORTALS, NodePortal, PORTALS_FORMAT};
+use gemel_node::config::{Config, IscsiConfig};
+use gemel_node::own_addresses::{self, NamedPortal};
+
+/// Where hosts reach this node, by its configuration and the machine's addresses.
+pub struct OwnPortals {
+    config: IscsiConfig,
+    floating: Vec<IpAddr>,
+    /// When the cluster last knew what there was.
+    known_at: Option<Instant>,
+}
+
+impl OwnPortals {
+    /// By this configuration.
+    #[must_use]
+    pub fn new(config: &Config) -> Self {
+        Self { config: config.iscsi.clone(), floating: config.floating_addresses(), known_at: None }
+    }
+
+    fn is_due(&self) -> bool {
+        self.known_at.is_none_or(|at| at.elapsed() >= LOOK_PERIOD)
+    }
+
+    /// What the cluster is to know, which knows `known`, when these are there. An address that goes away while the node runs stays: a
+    /// cable or a switch may be out, and hosts are to keep that path. It is forgotten with the next start.
+    fn to_be_known(&self, present: &[NamedPortal], known: &[NodePortal]) -> Vec<NodePortal> {
+        let present = present.iter().filter(|(address, _)| self.is_for_all_paths(*address));
+        let mut portals: Vec<NodePortal> = present
+            .map(|(address, prefix)| NodePortal { address: address.to_string(), prefix: *prefix })
+            .collect();
+        if self.known_at.is_some() {
+            let is_gone = |known: &&NodePortal| portals.iter().all(|portal| portal.address != known.address);
+            let gone: Vec<NodePortal> = known.iter().filter(is_gone).cloned().collect();
+            portals.extend(gone);
+        }
+        portals.sort_unstable();
+        portals.truncate(MOST_PORTALS);
+        portals
+    }
+
+    /// Whether hosts with multipath are to come by this address.
+    fn is_for_all_paths(&self, address: SocketAddr) -> bool {
+        let is_link_local = match address.ip() {
+            IpAddr::V4(ip) => ip.is_link_local(),
+            IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        };
+        // Port 0 is another one after each start.
+        let is_lasting = address.port() != 0 && !is_link_local;
+        is_lasting && !self.floating.contains(&address.ip()) && self.config.redirection_at(address).is_none()
+    }
+}
+
+impl Control {
+    /// Has the cluster know this node's portals, as soon as all members can read them.
+    pub(super) async fn tell_portals(&self, own: &mut OwnPortals) {
+        if !own.is_due() {
+            return;
+        }
+        let known = self.look(|state| {
+            let node = state.nodes().find(|(name, _)| **name == self.node);
+            node.filter(|_| state.format() >= PORTALS_FORMAT).map(|(_, node)| node.portals.clone())
+        });
+        let Some(known) = known else { return };
+        let portals = own.to_be_known(&own_addresses::of_portals(&own.config.portals), &known);
+        if portals != known {
+            let command = Command::SetPortals { node: self.node.clone(), portals };
+            if let Err(refusal) = self.machine.apply(vec![command]).await {
+                // It is tried again until it is known.
+                tracing::debug!(%refusal, "the cluster does not know this node's portals yet");
+                return;
+            }
+        }
+        own.known_at = Some(Instant::now());
+    }
+}
+
+/// How often is looked for new addresses.
+const LOOK_PERIOD: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn own(more: &str) -> OwnPortals {
+        let text = format!("node = \"a\"\ncluster = \"demo\"\n[pool]\ndisks = [\"/dev/x\"]\n[iscsi]\n{more}");
+        let floating = vec!["192.0.2.10".parse().unwrap()];
+        let config = Config::parse("gemeld.toml".as_ref(), &text).unwrap();
+        OwnPortals { floating, ..OwnPortals::new(&config) }
+    }
+
+    fn present(portals: &[&str]) -> Vec<NamedPortal> {
+        portals.iter().map(|portal| (portal.parse().unwrap(), Some(24))).collect()
+    }
+
+    fn addresses(portals: &[NodePortal]) -> Vec<&str> {
+        portals.iter().map(|portal| portal.address.as_str()).collect()
+    }
+
+    #[test]
+    fn addresses_for_one_path_and_those_of_the_link_alone_are_not_told() {
+        let all = present(&[
+            "192.0.2.2:3260",
+            "192.0.2.1:3260",
+            "192.0.2.10:3260",
+            "169.254.1.1:3260",
+            "[fe80::1]:3260",
+            "192.0.2.3:0",
+        ]);
+        assert_eq!(addresses(&own("").to_be_known(&all, &[])), ["192.0.2.1:3260", "192.0.2.2:3260"]);
+        let redirecting = "redirecting_portals = [\"192.0.2.1:3260\"]\nredirect_to = \"192.0.2.9:3260\"\n";
+        assert_eq!(addresses(&own(redirecting).to_be_known(&all, &[])), ["192.0.2.2:3260"]);
+    }
+
+    #[test]
+    fn an_address_that_goes_away_is_forgotten_with_the_next_start() {
+        let mut own = own("");
+        let (one, other) = (present(&["192.0.2.1:3260"]), present(&["198.51.100.1:3260"]));
+        let known = own.to_be_known(&one, &own.to_be_known(&other, &[]));
+        assert_eq!(addresses(&known), ["192.0.2.1:3260"], "what an earlier process said is replaced");
+        own.known_at = Some(Instant::now());
+        let known = own.to_be_known(&other, &known);
+        assert_eq!(addresses(&known), ["192.0.2.1:3260", "198.51.100.1:3260"]);
+        assert_eq!(own.to_be_known(&one, &known), known, "nothing is said anew");
+    }
+}

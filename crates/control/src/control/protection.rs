@@ -1,0 +1,200 @@
+//! Snapshots that nobody may delete before a date, and the clock that says when it has come.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::attention::Kind;
+use super::{Control, Refusal, now_ms};
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
+use gemel_node::state_directory::StateDirectory;
+use gemel_node::steady_clock::SteadyClock;
+use gemel_peer::quorum::clock_ms;
+use gemel_rpc::management::{self as messages, Severity};
+use gemel_rpc::time::show as show_time;
+use gemel_volume::snapshot::SnapshotRecord;
+
+/// The clock of this node, as it was saved.
+pub(super) fn open_clock(records: Arc<StateDirectory>) -> Result<SteadyClock, Refusal> {
+    // Another text after each start of the machine. Where there is none, no time between two processes counts.
+    let boot =
+        std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| now_ms().to_string());
+    let mut hasher = DefaultHasher::new();
+    boot.hash(&mut hasher);
+    Ok(SteadyClock::open(records, hasher.finish(), now_ms(), clock_ms())?)
+}
+
+impl Control {
+    /// By which protected snapshots are kept, for who keeps them.
+    #[must_use]
+    pub fn protection_clock(&self) -> Arc<SteadyClock> {
+        self.clock.clone()
+    }
+
+    /// The time that counts for protected snapshots, in milliseconds since 1970.
+    pub(super) fn protection_now_ms(&self) -> u64 {
+        self.clock.read(now_ms(), clock_ms())
+    }
+
+    /// The time with which the end of this snapshot's protection is compared.
+    pub(super) fn time_for(&self, record: &SnapshotRecord) -> u64 {
+        self.clock.read_for(record.taken_unix_ms, now_ms(), clock_ms())
+    }
+
+    /// Keeps the clock of protected snapshots, and tells when the machine's runs away from it.
+    pub async fn keep_clock(self: Arc<Self>) {
+        let mut told_behind_ms = 0;
+        loop {
+            let behind_ms = now_ms().saturating_sub(self.protection_now_ms());
+            if behind_ms > told_behind_ms + TOLD_FROM_MS {
+                let hours = behind_ms / 3_600_000;
+                let message = format!(
+                    "the clock of node {} is {hours} h ahead of the time that has passed here since it was first right: it was \
+                     set forward, or the machine was off. Protected snapshots stay so much longer than their dates say",
+                    self.node
+                );
+                self.events.warning("clock-ahead", message, &[("behind_ms", behind_ms.to_string())]);
+                told_behind_ms = behind_ms;
+            } else if behind_ms < TOLD_FROM_MS {
+                told_behind_ms = 0;
+            }
+            let control = self.clone();
+            match tokio::task::spawn_blocking(move || control.clock.save()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => tracing::warn!(%error, "the clock of protected snapshots is not kept"),
+                Err(_) => return,
+            }
+            // What fails is tried again. A data thread that hangs is not waited for: time passes.
+            let _ = tokio::time::timeout(SAVED_EVERY, self.drop_set_aside()).await;
+            tokio::time::sleep(SAVED_EVERY).await;
+        }
+    }
+
+    /// Drops what this node alone has of volumes and need not keep any more.
+    async fn drop_set_aside(&self) -> Result<(), Refusal> {
+        for (id, volume) in self.forced_volumes("") {
+            for snapshot in self.engine.ask(|reply| Request::SetAside(id, reply)).await? {
+                let VolumeSnapshot { version, record, .. } = snapshot;
+                if !record.is_protected(self.time_for(&record)) {
+                    let dropped = self.engine.ask(|reply| Request::DropSetAside(id, version, reply)).await;
+                    tracing::info!(%volume, name = record.name, ?dropped, "not protected any more, nor the volume's");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Snapshots that this node alone has, of a volume or of all.
+    pub async fn set_aside(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
+        let mut snapshots = Vec::new();
+        for (id, name) in self.forced_volumes(volume) {
+            let aside = self.engine.ask(|reply| Request::SetAside(id, reply)).await?;
+            let only_on = self.node.to_string();
+            let shown = |snapshot: &VolumeSnapshot| messages::Snapshot {
+                only_on: only_on.clone(),
+                ..self.message_of(&name, snapshot)
+            };
+            snapshots.extend(aside.iter().map(shown));
+        }
+        Ok(snapshots)
+    }
+
+    /// The volume of this name, or all, if something of it was ever given up by force: else no node has snapshots for itself.
+    #[must_use]
+    pub fn forced_volumes(&self, name: &str) -> Vec<(VolumeId, VolumeName)> {
+        self.machine.read(|state| {
+            let is_meant = |record: &&VolumeRecord| name.is_empty() || record.name.as_str() == name;
+            let forced = state.volumes().filter(is_meant).filter(|record| !record.forks.is_empty());
+            forced.map(|record| (record.id, record.name.clone())).collect()
+        })
+    }
+
+    /// Hosts that may hold still after a snapshot.
+    pub(super) fn attention_to_hosts(&self) -> Option<messages::Attention> {
+        let trouble = self.snapshot_commands.trouble()?;
+        let action = "have them go on, then mend the command; the next one that ends well clears this";
+        let item = Kind::HostsMayHoldStill.item(Severity::Error, "", trouble, action.to_owned());
+        Some(messages::Attention { node: self.node.to_string(), ..item })
+    }
+
+    /// Refuses while a volume has a snapshot that nobody may delete yet, also where that cannot be told. Of a volume of this
+    /// node alone that is not in service the pool tells it, if that is in order.
+    pub(super) async fn check_unprotected(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        report: &EngineReport,
+    ) -> Result<(), Refusal> {
+        let is_local = self.machine.read(|state| {
+            state.volume_by_id(id).is_some_and(|record| record.redundancy == Redundancy::Local)
+        });
+        let records = if is_local && !report.pool.offline && report.volume(id).is_none() {
+            readable(volume, &self.engine.ask(|reply| Request::SnapshotRecords(id, reply)).await?)?
+        } else {
+            self.list(id, volume).await?.into_iter().map(|snapshot| snapshot.record).collect()
+        };
+        match records.iter().find(|record| record.is_protected(self.time_for(record))) {
+            Some(record) => Err(self.protected(volume, record)),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn protected(&self, volume: &VolumeName, record: &SnapshotRecord) -> Refusal {
+        let SnapshotRecord { name, protected_until_unix_ms, .. } = record;
+        let until_ms = protected_until_unix_ms.unwrap_or_default();
+        let left_s = until_ms.saturating_sub(self.time_for(record)) / 1000;
+        Refusal::Impossible(format!(
+            "snapshot {volume}@{name} is protected until {}: nobody deletes it before, whatever the machine's clock says. By the \
+             time that has passed on node {}, which is what counts, {} are left",
+            show_time(until_ms),
+            self.node,
+            humantime::format_duration(Duration::from_secs(left_s))
+        ))
+    }
+}
+
+/// What the records of a volume's snapshots say. One that can't be read may be of a protected one.
+fn readable(volume: &VolumeName, records: &[Bytes]) -> Result<Vec<SnapshotRecord>, Refusal> {
+    let read = records.iter().map(|record| SnapshotRecord::decode(record));
+    read.collect::<Result<_, _>>().map_err(|error| {
+        Refusal::Impossible(format!(
+            "volume {volume} has a snapshot of which it cannot be told whether it is protected ({error}): use the gemeld that \
+             took it"
+        ))
+    })
+}
+
+/// How often the clock is saved: that much may be lost of it when the machine is switched off.
+const SAVED_EVERY: Duration = Duration::from_secs(60);
+/// From which difference on it is told, and each time that it has grown by as much.
+const TOLD_FROM_MS: u64 = 3_600_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_volume::snapshot::SnapshotKind;
+
+    #[test]
+    fn what_the_pool_has_of_a_volume_tells_what_is_protected() {
+        let record = SnapshotRecord {
+            id: 1,
+            name: "kept".to_owned(),
+            taken_unix_ms: 1000,
+            protected_until_unix_ms: Some(9000),
+            kind: SnapshotKind::Manual,
+            group: None,
+        };
+        let volume = "v".parse().unwrap();
+        let bytes = Bytes::from(record.encode());
+        assert!(readable(&volume, &[]).unwrap().is_empty());
+        assert_eq!(readable(&volume, std::slice::from_ref(&bytes)).unwrap(), [record]);
+        let of_another_release = Bytes::from_static(&[99]);
+        let why = readable(&volume, &[bytes, of_another_release]).unwrap_err().to_string();
+        assert!(why.contains("cannot be told"), "{why}");
+    }
+}

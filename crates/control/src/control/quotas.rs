@@ -1,0 +1,113 @@
+//! Volumes that come to their quotas: at one, writes that need new space fail, and hosts pause what runs on the volume. The node
+//! that serves a volume tells.
+
+use super::Control;
+use super::attention::Kind;
+use gemel_base::units::VolumeId;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_node::engine::EngineReport;
+use gemel_rpc::management::{Attention, Severity};
+use gemel_rpc::size::show as show_size;
+
+/// How much of its quota a volume takes with its snapshots, in bytes before parity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuotaUse {
+    /// Which volume.
+    pub volume: VolumeId,
+    /// Its name.
+    pub name: String,
+    /// What it takes.
+    pub used_bytes: u64,
+    /// Its quota.
+    pub quota_bytes: u64,
+}
+
+impl Control {
+    /// Of the volumes that this node serves, those that have a quota.
+    #[must_use]
+    pub fn quotas(&self, report: &EngineReport) -> Vec<QuotaUse> {
+        self.machine.read(|state| self.quotas_by(state, report))
+    }
+
+    fn quotas_by(&self, state: &ControlState, report: &EngineReport) -> Vec<QuotaUse> {
+        let is_bounded =
+            |record: &&VolumeRecord| record.primary == self.node && record.limits.quota_bytes > 0;
+        let quota_use = |record: &VolumeRecord| {
+            let served = report.volume(record.id)?;
+            Some(QuotaUse {
+                volume: record.id,
+                name: record.name.to_string(),
+                used_bytes: served.used_bytes + served.snapshot_bytes,
+                quota_bytes: record.limits.quota_bytes,
+            })
+        };
+        state.volumes().filter(is_bounded).filter_map(quota_use).collect()
+    }
+
+    /// Volumes that are near their quotas, or at them.
+    pub(super) fn attention_to_quotas(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
+        let item = |quota: QuotaUse| {
+            let severity = match quota.percent() {
+                100.. => Severity::Error,
+                WARNING_PERCENT.. => Severity::Warning,
+                _ => return None,
+            };
+            let name = &quota.name;
+            let action = format!(
+                "give it more (gemel volume set {name} --quota SIZE), delete snapshots of it, or have its hosts unmap free space; \
+                 then continue virtual machines that were paused"
+            );
+            let item = Kind::VolumeQuota.item(severity, name, quota.message(), action);
+            Some(Attention { node: self.node.to_string(), ..item })
+        };
+        self.quotas_by(state, report).into_iter().filter_map(item).collect()
+    }
+}
+
+impl QuotaUse {
+    /// How much of the quota is taken; all of it as soon as large writes find no room any more.
+    #[must_use]
+    pub fn percent(&self) -> u8 {
+        let left = self.quota_bytes.saturating_sub(self.used_bytes);
+        if left < LARGE_WRITE_BYTES.min(self.quota_bytes / 16) || left == 0 {
+            return 100;
+        }
+        u8::try_from(u128::from(self.used_bytes) * 100 / u128::from(self.quota_bytes)).unwrap_or(100)
+    }
+
+    /// The same in words.
+    #[must_use]
+    pub fn message(&self) -> String {
+        let (name, quota) = (&self.name, show_size(self.quota_bytes));
+        match self.percent() {
+            100.. => format!(
+                "volume {name} has filled its quota of {quota}: writes that need new space fail, and hosts pause what runs on it"
+            ),
+            percent => format!("volume {name} takes {percent} % of its quota of {quota}"),
+        }
+    }
+}
+
+/// From this share of a quota on it is said.
+pub const WARNING_PERCENT: u8 = 90;
+/// As much as hosts write at a time.
+const LARGE_WRITE_BYTES: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_is_filled_when_a_large_write_finds_no_room() {
+        let taken = |used_bytes: u64| {
+            let name = "x".to_owned();
+            QuotaUse { volume: VolumeId(1), name, used_bytes, quota_bytes: 1 << 30 }
+        };
+        let all = 1 << 30;
+        assert_eq!([0, all / 10 * 9 + 10, all - (1 << 20)].map(|used| taken(used).percent()), [0, 90, 99]);
+        assert_eq!([all - (1 << 20) + 1, all, all * 2].map(|used| taken(used).percent()), [100; 3]);
+        assert_eq!(taken(all / 2).message(), "volume x takes 50 % of its quota of 1G");
+        assert!(taken(all).message().starts_with("volume x has filled its quota of 1G: "));
+    }
+}

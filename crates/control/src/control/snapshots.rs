@@ -1,0 +1,314 @@
+//! Snapshots: taken, listed and deleted by the node that serves their volume. Those by schedule are taken in [`super::schedules`].
+
+use super::{Control, Refusal, now_ms};
+use crate::snapshot_commands::Occasion;
+use gemel_base::units::VolumeId;
+use gemel_cluster::name::VolumeName;
+use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
+use gemel_rpc::management as messages;
+use gemel_rpc::time::show_seconds;
+use gemel_store_api::{MAX_SNAPSHOTS, StoreError};
+use gemel_volume::SnapshotError;
+use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
+
+impl Control {
+    /// Takes a snapshot of a volume that this node serves.
+    pub async fn create_snapshot(
+        &self,
+        request: messages::CreateSnapshotRequest,
+    ) -> Result<messages::Snapshot, Refusal> {
+        let volume: VolumeName = request.volume.parse()?;
+        let (id, _) = self.find(&volume)?;
+        let (name, protected_until_unix_ms) = checked(request.name, request.protected_until_ms, now_ms())?;
+        let taking = self.take(id, &volume, &name, (SnapshotKind::Manual, protected_until_unix_ms));
+        let taken = match request.crash_consistent {
+            true => taking.await?,
+            false => self.hold_hosts(&[&volume], &name, false, taking).await?,
+        };
+        let message = format!("snapshot {volume}@{name} was taken");
+        self.events.info("snapshot-created", message, &[("volume", volume.to_string())]);
+        Ok(self.message_of(&volume, &taken))
+    }
+
+    /// The snapshots of a volume that this node serves, or of all of these; oldest first.
+    pub async fn snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
+        let volumes: Vec<(VolumeId, VolumeName)> = if volume.is_empty() {
+            self.machine.read(|state| {
+                let own = state.volumes().filter(|record| record.primary == self.node);
+                own.map(|record| (record.id, record.name.clone())).collect()
+            })
+        } else {
+            let name: VolumeName = volume.parse()?;
+            vec![(self.find(&name)?.0, name)]
+        };
+        if !volumes.is_empty() {
+            // Listing them may take as long as a failover; a data thread that hangs is not waited for.
+            self.current_report().await?;
+        }
+        let mut snapshots = Vec::new();
+        for (id, name) in volumes {
+            let listed = self.list(id, &name).await?;
+            snapshots.extend(listed.iter().map(|snapshot| self.message_of(&name, snapshot)));
+        }
+        Ok(snapshots)
+    }
+
+    /// Deletes a snapshot of a volume that this node serves.
+    pub async fn delete_snapshot(&self, request: messages::DeleteSnapshotRequest) -> Result<(), Refusal> {
+        let volume: VolumeName = request.volume.parse()?;
+        let (id, _) = self.find(&volume)?;
+        let wanted = self.snapshot_named(id, &volume, &request.name).await?;
+        self.drop_snapshot(&volume, &wanted).await?;
+        let message = format!("snapshot {volume}@{} was deleted", request.name);
+        self.events.info("snapshot-deleted", message, &[("volume", volume.to_string())]);
+        Ok(())
+    }
+
+    /// Has a volume that this node serves show what it was at a snapshot; what is kept of it as it was before. `sessions` are
+    /// those of hosts that have it now, on all nodes.
+    pub async fn roll_back(
+        &self,
+        request: messages::RollBackSnapshotRequest,
+        sessions: u64,
+    ) -> Result<messages::Snapshot, Refusal> {
+        let volume: VolumeName = request.volume.parse()?;
+        let (id, _) = self.find(&volume)?;
+        let wanted = match request.at_ms {
+            Some(at_ms) => self.moment_at(id, &volume, at_ms).await?,
+            None => self.snapshot_named(id, &volume, &request.name).await?,
+        };
+        if sessions > 0 && !request.force {
+            return Err(Refusal::Impossible(format!(
+                "volume {volume} is in use by {sessions} sessions, whose hosts would find other contents under what they have \
+                 in memory: log the initiators out, or do it all the same with --force"
+            )));
+        }
+        let name = format!("before-rollback-{}", show_seconds(now_ms()));
+        let before = Self::record(&name, (SnapshotKind::Manual, None))?;
+        let (to, name) = (wanted.version, &wanted.record.name);
+        let kept = self.engine.ask(|reply| Request::RollBack(id, to, before, reply)).await;
+        let kept = kept.map_err(|error| refusal(&volume, name, error))?;
+        let message = format!(
+            "volume {volume} was rolled back to snapshot {volume}@{name}; what it was before is {volume}@{}",
+            kept.record.name
+        );
+        self.events.warning("volume-rolled-back", message, &[("volume", volume.to_string())]);
+        Ok(self.message_of(&volume, &kept))
+    }
+
+    /// The snapshot of this name.
+    pub(super) async fn snapshot_named(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        name: &str,
+    ) -> Result<VolumeSnapshot, Refusal> {
+        let listed = self.list(id, volume).await?;
+        listed.into_iter().find(|snapshot| snapshot.record.name == name).ok_or_else(|| {
+            Refusal::NotFound(format!(
+                "volume {volume} has no snapshot {name}: `gemel snapshot list {volume}` shows them"
+            ))
+        })
+    }
+
+    /// Takes snapshots between the commands of the site.
+    pub(super) async fn hold_hosts<T>(
+        &self,
+        volumes: &[&VolumeName],
+        name: &str,
+        is_scheduled: bool,
+        taking: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<T, Refusal> {
+        let volumes = volumes.iter().map(|volume| volume.as_str()).collect::<Vec<_>>().join(" ");
+        let occasion = Occasion { volumes, snapshot: name.to_owned(), is_scheduled };
+        match self.snapshot_commands.hold(occasion, taking).await {
+            Ok(taken) => taken,
+            Err(why) => Err(Refusal::Impossible(format!(
+                "no snapshot was taken, as the command before snapshots failed: {why}; put that right, or take one as after a \
+                 power failure with --crash-consistent"
+            ))),
+        }
+    }
+
+    pub(super) async fn take(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+        name: &str,
+        (kind, protected_until_unix_ms): (SnapshotKind, Option<u64>),
+    ) -> Result<VolumeSnapshot, Refusal> {
+        let wanted = vec![(id, Self::record(name, (kind, protected_until_unix_ms))?)];
+        let taken = self.engine.ask(|reply| Request::TakeSnapshots(wanted, None, reply)).await;
+        let taken = taken.map_err(|error| refusal(volume, name, error))?.into_iter().next();
+        taken.ok_or_else(|| Refusal::Broken(format!("snapshot {volume}@{name} is not there")))
+    }
+
+    pub(super) fn record(
+        name: &str,
+        (kind, protected_until_unix_ms): (SnapshotKind, Option<u64>),
+    ) -> Result<SnapshotRecord, Refusal> {
+        let number = getrandom::u64()
+            .map_err(|error| Refusal::Broken(format!("the system gives no random bytes: {error}")))?;
+        Ok(SnapshotRecord {
+            id: number.max(1),
+            name: name.to_owned(),
+            taken_unix_ms: now_ms(),
+            protected_until_unix_ms,
+            kind,
+            group: None,
+        })
+    }
+
+    pub(super) async fn list(
+        &self,
+        id: VolumeId,
+        volume: &VolumeName,
+    ) -> Result<Vec<VolumeSnapshot>, Refusal> {
+        let listed = self.engine.ask(|reply| Request::ListSnapshots(id, reply)).await;
+        let listed = listed.map_err(|error| refusal(volume, "", error))?;
+        // What a rollback keeps for itself is no snapshot of the volume. What a replica has kept is one, once an operator has
+        // made that replica the volume.
+        let is_of_volume =
+            |snapshot: &VolumeSnapshot| !matches!(snapshot.record.kind, SnapshotKind::Rollback { .. });
+        Ok(listed.into_iter().filter(is_of_volume).collect())
+    }
+
+    pub(super) async fn drop_snapshot(
+        &self,
+        volume: &VolumeName,
+        snapshot: &VolumeSnapshot,
+    ) -> Result<(), Refusal> {
+        self.drop_snapshot_at(volume, snapshot, self.time_for(&snapshot.record)).await
+    }
+
+    /// The same at a time with which the end of its protection is compared.
+    pub(super) async fn drop_snapshot_at(
+        &self,
+        volume: &VolumeName,
+        snapshot: &VolumeSnapshot,
+        now_ms: u64,
+    ) -> Result<(), Refusal> {
+        // None is cloned meanwhile.
+        let _turn = self.turn().await;
+        self.check_not_cloned(volume, snapshot)?;
+        let VolumeSnapshot { volume: id, version, record } = snapshot;
+        let (id, version) = (*id, *version);
+        let dropped = self.engine.ask(|reply| Request::DropSnapshot(id, version, now_ms, reply)).await;
+        dropped.map_err(|error| match error {
+            EngineError::Snapshot(SnapshotError::Protected { .. }) => self.protected(volume, record),
+            error => refusal(volume, &record.name, error),
+        })
+    }
+
+    pub(super) fn message_of(&self, volume: &VolumeName, snapshot: &VolumeSnapshot) -> messages::Snapshot {
+        let record = &snapshot.record;
+        messages::Snapshot {
+            volume: volume.to_string(),
+            name: record.name.clone(),
+            taken_ms: record.taken_unix_ms,
+            protected_until_ms: record.protected_until_unix_ms,
+            kind: match record.kind {
+                SnapshotKind::Schedule { .. } => "schedule",
+                SnapshotKind::Moment { .. } => "moment",
+                SnapshotKind::BeforeResync => "resync",
+                SnapshotKind::Manual | SnapshotKind::Rollback { .. } => "manual",
+            }
+            .to_owned(),
+            clones: self.clones_of(snapshot),
+            only_on: String::new(),
+            every_seconds: match record.kind {
+                SnapshotKind::Schedule { every_seconds } => every_seconds,
+                _ => 0,
+            },
+        }
+    }
+}
+
+/// A name, the time if there is none, and the end of protection, if they can be.
+pub(super) fn checked(
+    name: String,
+    protected_until_ms: Option<u64>,
+    now_ms: u64,
+) -> Result<(String, Option<u64>), Refusal> {
+    let name = if name.is_empty() { show_seconds(now_ms) } else { name };
+    if !SnapshotRecord::is_name(&name) {
+        return Err(Refusal::Invalid(format!(
+            "{name:?} is no name of a snapshot: that has 1 to 128 letters, digits, '.', '_', '-' or ':', and does not begin \
+             with '-'"
+        )));
+    }
+    if protected_until_ms.is_some_and(|until| until <= now_ms) {
+        return Err(Refusal::Invalid("the time of protection is over already".to_owned()));
+    }
+    if protected_until_ms.is_some_and(|until| until - now_ms > LONGEST_PROTECTION_MS) {
+        return Err(Refusal::Invalid(
+            "a snapshot is protected for 10 years at most: nobody could delete it or its volume before, not even after a \
+             mistyped date"
+                .to_owned(),
+        ));
+    }
+    Ok((name, protected_until_ms))
+}
+
+pub(super) fn refusal(volume: &VolumeName, name: &str, error: EngineError) -> Refusal {
+    match error {
+        // It is being opened, or closed as it moves away: to be looked for again.
+        EngineError::NoSuchVolume(_)
+        | EngineError::NotServedHere(_)
+        | EngineError::Snapshot(SnapshotError::Closed) => Refusal::Elsewhere(format!(
+            "volume {volume} is not served at this moment: `gemel status` says why"
+        )),
+        // It was served when that was begun.
+        EngineError::Snapshot(SnapshotError::Store(StoreError::Offline)) => Refusal::Unknown(format!(
+            "volume {volume} went out of service here meanwhile, so it is not known whether that was done: `gemel status` says why, \
+             `gemel snapshot list {volume}` what there is"
+        )),
+        EngineError::Snapshot(SnapshotError::RollingBack) => Refusal::Impossible(format!(
+            "volume {volume} is being rolled back to a snapshot: `gemel volume show {volume}` tells how far that is; until then \
+             none is taken, and the one that it goes back to stays"
+        )),
+        EngineError::Snapshot(SnapshotError::Store(StoreError::TooManySnapshots(_))) => {
+            Refusal::Impossible(format!(
+                "volume {volume} has {MAX_SNAPSHOTS} snapshots, which is the most that a volume may have: delete some \
+                 (`gemel snapshot delete {volume}@NAME`); `gemel snapshot list {volume}` shows them, the oldest first"
+            ))
+        }
+        EngineError::Snapshot(SnapshotError::NameTaken(_)) => {
+            Refusal::Exists(format!("volume {volume} has a snapshot {name} already: choose another name"))
+        }
+        error => error.into(),
+    }
+}
+
+/// Ten years, with their leap days.
+const LONGEST_PROTECTION_MS: u64 = 3653 * 86_400_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_protected_for_ever() {
+        let now_ms = 1_800_000_000_000;
+        let until = |until_ms| checked("x".to_owned(), Some(until_ms), now_ms).map(|checked| checked.1);
+        let last_ms = now_ms + LONGEST_PROTECTION_MS;
+        assert_eq!(until(last_ms).unwrap(), Some(last_ms));
+        for (until_ms, why) in [(now_ms, "over already"), (last_ms + 1, "10 years"), (u64::MAX, "10 years")] {
+            assert!(until(until_ms).unwrap_err().to_string().contains(why), "{until_ms}");
+        }
+    }
+
+    #[test]
+    fn who_has_too_many_is_told_of_which_volume_and_what_to_do() {
+        let error = SnapshotError::Store(StoreError::TooManySnapshots(VolumeId(7)));
+        let said = refusal(&"vmstore".parse().unwrap(), "x", EngineError::Snapshot(error)).to_string();
+        assert!(said.contains("volume vmstore has 4096") && said.contains("gemel snapshot delete"), "{said}");
+    }
+
+    #[test]
+    fn a_volume_that_left_meanwhile_is_not_told_as_an_offline_pool() {
+        let error = EngineError::Snapshot(SnapshotError::Store(StoreError::Offline));
+        let said = refusal(&"vmstore".parse().unwrap(), "x", error).to_string();
+        assert!(said.contains("not known whether that was done") && said.contains("gemel status"), "{said}");
+    }
+}

@@ -1,0 +1,585 @@
+//! How things are: the control state and the data thread's report as messages.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::attention::Kind;
+use super::operation::mirrored;
+use super::redundancy::resync;
+use super::schedules::schedule_message;
+use super::{Control, NextLoss, Refusal};
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::ControlState;
+use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_node::disks::Priority;
+use gemel_node::engine::{DiskReport, DiskState, EngineReport, PoolReport};
+use gemel_node::{own_addresses, unused_disks};
+use gemel_pair::PartState;
+use gemel_rpc::management as messages;
+use gemel_rpc::management::{Health, NodeState, PoolState, Severity, VolumeState, WitnessState};
+use gemel_rpc::time::show_duration;
+use gemel_store_api::space::Room;
+
+impl Control {
+    /// One page: is it healthy, what must be done, what is there.
+    pub async fn status(&self) -> Result<messages::Status, Refusal> {
+        let report = self.report_in_time().await?;
+        Ok(self.status_by(&report))
+    }
+
+    /// How things are on the data thread, for who only looks. Where it hangs, or the node stops, what is known without it; what was
+    /// the matter with the pool still is.
+    pub async fn report_in_time(&self) -> Result<Box<EngineReport>, Refusal> {
+        match tokio::time::timeout(LONGEST_REPORT, self.report()).await {
+            Ok(Ok(report)) => Ok(report),
+            Ok(Err(refusal)) if !self.is_stopping() => Err(refusal),
+            _ => {
+                let pool = self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+                Ok(Box::new(EngineReport { is_silent: true, pool, ..EngineReport::default() }))
+            }
+        }
+    }
+
+    /// The same for who can do nothing with what was before: refused where the data thread hangs.
+    pub(super) async fn current_report(&self) -> Result<Box<EngineReport>, Refusal> {
+        let report = self.report_in_time().await?;
+        if report.is_silent { Err(Refusal::Silent(self.silence())) } else { Ok(report) }
+    }
+
+    /// [`Self::status`], where the data thread has said already how things are there.
+    pub fn status_by(&self, report: &EngineReport) -> messages::Status {
+        let mut items = self.attention_to_members();
+        self.machine.read(|state| {
+            let next_loss = self.next_loss(state, report);
+            messages::Status {
+                health: {
+                    items.extend(self.attention_to_silence(state, report));
+                    items.extend(self.attention_to_volumes(state, report));
+                    items.extend(self.attention_to_quotas(state, report));
+                    items.extend(self.attention_to_maintenance(state));
+                    items.extend(self.attention_to_power());
+                    items.extend(attention(state, &self.node, &report.pool));
+                    items.extend(self.attention_to_failing_disks(&report.pool));
+                    items.extend(self.attention_to_plain_disks(&report.pool));
+                    items.extend(self.attention_to_hosts());
+                    self.explain(&mut items, &report.pool);
+                    items.sort_by_key(|item| std::cmp::Reverse(item.severity));
+                    self.health(state, report, &items).into()
+                },
+                cluster: state.cluster().map_or_else(String::new, |cluster| cluster.name.to_string()),
+                attention: items,
+                summary: next_loss.as_ref().map_or_else(String::new, ToString::to_string),
+                next_loss: next_loss.as_ref().map_or("", NextLoss::name).to_owned(),
+                nodes: {
+                    let mut nodes = self.other_nodes(state);
+                    nodes.push(self.node_message(state, report));
+                    nodes.sort_by(|one, other| one.name.cmp(&other.name));
+                    nodes
+                },
+                volumes: state.volumes().map(|record| self.volume_message(state, record, report)).collect(),
+                pools: match report.is_silent {
+                    true => Vec::new(),
+                    false => vec![self.pool_message(state, &report.pool)],
+                },
+                witness: self.witness(),
+            }
+        })
+    }
+
+    /// The node's pool, for who has changed something about it: it waits for as long as the data thread does not answer.
+    pub(super) async fn pool(&self) -> Result<messages::Pool, Refusal> {
+        let report = self.report().await?;
+        Ok(self.machine.read(|state| self.pool_message(state, &report.pool)))
+    }
+
+    /// The same for who only looks, with disks that could join. How it last was is no answer: the other node promises space by this.
+    pub async fn look_at_pool(&self) -> Result<messages::Pool, Refusal> {
+        let report = self.current_report().await?;
+        let disks = report.pool.disks.iter().filter(|disk| disk.state != DiskState::Missing);
+        let taken: Vec<PathBuf> = disks.map(|disk| disk.path.clone().into()).collect();
+        // Files of the kernel, which may take their time while a disk dies.
+        let unused = tokio::task::spawn_blocking(move || unused_disks::find(&taken)).await;
+        let unused = unused.unwrap_or_default().into_iter();
+        let message =
+            |disk: unused_disks::UnusedDisk| messages::UnusedDisk { path: disk.path, size_bytes: disk.bytes };
+        let pool = self.machine.read(|state| self.pool_message(state, &report.pool));
+        Ok(messages::Pool { unused_disks: unused.map(message).collect(), ..pool })
+    }
+
+    /// That the data thread does not answer, in words.
+    pub(super) fn silence(&self) -> String {
+        format!("the data service of node {} does not answer", self.node)
+    }
+
+    /// A volume as a message.
+    pub(super) fn volume_message(
+        &self,
+        state: &ControlState,
+        record: &VolumeRecord,
+        report: &EngineReport,
+    ) -> messages::Volume {
+        let served = report.volume(record.id);
+        let part = served.and_then(|served| served.part.as_ref());
+        messages::Volume {
+            name: record.name.to_string(),
+            size_bytes: record.size_bytes,
+            used_bytes: served.map_or(0, |served| served.used_bytes),
+            state: self.volume_state(record, report).into(),
+            primary: record.primary.to_string(),
+            epoch: record.epoch,
+            id: record.id.0,
+            target: state.target_name(&record.name).unwrap_or_default(),
+            sector_bytes: record.sector.bytes(),
+            physical_sector_bytes: record.sector.physical_bytes(),
+            sessions: clamp(served.map_or(0, |served| served.sessions)),
+            created_ms: record.created_unix_ms,
+            reason: record.reason.clone(),
+            resync: part.and_then(|part| part.resync.as_ref()).map(resync),
+            home: record.home.as_ref().map_or_else(String::new, ToString::to_string),
+            snapshots: clamp(served.map_or(0, |served| served.snapshots)),
+            snapshot_bytes: served.map_or(0, |served| served.snapshot_bytes),
+            snapshot_schedule: record.snapshot_schedules.iter().map(schedule_message).next(),
+            snapshot_schedules: record.snapshot_schedules.iter().map(schedule_message).collect(),
+            rollback_percent: served.and_then(|served| served.rollback).map(|(done, all)| {
+                clamp(u64::try_from(u128::from(done) * 100 / u128::from(all.max(1))).unwrap_or(100))
+            }),
+            trouble: match part.and_then(|part| part.problem.clone()) {
+                None if report.is_silent && record.primary == self.node => self.silence(),
+                problem => problem.unwrap_or_default(),
+            },
+            origin: origin(state, record),
+            iops_limit: record.limits.iops,
+            bytes_per_second_limit: record.limits.bytes_per_second,
+            quota_bytes: record.limits.quota_bytes,
+            reserved_bytes: record.limits.reserved_bytes,
+            retention_seconds: record.retention_seconds.map_or(0, |seconds| u64::from(seconds.get())),
+            kept_since_ms: record.retention_seconds.and_then(|_| served?.kept_since_unix_ms),
+            mirrored: Some(record.redundancy == Redundancy::Mirrored),
+        }
+    }
+
+    /// How a volume is, as far as this node knows.
+    pub(super) fn volume_state(&self, record: &VolumeRecord, report: &EngineReport) -> VolumeState {
+        let served = report.volume(record.id);
+        let part = served.and_then(|served| served.part.as_ref());
+        let is_served = part.is_none_or(|part| part.state == PartState::Serving);
+        let is_online = match record.primary == self.node {
+            true => served.is_some() && is_served && !report.pool.offline,
+            // Its primary knows better; what is known here is whether it is there, be it by the witness.
+            false => self.is_reachable(&record.primary) || self.is_told_of_other_node(),
+        };
+        let is_resyncing = part.is_some_and(|part| part.resync.is_some());
+        volume_state(record, is_online, is_resyncing)
+    }
+
+    /// Whether a volume is out of service.
+    pub(super) fn is_offline(&self, record: &VolumeRecord, report: &EngineReport) -> bool {
+        self.volume_state(record, report) == VolumeState::Offline
+    }
+
+    fn health(
+        &self,
+        state: &ControlState,
+        report: &EngineReport,
+        attention: &[messages::Attention],
+    ) -> Health {
+        match health(&report.pool, state.nodes().count() > 1) {
+            Health::Down => Health::Down,
+            _ if state.volumes().any(|record| self.is_offline(record, report)) => Health::Down,
+            Health::Ok if attention.iter().any(|item| item.severity() != Severity::Info) => Health::Degraded,
+            health => health,
+        }
+    }
+
+    /// That the data thread hangs. While the node stops it says nothing either, as it should.
+    fn attention_to_silence(
+        &self,
+        state: &ControlState,
+        report: &EngineReport,
+    ) -> Option<messages::Attention> {
+        if !report.is_silent || self.is_stopping() {
+            return None;
+        }
+        let node = &self.node;
+        let has_peer = state.nodes().any(|(name, _)| name != node && self.is_reachable(name));
+        let service = match has_peer {
+            true => "the other node takes over the volumes that are in sync",
+            false => "hosts wait",
+        };
+        let message = format!("the data service of node {node} does not answer: {service}");
+        let action = format!(
+            "if this stays for a minute, restart gemeld on node {node} (systemctl restart gemeld); `journalctl -k` there \
+             tells whether a disk hangs"
+        );
+        let item = Kind::DataServiceSilent.item(Severity::Error, "", message, action);
+        Some(messages::Attention { node: node.to_string(), ..item })
+    }
+
+    fn attention_to_maintenance(&self, state: &ControlState) -> Vec<messages::Attention> {
+        let nodes = state.nodes().filter(|(_, node)| node.is_in_maintenance);
+        let item = |name: &NodeName| {
+            let then = match mirrored(state).any(|record| record.primary == *name) {
+                false => "it serves no mirrored volume and may be switched off",
+                // As when the other node is gone.
+                true => "it still serves mirrored volumes and must not be switched off",
+            };
+            let message = format!("node {name} is in maintenance: {then}");
+            let action = format!("when the work is done: gemel node maintenance off {name}");
+            Kind::Maintenance.item(Severity::Info, name.as_str(), message, action)
+        };
+        nodes.map(|(name, _)| item(name)).collect()
+    }
+
+    fn node_message(&self, state: &ControlState, report: &EngineReport) -> messages::Node {
+        let node = state.nodes().find(|(name, _)| **name == self.node).map(|(_, node)| node);
+        messages::Node {
+            name: self.node.to_string(),
+            state: if node.is_some_and(|node| node.is_in_maintenance) {
+                NodeState::Maintenance.into()
+            } else {
+                NodeState::Up.into()
+            },
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            portals: report.portals.iter().map(ToString::to_string).collect(),
+            portal_group_tag: node.map_or(0, |node| node.portal_group_tag.into()),
+            uptime_seconds: self.started.elapsed().as_secs(),
+            sessions: clamp(report.sessions),
+            engine: report.engine.to_owned(),
+            power: self.power().map(|power| power.message()),
+            reaches_witness: self.witness().map(|witness| witness.state() == WitnessState::Up),
+            addresses: own_addresses::of_portals(&report.portals)
+                .iter()
+                .map(|(at, _)| at.to_string())
+                .collect(),
+            initiators: report.initiators.iter().cloned().collect(),
+            room: super::members::room(state, &self.node),
+        }
+    }
+
+    fn pool_message(&self, state: &ControlState, pool: &PoolReport) -> messages::Pool {
+        let forecast = *self.forecast.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        messages::Pool {
+            node: self.node.to_string(),
+            state: pool_state(pool).into(),
+            capacity_bytes: pool.capacity_bytes,
+            used_bytes: pool.used_bytes,
+            disks: pool.disks.iter().map(|disk| self.disk_message(disk)).collect(),
+            provisioned_bytes: state.volumes().map(|record| record.size_bytes).sum(),
+            cleaned_bytes: pool.cleaned_bytes,
+            rebuild_priority: match pool.rebuild_priority {
+                Priority::Low => "low",
+                Priority::Normal => "normal",
+                Priority::High => "high",
+            }
+            .to_owned(),
+            scrub: Some(scrub_message(&self.node, pool)),
+            growth_bytes_per_day: forecast.map(|forecast| forecast.bytes_per_day.max(0.0) as u64),
+            full_ms: forecast.and_then(|forecast| forecast.full_unix_ms),
+            unused_disks: Vec::new(),
+            map_damaged: pool.map_damage.is_some(),
+            awaited_blocks: pool.awaited_blocks as u64,
+        }
+    }
+}
+
+fn volume_state(record: &VolumeRecord, is_online: bool, is_resyncing: bool) -> VolumeState {
+    match record.redundancy {
+        _ if !is_online => VolumeState::Offline,
+        // It has all the replicas that it should have.
+        Redundancy::Local => VolumeState::InSync,
+        Redundancy::Mirrored if record.in_sync.len() == 2 => VolumeState::InSync,
+        Redundancy::Mirrored if is_resyncing => VolumeState::Resyncing,
+        Redundancy::Mirrored => VolumeState::Solo,
+    }
+}
+
+/// The scrub of a pool as a message.
+pub(super) fn scrub_message(node: &NodeName, pool: &PoolReport) -> messages::Scrub {
+    let scrub = &pool.scrub;
+    let done = u64::from(scrub.next_segment) * 100 / u64::from(pool.segments.max(1));
+    let name = |(volume, block): &(u32, u64)| format!("{volume}/{block}");
+    messages::Scrub {
+        node: node.to_string(),
+        running: scrub.is_running,
+        percent: if scrub.is_running { clamp(done) } else { 100 },
+        started_ms: scrub.started_unix_ms.unwrap_or_default(),
+        finished_ms: scrub.finished_unix_ms.unwrap_or_default(),
+        checked_blocks: scrub.checked_blocks,
+        found: scrub.found,
+        repaired: scrub.repaired,
+        unrecoverable: scrub.unrecoverable,
+        first_unrecoverable: scrub.first_unrecoverable.iter().map(name).collect(),
+    }
+}
+
+/// How a node is by its pool alone. Without it the other node, where there is one, serves.
+fn health(pool: &PoolReport, has_peer: bool) -> Health {
+    match pool_state(pool) {
+        PoolState::Ok => Health::Ok,
+        PoolState::Offline if !has_peer => Health::Down,
+        _ => Health::Degraded,
+    }
+}
+
+fn pool_state(pool: &PoolReport) -> PoolState {
+    let is_any = |state: DiskState| pool.disks.iter().any(|disk| disk.state == state);
+    if pool.offline {
+        PoolState::Offline
+    } else if is_any(DiskState::Failed) || is_any(DiskState::Missing) {
+        PoolState::Degraded
+    } else if is_any(DiskState::Rebuilding) {
+        PoolState::Rebuilding
+    } else {
+        PoolState::Ok
+    }
+}
+
+/// What the administrator should look at, most urgent first.
+fn attention(state: &ControlState, node: &NodeName, pool: &PoolReport) -> Vec<messages::Attention> {
+    let item =
+        |kind: Kind, severity: Severity, about: &str, message: String, action: &str| messages::Attention {
+            node: node.to_string(),
+            ..kind.item(severity, about, message, action.to_owned())
+        };
+    let mut items = Vec::new();
+    if pool.offline {
+        let message = format!("the pool of node {node} is offline: it serves no volume");
+        let lost = match state.nodes().count() > 1 {
+            true => {
+                "; if they are lost for good, stop gemeld there, put new, blank ones in their places, and start it: it makes a \
+                 new pool by itself, and is filled from the other node"
+            }
+            false => "",
+        };
+        let action = format!(
+            "find out why its disks are gone (`gemel disk list`, `gemel event list --node {node}`), bring them back, then \
+             restart gemeld on node {node}{lost}"
+        );
+        items.push(item(Kind::PoolOffline, Severity::Error, "", message, &action));
+    }
+    items.extend(pool.disks.iter().filter_map(|disk| {
+        let (severity, message, action) = attention_to_disk(node, disk, pool)?;
+        Some(item(Kind::DiskOutOfService, severity, &disk.id, message, &action))
+    }));
+    if pool.scrub.unrecoverable > 0 {
+        let message = format!(
+            "the last scrub of node {node} found {} blocks that parity can't give back",
+            pool.scrub.unrecoverable
+        );
+        let action = format!(
+            "gemel pool scrub status --node {node} names the first ones; those of a mirrored volume come from the other \
+             node, others are to be written again or restored; then: gemel pool scrub start --node {node}"
+        );
+        items.push(item(Kind::DataUnrecoverable, Severity::Warning, "", message, &action));
+    }
+    let (warning, error) = state.settings().space_thresholds_percent();
+    let thresholds = [(error, Severity::Error), (warning, Severity::Warning)];
+    let is_passed = |(percent, _): &(u8, Severity)| {
+        u128::from(pool.used_bytes) * 100 >= u128::from(pool.capacity_bytes) * u128::from(*percent)
+    };
+    if let Some((percent, severity)) =
+        thresholds.into_iter().find(is_passed).filter(|_| pool.capacity_bytes > 0)
+    {
+        let (message, action) = attention_to_full_pool(state, node, pool, percent);
+        items.push(item(Kind::PoolFilling, severity, "", message, action));
+    }
+    items.sort_by_key(|item| std::cmp::Reverse(item.severity));
+    items
+}
+
+/// That the pool fills up, or is full, and what to do.
+fn attention_to_full_pool(
+    state: &ControlState,
+    node: &NodeName,
+    pool: &PoolReport,
+    percent: u8,
+) -> (String, &'static str) {
+    let free_bytes = pool.capacity_bytes.saturating_sub(pool.used_bytes);
+    if !(Room { capacity_bytes: pool.capacity_bytes, free_bytes }).is_nearly_full() {
+        let action = "delete what is not needed, or have hosts unmap free space, before writes that need new space fail";
+        return (format!("the pool of node {node} is more than {percent} % full"), action);
+    }
+    let whose = match state.nodes().count() > 1 {
+        true => ", also to mirrored volumes that the other node serves",
+        false => "",
+    };
+    let message = format!("the pool of node {node} is full: writes that need new space fail{whose}");
+    let action = "delete what is not needed, snapshots first, or have hosts unmap free space; then continue virtual machines that \
+                  were paused";
+    (message, action)
+}
+
+/// What is the matter with a disk, and what to do.
+fn attention_to_disk(
+    node: &NodeName,
+    disk: &DiskReport,
+    pool: &PoolReport,
+) -> Option<(Severity, String, String)> {
+    let place = if disk.path.is_empty() { String::new() } else { format!(" ({})", disk.path) };
+    match disk.state {
+        DiskState::Ok | DiskState::Spare => None,
+        DiskState::Rebuilding => {
+            let how_far = disk.rebuild.map_or_else(String::new, |rebuild| {
+                let percent = rebuild.done_bytes * 100 / rebuild.total_bytes.max(1);
+                let rest =
+                    rebuild.remaining.map(|rest| format!(", about {} left", show_duration(rest.as_secs())));
+                format!(": {percent} % done{}", rest.unwrap_or_default())
+            });
+            let message = format!(
+                "disk {}{place} of node {node} is being rebuilt{how_far}; until then the next disk that fails takes the \
+                 pool offline",
+                disk.id
+            );
+            Some((Severity::Warning, message, "nothing: it heals by itself".to_owned()))
+        }
+        DiskState::Failed | DiskState::Missing => {
+            let redundancy = match pool.redundancy {
+                0 => "the next disk that fails takes the pool offline",
+                _ => "new data is redundant",
+            };
+            let message = format!(
+                "disk {}{place} of node {node} is out of service: {}; {redundancy}",
+                disk.id, disk.reason
+            );
+            let action = format!(
+                "check the disk and its cable, or put a new one in; then: gemel disk replace {} PATH",
+                disk.id
+            );
+            Some((Severity::Warning, message, action))
+        }
+    }
+}
+
+/// The snapshot that a clone was made of, for people.
+fn origin(state: &ControlState, record: &VolumeRecord) -> String {
+    let of = record.origin.as_ref().and_then(|origin| Some((origin, state.volume_by_id(origin.volume)?)));
+    of.map_or_else(String::new, |(origin, of)| format!("{}@{}", of.name, origin.snapshot_name))
+}
+
+fn clamp(count: u64) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+/// Longest that who only looks waits for the data thread: less than the other node, which asks too, waits for the status.
+const LONGEST_REPORT: Duration = Duration::from_millis(1500);
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use tokio::runtime::Runtime;
+    use tokio::sync::mpsc::Receiver;
+
+    use super::*;
+    use gemel_cluster::state::Command;
+    use gemel_cluster::state::volume::SectorSize;
+    use gemel_node::config::Config;
+    use gemel_node::engine::{EngineHandle, Request};
+    use gemel_node::event_log::{self, EventWriter};
+    use gemel_node::state_directory::StateDirectory;
+
+    /// A single node, and what its data thread is asked.
+    fn node(place: &Path) -> (Control, Receiver<Request>, EventWriter, Runtime) {
+        let records = Arc::new(StateDirectory::open(place).unwrap());
+        let (events, log, writer) = event_log::open(records.clone(), 10).unwrap();
+        let text = "node = \"a\"\ncluster = \"demo\"\n[pool]\ndisks = [\"/dev/x\", \"/dev/y\"]\n";
+        let config = Config::parse(Path::new("gemeld.toml"), text).unwrap();
+        let (engine, requests) = EngineHandle::channel();
+        let control = Control::open(&config, records, engine, (events, log), None).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        (control, requests, writer, runtime)
+    }
+
+    #[test]
+    fn a_status_does_not_wait_for_a_data_thread_that_hangs() {
+        let place = tempfile::tempdir().unwrap();
+        let (control, mut requests, _writer, runtime) = node(place.path());
+        let kinds = |status: &messages::Status| -> Vec<String> {
+            status.attention.iter().map(|item| item.kind.clone()).collect()
+        };
+        // It answers once; then nobody takes what is asked.
+        let answer = async {
+            let disk = DiskReport { id: "1".to_owned(), state: DiskState::Failed, ..DiskReport::default() };
+            let pool = PoolReport { disks: vec![disk], ..PoolReport::default() };
+            if let Some(Request::Report(reply)) = requests.recv().await {
+                reply.send(Ok(Box::new(EngineReport { pool, ..EngineReport::default() }))).unwrap();
+            }
+        };
+        let (status, ()) = runtime.block_on(async { tokio::join!(control.status(), answer) });
+        assert_eq!(kinds(&status.unwrap()), [Kind::DiskOutOfService.name()]);
+        let status = runtime.block_on(control.status()).unwrap();
+        // What was the matter with the pool is not over.
+        assert_eq!(kinds(&status), [Kind::DataServiceSilent.name(), Kind::DiskOutOfService.name()]);
+        assert_eq!((status.health(), status.pools.len()), (Health::Degraded, 0));
+
+        // A data thread that has ended is a fault, but not while the node stops.
+        drop(requests);
+        assert!(runtime.block_on(control.status()).is_err());
+        control.begin_stop();
+        let status = runtime.block_on(control.status()).unwrap();
+        assert_eq!(kinds(&status), [Kind::DiskOutOfService.name()]);
+    }
+
+    #[test]
+    fn who_looks_at_volumes_does_not_wait_for_it_either() {
+        let place = tempfile::tempdir().unwrap();
+        let (control, _requests, _writer, runtime) = node(place.path());
+        let create = Command::CreateVolume {
+            name: "data".parse().unwrap(),
+            size_bytes: 64 << 20,
+            sector: SectorSize::new(512, 4096).unwrap(),
+            redundancy: Redundancy::Local,
+            primary: "a".parse().unwrap(),
+            created_unix_ms: 1,
+        };
+        let (volume, volumes, snapshots, known) = runtime.block_on(async {
+            control.machine.apply(vec![create]).await.unwrap();
+            let known = tokio::time::timeout(2 * LONGEST_REPORT, control.volume("data"));
+            tokio::join!(control.look_at_volume("data"), control.volumes(), control.snapshots("data"), known)
+        });
+        let volume = volume.unwrap();
+        assert_eq!((volume.state(), volume.size_bytes), (VolumeState::Offline, 64 << 20));
+        assert_eq!(volume.trouble, "the data service of node a does not answer");
+        assert_eq!(volumes.unwrap(), [volume]);
+        assert!(matches!(snapshots, Err(Refusal::Silent(_))));
+        assert!(known.is_err(), "who deletes only what nobody uses has to know");
+    }
+
+    #[test]
+    fn who_looks_at_disks_gets_those_that_are_known_and_of_the_pool_nothing_old() {
+        let place = tempfile::tempdir().unwrap();
+        let (control, _requests, _writer, runtime) = node(place.path());
+        let look =
+            || runtime.block_on(async { tokio::join!(control.look_at_disks(), control.look_at_pool()) });
+        assert!(matches!(look(), (Err(Refusal::Silent(_)), Err(Refusal::Silent(_)))));
+        let disk = DiskReport { id: "1".to_owned(), ..DiskReport::default() };
+        control.pool.lock().unwrap().disks.push(disk);
+        let (disks, pool) = look();
+        let disks = disks.unwrap();
+        assert_eq!((disks.len(), disks[0].id.as_str()), (1, "1"));
+        assert_eq!(disks[0].reason, "the data service of node a does not answer");
+        assert!(matches!(pool, Err(Refusal::Silent(_))));
+    }
+
+    #[test]
+    fn who_asks_how_a_scrub_is_does_not_wait_for_it_and_who_begins_one_does() {
+        let place = tempfile::tempdir().unwrap();
+        let (control, _requests, _writer, runtime) = node(place.path());
+        let scrub = |action: &str| {
+            let request = messages::ControlScrubRequest { action: action.to_owned(), ..Default::default() };
+            tokio::time::timeout(2 * LONGEST_REPORT, control.control_scrub(request))
+        };
+        let (status, start) = runtime.block_on(async { tokio::join!(scrub("status"), scrub("start")) });
+        assert!(matches!(status, Ok(Err(Refusal::Silent(_)))));
+        assert!(start.is_err(), "whether it has begun is not known");
+    }
+
+    #[test]
+    fn a_pool_that_is_gone_is_no_loss_of_service_while_the_other_node_serves() {
+        let pool = PoolReport { offline: true, ..PoolReport::default() };
+        assert_eq!(health(&pool, false), Health::Down);
+        assert_eq!(health(&pool, true), Health::Degraded);
+        assert_eq!(health(&PoolReport::default(), true), Health::Ok);
+    }
+}

@@ -1,0 +1,299 @@
+//! What is due for a retention window: when a moment is to be taken, which ones may go, and when there is none at all.
+//!
+//! Guarantees: a window has no moments while there is no room for them, so that hosts can overwrite what they have; its moments
+//! do not grow too many; and a clock that is set forward makes none older than it is. Left to others: doing it ([`super::retention`]).
+
+use gemel_base::clocks::{CertainPast, Clocks};
+use gemel_store_api::MAX_MOMENTS;
+use gemel_volume::Surplus;
+
+/// How a window and its space are.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Look {
+    /// Zero without a window.
+    pub window_ms: u64,
+    /// At least one.
+    pub moments: u64,
+    /// Moments have to go so that hosts can write.
+    pub is_short: bool,
+    /// Of the pool.
+    pub used_bytes: u64,
+}
+
+/// What is to be done with the moments that there are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Due {
+    Nothing,
+    /// The older half goes, for want of space.
+    Shorten,
+    Drop(Surplus),
+}
+
+/// What has been done for a window. Times are of [`Clocks::uptime_ms`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Progress {
+    /// The volume has been asked for a moment in this window.
+    has_begun: bool,
+    taken_ms: Option<u64>,
+    dropped_ms: Option<u64>,
+    /// While space is short: how much of the pool was used when it was shortened, or at the least since then, and when that was.
+    shortened: Option<(u64, u64)>,
+    /// There is no room for moments.
+    is_closed: bool,
+    /// When that was found last, and for how long there has to be room before a new window begins.
+    lacking_ms: u64,
+    pause_ms: u64,
+    /// Since when none could be taken, until that is told.
+    failing_ms: Option<u64>,
+    is_failure_told: bool,
+    past: CertainPast,
+    /// Since when the other node is not in sync.
+    alone_ms: Option<u64>,
+    /// At how many looks in a row the other node was being brought up to date.
+    looks_at_resync: u32,
+}
+
+impl Progress {
+    /// Whether a moment is to be taken.
+    pub fn is_moment_due(&self, clocks: Clocks, pace_ms: u64) -> bool {
+        let since = |then_ms: u64| clocks.uptime_ms.saturating_sub(then_ms);
+        let pace_ms = pace_ms.max(match self.alone_ms.map(since) {
+            // A resync plans anew behind each moment, so a long one is left in peace.
+            _ if self.looks_at_resync > 1 => SLOWEST_PACE_MS,
+            Some(alone_ms) if alone_ms > FINE_ALONE_MS => (alone_ms / PACES_ALONE).min(SLOWEST_PACE_MS),
+            _ => 0,
+        });
+        match self.is_closed {
+            true => since(self.lacking_ms) >= self.pause_ms,
+            false => self.taken_ms.is_none_or(|taken_ms| since(taken_ms) >= pace_ms),
+        }
+    }
+
+    /// It was looked whether the other node is behind, and is being brought up to date.
+    pub fn looked(&mut self, clocks: Clocks, is_behind: bool, is_resyncing: bool) {
+        self.alone_ms = is_behind.then(|| self.alone_ms.unwrap_or(clocks.uptime_ms));
+        self.looks_at_resync = if is_resyncing { self.looks_at_resync.saturating_add(1) } else { 0 };
+    }
+
+    /// One was taken, or nothing was new. Whether a new window begins with it.
+    pub fn taken(&mut self, clocks: Clocks) -> bool {
+        self.has_begun = true;
+        self.taken_ms = Some(clocks.uptime_ms);
+        (self.failing_ms, self.is_failure_told) = (None, false);
+        std::mem::replace(&mut self.is_closed, false)
+    }
+
+    /// None could be taken. Whether that is to be told: it has gone on for long.
+    pub fn failed(&mut self, clocks: Clocks) -> bool {
+        let since_ms = *self.failing_ms.get_or_insert(clocks.uptime_ms);
+        let is_long = clocks.uptime_ms.saturating_sub(since_ms) >= TOLD_AFTER_MS;
+        is_long && !std::mem::replace(&mut self.is_failure_told, true)
+    }
+
+    /// There is no room for a moment, or was none for a write. Whether all that there are have to go now: there was a window.
+    pub fn lacked_room(&mut self, clocks: Clocks) -> bool {
+        if !std::mem::replace(&mut self.has_begun, true) {
+            // It may have been long ago. If it is still so, the next answer says it.
+            return false;
+        }
+        let is_new = !std::mem::replace(&mut self.is_closed, true);
+        if is_new {
+            let is_again = self.pause_ms > 0
+                && clocks.uptime_ms.saturating_sub(self.lacking_ms) < self.pause_ms + LONGEST_PAUSE_MS;
+            self.pause_ms = if is_again { (self.pause_ms * 2).min(LONGEST_PAUSE_MS) } else { PAUSE_MS };
+        }
+        self.lacking_ms = clocks.uptime_ms;
+        is_new
+    }
+
+    /// There is no window: a new one begins at once.
+    pub fn ended(&mut self) {
+        (self.has_begun, self.is_closed, self.pause_ms) = (false, false, 0);
+    }
+
+    /// Moments were dropped.
+    pub fn dropped(&mut self, clocks: Clocks) {
+        self.dropped_ms = Some(clocks.uptime_ms);
+    }
+
+    /// The older half was dropped. Whether that is the first time since there was space.
+    pub fn shortened(&mut self, clocks: Clocks, used_bytes: u64) -> bool {
+        self.shortened.replace((clocks.uptime_ms, used_bytes)).is_none()
+    }
+
+    /// What may go, or has to.
+    pub fn due(&mut self, clocks: Clocks, look: Look) -> Due {
+        let oldest_ms = self.past.before_ms(clocks, look.window_ms);
+        let is_past = |then_ms: Option<u64>, pause_ms: u64| {
+            then_ms.is_none_or(|then_ms| clocks.uptime_ms.saturating_sub(then_ms) >= pause_ms)
+        };
+        if look.window_ms == 0 || self.is_closed {
+            return match is_past(self.dropped_ms, BETWEEN_DROPS_OF_ALL_MS) {
+                true => Due::Drop(Surplus::All),
+                false => Due::Nothing,
+            };
+        }
+        if !look.is_short {
+            self.shortened = None;
+        } else if self.shortened.is_some_and(|(_, used)| look.used_bytes < used) {
+            self.shortened = Some((clocks.uptime_ms, look.used_bytes));
+        } else if is_past(self.shortened.map(|(then_ms, _)| then_ms), RECOUNT_MS) {
+            return Due::Shorten;
+        }
+        if look.moments >= MOST_MOMENTS {
+            return Due::Drop(Surplus::EverySecond);
+        }
+        match is_past(self.dropped_ms, (look.window_ms / DROPS_A_WINDOW).min(LONGEST_BETWEEN_DROPS_MS)) {
+            true => Due::Drop(Surplus::Before(oldest_ms)),
+            false => Due::Nothing,
+        }
+    }
+}
+
+/// From how many on moments are thinned: more than a window has of its own, and so few that there is room for others meanwhile.
+const MOST_MOMENTS: u64 = MAX_MOMENTS as u64 * 15 / 16;
+/// More moments than these the other node is not given: redundancy comes before a fine window.
+pub(super) const MOST_FOR_REPLICA: usize = 1024;
+/// For so long the other node may be away before moments become rarer: a server restarts in that time.
+const FINE_ALONE_MS: u64 = 600_000;
+/// From then on they are this part of its absence apart, so that it lacks fewer than it may be given after a day.
+const PACES_ALONE: u64 = 64;
+/// Between two moments at most, and while it is brought up to date.
+const SLOWEST_PACE_MS: u64 = 900_000;
+/// How often moments are dropped in the time of a window: so much longer than it is it may be.
+const DROPS_A_WINDOW: u64 = 64;
+const LONGEST_BETWEEN_DROPS_MS: u64 = 900_000;
+/// How often a volume without a window is looked at for moments that clones had needed.
+const BETWEEN_DROPS_OF_ALL_MS: u64 = 10_000;
+/// What dropped moments give back is counted little by little, by merges of the map: for so long nothing has come when that is all.
+const RECOUNT_MS: u64 = 60_000;
+/// For how long there has to be room before a new window begins: at first, and when each one ends for want of room.
+const PAUSE_MS: u64 = 600_000;
+const LONGEST_PAUSE_MS: u64 = 86_400_000;
+/// For how long no moment can be taken before that is told.
+const TOLD_AFTER_MS: u64 = 60_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BEGIN: u64 = 1_800_000_000_000;
+    const HOUR: u64 = 3_600_000;
+
+    /// So long after the start, by a clock that is ahead.
+    fn clocks(uptime_ms: u64, ahead_ms: u64) -> Clocks {
+        let steady_ms = BEGIN + uptime_ms;
+        Clocks { unix_ms: steady_ms + ahead_ms, steady_ms, uptime_ms }
+    }
+
+    fn look() -> Look {
+        Look { window_ms: 8 * HOUR, moments: 100, is_short: false, used_bytes: 90 }
+    }
+
+    #[test]
+    fn without_room_there_is_no_window_until_there_has_been_room_for_a_while() {
+        let mut progress = Progress::default();
+        assert!(progress.is_moment_due(clocks(0, 0), 900));
+        assert!(!progress.taken(clocks(0, 0)));
+        assert!(!progress.is_moment_due(clocks(500, 0), 900) && progress.is_moment_due(clocks(900, 0), 900));
+        assert!(progress.lacked_room(clocks(1000, 0)), "all go");
+        assert!(!progress.lacked_room(clocks(5000, 0)), "they have gone");
+        assert!(!progress.is_moment_due(clocks(4000 + PAUSE_MS, 0), 900));
+        // Those that could not be dropped at once.
+        assert_eq!(progress.due(clocks(6000, 0), look()), Due::Drop(Surplus::All));
+        assert!(progress.is_moment_due(clocks(5000 + PAUSE_MS, 0), 900));
+        assert!(progress.taken(clocks(5000 + PAUSE_MS, 0)), "a new window");
+        // Soon again: then it takes longer.
+        assert!(progress.lacked_room(clocks(2 * PAUSE_MS, 0)));
+        assert!(!progress.is_moment_due(clocks(3 * PAUSE_MS, 0), 900));
+        assert!(progress.is_moment_due(clocks(4 * PAUSE_MS, 0), 900));
+        progress.ended();
+        assert!(progress.is_moment_due(clocks(2 * PAUSE_MS, 0), 900), "who sets it anew has it at once");
+        assert!(!progress.lacked_room(clocks(2 * PAUSE_MS, 0)), "there was none before it began");
+        assert!(progress.is_moment_due(clocks(4 * PAUSE_MS, 0), 900));
+    }
+
+    #[test]
+    fn a_window_is_shortened_once_until_its_space_is_counted() {
+        let mut progress = Progress::default();
+        progress.dropped(clocks(0, 0));
+        let short = |used_bytes| Look { is_short: true, used_bytes, ..look() };
+        assert_eq!(progress.due(clocks(0, 0), short(90)), Due::Shorten);
+        assert!(progress.shortened(clocks(0, 0), 90));
+        assert_eq!(progress.due(clocks(5000, 0), short(91)), Due::Nothing);
+        assert_eq!(progress.due(clocks(10_000, 0), short(89)), Due::Nothing, "it is being counted");
+        assert_eq!(progress.due(clocks(5000 + RECOUNT_MS, 0), short(89)), Due::Nothing);
+        assert_eq!(progress.due(clocks(10_000 + RECOUNT_MS, 0), short(89)), Due::Shorten);
+        assert!(!progress.shortened(clocks(10_000 + RECOUNT_MS, 0), 89), "told already");
+        assert_eq!(progress.due(clocks(15_000 + RECOUNT_MS, 0), look()), Due::Nothing);
+        assert!(progress.shortened(clocks(HOUR, 0), 90), "there was space in between");
+    }
+
+    #[test]
+    fn there_is_always_room_for_a_moment() {
+        let mut progress = Progress::default();
+        let look = Look { window_ms: 720 * HOUR, moments: MOST_MOMENTS, ..look() };
+        assert_eq!(progress.due(clocks(0, 0), look), Due::Drop(Surplus::EverySecond));
+        assert!(MOST_MOMENTS < MAX_MOMENTS as u64 - 1000);
+        for (hours, step) in [(1, 1), (8, 1), (9, 2), (24, 3), (168, 21), (720, 90)] {
+            let seconds = hours * 3600;
+            assert_eq!(gemel_volume::seconds_between_moments(seconds), step);
+            assert!((seconds + seconds / DROPS_A_WINDOW) / step < MOST_MOMENTS, "none is thinned by itself");
+        }
+    }
+
+    #[test]
+    fn only_a_long_resync_makes_moments_rare() {
+        let mut progress = Progress::default();
+        progress.taken(clocks(0, 0));
+        let mut is_due = |is_resyncing, uptime_ms| {
+            progress.looked(clocks(uptime_ms, 0), true, is_resyncing);
+            progress.is_moment_due(clocks(uptime_ms, 0), 900)
+        };
+        assert!(is_due(true, 5000) && !is_due(true, 10_000) && is_due(true, SLOWEST_PACE_MS));
+        assert!(is_due(false, SLOWEST_PACE_MS - 1));
+    }
+
+    #[test]
+    fn a_node_that_is_away_for_a_day_lacks_no_more_than_it_is_given() {
+        let (mut progress, mut taken) = (Progress::default(), Vec::new());
+        for second in 0..=24 * 3600 {
+            let now = clocks(second * 1000, 0);
+            progress.looked(now, true, false);
+            if progress.is_moment_due(now, 900) {
+                progress.taken(now);
+                taken.push(second);
+            }
+        }
+        assert!(taken[..=600].iter().copied().eq(0..=600), "each second, at first");
+        assert!(taken.len() < MOST_FOR_REPLICA, "{}", taken.len());
+        assert!(taken.windows(2).all(|pair| pair[1] > 3600 || pair[1] - pair[0] <= 60));
+        let back = clocks(taken[taken.len() - 1] * 1000 + 1000, 0);
+        progress.looked(back, false, false);
+        assert!(progress.is_moment_due(back, 900));
+    }
+
+    #[test]
+    fn a_clock_that_is_set_forward_drops_nothing() {
+        let mut progress = Progress::default();
+        let mut oldest = |uptime_ms, ahead_ms| progress.past.before_ms(clocks(uptime_ms, ahead_ms), 8 * HOUR);
+        assert_eq!(oldest(HOUR, 0), BEGIN - 7 * HOUR);
+        let forward = 100 * HOUR;
+        assert_eq!(oldest(2 * HOUR, forward), BEGIN - 6 * HOUR);
+        assert_eq!(oldest(9 * HOUR, forward), BEGIN + HOUR);
+        // By now all there are have been taken by the present clock.
+        assert_eq!(oldest(10 * HOUR, forward), BEGIN + forward + 2 * HOUR);
+        // Put right, and forward once more.
+        assert_eq!(oldest(11 * HOUR, 0), BEGIN + 3 * HOUR);
+        assert_eq!(oldest(12 * HOUR, forward), BEGIN + 4 * HOUR);
+    }
+
+    #[test]
+    fn that_none_can_be_taken_is_told_once() {
+        let mut progress = Progress::default();
+        assert!(!progress.failed(clocks(0, 0)) && !progress.failed(clocks(TOLD_AFTER_MS - 1, 0)));
+        assert!(progress.failed(clocks(TOLD_AFTER_MS, 0)) && !progress.failed(clocks(TOLD_AFTER_MS * 2, 0)));
+        progress.taken(clocks(TOLD_AFTER_MS * 2, 0));
+        assert!(!progress.failed(clocks(TOLD_AFTER_MS * 4, 0)));
+    }
+}

@@ -1,0 +1,292 @@
+//! Whom a call belongs to: what only another node can do is passed on to it, once, and looked for again when the volume has
+//! just moved.
+
+use std::time::Duration;
+
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+use super::{ManagementService, status};
+use crate::control::{NextLoss, Refusal};
+use crate::history::Activity;
+use gemel_cluster::name::{NameError, NodeName};
+use gemel_node::others::{Others, is_passed_on, passed_on};
+use gemel_rpc::management as messages;
+use gemel_rpc::management::management_client::ManagementClient;
+use gemel_rpc::time::show_seconds;
+
+impl ManagementService {
+    /// Who has to do what is asked for: another node, or this one.
+    pub(crate) async fn elsewhere(
+        &self,
+        node: Option<NodeName>,
+        is_passed_on: bool,
+    ) -> Result<Option<ManagementClient<Channel>>, Status> {
+        let node = node.filter(|node| !is_passed_on && *node != *self.control.node());
+        match (node, &self.others) {
+            (Some(node), Some(others)) => others.client(&node).await.map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// The cluster, with where this node calls the other one.
+    pub(super) fn cluster(&self) -> messages::Cluster {
+        let mut cluster = self.control.cluster();
+        for member in &mut cluster.members {
+            let addresses = self.others.iter().flat_map(|others| others.addresses(&member.name));
+            member.addresses = addresses.cloned().collect();
+        }
+        cluster
+    }
+
+    /// The pool of the other node, as far as that can be asked.
+    pub(super) async fn other_pool(&self) -> Option<messages::Pool> {
+        let other = self.others.iter().flat_map(Others::names).next()?.clone();
+        let asked = async {
+            let mut client = self.elsewhere(Some(other.clone()), false).await.ok()??;
+            let request = messages::GetPoolRequest { node: other.to_string() };
+            client.get_pool(passed_on(request)).await.ok()
+        };
+        let answered = tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok()??;
+        Some(answered.into_inner())
+    }
+
+    /// Snapshots that one node alone has, of a volume or of all; and a node that can't be asked for them.
+    pub(super) async fn set_aside(&self, volume: &str) -> (Vec<messages::Snapshot>, Option<NodeName>) {
+        if self.control.forced_volumes(volume).is_empty() {
+            return (Vec::new(), None);
+        }
+        let (mut snapshots, mut silent) = match self.control.set_aside(volume).await {
+            Ok(own) => (own, None),
+            Err(_) => (Vec::new(), Some(self.control.node().clone())),
+        };
+        for node in self.names_of_others().filter(|node| self.control.is_member(node)) {
+            let asked = async {
+                let mut other = self.elsewhere(Some(node.clone()), false).await.ok()??;
+                let message = messages::ListSnapshotsRequest { volume: volume.to_owned(), only_here: true };
+                Some(other.list_snapshots(passed_on(message)).await.ok()?.into_inner().snapshots)
+            };
+            match tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok().flatten() {
+                // An older release tells of the volume's own.
+                Some(told) => snapshots.extend(told.into_iter().filter(|told| !told.only_on.is_empty())),
+                None => silent = Some(node),
+            }
+        }
+        (snapshots, silent)
+    }
+
+    /// Refuses while a node keeps protected snapshots of a volume that this one lacks, or may.
+    pub(super) async fn check_nothing_aside(&self, volume: &str) -> Result<(), Refusal> {
+        let (aside, silent) = self.set_aside(volume).await;
+        let why = match (aside.first(), silent) {
+            (Some(messages::Snapshot { name, only_on, protected_until_ms, .. }), _) => format!(
+                "node {only_on} keeps {volume}@{name}, which is protected until {}: nobody deletes it before",
+                show_seconds(protected_until_ms.unwrap_or_default())
+            ),
+            (None, Some(node)) => format!(
+                "node {node}, which may keep protected snapshots from before, cannot be asked: a part of what volume {volume} was has \
+                 been given up once, by force or in a take-over. Bring the node back first, or take it out of the cluster for good \
+                 (`gemel cluster remove {node}`)"
+            ),
+            (None, None) => return Ok(()),
+        };
+        Err(Refusal::Impossible(why))
+    }
+
+    /// What this node has done lately, and then the other one, as far as that can be asked.
+    pub async fn activities(&self) -> Vec<Activity> {
+        let mut activities = vec![self.own_activity()];
+        let others: Vec<NodeName> = self.names_of_others().collect();
+        for node in others.into_iter().filter(|node| self.control.is_reachable(node)) {
+            let asked = async {
+                let mut other = self.elsewhere(Some(node), false).await.ok()??;
+                let told = other.get_activity(passed_on(messages::GetActivityRequest {})).await.ok()?;
+                serde_json::from_slice::<Activity>(&told.into_inner().activity).ok()
+            };
+            activities.extend(tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok().flatten());
+        }
+        activities
+    }
+
+    pub(super) fn own_activity(&self) -> Activity {
+        self.history.activity(self.control.node().as_str())
+    }
+
+    /// The node that a request names, unless that is this one or it names none.
+    pub(super) async fn named<T>(
+        &self,
+        request: &Request<T>,
+        node: &str,
+    ) -> Result<Option<ManagementClient<Channel>>, Status> {
+        self.elsewhere(self.known(node)?, is_passed_on(request)).await
+    }
+
+    /// A node by its name; none when that is empty.
+    #[allow(clippy::result_large_err)] // as the service wants it
+    pub(super) fn known(&self, node: &str) -> Result<Option<NodeName>, Status> {
+        if node.is_empty() {
+            return Ok(None);
+        }
+        let node: NodeName =
+            node.parse().map_err(|error: NameError| Status::invalid_argument(error.to_string()))?;
+        let is_known = node == *self.control.node()
+            || self.others.iter().flat_map(Others::names).any(|other| *other == node);
+        if !is_known {
+            return Err(Status::not_found(format!("there is no node {node}: `gemel node list` shows them")));
+        }
+        Ok(Some(node))
+    }
+
+    /// The node that is to do something with a disk, unless that is this one: the one that is named, else the one that has
+    /// the disk. A name that each node has a disk for is refused.
+    pub(super) async fn with_disk<T>(
+        &self,
+        request: &Request<T>,
+        node: &str,
+        disk: &str,
+    ) -> Result<Option<ManagementClient<Channel>>, Status> {
+        if !node.is_empty() || disk.is_empty() || is_passed_on(request) {
+            return self.named(request, node).await;
+        }
+        let (listed, silent) = self.disks_and_silent(self.names_of_others().collect()).await?;
+        let having = listed.node_with(disk).map_err(Status::invalid_argument)?;
+        // Paths and places are the same on both nodes.
+        match silent.filter(|_| listed.disks.iter().all(|known| known.id != disk)) {
+            Some(node) => Err(Status::failed_precondition(format!(
+                "node {node}, which may have a disk {disk}, does not say which it has: say whose you mean with --node"
+            ))),
+            // Where there is none, this node says so.
+            None => self.named(request, having.unwrap_or_default()).await,
+        }
+    }
+
+    /// The disks of this node and of `others`, and one of those that does not say which it has.
+    pub(super) async fn disks_and_silent(
+        &self,
+        others: Vec<NodeName>,
+    ) -> Result<(messages::ListDisksResponse, Option<NodeName>), Status> {
+        let (mut disks, mut silent) = (self.control.look_at_disks().await.map_err(status)?, None);
+        for node in others {
+            let asked = async {
+                let mut other = self.elsewhere(Some(node.clone()), false).await.ok()??;
+                Some(
+                    other.list_disks(passed_on(messages::ListDisksRequest {})).await.ok()?.into_inner().disks,
+                )
+            };
+            match asked.await {
+                Some(theirs) => disks.extend(theirs),
+                None => silent = Some(node),
+            }
+        }
+        disks.sort_by(|one, other| (&one.node, &one.path).cmp(&(&other.node, &other.path)));
+        Ok((messages::ListDisksResponse { disks }, silent))
+    }
+
+    /// The other nodes.
+    pub(crate) fn names_of_others(&self) -> impl Iterator<Item = NodeName> {
+        self.others.iter().flat_map(Others::names).cloned()
+    }
+
+    /// The other nodes, unless one of them asks.
+    pub(super) fn other_nodes<T>(&self, request: &Request<T>) -> Vec<NodeName> {
+        let others = self.others.iter().filter(|_| !is_passed_on(request));
+        others.flat_map(Others::names).cloned().collect()
+    }
+}
+
+/// Has a call done by the node that is named by `$node`, an expression of the request, and looks again when it is
+/// not that one any more.
+macro_rules! where_it_belongs {
+    ($self:ident, $request:ident, $method:ident, |$message:ident| $node:expr, $here:expr) => {{
+        let was_passed_on = is_passed_on(&$request);
+        let $message = $request.into_inner();
+        let mut tries = 0;
+        loop {
+            let answered = match $self.elsewhere($node, was_passed_on).await? {
+                Some(mut other) => other.$method(passed_on($message.clone())).await,
+                None => answer($here($message.clone()).await),
+            };
+            tries += 1;
+            match answered {
+                Err(status) if status.code() == Code::Aborted && !was_passed_on && tries < MOST_TRIES => {
+                    tokio::time::sleep(BETWEEN_TRIES).await;
+                }
+                answered => break answered,
+            }
+        }
+    }};
+}
+
+/// Puts what another node says of itself into the status of this one.
+pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, node: &str) {
+    for volume in theirs.volumes.into_iter().filter(|volume| volume.primary == node) {
+        let known = status.volumes.iter_mut().find(|known| known.id == volume.id);
+        if let Some(known) = known.filter(|known| known.epoch == volume.epoch) {
+            *known = volume;
+        }
+    }
+    let own = theirs.nodes.into_iter().find(|known| known.name == node);
+    if let (Some(own), Some(known)) = (own, status.nodes.iter_mut().find(|known| known.name == node)) {
+        *known = own;
+    }
+    status.attention.extend(theirs.attention.into_iter().filter(|item| item.node == node));
+    status.attention.sort_by_key(|item| std::cmp::Reverse(item.severity));
+    let pools = theirs.pools.into_iter().filter(|pool| pool.node == node);
+    status.pools.extend(pools);
+    let is_reduced = status.pools.iter().any(|pool| pool.state() != messages::PoolState::Ok)
+        || status.attention.iter().any(|item| item.severity() > messages::Severity::Info);
+    let is_lost = status.volumes.iter().any(|volume| volume.state() == messages::VolumeState::Offline);
+    if is_lost {
+        status.health = messages::Health::Down.into();
+        status.summary = NextLoss::LostInPart.to_string();
+        status.next_loss = NextLoss::LostInPart.name().to_owned();
+    } else if is_reduced && status.health() == messages::Health::Ok {
+        status.health = messages::Health::Degraded.into();
+    }
+}
+
+/// How often the node that has to do something is looked for, and how long in between: a take-over goes by.
+pub(super) const MOST_TRIES: u32 = 10;
+/// Longest that what another node says of itself is waited for.
+pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const BETWEEN_TRIES: Duration = Duration::from_millis(300);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_rpc::management::{Attention, Health, Severity, Volume, VolumeState};
+
+    fn status(health: Health, volume: VolumeState, attention: Vec<Attention>) -> messages::Status {
+        let volume = Volume { primary: "b".to_owned(), state: volume.into(), ..Volume::default() };
+        messages::Status { health: health.into(), volumes: vec![volume], attention, ..Default::default() }
+    }
+
+    #[test]
+    fn what_the_other_node_cannot_serve_is_not_served() {
+        let item = Attention {
+            severity: Severity::Error.into(),
+            node: "b".to_owned(),
+            kind: "not-served".to_owned(),
+            ..Attention::default()
+        };
+        // From afar it looks well, as the node is there.
+        let mut asked = status(Health::Ok, VolumeState::InSync, Vec::new());
+        merge(&mut asked, status(Health::Down, VolumeState::Offline, vec![item]), "b");
+        assert_eq!((asked.health(), asked.attention.len()), (Health::Down, 1));
+        assert_eq!(asked.summary, NextLoss::LostInPart.to_string());
+    }
+
+    #[test]
+    fn what_is_the_matter_at_the_other_node_is_so_everywhere() {
+        let item = |severity: Severity| Attention {
+            severity: severity.into(),
+            node: "b".to_owned(),
+            ..Attention::default()
+        };
+        for (severity, health) in [(Severity::Info, Health::Ok), (Severity::Warning, Health::Degraded)] {
+            let mut asked = status(Health::Ok, VolumeState::InSync, Vec::new());
+            merge(&mut asked, status(health, VolumeState::InSync, vec![item(severity)]), "b");
+            assert_eq!(asked.health(), health);
+        }
+    }
+}

@@ -1,0 +1,377 @@
+//! The life of `gemeld`: start in order, serve, stop in order.
+//!
+//! Start: configuration, state directory, control state, disks, pool, volumes, iSCSI, management and
+//! console, ready. Each step that fails ends the process with a message that says what to do, and
+//! leaves everything as it was. Stop: initiators are asked to log out, what is in progress ends within
+//! a bound, the pool is closed cleanly. A process that is killed instead loses nothing acknowledged.
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use futures::FutureExt;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::LocalSet;
+
+use super::gateway::Late;
+use super::services::{self, Services};
+use gemel_cluster::quorum::SeatKind;
+use gemel_cluster::versions::Claim;
+use gemel_control::control::{Control, OwnPortals};
+use gemel_control::power;
+use gemel_control::renewal_watch;
+use gemel_data_plane::data::mirrored::PairSetup;
+use gemel_data_plane::data::{self, Setup};
+use gemel_data_plane::formatting;
+use gemel_data_plane::memory;
+use gemel_data_plane::pool_keys::commands::{self, KeyTask};
+use gemel_node::config::{self, Config};
+use gemel_node::control_requests::{ControlHandle, ControlRequest};
+use gemel_node::engine::EngineHandle;
+use gemel_node::event_log::{self, EventReporter};
+use gemel_node::state_directory::StateDirectory;
+use gemel_node::steady_clock::SteadyClock;
+use gemel_peer::quorum::{self, QuorumHandle, QuorumSetup};
+use gemel_service::listen::listen;
+use gemel_service::logging;
+use gemel_service::notify;
+
+/// What a process says to the one that takes its place: the identity of the pool that is to be made anew.
+const RENEWAL: &str = "GEMEL_RENEWAL";
+/// Exit code of a daemon that could not start.
+const FAILED: u8 = 1;
+/// Exit code of wrong usage (EX_USAGE).
+const USAGE: u8 = 64;
+/// Exit code of a daemon that ended for want of power (EX_TEMPFAIL): it is to be started again, and waits then.
+const WITHOUT_POWER: u8 = 75;
+/// Time for the last events to be saved and open calls to be answered at the end.
+const LAST_MOMENT: Duration = Duration::from_millis(200);
+
+/// The gemel storage service.
+#[derive(Debug, Parser)]
+#[command(name = "gemel", version, about)]
+struct Arguments {
+    /// Where the configuration is.
+    #[arg(long, global = true, value_name = "PATH", default_value = config::DEFAULT_PATH)]
+    config: PathBuf,
+    /// What to do instead of serving.
+    #[command(subcommand)]
+    command: Option<Task>,
+    /// Serve volumes from memory instead of the disks, to measure the protocol: nothing survives the process.
+    #[cfg(feature = "memory-pool")]
+    #[arg(long, hide = true, value_name = "SIZE", value_parser = size)]
+    volatile_memory_pool: Option<u64>,
+    /// For tests of clusters whose members run different releases: say that this one speaks these versions of a protocol
+    /// between members, whatever it does speak.
+    #[arg(long, hide = true, value_name = "PROTOCOL=OLDEST..NEWEST")]
+    claim_protocol: Vec<Claim>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Task {
+    /// Print the manual page.
+    #[command(hide = true)]
+    Man,
+    /// Create a new, empty pool on the configured disks. Disks that hold anything are refused.
+    Format {
+        /// Also disks that hold something; it is lost.
+        #[arg(long)]
+        force: bool,
+        /// CLUSTER/NODE, as the configuration names them: in a pair, where the disks hold a pool.
+        #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
+        confirm: String,
+    },
+    /// The key of an encrypted pool.
+    #[command(subcommand)]
+    Key(KeyTask),
+    /// Destroy all data on the configured disks, which have to be encrypted: before they leave the house.
+    Erase {
+        /// CLUSTER/NODE, as the configuration names them.
+        #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
+        confirm: String,
+    },
+    /// For the service's unit, as root once the service has ended: switch the machine off, if that is configured and the
+    /// power is gone.
+    #[command(hide = true)]
+    AfterStop {
+        /// Exit code of the service.
+        #[arg(default_value = "")]
+        status: String,
+    },
+}
+
+#[cfg(feature = "memory-pool")]
+fn size(text: &str) -> Result<u64, String> {
+    gemel_rpc::size::parse(text).map_err(|error| error.to_string())
+}
+
+/// Why the daemon ended early. The text says what to do.
+type Failure = Box<dyn std::error::Error>;
+
+/// Runs `gemeld` and gives its exit code.
+#[must_use]
+pub fn run() -> ExitCode {
+    let arguments = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        Err(message) => {
+            let code = if message.use_stderr() { USAGE } else { 0 };
+            // Nothing can be done about an output that does not take the help text.
+            let _ = message.print();
+            return ExitCode::from(code);
+        }
+    };
+    logging::start();
+    raise_descriptor_limit();
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return failed(&format!("cannot set up an event loop: {error}")),
+    };
+    let result = match &arguments.command {
+        Some(Task::Man) => clap_mangen::Man::new(Arguments::command().name("gemeld"))
+            .section("8")
+            .render(&mut std::io::stdout())
+            .map(|()| ExitCode::SUCCESS)
+            .map_err(Failure::from),
+        Some(Task::Format { force, confirm }) => {
+            formatting::format(&arguments.config, *force, confirm).map(told)
+        }
+        Some(Task::Key(task)) => commands::run(task, &arguments.config).map(told),
+        Some(Task::Erase { confirm }) => commands::erase(&arguments.config, confirm).map(told),
+        Some(Task::AfterStop { status }) => after_stop(status, &arguments.config),
+        None => LocalSet::new().block_on(&runtime, serve(&arguments)),
+    };
+    match result {
+        Ok(code) => code,
+        Err(error) => failed(&error.to_string()),
+    }
+}
+
+fn told(message: String) -> ExitCode {
+    println!("{message}");
+    ExitCode::SUCCESS
+}
+
+fn after_stop(status: &str, config: &Path) -> Result<ExitCode, Failure> {
+    if status.parse() == Ok(WITHOUT_POWER) {
+        power::after_stop(Config::load(config)?.ups.as_ref());
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn failed(message: &str) -> ExitCode {
+    eprintln!("gemeld: {message}");
+    ExitCode::from(FAILED)
+}
+
+/// Allows as many descriptors as the system lets: each session has one.
+fn raise_descriptor_limit() {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, limit) {
+        tracing::warn!(%error, "the limit of open files cannot be raised: fewer sessions are possible");
+    }
+}
+
+async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
+    // From the first moment on a signal is a request to stop in order.
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut config = Config::load(&arguments.config)?;
+    if let Some(pair) = &mut config.pair {
+        pair.speaks = pair.speaks.with(&arguments.claim_protocol);
+    }
+    let state = Arc::new(StateDirectory::open(&config.state_dir)?);
+    tokio::select! {
+        () = power::wait_for_power(config.ups.as_ref(), &config.state_dir) => {}
+        _ = terminate.recv() => return Ok(ExitCode::SUCCESS),
+        _ = interrupt.recv() => return Ok(ExitCode::SUCCESS),
+    }
+    let keep = usize::try_from(config.events.keep.get())?;
+    let (events, log, writer) = event_log::open(state.clone(), keep)?;
+    let saving = tokio::task::spawn_local(writer.run());
+
+    let (engine, requests) = EngineHandle::channel();
+    let (control_handle, decisions) = ControlHandle::channel();
+    let late = Late::default();
+    let quorum = start_quorum(&config, &state, &late)?;
+    let control = Control::open(
+        &config,
+        state.clone(),
+        engine.clone(),
+        (events.clone(), log.clone()),
+        quorum.as_ref().map(|(q, _)| q.clone()),
+    );
+    let control = Arc::new(control?);
+    tokio::task::spawn_local(decide(control.clone(), decisions));
+    tokio::select! {
+        accepted = control.accepted(&config.cluster) => accepted?,
+        _ = terminate.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
+        _ = interrupt.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
+    }
+    // A node of a pair opens its volumes when there is a majority, which may take a while.
+    let is_single = quorum.is_none();
+    let renewal = std::env::var(RENEWAL).ok();
+    let setup = Setup {
+        renewal,
+        volumes: if is_single { control.volume_specs() } else { Vec::new() },
+        purge: if is_single { control.volumes_to_purge() } else { Vec::new() },
+        portal_group_tag: control.portal_group_tag(),
+        access: control.access_rules(),
+        #[cfg(feature = "memory-pool")]
+        memory_pool: arguments.volatile_memory_pool,
+        events: events.clone(),
+        control: control_handle,
+        pair: pair_setup(&config, quorum.as_ref(), &state, control.protection_clock()),
+        requests,
+        config: config.clone(),
+    };
+    let (started, starting) = oneshot::channel();
+    let data_thread = data::spawn(setup, started)?;
+    starting.await.map_err(|_| "the data thread ended while it started")??;
+
+    let following = tokio::task::spawn_local(control.clone().follow(OwnPortals::new(&config)));
+    let scheduling = tokio::task::spawn_local(control.clone().keep_schedules());
+    let retaining = tokio::task::spawn_local(control.clone().keep_windows());
+    let services = Services::start(&config, &control, log, &events, &late)?;
+    announce(&config, &events);
+    notify::notify(notify::READY);
+
+    let ended = engine.closed();
+    let renewal = async {
+        match &services.others {
+            Some(others) => renewal_watch::wanted(&control, others, &config, &events).await,
+            None => std::future::pending().await,
+        }
+    };
+    let renewal = tokio::select! {
+        _ = terminate.recv() => None,
+        _ = interrupt.recv() => None,
+        () = control.stop_wanted() => None,
+        () = ended => return Err("the data thread has ended; the log says why".into()),
+        pool = renewal => Some(pool),
+    };
+    if renewal.is_none() {
+        notify::notify(notify::STOPPING);
+    }
+    following.abort();
+    scheduling.abort();
+    retaining.abort();
+    control.begin_stop();
+    let stopped = engine.ask(gemel_node::engine::Request::Stop).await;
+    events.info("node-stopped", format!("node {} stops", config.node.as_str()), &[]);
+    let is_for_power = control.is_stop_for_power();
+    let renewal = renewal.filter(|_| control.stop_wanted().now_or_never().is_none());
+    if is_for_power {
+        power::remember_stop(&config.state_dir);
+    }
+    drop((events, control));
+    services.stop();
+    // The writer ends when the last reporter is gone; a call still in progress may hold one.
+    let _ = tokio::time::timeout(LAST_MOMENT, saving).await;
+    stopped?;
+    stop_quorum(quorum).await?;
+    data_thread.join().map_err(|_| "the data thread panicked; the log says where")?;
+    if is_for_power {
+        // The service's user may not switch a machine off: its unit has that done (`Task::AfterStop`).
+        if std::env::var_os("GEMEL_AFTER_STOP").is_none() {
+            power::after_stop(config.ups.as_ref());
+        }
+        return Ok(ExitCode::from(WITHOUT_POWER));
+    }
+    let Some(pool) = renewal else { return Ok(ExitCode::SUCCESS) };
+    tokio::select! {
+        biased;
+        _ = terminate.recv() => Ok(ExitCode::SUCCESS),
+        _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
+        // Until signals that came meanwhile are seen.
+        () = tokio::time::sleep(Duration::from_millis(1)) => Err(start_again(&pool).into()),
+    }
+}
+
+/// Has the process begin anew, to make this pool anew: for whoever watches over it, it goes on. Returns why that can't be.
+fn start_again(pool: &str) -> std::io::Error {
+    let mut arguments = std::env::args_os();
+    let program = arguments.next().unwrap_or_default();
+    std::process::Command::new(program).args(arguments).env(RENEWAL, pool).exec()
+}
+
+/// Decides what the data thread asks for. In a pair that takes a round to the others, so one does not wait for
+/// the other.
+async fn decide(control: Arc<Control>, mut requests: mpsc::Receiver<ControlRequest>) {
+    while let Some(request) = requests.recv().await {
+        let control = control.clone();
+        tokio::task::spawn_local(async move { control.decide(request).await });
+    }
+}
+
+type RunningQuorum = (QuorumHandle, std::thread::JoinHandle<()>);
+
+/// Starts this node's part in the quorum; a single node has none.
+fn start_quorum(
+    config: &Config,
+    state: &StateDirectory,
+    late: &Late,
+) -> Result<Option<RunningQuorum>, Failure> {
+    let Some(settings) = config.pair.clone() else { return Ok(None) };
+    if state.control()?.is_some() {
+        return Err(format!(
+            "{} has the records of a single node, which cannot become one of a pair in this version: use another \
+             state_dir, or take the section [pair] out of the configuration",
+            config.state_dir.display()
+        )
+        .into());
+    }
+    let listeners = settings.listen.iter().map(|address| listen(*address, "the pair", "pair.listen"));
+    let setup = QuorumSetup {
+        name: config.node.clone(),
+        kind: SeatKind::Node,
+        directory: config.state_dir.join(quorum::NODE_DIRECTORY),
+        listeners: listeners.collect::<Result<_, _>>()?,
+        settings,
+        services: Some(services::beside_the_quorum(late)),
+    };
+    Ok(Some(quorum::start(setup)?))
+}
+
+/// What the data thread of a node of a pair needs besides.
+fn pair_setup(
+    config: &Config,
+    quorum: Option<&RunningQuorum>,
+    records: &Arc<StateDirectory>,
+    clock: Arc<SteadyClock>,
+) -> Option<PairSetup> {
+    let settings = config.pair.as_ref()?;
+    let peer = settings.peers.iter().find(|peer| !peer.witness)?.name.clone();
+    let (quorum, _) = quorum?;
+    let (own, quorum, records) = (config.node.clone(), quorum.clone(), records.clone());
+    let spec = gemel_control::control::volume_spec;
+    Some(PairSetup { own, peer, quorum, records, clock, spec, explicit_alua: config.iscsi.explicit_alua })
+}
+
+/// Ends the part in the quorum, after the last volume.
+async fn stop_quorum(quorum: Option<RunningQuorum>) -> Result<(), Failure> {
+    let Some((quorum, thread)) = quorum else { return Ok(()) };
+    quorum.stop().await;
+    thread.join().map_err(|_| "the quorum's thread panicked; the log says where".into())
+}
+
+fn announce(config: &Config, events: &EventReporter) {
+    tracing::info!(socket = %config.management.socket.display(), "management");
+    tracing::info!(at_most_mib = memory::most_bytes(config) >> 20, "memory, with 16 TiB written");
+    if let Some(warning) = memory::conflict(config, memory::available_bytes()) {
+        // A node that has run with it so far is to start.
+        events.warning("memory-too-small", warning, &[]);
+    }
+    let portals = config.iscsi.portals.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let message = format!("node {} of cluster {} is ready", config.node.as_str(), config.cluster.as_str());
+    events.info(
+        "node-started",
+        message,
+        &[("portals", portals), ("version", env!("CARGO_PKG_VERSION").to_owned())],
+    );
+}

@@ -1,0 +1,169 @@
+//! What a node remembers of its disks besides their superblocks: disks that came after the configuration was
+//! written, spares, how fast to rebuild, how far the scrub is, and what was begun and is to be finished.
+//!
+//! A file in the state directory. A write leaves the old contents or the new ones. Which disk belongs, and where,
+//! only the superblocks say: a path in here is a place to look at, nothing more.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use futures::lock::Mutex;
+use serde::{Deserialize, Serialize};
+
+use gemel_node::disks::{Priority, ScrubPages};
+use gemel_peer::authority::write_secret;
+
+/// The book of a node.
+pub struct DiskBook {
+    path: PathBuf,
+    pages: RefCell<Pages>,
+    // One writer at a time, so that the newest contents are written last.
+    writing: Mutex<()>,
+}
+
+/// Its contents.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pages {
+    /// Disks beside those of the configuration.
+    pub disks: Vec<PathBuf>,
+    /// Disks that wait for another one to fail.
+    pub spares: Vec<PathBuf>,
+    /// Where each disk of the pool was last, by its identity: what to look for when it is missing.
+    pub last_paths: BTreeMap<String, PathBuf>,
+    /// How fast to rebuild.
+    pub rebuild_priority: Priority,
+    /// The scrub.
+    pub scrub: ScrubPages,
+    /// Pools that the disks may hold parts of while a new one is made in their place, which the next start finishes. Else none.
+    pub being_made: Vec<String>,
+    /// Blocks, as volume and address, that these disks can't give back, and the other node has yet to.
+    pub awaited: Vec<(u32, u64)>,
+}
+
+impl Pages {
+    /// Has the disks at these paths, which are in use, as disks: a spare that joined is none any more.
+    pub fn note_members(&mut self, members: impl Iterator<Item = PathBuf>, configured: &[PathBuf]) {
+        for path in members {
+            self.spares.retain(|spare| *spare != path);
+            if !configured.contains(&path) && !self.disks.contains(&path) {
+                self.disks.push(path);
+            }
+        }
+    }
+}
+
+impl Pages {
+    /// Notes where the disks of the pool are. Those that are nowhere stay where they were; who is none of them is forgotten.
+    pub fn note_paths(&mut self, disks: Vec<(String, Option<PathBuf>)>) {
+        let mut before = std::mem::take(&mut self.last_paths);
+        let known = disks.into_iter().filter_map(|(id, path)| {
+            let path = path.or_else(|| before.remove(&id))?;
+            Some((id, path))
+        });
+        self.last_paths = known.collect();
+    }
+}
+
+impl DiskBook {
+    /// The book in a state directory; an empty one where there is none.
+    pub fn open(state_dir: &Path) -> Result<Self, String> {
+        let path = state_dir.join(NAME);
+        let pages = match std::fs::read(&path) {
+            Ok(bytes) => serde_json::from_slice(&bytes)
+                .map_err(|error| format!("{} is not readable: {error}", path.display()))?,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Pages::default(),
+            Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
+        };
+        Ok(Self { path, pages: RefCell::new(pages), writing: Mutex::new(()) })
+    }
+
+    /// Forgets all that was written in the book of a state directory.
+    pub fn begin_anew(state_dir: &Path) -> Result<(), String> {
+        let path = state_dir.join(NAME);
+        match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(format!("cannot remove {}: {error}", path.display()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// What is in it.
+    #[must_use]
+    pub fn pages(&self) -> Pages {
+        self.pages.borrow().clone()
+    }
+
+    /// Changes it durably, or not at all.
+    pub async fn change(&self, change: impl FnOnce(&mut Pages)) -> Result<(), String> {
+        let _one_at_a_time = self.writing.lock().await;
+        let before = self.pages();
+        change(&mut self.pages.borrow_mut());
+        let pages = self.pages();
+        if pages == before {
+            return Ok(());
+        }
+        let path = self.path.clone();
+        let write = move || {
+            let text = serde_json::to_string_pretty(&pages).map_err(|error| error.to_string())?;
+            write_secret(&path, &text).map_err(|error| error.to_string())
+        };
+        let written = match tokio::task::spawn_blocking(write).await {
+            Ok(written) => written,
+            Err(error) => Err(error.to_string()),
+        };
+        written.inspect_err(|_| drop(self.pages.replace(before)))
+    }
+}
+
+/// Name of the file.
+const NAME: &str = "disks.json";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn what_was_written_is_there_the_next_time() {
+        let place = tempfile::tempdir().unwrap();
+        let book = DiskBook::open(place.path()).unwrap();
+        assert_eq!(book.pages(), Pages::default());
+        book.change(|pages| pages.spares.push("/dev/spare".into())).await.unwrap();
+        book.change(|pages| pages.rebuild_priority = Priority::High).await.unwrap();
+        let again = DiskBook::open(place.path()).unwrap();
+        assert_eq!(again.pages(), book.pages());
+        std::fs::write(place.path().join(NAME), "{").unwrap();
+        assert!(DiskBook::open(place.path()).is_err());
+        // What can't be written is not said either, and is tried again.
+        let known = book.pages();
+        drop(place);
+        assert!(book.change(|pages| pages.spares.clear()).await.is_err());
+        assert_eq!(book.pages(), known);
+    }
+
+    #[test]
+    fn where_a_missing_disk_was_is_remembered() {
+        let disk = |id: &str, path: Option<&str>| (id.to_owned(), path.map(PathBuf::from));
+        let mut pages = Pages::default();
+        pages.note_paths(vec![disk("1", Some("/dev/a")), disk("2", Some("/dev/b"))]);
+        pages.note_paths(vec![disk("1", None), disk("2", Some("/dev/c")), disk("3", None)]);
+        let known: Vec<_> = pages.last_paths.iter().map(|(id, path)| (id.as_str(), path.to_str())).collect();
+        assert_eq!(known, [("1", Some("/dev/a")), ("2", Some("/dev/c"))]);
+        pages.note_paths(vec![disk("2", None)]);
+        assert_eq!(pages.last_paths.len(), 1, "what another disk took the place of is forgotten");
+    }
+
+    #[test]
+    fn a_spare_that_joined_is_a_disk_like_the_others() {
+        let paths = |names: &[&str]| names.iter().map(PathBuf::from).collect::<Vec<_>>();
+        let (configured, members) = (paths(&["a", "b"]), paths(&["a", "b", "c", "joined"]));
+        let (disks, spares) = (paths(&["c"]), paths(&["b", "joined", "spare"]));
+        let mut pages = Pages { disks, spares, ..Pages::default() };
+        for _ in 0..2 {
+            pages.note_members(members.iter().cloned(), &configured);
+            assert_eq!((&pages.disks, &pages.spares), (&paths(&["c", "joined"]), &paths(&["spare"])));
+        }
+    }
+}

@@ -1,0 +1,689 @@
+//! The pool on real disks: finding and opening them, formatting, and the store above them as the
+//! daemon's [`Pool`].
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::os::unix::fs::FileTypeExt;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use super::disk_book::{DiskBook, Pages};
+use super::disk_changes::new_uuid;
+use super::driver::{DrivenDisk, Kick};
+use super::encryption::{Encryption, Refusal};
+use super::pool::{Pool, PoolError};
+use super::scrubber::Scrubber;
+use gemel_array::geometry::Geometry;
+use gemel_array::superblock::{LogKey, Uuid};
+use gemel_array::{Array, DiskState, DiskStatus, FormatOptions};
+use gemel_base::buffer::BufferPool;
+use gemel_base::checksum::Crc32;
+use gemel_base::event::{Event, EventSink, Severity};
+use gemel_base::runtime::RuntimeHandle;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_cluster::lease::StoreHealth;
+use gemel_cluster::state::format::{PACKING_FORMAT, SHARING_FORMAT};
+use gemel_disk::encrypted::record::DATA_START;
+use gemel_disk::open::OpenRefusal;
+use gemel_disk::{Disk, Engine, OpenOptions};
+use gemel_node::config::{Config, PoolConfig};
+use gemel_node::disks::DiskChange;
+use gemel_node::engine::{DiskReport, DiskState as ReportedState, PoolReport, RebuildReport};
+use gemel_node::event_log::EventReporter;
+use gemel_store::{Quiet, Store, StoreOptions};
+use gemel_store_api::space::{Room, Rooms, SpaceRule};
+use gemel_store_api::{
+    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, Reach, SharedBlocks,
+    SnapshotEntry, SnapshotStore, SnapshotSummary, StoreError,
+};
+
+/// A store on disks.
+pub struct DiskPool {
+    pub(super) store: Store,
+    pub(super) engine: Engine,
+    pub(super) kick: Kick,
+    pub(super) events: EventReporter,
+    /// Disks of the configuration; others are in the book.
+    pub(super) configured: Vec<PathBuf>,
+    pub(super) book: Rc<DiskBook>,
+    pub(super) scrubber: Rc<Scrubber>,
+    pub(super) encryption: Rc<Encryption>,
+    /// Whether blocks may be shared, and written as unreadable: then older releases can't open the pool.
+    may_share: Cell<bool>,
+}
+
+/// Why a pool can't be opened. The text says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum Unopened {
+    /// More of its disks are missing than parity covers, and there is another node.
+    #[error("{0}")]
+    TooFew(String),
+    /// Anything else.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for Unopened {
+    fn from(reason: String) -> Self {
+        Self::Other(reason)
+    }
+}
+
+impl DiskPool {
+    /// Opens the pool on the disks at `paths` and recovers it. Disks that are not there are reported
+    /// and done without, as far as parity allows.
+    pub async fn open(
+        engine: &Engine,
+        kick: &Kick,
+        config: &Config,
+        runtime: RuntimeHandle,
+        buffers: BufferPool,
+        events: &EventReporter,
+    ) -> Result<Self, Unopened> {
+        let (has_peer, state_dir, config) = (config.pair.is_some(), &config.state_dir, &config.pool);
+        let book = DiskBook::open(state_dir)?;
+        let known = book.pages();
+        let encryption = Encryption::load(config.key_file.as_deref(), buffers.clone());
+        let encryption = Rc::new(encryption.map_err(|error| error.to_string())?);
+        let mut disks: Vec<Rc<dyn Disk>> = Vec::new();
+        let mut spares: Vec<Rc<dyn Disk>> = Vec::new();
+        let added = known.disks.iter().filter(|path| !config.disks.contains(path));
+        // One that was left behind may be a spare now.
+        let others = config.disks.iter().chain(added).filter(|path| !known.spares.contains(path));
+        for (path, is_spare) in
+            others.map(|path| (path, false)).chain(known.spares.iter().map(|path| (path, true)))
+        {
+            match gemel_disk::open(engine, path, &OpenOptions::default()) {
+                Ok(disk) => match encryption.open(Rc::new(DrivenDisk::new(disk, kick.clone()))).await {
+                    Ok(disk) if is_spare => spares.push(disk),
+                    Ok(disk) => disks.push(disk),
+                    Err(refusal) if is_spare || matches!(refusal, Refusal::Damaged { .. }) => {
+                        events.warning("disk-unused", refusal.to_string(), &[]);
+                    }
+                    Err(refusal) => return Err(refusal.to_string().into()),
+                },
+                Err(error) if is_spare || is_absent(&error.reason) => {
+                    events.warning("disk-missing", format!("disk {error}"), &[]);
+                }
+                Err(error) => return Err(format!("disk {error}").into()),
+            }
+        }
+        // A spare that joined is a member like the others, whatever the book says; one that was a member before is a spare.
+        let (returned, mut spares) = split_by_pool(&disks, spares).await;
+        disks.extend(returned.iter().cloned());
+        let sink = sink(events.clone());
+        let (array, found) = Array::open(disks, runtime.clone(), buffers, sink.clone())
+            .await
+            .map_err(|error| with_hint(&error, has_peer))?;
+        for (path, reason) in found.unused {
+            match returned.iter().find(|disk| disk.properties().path == path) {
+                Some(spare) => spares.push(spare.clone()),
+                None => events.warning("disk-unused", format!("disk {path} is not used: {reason}"), &[]),
+            }
+        }
+        let in_the_clear =
+            array.status().into_iter().filter(|disk| !disk.is_encrypted).filter_map(|disk| disk.path);
+        let in_the_clear = in_the_clear.collect::<Vec<_>>().join(", ");
+        if encryption.is_wanted() && !in_the_clear.is_empty() {
+            let message = format!(
+                "there is a key file, and these disks of the pool are in the clear until they are replaced: {in_the_clear}"
+            );
+            events.warning("disk-not-encrypted", message, &[]);
+        }
+        let defragment = config.defragment.then(Quiet::default);
+        let mut options = StoreOptions { discard: config.discard, defragment, ..StoreOptions::default() }
+            .with_map_memory(config.map_memory.0);
+        if has_peer {
+            // Until somebody says through which version the peer has everything.
+            options.forget_holes_through = Version::default();
+            options.packs_map = false; // until the cluster's format says so
+        }
+        let (store, report) = Store::open(array, runtime, options, sink)
+            .await
+            .map_err(|error| format!("the pool cannot be opened: {error}"))?;
+        tracing::info!(
+            replayed_batches = report.replayed_batches,
+            discarded_batches = report.discarded_batches,
+            "the pool is open"
+        );
+        store.set_rebuild_priority(known.rebuild_priority.into());
+        for spare in spares {
+            let path = spare.properties().path.clone();
+            let uuid = new_uuid().map_err(|error| error.to_string())?;
+            let added = match encryption.renewed(spare, store.array().pool()).await {
+                Ok(spare) => {
+                    store.array().add_spare(spare, uuid, false).await.map_err(|error| error.to_string())
+                }
+                Err(refusal) => Err(refusal.to_string()),
+            };
+            if let Err(error) = added {
+                events.warning("spare-unusable", format!("spare disk {path} cannot be used: {error}"), &[]);
+            }
+        }
+        let book = Rc::new(book);
+        let members =
+            follow_members(store.array().clone(), book.clone(), config.disks.clone(), events.clone());
+        tokio::task::spawn_local(members);
+        let interval = (config.scrub_interval_days.get() > 0)
+            .then(|| Duration::from_secs(config.scrub_interval_days.get() * 24 * 3600));
+        let scrubber = Scrubber::new(store.clone(), book.clone(), events.clone(), interval);
+        tokio::task::spawn_local(scrubber.clone().run());
+        tokio::task::spawn_local(encryption.clone().follow(events.clone()));
+        let (engine, kick, events) = (engine.clone(), kick.clone(), events.clone());
+        Ok(Self {
+            store,
+            engine,
+            kick,
+            events,
+            configured: config.disks.clone(),
+            book,
+            scrubber,
+            encryption,
+            // In a pair the cluster's format says so.
+            may_share: Cell::new(!has_peer),
+        })
+    }
+}
+
+/// Those of `spares` that carry the superblock of the pool of `disks`, and the others.
+async fn split_by_pool(
+    disks: &[Rc<dyn Disk>],
+    spares: Vec<Rc<dyn Disk>>,
+) -> (Vec<Rc<dyn Disk>>, Vec<Rc<dyn Disk>>) {
+    let mut pools = Vec::new();
+    for disk in disks {
+        pools.extend(gemel_array::pool_of(disk).await);
+    }
+    let (mut ours, mut others) = (Vec::new(), Vec::new());
+    for spare in spares {
+        match gemel_array::pool_of(&spare).await {
+            Some(pool) if pools.is_empty() || pools.contains(&pool) => ours.push(spare),
+            _ => others.push(spare),
+        }
+    }
+    (ours, others)
+}
+
+/// Keeps the book right about who is in use, for as long as the pool serves: spares join by themselves.
+async fn follow_members(array: Array, book: Rc<DiskBook>, configured: Vec<PathBuf>, events: EventReporter) {
+    while !array.is_offline() {
+        let changed = array.changed().wait();
+        let change = |pages: &mut Pages| {
+            let disks = array.status().into_iter();
+            let disks: Vec<_> =
+                disks.map(|disk| (disk.uuid.to_string(), disk.path.map(PathBuf::from))).collect();
+            pages.note_members(disks.iter().filter_map(|(_, path)| path.clone()), &configured);
+            pages.note_paths(disks);
+        };
+        if let Err(error) = book.change(change).await {
+            events.warning("disk-book", format!("cannot note which disks are in use: {error}"), &[]);
+        }
+        changed.await;
+    }
+}
+
+/// Makes a new, empty pool of the disks of a configuration, which must be blank unless forced.
+pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), String> {
+    let encryption = Encryption::load(config.key_file.as_deref(), BufferPool::new(0));
+    let encryption = encryption.map_err(|error| error.to_string())?;
+    let mut disks = Vec::new();
+    for path in &config.disks {
+        let disk = gemel_disk::open(engine, path, &OpenOptions::default());
+        let disk = disk.map_err(|error| format!("disk {error}"))?;
+        let disk = engine.block_on(encryption.open_new(disk, None, force));
+        disks.push(disk.map_err(|refusal| refusal.to_string())?);
+    }
+    let pool = new_uuid().map_err(|error| error.to_string())?;
+    engine.block_on(make_pool(&disks, pool, &encryption, force))
+}
+
+/// Makes a new, empty pool of disks that were opened as new ones.
+pub(super) async fn make_pool(
+    disks: &[Rc<dyn Disk>],
+    pool: Uuid,
+    encryption: &Encryption,
+    force: bool,
+) -> Result<(), String> {
+    let Uuid(log_key) = new_uuid().map_err(|error| error.to_string())?;
+    // Disks of the same size are to fit when a pool that is in the clear becomes an encrypted one.
+    let unused_bytes = if encryption.is_wanted() { 0 } else { DATA_START };
+    let options = FormatOptions { overwrite_foreign: force, unused_bytes, ..FormatOptions::default() };
+    let formatted = Array::format(disks, &options, pool, LogKey(log_key)).await;
+    formatted.map_err(|error| error.to_string())?;
+    if encryption.is_wanted() {
+        forget_former_contents(disks).await;
+    }
+    Ok(())
+}
+
+/// Has devices forget what they held before, if they can: it may be in the clear where nothing is written soon. Files keep
+/// the space that they have.
+async fn forget_former_contents(disks: &[Rc<dyn Disk>]) {
+    let is_device =
+        |path: &str| std::fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device());
+    let devices =
+        disks.iter().map(|disk| (disk, disk.properties())).filter(|(_, known)| is_device(&known.path));
+    let first = Geometry::RESERVED_BYTES;
+    // One that can't is as it was: whether it was blank is in its record.
+    join_all(devices.map(|(disk, known)| disk.discard(first, known.size_bytes - first))).await;
+}
+
+/// Whether a pool can go on without a disk that could not be opened for this reason.
+fn is_absent(reason: &OpenRefusal) -> bool {
+    matches!(reason, OpenRefusal::NotFound | OpenRefusal::System { .. })
+}
+
+fn with_hint(error: &gemel_array::OpenError, has_peer: bool) -> Unopened {
+    match error {
+        gemel_array::OpenError::TooFew { .. } if has_peer => Unopened::TooFew(format!(
+            "{error}. The other node serves meanwhile. If they are lost for good, stop gemeld here, put new, blank ones in their \
+             places, and start it: it makes a new pool by itself, and is filled from the other node"
+        )),
+        gemel_array::OpenError::NoPool(_) => {
+            Unopened::Other(format!("{error}, with: gemeld format --config PATH"))
+        }
+        _ => Unopened::Other(error.to_string()),
+    }
+}
+
+/// Events of the layers below as events of the node.
+fn sink(events: EventReporter) -> EventSink {
+    Rc::new(move |event: Event| match event.severity {
+        Severity::Info => events.info(event.kind, event.message, &[]),
+        Severity::Warning => events.warning(event.kind, event.message, &[]),
+        Severity::Critical => events.error(event.kind, event.message, &[]),
+    })
+}
+
+impl BlockStore for DiskPool {
+    fn start_append(
+        &self,
+        volume: VolumeId,
+        version: Version,
+        writes: Vec<BlockWrite>,
+    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
+        self.store.start_append(volume, version, writes)
+    }
+
+    async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
+        self.store.prepare(volume, writes).await
+    }
+
+    async fn share(
+        &self,
+        source: VolumeId,
+        from: BlockAddress,
+        count: u64,
+    ) -> Result<Option<(SharedBlocks, Prepared)>, StoreError> {
+        if self.may_share.get() { self.store.share(source, from, count).await } else { Ok(None) }
+    }
+
+    fn reach(&self) -> Reach {
+        if self.may_share.get() { Reach::Here } else { Reach::Unequal }
+    }
+
+    async fn read(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        self.store.read(volume, address, count).await
+    }
+
+    async fn allocation(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        count: u64,
+        limit: usize,
+    ) -> Result<Vec<BlockRun>, StoreError> {
+        self.store.allocation(volume, address, count, limit).await
+    }
+
+    async fn flush(&self) -> Result<(), StoreError> {
+        self.store.flush().await
+    }
+}
+
+impl ChangeLog for DiskPool {
+    async fn changed_since(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        from: BlockAddress,
+        limit: usize,
+    ) -> Result<Changes, StoreError> {
+        self.store.changed_since(volume, since, from, limit).await
+    }
+
+    async fn history_since(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        from: BlockAddress,
+        count: u64,
+    ) -> Result<(Vec<ChangedRun>, BlockAddress), StoreError> {
+        self.store.history_since(volume, since, from, count).await
+    }
+}
+
+impl SnapshotStore for DiskPool {
+    fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError> {
+        self.store.snapshots(volume)
+    }
+
+    fn snapshot_versions(&self, volume: VolumeId) -> Result<Rc<Vec<Version>>, StoreError> {
+        self.store.snapshot_versions(volume)
+    }
+
+    fn set_aside(&self, volume: VolumeId) -> Vec<SnapshotEntry> {
+        self.store.set_aside(volume)
+    }
+
+    async fn read_at(
+        &self,
+        volume: VolumeId,
+        at: Version,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        self.store.read_at(volume, at, address, count).await
+    }
+
+    async fn allocation_at(
+        &self,
+        volume: VolumeId,
+        at: Version,
+        address: BlockAddress,
+        count: u64,
+        limit: usize,
+    ) -> Result<Vec<BlockRun>, StoreError> {
+        self.store.allocation_at(volume, at, address, count, limit).await
+    }
+
+    async fn changed_between(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        at: Version,
+        from: BlockAddress,
+        limit: usize,
+    ) -> Result<Changes, StoreError> {
+        self.store.changed_between(volume, since, at, from, limit).await
+    }
+
+    async fn checksum(
+        &self,
+        volume: VolumeId,
+        at: Option<Version>,
+        address: BlockAddress,
+    ) -> Result<Option<Crc32>, StoreError> {
+        self.store.checksum(volume, at, address).await
+    }
+
+    async fn restore(
+        &self,
+        volume: VolumeId,
+        at: Version,
+        address: BlockAddress,
+        data: Bytes,
+    ) -> Result<bool, StoreError> {
+        self.store.restore(volume, at, address, data).await
+    }
+
+    fn takes_late_snapshots(&self, volume: VolumeId) -> bool {
+        self.store.takes_late_snapshots(volume)
+    }
+
+    fn start_append_at(
+        &self,
+        volume: VolumeId,
+        version: Version,
+        writes: Vec<BlockWrite>,
+    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
+        self.store.start_append_at(volume, version, writes)
+    }
+}
+
+impl Pool for DiskPool {
+    fn report(&self) -> PoolReport {
+        let (usage, statistics) = (self.store.usage(), self.store.statistics());
+        let array = self.store.array();
+        let disk_count = array.geometry().disk_count;
+        let pages = self.book.pages();
+        PoolReport {
+            id: array.pool().to_string(),
+            offline: self.store.is_offline(),
+            capacity_bytes: usage.capacity_bytes,
+            used_bytes: usage.used_bytes,
+            redundancy: u32::from(array.is_whole() && disk_count > 1),
+            cleaned_bytes: statistics.moved_blocks.get() * BLOCK_SIZE as u64,
+            repaired_blocks: statistics.rebuilt_blocks.get(),
+            disks: self.disks(),
+            rebuild_priority: pages.rebuild_priority,
+            scrub: pages.scrub,
+            segments: array.geometry().segment_count,
+            is_to_be_encrypted: self.encryption.is_wanted(),
+            map_damage: self.store.map_damage(),
+            awaited_blocks: pages.awaited.len(),
+        }
+    }
+
+    fn health(&self) -> StoreHealth {
+        if self.store.is_offline() {
+            StoreHealth::Gone
+        } else if self.store.array().stalled_for() >= LONGEST_SILENCE {
+            StoreHealth::Stuck
+        } else {
+            StoreHealth::Well
+        }
+    }
+
+    fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
+        self.store.snapshot_summary(volume)
+    }
+
+    fn has_room(&self, volume: VolumeId, bytes: u64) -> bool {
+        self.store.has_room(volume, bytes)
+    }
+
+    fn used_bytes(&self, volume: VolumeId) -> u64 {
+        self.store.volume_used_bytes(volume)
+    }
+
+    fn snapshot_bytes(&self, volume: VolumeId) -> u64 {
+        self.store.volume_snapshot_bytes(volume)
+    }
+
+    async fn open_volume(
+        &self,
+        volume: VolumeId,
+        is_new: bool,
+        origin: Option<(VolumeId, Version)>,
+    ) -> Result<u64, PoolError> {
+        let known = self.store.volumes().into_iter().find(|(id, _, _)| *id == volume);
+        match known {
+            Some((_, _, newest)) => Ok(newest.sequence + 1),
+            None if is_new => {
+                self.create(volume, &[], origin).await?;
+                Ok(1)
+            }
+            None => Err(PoolError::Failed(
+                "its data is not in the pool; if the pool was formatted anew, delete the volume".to_owned(),
+            )),
+        }
+    }
+
+    fn newest(&self, volume: VolumeId) -> Version {
+        self.store.newest(volume).unwrap_or_default()
+    }
+
+    async fn create_replica(
+        &self,
+        volume: VolumeId,
+        record: &[u8],
+        origin: Option<(VolumeId, Version)>,
+    ) -> Result<(), PoolError> {
+        if self.store.newest(volume).is_some() {
+            return Ok(());
+        }
+        self.create(volume, record, origin).await
+    }
+
+    fn volume_record(&self, volume: VolumeId) -> Option<Bytes> {
+        self.store.volume_record(volume).map(|(record, _)| record)
+    }
+
+    async fn save_volume_record(&self, volume: VolumeId, record: &[u8]) -> Result<(), PoolError> {
+        let failed = |error: StoreError| PoolError::Failed(error.to_string());
+        let (_, before) =
+            self.store.volume_record(volume).ok_or_else(|| failed(StoreError::NoSuchVolume(volume)))?;
+        let version = Version { sequence: before.sequence + 1, ..before };
+        self.store.put_volume(volume, version, record).await.map_err(failed)
+    }
+
+    fn keep_holes_after(&self, volume: VolumeId, through: Version) {
+        self.store.keep_holes_after(volume, through);
+    }
+
+    fn allow_format(&self, format: u32) {
+        self.may_share.set(format >= SHARING_FORMAT);
+        self.store.allow_packing(format >= PACKING_FORMAT);
+    }
+
+    fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule) {
+        self.store.set_space_rule(volume, rule);
+    }
+
+    fn bind_space(&self, volume: VolumeId, is_bound: bool) {
+        self.store.bind_space(volume, is_bound);
+    }
+
+    fn set_on_both(&self, volume: VolumeId, is_on_both: bool) {
+        self.store.set_on_both(volume, is_on_both);
+    }
+
+    fn room(&self) -> Option<Room> {
+        self.store.room()
+    }
+
+    fn set_peer_room(&self, room: Option<Room>) {
+        self.store.set_peer_room(room);
+    }
+
+    fn rooms(&self, volume: VolumeId) -> Rooms {
+        self.store.rooms(volume)
+    }
+
+    async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError> {
+        self.store.set_space_rule(volume, SpaceRule::default());
+        self.store.bind_space(volume, false);
+        self.store.set_on_both(volume, false);
+        match self.store.drop_volume(volume).await {
+            Ok(()) | Err(StoreError::NoSuchVolume(_)) => Ok(()),
+            Err(error) => Err(PoolError::Failed(error.to_string())),
+        }
+    }
+
+    fn take_damaged(&self) -> Vec<(VolumeId, BlockAddress)> {
+        self.store.take_damaged()
+    }
+
+    fn awaited(&self) -> BTreeSet<(VolumeId, BlockAddress)> {
+        let awaited = self.book.pages().awaited.into_iter();
+        awaited.map(|(volume, address)| (VolumeId(volume), BlockAddress(address))).collect()
+    }
+
+    async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), String> {
+        let blocks = blocks.iter().map(|(volume, address)| (volume.0, address.0)).collect();
+        self.book.change(|pages| pages.awaited = blocks).await
+    }
+
+    async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError> {
+        self.do_change(change).await
+    }
+
+    async fn close(&self) -> Result<(), PoolError> {
+        self.store.close().await;
+        Ok(())
+    }
+}
+
+impl DiskPool {
+    /// Makes a volume known.
+    async fn create(
+        &self,
+        volume: VolumeId,
+        record: &[u8],
+        origin: Option<(VolumeId, Version)>,
+    ) -> Result<(), PoolError> {
+        let version = Version::default();
+        let created = match origin {
+            None => self.store.put_volume(volume, version, record).await,
+            Some((origin, snapshot)) => {
+                self.store.clone_volume(volume, version, record, origin, snapshot).await
+            }
+        };
+        created.map_err(|error| PoolError::Failed(error.to_string()))
+    }
+
+    fn disks(&self) -> Vec<DiskReport> {
+        let members = self.store.array().status();
+        let spares = self.store.array().spares().into_iter().map(|spare| DiskReport {
+            id: spare.path.clone(),
+            path: spare.path,
+            size_bytes: spare.size_bytes,
+            is_encrypted: spare.is_encrypted,
+            state: ReportedState::Spare,
+            ..DiskReport::default()
+        });
+        let mut disks: Vec<DiskReport> =
+            members.iter().map(|status| self.disk(status)).chain(spares).collect();
+        for missing in (0..disks.len()).filter(|disk| disks[*disk].path.is_empty()).collect::<Vec<_>>() {
+            let last = self.book.pages().last_paths.remove(&disks[missing].id);
+            let last = last.map_or_else(String::new, |path| path.display().to_string());
+            // Another one may be there now, and is who is meant by it.
+            if disks.iter().all(|disk| disk.path != last) {
+                disks[missing].path = last;
+            }
+        }
+        disks
+    }
+
+    fn disk(&self, status: &DiskStatus) -> DiskReport {
+        let segment_bytes = u64::from(self.store.array().geometry().rows) * BLOCK_SIZE as u64;
+        let progress = self.store.rebuild_progress().filter(|progress| progress.slot == status.slot);
+        DiskReport {
+            id: status.uuid.to_string(),
+            size_bytes: status.size_bytes,
+            is_encrypted: status.is_encrypted,
+            path: status.path.clone().unwrap_or_default(),
+            slot: Some(status.slot.0),
+            state: match status.state {
+                DiskState::Ok => ReportedState::Ok,
+                DiskState::Failed => ReportedState::Failed,
+                DiskState::Missing => ReportedState::Missing,
+                DiskState::Rebuilding => ReportedState::Rebuilding,
+            },
+            reason: status.reason.clone().unwrap_or_default(),
+            // A disk leaves with its first write error.
+            errors: [status.read_errors, 0, status.repairs],
+            operations: status.operations,
+            rebuild: progress.map(|progress| RebuildReport {
+                total_bytes: progress.segments.0 * segment_bytes,
+                done_bytes: progress.segments.1 * segment_bytes,
+                bytes_per_second: progress.bytes_per_second,
+                remaining: progress.remaining,
+            }),
+        }
+    }
+}
+
+/// How long a disk may complete nothing before the other node may serve: renewing a lease takes a store that works.
+const LONGEST_SILENCE: Duration = Duration::from_secs(1);

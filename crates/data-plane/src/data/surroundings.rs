@@ -1,0 +1,98 @@
+//! The cluster as a node's parts in mirrored volumes see it: proposals, the lease, the other node, and promises.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use futures::future::LocalBoxFuture;
+
+use super::promises::PromiseSaver;
+use gemel_base::units::VolumeId;
+use gemel_cluster::lease::StoreHealth;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::Command;
+use gemel_cluster::state::volume::VolumeRecord;
+use gemel_node::event_log::EventReporter;
+use gemel_node::state_directory::StateDirectory;
+use gemel_pair::Surroundings;
+use gemel_peer::quorum::{QuorumHandle, clock_ms, unix_ms};
+
+/// The cluster, for the parts.
+pub(super) struct Around {
+    pub(super) own: NodeName,
+    pub(super) peer: NodeName,
+    pub(super) quorum: QuorumHandle,
+    pub(super) records: Arc<StateDirectory>,
+    pub(super) promises: PromiseSaver,
+    pub(super) seen_index: Rc<Cell<u64>>,
+    pub(super) health: Rc<Cell<StoreHealth>>,
+    pub(super) events: EventReporter,
+}
+
+impl Surroundings for Around {
+    fn propose(&self, mut command: Command) {
+        let (quorum, own) = (self.quorum.clone(), self.own.clone());
+        if let Command::ForcePrimary { forced_unix_ms, .. } = &mut command {
+            *forced_unix_ms = unix_ms();
+        }
+        tokio::task::spawn_local(async move {
+            let text = format!("{command:?}");
+            match quorum.apply(command).await {
+                Ok(outcome) => tracing::info!(node = %own, proposed = text, ?outcome),
+                Err(error) => tracing::info!(node = %own, proposed = text, %error),
+            }
+        });
+    }
+
+    fn has_lease(&self) -> bool {
+        self.health.get() != StoreHealth::Gone
+            && self.quorum.lease().is_held(clock_ms(), self.seen_index.get())
+    }
+
+    fn may_learn(&self) -> bool {
+        self.has_lease() && self.quorum.status().view.failure.is_none()
+    }
+
+    fn is_peer_alive(&self) -> bool {
+        let status = self.quorum.status();
+        // Without a link the witness knows: only the network between the nodes may be cut, and not that of the mirrors.
+        status.view.is_told_of_other_node
+            || status.peers.iter().any(|peer| peer.name == self.peer && peer.is_reachable)
+    }
+
+    fn stores(&self) -> (StoreHealth, StoreHealth) {
+        let status = self.quorum.status();
+        let peer = status.peers.iter().find(|peer| peer.name == self.peer);
+        (self.health.get(), peer.map_or(StoreHealth::Well, |peer| peer.store))
+    }
+
+    fn peer_trouble(&self) -> String {
+        let status = self.quorum.status();
+        let Some(peer) = status.peers.iter().find(|peer| peer.name == self.peer) else {
+            return "is not configured".to_owned();
+        };
+        match (peer.is_reachable, peer.store) {
+            (true, StoreHealth::Gone) => "has stopped, or its pool is offline".to_owned(),
+            (true, StoreHealth::Stuck) => {
+                "cannot serve: its disks complete nothing, or it takes no part in decisions any more"
+                    .to_owned()
+            }
+            (true, StoreHealth::Well) => "gives no answer over the connection for mirrors".to_owned(),
+            (false, _) if peer.reason.is_empty() => "cannot be reached".to_owned(),
+            (false, _) => format!("cannot be reached ({})", peer.reason),
+        }
+    }
+
+    fn promised(&self, volume: VolumeId) -> u32 {
+        // A directory that can't be read has no promise to break: saving the next one fails too.
+        self.records.promise(volume.0).unwrap_or(u32::MAX)
+    }
+
+    fn save_promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool> {
+        self.promises.save(volume, epoch)
+    }
+
+    fn event(&self, volume: &VolumeRecord, message: String) {
+        self.events.warning("volume-mirror", message, &[("volume", volume.name.to_string())]);
+    }
+}

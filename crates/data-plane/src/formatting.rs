@@ -1,0 +1,134 @@
+//! `gemeld format`: makes a new, empty pool on a node's disks.
+//!
+//! Guarantees: what the disks hold is destroyed by force only. In a pair, where the other node has most of it too and nobody
+//! thinks of the rest, a pool is destroyed only for who has typed whose it is; and volumes of which no other node has all
+//! data only for who has typed that as well.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use super::data;
+use super::pool_keys::commands::record_at;
+use gemel_array::superblock::{COPY_OFFSETS, SUPERBLOCK_BYTES, Superblock, SuperblockError};
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::ControlState;
+use gemel_disk::encrypted::record::RecordError;
+use gemel_node::config::Config;
+use gemel_node::state_directory::StateDirectory;
+use gemel_node::volume_names::only_on;
+use gemel_peer::quorum;
+
+/// Why the disks are left as they are. The text says what to do.
+type Failure = Box<dyn std::error::Error>;
+
+/// Creates a new pool, unless the node's records or the disks speak against it, and says so.
+pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure> {
+    let config = Config::load(path)?;
+    // Held for the time of the formatting: the daemon must not start in the middle of it.
+    let state = StateDirectory::open(&config.state_dir)?;
+    let saved = state.control()?;
+    let known = saved.as_deref().map(ControlState::decode).transpose();
+    let volumes = known.ok().flatten().map_or(0, |known| known.volumes().count());
+    if volumes > 0 && !force {
+        return Err(format!(
+            "{} knows {volumes} volumes, which are lost when their disks are formatted; delete them first, or \
+             format with --force",
+            config.state_dir.display()
+        )
+        .into());
+    }
+    // Without force, disks that hold anything are refused anyway.
+    if force && config.pair.is_some() && config.pool.disks.iter().any(|disk| holds_pool(disk)) {
+        let log = config.state_dir.join(quorum::NODE_DIRECTORY);
+        let only_here = match quorum::saved_state(&log, &config.node) {
+            Ok(known) => known.and_then(|known| only_on(&known, &config.node)),
+            Err(error) => Some(format!("it is not known what node {} alone has: {error}", config.node)),
+        };
+        let name = format!("{}/{}", config.cluster, config.node);
+        allow(&config.node, only_here, &name, confirm)?;
+    }
+    data::format(&config, force)?;
+    Ok(format!("formatted {} disks; gemeld can be started", config.pool.disks.len()))
+}
+
+/// Whether `confirm` says that the pool of `node` may be destroyed, which is called `name`. `only_here` is what may be
+/// nowhere else.
+fn allow(node: &NodeName, only_here: Option<String>, name: &str, confirm: &str) -> Result<(), String> {
+    let (wanted, reason) = match only_here {
+        None => (
+            name.to_owned(),
+            format!(
+                "this destroys the pool on the disks of node {node}, which is filled from the other node afterwards. If that \
+                 is what you want"
+            ),
+        ),
+        Some(only_here) => (
+            format!("{name}/{ONLY_COPY}"),
+            format!(
+                "{only_here}. Nobody could give it back. Start gemeld here and on the other node, and wait until `gemel \
+                 status` says that every volume is on both; copy away what was made with --local. Only if that data may be \
+                 lost for good"
+            ),
+        ),
+    };
+    if confirm == wanted {
+        Ok(())
+    } else {
+        Err(format!("{reason}: gemeld format --force --confirm {wanted}"))
+    }
+}
+
+/// Whether a disk was in a pool, as far as it can be read: one that can't is refused when it is formatted.
+fn holds_pool(disk: &Path) -> bool {
+    let is_encrypted = record_at(disk).is_ok_and(|found| !matches!(found, Err(RecordError::None)));
+    let is_in_clear = |offset: u64| {
+        superblock_at(disk, offset)
+            .is_ok_and(|found| !matches!(found, Err(SuperblockError::Blank | SuperblockError::Foreign)))
+    };
+    is_encrypted || COPY_OFFSETS.into_iter().any(is_in_clear)
+}
+
+fn superblock_at(disk: &Path, offset: u64) -> io::Result<Result<Superblock, SuperblockError>> {
+    let mut bytes = [0; SUPERBLOCK_BYTES];
+    File::open(disk)?.read_exact_at(&mut bytes, offset)?;
+    Ok(Superblock::decode(&bytes))
+}
+
+/// What is typed after a node's name for volumes that are nowhere else.
+const ONLY_COPY: &str = "only-copy";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pool_of_a_pair_goes_only_for_who_names_it() {
+        let node: NodeName = "b".parse().unwrap();
+        let refused = allow(&node, None, "demo/b", "").unwrap_err();
+        assert!(refused.ends_with("--confirm demo/b"), "{refused}");
+        assert!(allow(&node, None, "demo/b", "demo/a").is_err());
+        assert_eq!(allow(&node, None, "demo/b", "demo/b"), Ok(()));
+    }
+
+    #[test]
+    fn the_only_copy_goes_only_for_who_says_that_it_is_one() {
+        let node: NodeName = "b".parse().unwrap();
+        let only_here = || Some("node b alone has all data of volume mail".to_owned());
+        let refused = allow(&node, only_here(), "demo/b", "demo/b").unwrap_err();
+        assert!(refused.contains("volume mail") && refused.ends_with("demo/b/only-copy"), "{refused}");
+        assert_eq!(allow(&node, only_here(), "demo/b", "demo/b/only-copy"), Ok(()));
+    }
+
+    #[test]
+    fn blank_and_foreign_disks_hold_no_pool() {
+        let place = tempfile::tempdir().unwrap();
+        let disk = place.path().join("disk");
+        for byte in [0, 0x5a] {
+            std::fs::write(&disk, vec![byte; 1 << 20]).unwrap();
+            assert!(!holds_pool(&disk));
+        }
+        assert!(!holds_pool(&place.path().join("none")));
+    }
+}

@@ -1,0 +1,99 @@
+//! Answers to logins: who has to prove what, who may use what, who sees what.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use super::portals::Portals;
+use super::refusals::Refusals;
+use crate::data::access::Access;
+use crate::data::pool::Pool;
+use crate::data::volumes::Volumes;
+use gemel_base::units::VolumeId;
+use gemel_iscsi::names::IscsiName;
+use gemel_iscsi::policy::{
+    Authentication, Authorization, ChapCredential, ChapSecret, DiscoveredTarget, LoginPolicy, Portal,
+};
+use gemel_node::engine::ChapSecrets;
+
+/// The policy of a node, from its access rules and volumes.
+pub struct Policy<P: Pool> {
+    volumes: Rc<Volumes<P>>,
+    access: Rc<Access>,
+    portals: Portals,
+    refusals: Rc<Refusals>,
+    /// A secret that nobody knows, for initiators that have none and must be refused.
+    impossible: ChapSecret,
+}
+
+impl<P: Pool> Policy<P> {
+    /// The policy for initiators that reach the node on these portals. `random` are bytes that nobody knows.
+    #[must_use]
+    pub fn new(
+        volumes: Rc<Volumes<P>>,
+        access: Rc<Access>,
+        portals: Portals,
+        refusals: Rc<Refusals>,
+        random: [u8; 32],
+    ) -> Self {
+        let impossible = ChapSecret::new(random);
+        Self { volumes, access, portals, refusals, impossible }
+    }
+}
+
+impl<P: Pool> LoginPolicy for Policy<P> {
+    fn authentication(&self, initiator: &IscsiName, _target: Option<&IscsiName>) -> Authentication {
+        let rule = self.access.chap(initiator.as_str());
+        let is_refused = rule.as_ref().map_or(self.access.requires_chap(), |rule| rule.secrets.is_none());
+        match rule.and_then(|rule| rule.secrets) {
+            Some(ChapSecrets { incoming, outgoing }) => {
+                let credential = |(name, secret): (String, Vec<u8>)| ChapCredential {
+                    name,
+                    secret: ChapSecret::new(secret),
+                };
+                Authentication::Chap { incoming: credential(incoming), outgoing: outgoing.map(credential) }
+            }
+            // Looks like a wrong secret, so that nothing can be learnt about who has one.
+            None if is_refused => Authentication::Chap {
+                incoming: ChapCredential { name: initiator.to_string(), secret: self.impossible.clone() },
+                outgoing: None,
+            },
+            None => Authentication::None,
+        }
+    }
+
+    fn authorize(&self, initiator: &IscsiName, target: &IscsiName, portal: &Portal) -> Authorization {
+        // A target that the initiator may not use is as if it were not there.
+        match self.volumes.of_target(target.as_str()) {
+            Some(volume) if self.access.may_use(initiator.as_str(), volume.id) => {
+                // Only where the other node is known to serve: else two nodes could send a host to and fro.
+                let moved = self.portals.redirection(portal).filter(|_| volume.unit.is_forwarding());
+                moved.map_or(Authorization::Granted, Authorization::Moved)
+            }
+            _ => Authorization::NotFound,
+        }
+    }
+
+    fn targets(&self, initiator: &IscsiName, portal: &Portal) -> Vec<DiscoveredTarget> {
+        let may_use = |volume: VolumeId| self.access.may_use(initiator.as_str(), volume);
+        let own = self.portals.own(portal);
+        let here = self.volumes.all().into_iter().filter(|volume| may_use(volume.id));
+        let mut found: BTreeMap<VolumeId, (String, Vec<Portal>)> =
+            here.map(|volume| (volume.id, (volume.target.clone(), own.clone()))).collect();
+        let elsewhere = self.portals.elsewhere(portal);
+        for target in elsewhere.targets.into_iter().filter(|target| may_use(target.volume)) {
+            // This node may have just begun, and be about to present it.
+            let own = if target.is_on_both { own.clone() } else { Vec::new() };
+            let (_, portals) = found.entry(target.volume).or_insert((target.name, own));
+            portals.extend_from_slice(&elsewhere.portals);
+        }
+        // Target names are made of checked names, so each is one.
+        let target = |(name, portals): (String, _)| {
+            IscsiName::new(&name).ok().map(|name| DiscoveredTarget { name, portals })
+        };
+        let targets: Vec<_> = found.into_values().filter_map(target).collect();
+        if targets.is_empty() {
+            self.refusals.tell_empty_discovery(initiator, &portal.address);
+        }
+        targets
+    }
+}

@@ -1,0 +1,10 @@
+//! The data thread of a node ([`data`], [`iscsi_server`]), and the commands that write to its disks while it is stopped.
+//!
+//! This is the only crate of the programs that joins store, mirror, volumes and SCSI, so their generic code is compiled once.
+
+pub mod data;
+pub mod floating;
+pub mod formatting;
+pub mod iscsi_server;
+pub mod memory;
+pub mod pool_keys;

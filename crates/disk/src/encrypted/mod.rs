@@ -1,0 +1,279 @@
+//! A disk whose blocks are encrypted: a [`Disk`] over a [`Disk`], under everything that knows of redundancy.
+//!
+//! Each disk has a key of its own, which its [record] holds wrapped under the pool's key. Changing the pool's
+//! key writes the records anew and no block; destroying the records, or the pool's key, destroys what the blocks say.
+//! Whatever changes a block makes random bytes of it (`cipher`), so the checksums of the layers above, which are
+//! inside, vouch for what was written by who had the key.
+//!
+//! A disk without a record is blank to those above, and nothing is written to it before they write: so a disk that
+//! is refused is left as it was. The record is on stable media before the first block is written.
+//!
+//! The record is written beside what those above write. A flush that fails then may have lost theirs, so it is the failure of
+//! their next operation, too.
+
+pub mod cipher;
+pub mod hctr2;
+pub mod record;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{LocalBoxFuture, Shared};
+
+use super::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties, Operation};
+use cipher::{Cipher, DataKey};
+use gemel_base::buffer::{AlignedBuf, BufferPool};
+use gemel_base::units::BLOCK_SIZE;
+use record::{
+    DATA_START, Found, KeyName, PoolKey, RECORD_BYTES, RECORD_OFFSETS, Record, RecordError, WrapNonce,
+};
+
+/// An encrypted disk.
+pub struct EncryptedDisk {
+    disk: Rc<dyn Disk>,
+    properties: DiskProperties,
+    cipher: Rc<Cipher>,
+    key: DataKey,
+    found: Rc<RefCell<Found>>,
+    is_recorded: Rc<Cell<bool>>,
+    /// The writing of the first record, once a write has asked for it.
+    recording: RefCell<Option<Recording>>,
+    /// The newest change of the record. It goes on whether or not who asked for it still waits.
+    change: Rc<RefCell<Option<Recording>>>,
+    buffers: BufferPool,
+}
+
+type Recording = Shared<LocalBoxFuture<'static, Result<(), DiskError>>>;
+
+/// What a disk begins anew with.
+pub struct Fresh {
+    /// Of its first record: more than that of any that is there.
+    pub generation: u64,
+    /// Its key.
+    pub key: DataKey,
+    /// For wrapping it.
+    pub nonce: WrapNonce,
+    /// As in [`Record::was_blank`].
+    pub was_blank: bool,
+}
+
+/// The record of a disk.
+///
+/// # Errors
+/// When a copy can't be read, and no other one says anything.
+pub async fn read_record(disk: &Rc<dyn Disk>) -> Result<Result<Found, RecordError>, DiskError> {
+    let (mut copies, mut unreadable) = (Vec::new(), None);
+    for offset in offsets_on(disk) {
+        match disk.read(offset, AlignedBuf::zeroed(RECORD_BYTES)).await {
+            Ok(copy) => copies.push(copy),
+            Err(error) => unreadable = Some(error),
+        }
+    }
+    let copies: Vec<&[u8]> = copies.iter().map(|copy| &copy[..]).collect();
+    match (Found::among(&copies), unreadable) {
+        (Err(RecordError::None), Some(error)) => Err(error),
+        (found, _) => Ok(found),
+    }
+}
+
+/// Destroys the records of a disk: nobody can tell any more what its blocks say.
+///
+/// # Errors
+/// When a copy could not be destroyed.
+pub async fn erase(disk: &Rc<dyn Disk>) -> Result<(), DiskError> {
+    let mut erased = Ok(());
+    for offset in offsets_on(disk) {
+        let written = disk.write(offset, vec![AlignedBuf::zeroed(RECORD_BYTES).freeze()]).await;
+        erased = erased.and(written);
+    }
+    disk.flush().await.and(erased)
+}
+
+/// Where copies of the record lie, as far as the disk reaches.
+fn offsets_on(disk: &Rc<dyn Disk>) -> impl Iterator<Item = u64> + use<> {
+    let end = disk.properties().size_bytes;
+    RECORD_OFFSETS.into_iter().filter(move |offset| offset + RECORD_BYTES as u64 <= end)
+}
+
+impl EncryptedDisk {
+    /// A disk with a record, that of the key `data`, which the record holds.
+    #[must_use]
+    pub fn existing(disk: Rc<dyn Disk>, found: Found, data: DataKey, buffers: BufferPool) -> Self {
+        Self::new(disk, found, data, true, buffers)
+    }
+
+    /// A disk that becomes an encrypted one when it is written to first.
+    #[must_use]
+    pub fn fresh(disk: Rc<dyn Disk>, pool: &PoolKey, fresh: &Fresh, buffers: BufferPool) -> Self {
+        let record = Record::wrap(fresh.generation, pool, &fresh.key, fresh.nonce, fresh.was_blank);
+        Self::new(disk, Found { record, is_in_both: true }, fresh.key.clone(), false, buffers)
+    }
+
+    fn new(disk: Rc<dyn Disk>, found: Found, key: DataKey, is_recorded: bool, buffers: BufferPool) -> Self {
+        let mut properties = disk.properties().clone();
+        properties.size_bytes = properties.size_bytes.saturating_sub(DATA_START);
+        properties.is_encrypted = true;
+        Self {
+            disk,
+            properties,
+            cipher: Rc::new(Cipher::new(&key)),
+            key,
+            found: Rc::new(RefCell::new(found)),
+            is_recorded: Rc::new(Cell::new(is_recorded)),
+            recording: RefCell::default(),
+            change: Rc::default(),
+            buffers,
+        }
+    }
+
+    /// What it says of itself.
+    #[must_use]
+    pub fn record(&self) -> Record {
+        self.found.borrow().record.clone()
+    }
+
+    /// Whether both copies of its record are under this key, or will be.
+    #[must_use]
+    pub fn is_under(&self, key: KeyName) -> bool {
+        let found = self.found.borrow();
+        found.is_in_both && found.record.key == key
+    }
+
+    /// Wraps the disk's key under another pool key, or anew under the same one. A power cut leaves the old record or the
+    /// new one.
+    ///
+    /// # Errors
+    /// When a copy can't be written: both keys are needed then. But for want of space, the disk fails its next write and
+    /// flush as well.
+    pub async fn rewrap(&self, pool: &PoolKey, nonce: WrapNonce) -> Result<(), DiskError> {
+        settled(self.change.clone()).await?;
+        let recording = self.recording.borrow().clone();
+        if let Some(recording) = recording {
+            recording.await?;
+        }
+        let Record { generation, was_blank, .. } = self.record();
+        let record = Record::wrap(generation + 1, pool, &self.key, nonce, was_blank);
+        let (disk, found, is_recorded) = (self.disk.clone(), self.found.clone(), self.is_recorded.get());
+        let change = async move {
+            if is_recorded {
+                write_record(disk, record.clone()).await?;
+            }
+            found.replace(Found { record, is_in_both: true });
+            Ok(())
+        };
+        let change = change.boxed_local().shared();
+        self.change.replace(Some(change.clone()));
+        change.await
+    }
+
+    /// Why a change of the record failed, if it did in a way that says something of what else was written.
+    fn failure(&self) -> Option<DiskError> {
+        let change = self.change.borrow();
+        change.as_ref()?.peek()?.clone().err().filter(is_failure)
+    }
+
+    /// Completes when the disk has its record.
+    fn recorded(&self) -> Recording {
+        let begin = || {
+            let (disk, record, is_recorded) = (self.disk.clone(), self.record(), self.is_recorded.clone());
+            let write = async move {
+                write_record(disk, record).await?;
+                is_recorded.set(true);
+                Ok(())
+            };
+            write.boxed_local().shared()
+        };
+        let mut recording = self.recording.borrow_mut();
+        // One that failed is begun again by the next write: whether there is one is up to those above.
+        recording.take_if(|recording| matches!(recording.peek(), Some(Err(_))));
+        recording.get_or_insert_with(begin).clone()
+    }
+
+    fn concealed(&self, offset: u64, data: &[Bytes]) -> Vec<Bytes> {
+        let mut buffer = self.buffers.get(data.iter().map(Bytes::len).sum());
+        let mut rest = &mut buffer[..];
+        for piece in data {
+            let (part, others) = rest.split_at_mut(piece.len());
+            part.copy_from_slice(piece);
+            rest = others;
+        }
+        self.cipher.conceal(offset / BLOCK_SIZE as u64, &mut buffer);
+        vec![buffer.freeze()]
+    }
+}
+
+/// Completes when no change of a record is under way.
+async fn settled(change: Rc<RefCell<Option<Recording>>>) -> Result<(), DiskError> {
+    let under_way = change.borrow().clone();
+    match under_way {
+        Some(change) => change.await.or_else(|error| if is_failure(&error) { Err(error) } else { Ok(()) }),
+        None => Ok(()),
+    }
+}
+
+/// Whether an error says that others' data may be lost: what was written, and not flushed before. One copy of the record that can't
+/// be written harms nothing else.
+fn is_failure(error: &DiskError) -> bool {
+    error.operation == Operation::Flush && error.kind != DiskErrorKind::NoSpace
+}
+
+async fn write_record(disk: Rc<dyn Disk>, record: Record) -> Result<(), DiskError> {
+    for offset in RECORD_OFFSETS {
+        disk.write(offset, vec![record.encode().freeze()]).await?;
+        disk.flush().await?;
+    }
+    Ok(())
+}
+
+impl Disk for EncryptedDisk {
+    fn properties(&self) -> &DiskProperties {
+        &self.properties
+    }
+
+    fn read(&self, offset: u64, mut buffer: AlignedBuf) -> DiskFuture<AlignedBuf> {
+        if !self.is_recorded.get() {
+            buffer.fill(0);
+            return Box::pin(async move { Ok(buffer) });
+        }
+        let reading = self.disk.read(offset + DATA_START, buffer);
+        let cipher = self.cipher.clone();
+        Box::pin(async move {
+            let mut buffer = reading.await?;
+            cipher.reveal(offset / BLOCK_SIZE as u64, &mut buffer);
+            Ok(buffer)
+        })
+    }
+
+    fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()> {
+        if let Some(error) = self.failure() {
+            return Box::pin(async { Err(error) });
+        }
+        let data = self.concealed(offset, &data);
+        if self.is_recorded.get() {
+            return self.disk.write(offset + DATA_START, data);
+        }
+        let (disk, recorded) = (self.disk.clone(), self.recorded());
+        Box::pin(async move {
+            recorded.await?;
+            disk.write(offset + DATA_START, data).await
+        })
+    }
+
+    fn flush(&self) -> DiskFuture<()> {
+        let (flushing, change) = (self.disk.flush(), self.change.clone());
+        Box::pin(async move {
+            flushing.await?;
+            // Asked afterwards: of two flushes at a time only one may be told what was lost.
+            settled(change).await
+        })
+    }
+
+    fn discard(&self, offset: u64, length: u64) -> DiskFuture<()> {
+        if !self.is_recorded.get() {
+            return Box::pin(async { Ok(()) });
+        }
+        self.disk.discard(offset + DATA_START, length)
+    }
+}

@@ -1,0 +1,281 @@
+//! What is particular to disks that are files: making them, and whether one flush covers several.
+//!
+//! **Flush groups.** On a journalling file system a direct overwrite of a block that is already
+//! written changes no metadata, so an fdatasync has nothing to do for it but to flush the device's
+//! cache; and that flush is the same whichever file of the file system asks for it. So files on one
+//! ext4 or XFS share a flush group, by the file system's device number, if and only if
+//! - every block of theirs is written: no hole, no preallocated-but-unwritten extent, nothing shared
+//!   with a reflinked copy. Writing such a block changes the file's extents, and only the file's own
+//!   fdatasync makes that durable;
+//! - the file was synced after that, which opening does;
+//! - direct I/O works, else the data may be in the page cache, where only the file's own sync finds it.
+//!
+//! What it gives (`benches/disk.rs`; ext4, virtual disk, busy machine; medians): 4 KiB to each of four
+//! files at once and one flush 145 us and 80 us of CPU; with four flushes 216 us and 150 us of CPU.
+//!
+//! A file in a group is never punched: a discard is not carried out, so the file stays fully written.
+//! What is left to the administrator: not to defragment or reflink a disk's file while it is in use.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use gemel_base::buffer::AlignedBuf;
+use gemel_base::units::BLOCK_SIZE;
+
+/// How a new file disk gets its space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Allocation {
+    /// As it is written. The file system may turn out to be full later.
+    Sparse,
+    /// At once, written with zeros: never out of space, faster to flush, slow to make.
+    Preallocated,
+}
+
+/// Makes a file disk of `size_bytes`, a multiple of 4096, that did not exist before. On an error
+/// nothing is left behind.
+///
+/// # Errors
+/// [`CreateError`].
+pub fn create(path: &Path, size_bytes: u64, allocation: Allocation) -> Result<(), CreateError> {
+    assert!(size_bytes.is_multiple_of(BLOCK_SIZE as u64) && size_bytes > 0, "a disk is whole blocks");
+    let context = |source| CreateError::System { path: path.to_owned(), source };
+    let file =
+        OpenOptions::new().read(true).write(true).create_new(true).open(path).map_err(|error| match error
+            .kind()
+        {
+            io::ErrorKind::AlreadyExists => CreateError::Exists { path: path.to_owned() },
+            _ => context(error),
+        })?;
+    let filled = match allocation {
+        Allocation::Sparse => file.set_len(size_bytes).map_err(context),
+        Allocation::Preallocated => preallocate(&file, path, size_bytes),
+    };
+    let synced = filled.and_then(|()| {
+        file.sync_all().map_err(context)?;
+        // The file's name is in its directory, which has to be durable as well.
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        File::open(directory.unwrap_or(Path::new("."))).and_then(|parent| parent.sync_all()).map_err(context)
+    });
+    if synced.is_err() {
+        // The first error is the one to report.
+        let _ = std::fs::remove_file(path);
+    }
+    synced
+}
+
+/// Bytes that a file system can still give to ordinary files under `directory`.
+///
+/// # Errors
+/// When the system does not tell.
+pub fn available_bytes(directory: &Path) -> io::Result<u64> {
+    file_system_space(&File::open(directory)?)
+}
+
+/// Why a file disk could not be made.
+#[derive(Debug, thiserror::Error)]
+pub enum CreateError {
+    /// There is something under this name.
+    #[error("{}: exists already; remove it, or use it as it is", path.display())]
+    Exists {
+        /// Name of the file.
+        path: PathBuf,
+    },
+    /// The file system has not enough room.
+    #[error(
+        "{}: needs {needed_bytes} bytes and the file system has {available_bytes}; \
+         free some, take a smaller size, or make it sparse",
+        path.display()
+    )]
+    NotEnoughSpace {
+        /// Name of the file.
+        path: PathBuf,
+        /// Bytes asked for.
+        needed_bytes: u64,
+        /// Bytes to be had.
+        available_bytes: u64,
+    },
+    /// The system refused.
+    #[error("{}: can't be made: {source}", path.display())]
+    System {
+        /// Name of the file.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+}
+
+/// The flush group of a file of `size_bytes`, or none (see the head of this module).
+pub(super) fn flush_group(file: &File, size_bytes: u64) -> io::Result<Option<u64>> {
+    if !has_shared_flushes(file)? {
+        return Ok(None);
+    }
+    file.sync_all()?;
+    let written = is_fully_written(file, size_bytes)?;
+    Ok(if written { Some(file.metadata()?.dev()) } else { None })
+}
+
+fn preallocate(file: &File, path: &Path, size_bytes: u64) -> Result<(), CreateError> {
+    let context = |source| CreateError::System { path: path.to_owned(), source };
+    let available_bytes = file_system_space(file).map_err(context)?;
+    let no_space =
+        || CreateError::NotEnoughSpace { path: path.to_owned(), needed_bytes: size_bytes, available_bytes };
+    if available_bytes < size_bytes {
+        return Err(no_space());
+    }
+    // One long extent where the file system can; where it can't, writing does.
+    reserve(file, size_bytes).map_err(|error| match error.raw_os_error() {
+        Some(libc::ENOSPC | libc::EDQUOT) => no_space(),
+        _ => context(error),
+    })?;
+    let zeros = AlignedBuf::zeroed(FILL_BYTES);
+    let mut offset = 0;
+    while offset < size_bytes {
+        let length = usize::try_from(size_bytes - offset).unwrap_or(FILL_BYTES).min(FILL_BYTES);
+        file.write_all_at(&zeros[..length], offset).map_err(|error| match error.raw_os_error() {
+            Some(libc::ENOSPC | libc::EDQUOT) => no_space(),
+            _ => context(error),
+        })?;
+        offset += length as u64;
+    }
+    Ok(())
+}
+
+fn reserve(file: &File, size_bytes: u64) -> io::Result<()> {
+    let length = i64::try_from(size_bytes).map_err(|_| io::Error::from_raw_os_error(libc::EFBIG))?;
+    // SAFETY: no memory is passed.
+    if unsafe { libc::fallocate64(file.as_raw_fd(), 0, 0, length) } == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    match error.raw_os_error() {
+        Some(libc::EOPNOTSUPP | libc::ENOSYS) => Ok(()),
+        _ => Err(error),
+    }
+}
+
+fn file_system_space(file: &File) -> io::Result<u64> {
+    let mut space = std::mem::MaybeUninit::<libc::statvfs64>::uninit();
+    // SAFETY: the call fills one statvfs, for which there is room.
+    if unsafe { libc::fstatvfs64(file.as_raw_fd(), space.as_mut_ptr()) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the call succeeded and has filled it.
+    let space = unsafe { space.assume_init() };
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+/// Whether this is a file system that is known to flush its whole device for any file's sync.
+fn has_shared_flushes(file: &File) -> io::Result<bool> {
+    let mut system = std::mem::MaybeUninit::<libc::statfs64>::uninit();
+    // SAFETY: the call fills one statfs, for which there is room.
+    if unsafe { libc::fstatfs64(file.as_raw_fd(), system.as_mut_ptr()) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the call succeeded and has filled it.
+    let magic = unsafe { system.assume_init() }.f_type;
+    Ok(magic == libc::EXT4_SUPER_MAGIC || (magic == libc::XFS_SUPER_MAGIC && !is_realtime(file)?))
+}
+
+/// Whether an XFS file keeps its data on the realtime device, which a flush of another file misses.
+fn is_realtime(file: &File) -> io::Result<bool> {
+    // struct fsxattr (linux/fs.h): 28 bytes that start with the flags.
+    let mut attributes = [0u32; 7];
+    // SAFETY: the ioctl fills 28 bytes, for which there is room.
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FSGETXATTR, attributes.as_mut_ptr()) };
+    if result != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(attributes[0] & FS_XFLAG_REALTIME != 0)
+}
+
+/// Whether every byte below `size_bytes` lies in an extent of this file alone that has been written.
+fn is_fully_written(file: &File, size_bytes: u64) -> io::Result<bool> {
+    let mut covered = 0;
+    while covered < size_bytes {
+        let mut request = ExtentRequest::new(covered, size_bytes - covered);
+        // SAFETY: the ioctl reads the head and fills at most `capacity` extents behind it, for which
+        // there is room.
+        let result = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP, &raw mut request) };
+        if result != 0 {
+            let error = io::Error::last_os_error();
+            return match error.raw_os_error() {
+                Some(libc::EOPNOTSUPP | libc::ENOTTY) => Ok(false),
+                _ => Err(error),
+            };
+        }
+        let count = usize::try_from(request.mapped).unwrap_or(0).min(EXTENTS);
+        if count == 0 {
+            return Ok(false);
+        }
+        for extent in &request.extents[..count] {
+            if extent.logical > covered || extent.flags & !FIEMAP_EXTENT_PLAIN != 0 {
+                return Ok(false);
+            }
+            covered = covered.max(extent.logical.saturating_add(extent.length));
+        }
+    }
+    Ok(true)
+}
+
+/// `struct fiemap` with room for extents (linux/fiemap.h).
+#[repr(C)]
+struct ExtentRequest {
+    start: u64,
+    length: u64,
+    flags: u32,
+    mapped: u32,
+    capacity: u32,
+    reserved: u32,
+    extents: [Extent; EXTENTS],
+}
+
+impl ExtentRequest {
+    fn new(start: u64, length: u64) -> Self {
+        Self {
+            start,
+            length,
+            flags: FIEMAP_FLAG_SYNC,
+            mapped: 0,
+            capacity: EXTENTS as u32,
+            reserved: 0,
+            extents: [Extent::default(); EXTENTS],
+        }
+    }
+}
+
+/// `struct fiemap_extent` (linux/fiemap.h).
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+struct Extent {
+    logical: u64,
+    physical: u64,
+    length: u64,
+    reserved_64: [u64; 2],
+    flags: u32,
+    reserved: [u32; 3],
+}
+
+const _: () = assert!(size_of::<Extent>() == 56 && size_of::<ExtentRequest>() == 32 + EXTENTS * 56);
+
+/// Extents asked for at a time.
+const EXTENTS: usize = 128;
+
+/// `_IOWR('f', 11, struct fiemap)`.
+const FS_IOC_FIEMAP: libc::Ioctl = 0xc020_660b;
+
+/// Write out delayed allocations first.
+const FIEMAP_FLAG_SYNC: u32 = 1;
+
+/// Flags that an extent may have and still be plain written space of this file: last, and merged.
+/// Any other (unknown, delayed, encoded, inline, unwritten, shared) rules the file out.
+const FIEMAP_EXTENT_PLAIN: u32 = 0x1 | 0x1000;
+
+/// `_IOR('X', 31, struct fsxattr)`.
+const FS_IOC_FSGETXATTR: libc::Ioctl = 0x801c_581f;
+const FS_XFLAG_REALTIME: u32 = 1;
+
+/// Bytes written at a time into a new file.
+const FILL_BYTES: usize = 1 << 20;

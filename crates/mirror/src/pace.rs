@@ -1,0 +1,128 @@
+//! How fast resyncs may copy, and how much they may have on its way: one limit for all that share it, so that many volumes
+//! together keep to it as well as one.
+//!
+//! All copies of a node go through one queue, and so do the answers that other volumes wait for. With a window for each
+//! volume alone that queue would grow with their number, until over a slow link every replica counts as silent.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::window::COPY_BYTES;
+use gemel_base::runtime::{Instant, RuntimeHandle};
+use gemel_base::signal::Signal;
+
+/// A limit, and what has been let out under it. Without one at first: redundancy comes before speed.
+#[derive(Default)]
+pub struct Pace {
+    limit_bytes_per_second: Cell<Option<u64>>,
+    /// When the next copy may go out at that limit.
+    next_copy: Cell<Instant>,
+    /// Bytes of copies that are on their way, or about to be.
+    taken_bytes: Cell<u64>,
+    given_back: Signal,
+}
+
+/// The place of a copy in the window that all resyncs of a node share, until it is dropped.
+#[derive(Default)]
+pub struct Place {
+    pace: Rc<Pace>,
+    bytes: u64,
+}
+
+impl Pace {
+    /// No faster than this from now on, all together.
+    pub fn limit(&self, bytes_per_second: Option<u64>) {
+        self.limit_bytes_per_second.set(bytes_per_second.map(|limit| limit.max(1)));
+    }
+
+    /// Waits until a copy of up to so many bytes has a place in the window; one always fits an empty window.
+    pub async fn place(self: &Rc<Self>, bytes: u64) -> Place {
+        let has_room = |taken: u64| taken == 0 || taken + bytes <= COPY_BYTES;
+        self.given_back.until(|| has_room(self.taken_bytes.get())).await;
+        self.taken_bytes.set(self.taken_bytes.get() + bytes);
+        Place { pace: self.clone(), bytes }
+    }
+
+    /// Waits until a copy of so many bytes may go out.
+    pub async fn keep(&self, runtime: &RuntimeHandle, bytes: u64) {
+        let Some(limit) = self.limit_bytes_per_second.get() else { return };
+        let now = runtime.now();
+        let at = self.next_copy.get().max(now);
+        let takes_ns = u128::from(bytes) * 1_000_000_000 / u128::from(limit);
+        self.next_copy.set(Instant(at.0.saturating_add(u64::try_from(takes_ns).unwrap_or(u64::MAX))));
+        let wait: Duration = at.since(now);
+        if !wait.is_zero() {
+            runtime.sleep(wait).await;
+        }
+    }
+}
+
+impl Place {
+    /// Gives back what the copy does not need.
+    pub(super) fn shrink_to(&mut self, bytes: u64) {
+        let surplus = self.bytes.saturating_sub(bytes);
+        if surplus > 0 {
+            self.bytes -= surplus;
+            self.pace.taken_bytes.set(self.pace.taken_bytes.get() - surplus);
+            self.pace.given_back.notify();
+        }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.shrink_to(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use gemel_testkit::executor::Executor;
+
+    #[test]
+    fn all_who_share_a_limit_keep_to_it_together() {
+        let executor = Executor::new(1);
+        let world = executor.world("node");
+        let pace = Rc::new(Pace::default());
+        let copied = Rc::new(Cell::new(0_u64));
+        for _ in 0..5 {
+            let (pace, runtime, copied): (_, RuntimeHandle, _) =
+                (pace.clone(), world.clone(), copied.clone());
+            let copying = runtime.clone();
+            runtime.spawn(Box::pin(async move {
+                for _ in 0..100 {
+                    pace.keep(&copying, 1000).await;
+                    copied.set(copied.get() + 1000);
+                }
+            }));
+        }
+        pace.limit(Some(100_000));
+        executor.run_for(Duration::from_secs(1)).unwrap();
+        assert!((95_000..=105_000).contains(&copied.get()), "{}", copied.get());
+        // Lifted, what waits goes out after what was let out before.
+        pace.limit(None);
+        executor.run_for(Duration::from_millis(100)).unwrap();
+        assert_eq!(copied.get(), 500_000);
+    }
+
+    #[test]
+    fn all_who_share_a_window_have_no_more_on_its_way_than_one() {
+        let pace = Rc::new(Pace::default());
+        let place = |bytes| pace.place(bytes).now_or_never();
+        let mut first = place(COPY_BYTES / 2).unwrap();
+        let second = place(COPY_BYTES / 2).unwrap();
+        assert!(place(1).is_none());
+        first.shrink_to(100);
+        let third = place(COPY_BYTES / 2 - 100).unwrap();
+        assert!(place(1).is_none());
+        drop((first, second, third));
+        let large = place(COPY_BYTES * 2).unwrap();
+        assert!(place(1).is_none());
+        drop(large);
+        assert_eq!(pace.taken_bytes.get(), 0);
+    }
+}

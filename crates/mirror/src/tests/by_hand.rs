@@ -1,0 +1,295 @@
+//! One side of a mirror against messages by hand, and resyncs over a pair in memory.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{Either, poll_immediate, select};
+
+use super::super::*;
+use super::pair::{EPOCH, Pair, VOLUME, block};
+use gemel_base::buffer::AlignedBuf;
+use gemel_base::runtime::Runtime;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
+use gemel_store_api::{BlockStore, Changes, Reach, StoreError};
+use gemel_testkit::memory_store::MemoryStore;
+use gemel_volume::device::BlockDevice;
+
+/// Plays the replica by hand: what was sent.
+struct Recorder(RefCell<Vec<ToReplica>>);
+
+impl ReplicaLink for Recorder {
+    fn send(&self, message: ToReplica) {
+        self.0.borrow_mut().push(message);
+    }
+
+    fn knows_every_write(&self) -> bool {
+        true
+    }
+
+    fn heals_history(&self) -> bool {
+        true
+    }
+}
+
+impl Recorder {
+    fn connect(pair: &Pair) -> (Rc<Self>, StreamId) {
+        let recorder = Rc::new(Self(RefCell::default()));
+        pair.mirror.connected(recorder.clone());
+        let (_, stream) = recorder.0.borrow()[0].belongs_to();
+        (recorder, stream)
+    }
+}
+
+fn ready(stream: StreamId, sequence: u64) -> FromReplica {
+    let epoch = if sequence > 9 { EPOCH } else { EPOCH - 1 };
+    let durable = Version { epoch, sequence };
+    FromReplica::Ready { volume: VOLUME, stream, durable, coverage: Coverage::Whole }
+}
+
+#[test]
+pub(super) fn answers_of_an_older_stream_do_not_count() {
+    let pair = Pair::new(16, Requirement::Both);
+    let (_, old) = Recorder::connect(&pair);
+    assert_eq!(pair.mirror.received(ready(old, 9)), Some(MirrorEvent::Streaming));
+    let mut waiting = Box::pin(pair.append(0, 1));
+    let (_, new) = Recorder::connect(&pair);
+    assert_eq!(pair.mirror.received(ready(old, 9)), None);
+    assert_eq!(pair.mirror.received(ready(new, 9)), Some(MirrorEvent::Streaming));
+    let durable = |stream, sequence| {
+        let version = Version { epoch: EPOCH, sequence };
+        pair.mirror.received(FromReplica::Durable { volume: VOLUME, stream, version })
+    };
+    assert_eq!(durable(old, 10), None);
+    let outcome = pair.run(select(&mut waiting, pair.world.sleep(Duration::from_millis(5))));
+    assert!(matches!(outcome, Either::Right(_)), "it was said of another stream");
+    drop(outcome);
+    let lost = MirrorEvent::ReplicaLost { reason: ReplicaFailure::Protocol };
+    assert_eq!(durable(new, 10), None);
+    assert_eq!(pair.run(waiting), Ok(()));
+    assert_eq!(durable(new, 11), Some(lost), "nothing like that was sent");
+}
+
+#[test]
+pub(super) fn writes_of_an_older_stream_are_not_taken() {
+    let pair = Pair::new(17, Requirement::Both);
+    let (old_link, new_link) = (pair.replicas.connect(|_| true), pair.replicas.connect(|_| true));
+    let stream = |number| StreamId { epoch: EPOCH, number };
+    let begin = |number| ToReplica::Begin { volume: VOLUME, stream: stream(number) };
+    let write = |number, sequence: u64, fill| ToReplica::Write {
+        volume: VOLUME,
+        stream: stream(number),
+        version: Version { epoch: EPOCH, sequence },
+        previous: Version { epoch: EPOCH - u32::from(sequence == 10), sequence: sequence - 1 },
+        writes: vec![block(0, fill)],
+    };
+    pair.run(async {
+        old_link.receive(begin(1)).await;
+        old_link.receive(write(1, 10, 1)).await;
+        new_link.receive(begin(2)).await;
+        // Still in the queue of the old connection.
+        old_link.receive(write(1, 11, 2)).await;
+        old_link.receive(begin(1)).await;
+        old_link.receive(write(1, 11, 2)).await;
+        new_link.receive(write(2, 11, 3)).await;
+        pair.world.sleep(Duration::from_millis(5)).await;
+    });
+    assert_eq!(pair.blocks(&pair.there, 1), [3]);
+    assert_eq!(pair.there.append_count(), 2);
+}
+
+#[test]
+pub(super) fn the_cursor_does_not_pass_a_copy_without_an_answer() {
+    let pair = Pair::new(18, Requirement::Local);
+    let volume = pair.volume();
+    let write = |address| volume.write(address, vec![AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze()]);
+    for address in [5, 20_000, 40_000, 80_000] {
+        pair.run(write(address)).unwrap();
+    }
+    let (recorder, stream) = Recorder::connect(&pair);
+    assert_eq!(pair.mirror.received(ready(stream, 9)), Some(MirrorEvent::Behind));
+    let joiner = pair.mirror.join().unwrap();
+    let coverage = Coverage::through(Version { epoch: EPOCH - 1, sequence: 9 });
+    pair.mirror.received(FromReplica::Reconciled { volume: VOLUME, stream, coverage });
+    let resync = Resync::new(pair.here.clone(), volume, pair.world.clone());
+    let mut running = Box::pin(resync.run(&joiner, |version| version));
+    let mut turn = async || {
+        poll_immediate(&mut running).await;
+        pair.world.sleep(Duration::from_millis(5)).await;
+        poll_immediate(&mut running).await;
+    };
+    pair.run(async { turn().await });
+    let empty = Changes::default();
+    let from = BlockAddress(0);
+    pair.mirror.received(FromReplica::Reported { volume: VOLUME, stream, from, changes: empty });
+    (0..40).for_each(|_| pair.run(async { turn().await }));
+    let passed = || {
+        let cursor = |message: &ToReplica| match message {
+            ToReplica::Passed { cursor, .. } => Some(cursor.0),
+            _ => None,
+        };
+        recorder.0.borrow().iter().filter_map(cursor).collect::<Vec<_>>()
+    };
+    let copies = recorder.0.borrow().iter().filter(|m| matches!(m, ToReplica::Copy { .. })).count();
+    assert_eq!((copies, passed()), (4, vec![]), "nothing has been answered");
+    for number in 1..=2 {
+        pair.mirror.received(FromReplica::Copied { volume: VOLUME, stream, number });
+    }
+    (0..3).for_each(|_| pair.run(async { turn().await }));
+    assert!(passed().iter().all(|cursor| *cursor <= 40_000), "{:?}", passed());
+    drop(running);
+    assert_eq!(resync.progress().to_copy_blocks, 4);
+}
+
+#[test]
+fn a_replica_that_trails_catches_up_when_appends_wait_for_it() {
+    let pair = Pair::new(21, Requirement::Local);
+    assert_eq!(pair.run(pair.append(0, 1)), Ok(()));
+    let (_, stream) = Recorder::connect(&pair);
+    assert_eq!(pair.mirror.received(ready(stream, 9)), Some(MirrorEvent::Behind));
+    let joiner = pair.mirror.join().unwrap();
+    assert!(!pair.mirror.is_replica_trailing(), "it lacks more than that");
+    let mut finishing = Box::pin(joiner.finish());
+    assert!(pair.run(poll_immediate(&mut finishing)).is_none());
+    let whole = FromReplica::Whole { volume: VOLUME, stream };
+    assert_eq!(pair.mirror.received(whole), Some(MirrorEvent::Whole));
+    assert_eq!(pair.run(pair.append(0, 2)), Ok(()), "it does not wait");
+    assert!(pair.mirror.is_replica_trailing() && !pair.mirror.is_replica_whole());
+
+    pair.mirror.require(Requirement::Both);
+    let mut waiting = Box::pin(pair.append(0, 3));
+    pair.executor.run_for(Duration::from_millis(5)).unwrap();
+    assert!(pair.run(poll_immediate(&mut waiting)).is_none());
+    let durable = |sequence| {
+        let version = Version { epoch: EPOCH, sequence };
+        pair.mirror.received(FromReplica::Durable { volume: VOLUME, stream, version })
+    };
+    assert_eq!(durable(11), None);
+    assert!(pair.mirror.is_replica_whole() && !pair.mirror.is_replica_trailing());
+    assert_eq!(durable(12), None);
+    assert_eq!(pair.run(waiting), Ok(()));
+}
+
+fn common(version: Version) -> Version {
+    version
+}
+
+#[test]
+fn a_resync_that_breaks_goes_on_where_it_was_and_keeps_to_its_limit() {
+    const CHANGED: u64 = 8000;
+    let mut pair = Pair::new(19, Requirement::Local);
+    let volume = pair.volume();
+    for first in (0..CHANGED).step_by(100) {
+        let data = AlignedBuf::copy_of(&[7; 100 * BLOCK_SIZE]).freeze();
+        pair.run(volume.write(first * 2, vec![data])).unwrap();
+    }
+    pair.run(volume.unmap(0, 10)).unwrap();
+    let resync = Rc::new(Resync::new(pair.here.clone(), volume.clone(), pair.world.clone()));
+    for turn in 0..3 {
+        let is_broken = pair.connect();
+        pair.executor.run_for(Duration::from_millis(5)).unwrap();
+        let joiner = pair.mirror.join().unwrap();
+        let began = pair.executor.now();
+        let outcome = pair.run(async {
+            let breaks = pair.world.sleep(Duration::from_millis(if turn < 2 { 120 } else { 100_000 }));
+            match select(Box::pin(resync.run(&joiner, common)), breaks).await {
+                Either::Left((outcome, _)) => Some(outcome),
+                Either::Right(_) => None,
+            }
+        });
+        let progress = resync.progress();
+        let elapsed = pair.executor.now().since(began);
+        if turn == 2 {
+            assert_eq!(outcome, Some(Ok(())));
+            let least = Duration::from_millis(progress.copied_blocks * 4096 / 40_000);
+            assert!(elapsed > least.mul_f64(0.95), "{elapsed:?} for {progress:?}");
+            assert!(progress.bytes_per_second <= 42_000_000);
+            break;
+        }
+        assert_eq!(outcome, None, "it takes longer: {progress:?}");
+        assert!(progress.cursor.0 > 0 && progress.to_copy_blocks > progress.copied_blocks);
+        is_broken.set(true);
+        pair.mirror.disconnected();
+        pair.executor.run_for(Duration::from_millis(5)).unwrap();
+        if turn == 1 {
+            // The replica starts anew, with what is on its record.
+            pair.replicas = pair.set_back(volume.latest_version());
+            resync.limit(Some(40_000_000));
+        }
+    }
+    let copied = resync.progress().copied_in_all_blocks;
+    assert!((CHANGED..=CHANGED * 11 / 10).contains(&(copied + 10)), "{copied} blocks for {CHANGED}");
+    assert!(pair.mirror.is_replica_whole());
+    for first in (0..2 * CHANGED).step_by(100) {
+        let read = |store: &Rc<MemoryStore>| pair.run(store.read(VOLUME, BlockAddress(first), 100)).unwrap();
+        assert_eq!(read(&pair.here).concat(), read(&pair.there).concat());
+    }
+}
+
+#[test]
+fn a_copy_waits_while_those_of_other_volumes_fill_the_window() {
+    let pair = Pair::new(22, Requirement::Local);
+    let volume = pair.volume();
+    pair.run(volume.write(5, vec![AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze()])).unwrap();
+    pair.connect();
+    pair.executor.run_for(Duration::from_millis(5)).unwrap();
+    let joiner = pair.mirror.join().unwrap();
+    let pace = Rc::new(Pace::default());
+    let others = pair.run(pace.place(u64::MAX / 2));
+    let resync = Resync::new(pair.here.clone(), volume.clone(), pair.world.clone()).paced_by(pace);
+    let mut running = Box::pin(resync.run(&joiner, common));
+    let outcome = pair.run(select(&mut running, pair.world.sleep(Duration::from_millis(50))));
+    assert!(matches!(outcome, Either::Right(_)), "it is copied past the others");
+    drop(outcome);
+    assert_eq!(pair.mirror.silent_since(), None, "the replica owes nothing meanwhile");
+    drop(others);
+    assert_eq!(pair.run(running), Ok(()));
+    assert!(pair.mirror.is_replica_whole());
+}
+
+#[test]
+fn what_cannot_be_read_keeps_nothing_else_back() {
+    let pair = Pair::new(20, Requirement::Local);
+    let volume = pair.volume();
+    let data = |fill: u8, blocks: usize| vec![AlignedBuf::copy_of(&vec![fill; blocks * BLOCK_SIZE]).freeze()];
+    // Of block 1 the replica has the same already, as if from a resync that was broken off.
+    let older = Version { epoch: EPOCH - 1, sequence: 8 };
+    pair.run(pair.there.append(VOLUME, older, vec![block(1, 1), block(2, 9)])).unwrap();
+    pair.run(volume.write(0, data(1, 4))).unwrap();
+    [1, 2].into_iter().for_each(|address| pair.here.spoil(VOLUME, BlockAddress(address)));
+    pair.connect();
+    pair.executor.run_for(Duration::from_millis(5)).unwrap();
+    let joiner = pair.mirror.join().unwrap();
+    let resync = Resync::new(pair.here.clone(), volume.clone(), pair.world.clone());
+    assert_eq!(pair.run(resync.run(&joiner, common)), Ok(()));
+    assert_eq!(resync.progress().unreadable_blocks, 2);
+    assert!(pair.mirror.is_replica_whole());
+
+    let first_byte = |read: Result<Vec<Bytes>, StoreError>| read.map(|blocks| blocks[0][0]);
+    let there = |address| first_byte(pair.run(pair.there.read(VOLUME, BlockAddress(address), 1)));
+    let host = |address| first_byte(pair.run(pair.mirror.read(VOLUME, BlockAddress(address), 1)));
+    let lost = Err(StoreError::Medium { volume: VOLUME, address: BlockAddress(2) });
+    assert_eq!([0, 1, 2, 3].map(there), [Ok(1), Ok(1), lost.clone(), Ok(1)]);
+    assert_eq!([0, 1, 2, 3].map(host), [Ok(1), Ok(1), lost, Ok(1)]);
+    pair.run(volume.write(2, data(2, 1))).unwrap();
+    pair.executor.run_for(Duration::from_millis(5)).unwrap();
+    assert_eq!([there(2), host(2)], [Ok(2), Ok(2)]);
+}
+
+#[test]
+fn nothing_is_told_to_be_unreadable_while_an_older_release_may_have_to_open_the_pools() {
+    let pair = Pair::new(21, Requirement::Local);
+    let volume = pair.volume();
+    let data = vec![AlignedBuf::copy_of(&[1; 2 * BLOCK_SIZE]).freeze()];
+    pair.run(volume.write(0, data)).unwrap();
+    pair.here.spoil(VOLUME, BlockAddress(1));
+    pair.here.set_reach(Reach::Unequal);
+    pair.connect();
+    pair.executor.run_for(Duration::from_millis(5)).unwrap();
+    let joiner = pair.mirror.join().unwrap();
+    let resync = Resync::new(pair.here.clone(), volume.clone(), pair.world.clone());
+    let untold = ResyncError::Unreadable { first: BlockAddress(1), count: 1 };
+    assert_eq!(pair.run(resync.run(&joiner, common)), Err(untold));
+    assert_eq!(pair.blocks(&pair.there, 2), [1, 0], "it is left as it is");
+}

@@ -1,0 +1,51 @@
+//! The `[floating]` section: addresses that the serving node holds.
+
+use std::net::IpAddr;
+
+use serde::Deserialize;
+
+/// `[floating]`
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FloatingConfig {
+    /// Name of the network interface.
+    pub interface: String,
+    /// Addresses with the length of their prefix, `192.0.2.10/24`.
+    pub addresses: Vec<Address>,
+}
+
+/// An address with the length of its prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Address {
+    /// The address.
+    pub ip: IpAddr,
+    /// Bits of its prefix.
+    pub prefix: u8,
+}
+
+impl Address {
+    /// Whether another address is in the same subnet.
+    #[must_use]
+    pub fn is_beside(self, other: IpAddr) -> bool {
+        let equal_bits = match (self.ip, other) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),
+            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),
+            _ => return false,
+        };
+        equal_bits >= u32::from(self.prefix)
+    }
+}
+
+impl TryFrom<String> for Address {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let wrong = || format!("{text:?} is not an address with its prefix, such as 192.0.2.10/24");
+        let (ip, prefix) = text.split_once('/').ok_or_else(wrong)?;
+        let ip: IpAddr = ip.parse().map_err(|_| wrong())?;
+        let most = if ip.is_ipv4() { 32 } else { 128 };
+        let prefix = prefix.parse().ok().filter(|prefix| *prefix <= most).ok_or_else(wrong)?;
+        Ok(Self { ip, prefix })
+    }
+}

@@ -1,0 +1,20 @@
+//! What the parts of a storage node share: configuration, state directory, event log, and the messages between its two threads.
+//!
+//! The data plane and the control plane do not depend on each other. They communicate through [`engine`] and
+//! [`control_requests`] only.
+
+pub mod config;
+pub mod control_requests;
+pub mod disks;
+pub mod engine;
+pub mod event_log;
+pub mod ldap;
+pub mod others;
+pub mod own_addresses;
+pub mod pool_renewal;
+pub mod state_directory;
+pub mod steady_clock;
+pub mod syslog;
+pub mod unused_disks;
+pub mod upsd;
+pub mod volume_names;

@@ -1,0 +1,229 @@
+//! Checks before a node's pool is recreated: the other node has everything, can read it, and can serve alone.
+//!
+//! The control thread uses them before it restarts the node for that, and the data thread before it formats.
+
+use std::path::{Path, PathBuf};
+
+use super::engine::{DiskState, PoolReport};
+use super::event_log::EventReporter;
+use super::volume_names::only_on;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::ControlState;
+use gemel_rpc::management::{Pool, PoolState, Scrub, Status, WitnessState};
+
+/// Tells why a pool with a damaged map stays as it is for now.
+pub fn tell_refused(events: &EventReporter, node: &NodeName, reason: &str) {
+    let message =
+        format!("the pool of node {node}, whose map is damaged for good, is not made anew yet: {reason}");
+    events.warning("pool-not-renewed", message, &[("node", node.to_string())]);
+}
+
+/// The new pool is to have the disks of the old one, and its next start must meet no others.
+pub fn check_disks(pool: &PoolReport, configured: &[PathBuf]) -> Result<(), String> {
+    if pool.disks.iter().any(|disk| !matches!(disk.state, DiskState::Ok | DiskState::Spare)) {
+        return Err(
+            "not all of its disks are in use: `gemel disk list`; replace the one that is not".to_owned()
+        );
+    }
+    let is_known = |path: &Path| pool.disks.iter().any(|disk| Path::new(&disk.path) == path);
+    // Also one that is not there: it may come back, as a disk of the old pool.
+    match configured.iter().find(|path| !is_known(path)) {
+        Some(unused) => Err(format!(
+            "disk {} is not in use: take it out of pool.disks, and restart gemeld",
+            unused.display()
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Whether a node has all its disks, and a scrub that began at `since_ms`, by its clock, or later went through all of them and found nothing,
+/// of its map neither, that it can't read.
+pub fn check_proof(name: &NodeName, status: &Status, since_ms: u64) -> Result<(), String> {
+    let pool = status.pools.first().filter(|pool| pool.state() == PoolState::Ok);
+    let pool = pool.ok_or_else(|| format!("the pool of node {name} lacks a disk"))?;
+    let is_whole = |scrub: &Scrub| {
+        !scrub.running && scrub.started_ms >= since_ms && scrub.finished_ms >= scrub.started_ms.max(1)
+    };
+    if !pool.scrub.as_ref().is_some_and(is_whole) {
+        return Err(format!("node {name} has yet to scrub all of its pool (`gemel pool scrub status`)"));
+    }
+    check_readable(name, status)
+}
+
+/// Whether a node can read all that it has, as far as it knows.
+pub fn check_readable(name: &NodeName, status: &Status) -> Result<(), String> {
+    let lacks = |pool: &Pool| {
+        let unreadable = pool.scrub.as_ref().map_or(0, |scrub| scrub.unrecoverable);
+        pool.map_damaged || unreadable > 0
+    };
+    match status.pools.first() {
+        None => Err(format!("node {name} does not say how its pool is")),
+        Some(pool) if pool.awaited_blocks > 0 => Err(format!(
+            "node {name} has given up {} blocks of its disks, which may be here, and asks for them",
+            pool.awaited_blocks
+        )),
+        Some(pool) if lacks(pool) => Err(format!(
+            "node {name} has blocks that it can't read (`gemel pool scrub status`), which may be here"
+        )),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Whether `peer`, which says this of itself, has all that there is and can serve it alone.
+pub fn check_peer(
+    state: &ControlState,
+    own: &NodeName,
+    peer: &NodeName,
+    theirs: &Status,
+) -> Result<(), String> {
+    if let Some(only_here) = only_on(state, own) {
+        return Err(only_here);
+    }
+    // What a node sets aside after a force is known once it is in sync again.
+    let mut behind = state.volumes().filter(|record| !record.in_sync.contains(own));
+    if let Some(record) = behind.find(|record| !record.forks.is_empty()) {
+        return Err(format!(
+            "node {own} may have snapshots that volume {} has given up, and has not been in sync with it since",
+            record.name
+        ));
+    }
+    if state.nodes().any(|(name, node)| name == peer && node.is_in_maintenance) {
+        return Err(format!("node {peer} is in maintenance"));
+    }
+    match theirs.witness.as_ref().map(|witness| witness.state()) {
+        Some(WitnessState::Up) => Ok(()),
+        _ => Err(format!("node {peer} does not reach the witness, without which it can't serve alone")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::DiskReport;
+    use gemel_base::units::VolumeId;
+    use gemel_cluster::state::history::KeptThrough;
+    use gemel_cluster::state::volume::{Redundancy, SectorSize, Transition};
+    use gemel_cluster::state::{ClusterUuid, Command};
+    use gemel_rpc::management::Witness;
+
+    const WITNESS: Witness = Witness { state: WitnessState::Up as i32, room: String::new() };
+
+    /// Why node a is needed for a volume x, that is mirrored or not, after these commands.
+    fn refusal(redundancy: Redundancy, more: &[Command], witness: Option<Witness>) -> String {
+        let name = |node: &str| -> NodeName { node.parse().unwrap() };
+        let commands = [
+            Command::CreateCluster {
+                name: "demo".parse().unwrap(),
+                uuid: ClusterUuid([7; 16]),
+                created_unix_ms: 1,
+            },
+            Command::AddNode { name: name("a") },
+            Command::AddNode { name: name("b") },
+            Command::CreateVolume {
+                name: "x".parse().unwrap(),
+                size_bytes: 1 << 30,
+                sector: SectorSize::Emulated512,
+                redundancy,
+                primary: name("a"),
+                created_unix_ms: 5,
+            },
+        ];
+        let state = ControlState::founded(commands.into_iter().chain(more.iter().cloned())).unwrap();
+        let theirs = Status { witness, ..Status::default() };
+        check_peer(&state, &name("a"), &name("b"), &theirs).err().unwrap_or_default()
+    }
+
+    fn epoch(expected_epoch: u32, transition: Transition, in_sync: &[&str]) -> Command {
+        Command::BeginEpoch {
+            volume: VolumeId(1),
+            expected_epoch,
+            transition,
+            primary: "a".parse().unwrap(),
+            in_sync: in_sync.iter().map(|node| node.parse().unwrap()).collect(),
+            first_sequence: u64::from(expected_epoch) * 10 + 1,
+            reason: String::new(),
+        }
+    }
+
+    #[test]
+    fn a_pool_is_given_up_only_when_the_other_node_has_everything_and_can_serve() {
+        use Redundancy::{Local, Mirrored};
+        use Transition::{Restart, Shrink};
+        let began = epoch(0, Restart, &["a", "b"]);
+        assert_eq!(refusal(Mirrored, std::slice::from_ref(&began), Some(WITNESS)), "");
+        assert!(refusal(Local, &[], Some(WITNESS)).contains("alone has all data of volume x"));
+        let alone = [began, epoch(1, Shrink, &["a"])];
+        assert!(refusal(Mirrored, &alone, Some(WITNESS)).contains("alone has all data of volume x"));
+        // Node a may have protected snapshots that nobody has given back yet.
+        let forced = Command::ForcePrimary {
+            volume: VolumeId(1),
+            expected_epoch: 2,
+            primary: "b".parse().unwrap(),
+            kept_through: KeptThrough { epoch: 1, sequence: 7 },
+            forced_unix_ms: 9,
+        };
+        let forced = [&alone[..], &[forced]].concat();
+        assert!(refusal(Mirrored, &forced, Some(WITNESS)).contains("that volume x has given up"));
+        let maintenance = Command::SetMaintenance { node: "b".parse().unwrap(), is_on: true };
+        assert!(refusal(Mirrored, &[maintenance], Some(WITNESS)).contains("in maintenance"));
+        for witness in [None, Some(Witness { state: WitnessState::Down.into(), ..WITNESS })] {
+            assert!(refusal(Mirrored, &[], witness).contains("does not reach the witness"));
+        }
+    }
+
+    #[test]
+    fn the_other_node_has_to_prove_that_it_can_read_everything() {
+        let refusal = |state: PoolState, map_damaged, scrub: Scrub| {
+            let pool = Pool { state: state.into(), map_damaged, scrub: Some(scrub), ..Pool::default() };
+            let status = Status { pools: vec![pool], ..Status::default() };
+            check_proof(&"b".parse().unwrap(), &status, 5).err().unwrap_or_default()
+        };
+        // What lives no longer may be damaged.
+        let whole = Scrub { started_ms: 5, finished_ms: 9, found: 2, ..Scrub::default() };
+        assert_eq!(refusal(PoolState::Ok, false, whole.clone()), "");
+        for state in [PoolState::Degraded, PoolState::Rebuilding, PoolState::Offline] {
+            assert!(refusal(state, false, whole.clone()).contains("lacks a disk"));
+        }
+        assert!(refusal(PoolState::Ok, true, whole.clone()).contains("can't read"));
+        let unreadable = Scrub { unrecoverable: 1, ..whole.clone() };
+        assert!(refusal(PoolState::Ok, false, unreadable).contains("can't read"));
+        let awaiting = Pool { awaited_blocks: 1, ..Pool::default() };
+        let awaiting = Status { pools: vec![awaiting], ..Status::default() };
+        assert!(check_readable(&"b".parse().unwrap(), &awaiting).is_err());
+        let unproven = [
+            Scrub::default(),
+            Scrub { running: true, ..whole.clone() },
+            Scrub { started_ms: 4, ..whole.clone() },
+            Scrub { started_ms: 10, ..whole },
+        ];
+        for scrub in unproven {
+            assert!(refusal(PoolState::Ok, false, scrub).contains("has yet to scrub"));
+        }
+    }
+
+    #[test]
+    fn a_new_pool_has_the_disks_of_the_old_one() {
+        let place = tempfile::tempdir().unwrap();
+        let [one, other, gone] = ["one", "other", "gone"].map(|name| place.path().join(name));
+        [&one, &other].into_iter().for_each(|path| std::fs::write(path, "").unwrap());
+        let pool = |states: &[DiskState]| {
+            let disk = |(path, state): (&PathBuf, &DiskState)| DiskReport {
+                path: path.display().to_string(),
+                state: *state,
+                ..DiskReport::default()
+            };
+            PoolReport {
+                disks: [&one, &other].into_iter().zip(states).map(disk).collect(),
+                ..PoolReport::default()
+            }
+        };
+        let whole = pool(&[DiskState::Ok, DiskState::Spare]);
+        assert_eq!(check_disks(&whole, std::slice::from_ref(&one)), Ok(()));
+        assert!(check_disks(&whole, &[one.clone(), gone]).unwrap_err().contains("gone is not in use"));
+        for state in [DiskState::Failed, DiskState::Missing, DiskState::Rebuilding] {
+            assert!(check_disks(&pool(&[DiskState::Ok, state]), &[]).is_err(), "{state:?}");
+        }
+        let refused = check_disks(&pool(&[DiskState::Ok]), &[one, other]).unwrap_err();
+        assert!(refused.contains("other is not in use"), "{refused}");
+    }
+}

@@ -1,0 +1,428 @@
+//! What the quorum's thread does: it turns what the links and the node say into consensus, and that into effects.
+
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{mpsc, oneshot, watch};
+use tonic::service::Routes;
+
+use super::{
+    ELECTION_TICKS, HEARTBEAT_TICKS, Input, LeaseView, PeerStatus, QUEUE, QuorumError, QuorumHandle,
+    QuorumSetup, QuorumStatus, clock_ms, random, unix_ms,
+};
+use crate::hello::Introduction;
+use crate::incoming::{Census, Incoming};
+use crate::link::{Heard, Link, LinkEvent, Links, Trouble};
+use crate::log_file::LogFile;
+use crate::probe;
+use crate::settings::PeerAddress;
+use crate::tls::Keys;
+use gemel_cluster::lease::{LeaseTerms, StoreHealth};
+use gemel_cluster::name::NodeName;
+use gemel_cluster::quorum::{Effect, PeerInfo, ProposalError, Quorum, SeatKind, Setup};
+use gemel_cluster::raft::MemberId;
+use gemel_cluster::raft::log::{Identity, LogError, Recovered, recover};
+use gemel_cluster::raft::member::{Member, Timing};
+use gemel_cluster::state::node::KeyFingerprint;
+use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome, format};
+use gemel_cluster::versions::Protocol;
+use gemel_store_api::space::Room;
+
+/// Everything that the thread owns.
+pub(super) struct Worker {
+    quorum: Quorum<LogFile>,
+    /// By which links come about.
+    entrance: Arc<Links>,
+    links: BTreeMap<NodeName, Vec<(Link, Instant)>>,
+    peers: BTreeMap<NodeName, PeerStatus>,
+    waiting: BTreeMap<u64, oneshot::Sender<Result<Outcome, ProposalError>>>,
+    state: watch::Sender<Arc<ControlState>>,
+    status: watch::Sender<Arc<QuorumStatus>>,
+    /// What the other node says of its pool.
+    peer_room: watch::Sender<Option<Room>>,
+    lease: LeaseView,
+    next_ping: u32,
+    /// What the others have been told of the store.
+    told_store: StoreHealth,
+    own_key: (NodeName, SeatKind, KeyFingerprint),
+    /// When a key was proposed for the control state.
+    key_proposed_at: Option<Instant>,
+}
+
+impl Worker {
+    pub(super) fn start(
+        setup: QuorumSetup,
+        inputs: mpsc::Sender<Input>,
+    ) -> Result<(Self, QuorumHandle), QuorumError> {
+        let QuorumSetup { name, kind, directory, settings, listeners, services } = setup;
+        let keys = Keys::load(&settings.tls_dir, settings.cluster_uuid)?;
+        let member = open(&directory, settings.cluster_uuid, timing(&name, kind, &settings.peers))?;
+        let introduction = Introduction {
+            cluster: settings.cluster_uuid,
+            name: name.clone(),
+            kind,
+            member: member.identity().member,
+            speaks: settings.speaks,
+        };
+        let life = random()?;
+        let newest_format = format::of_version(settings.speaks.of(Protocol::Control).newest());
+        let setup = Setup { name: name.clone(), kind, life, terms: LeaseTerms::LAN, newest_format };
+        let quorum = Quorum::new(member, setup, clock_ms());
+        let now_unix_ms = unix_ms();
+        let peers = settings.peers.iter().map(|peer| {
+            let status = PeerStatus {
+                name: peer.name.clone(),
+                kind: peer.kind(),
+                is_reachable: false,
+                since_unix_ms: now_unix_ms,
+                member: None,
+                build: String::new(),
+                reason: String::new(),
+                is_refused: false,
+                silent_addresses: Vec::new(),
+                links_left: 0,
+                store: StoreHealth::Well,
+            };
+            (peer.name.clone(), status)
+        });
+        let peers: BTreeMap<_, _> = peers.collect();
+        let status = QuorumStatus { view: quorum.view(), peers: peers.values().cloned().collect() };
+        let (state, watched_state) = watch::channel(quorum.state().clone());
+        let (status, watched_status) = watch::channel(Arc::new(status));
+        let (peer_room, watched_room) = watch::channel(None);
+        let lease = LeaseView::default();
+        let handle = QuorumHandle {
+            inputs: inputs.clone(),
+            state: watched_state,
+            status: watched_status,
+            peer_room: watched_room,
+            lease: lease.clone(),
+            life,
+        };
+        let own_key = (name, kind, keys.own_key().clone());
+        let keys = keys.knowing(handle.watch());
+        let entrance = begin_links(introduction, keys, settings.peers, (listeners, services), inputs)?;
+        let (links, waiting) = (BTreeMap::new(), BTreeMap::new());
+        let (next_ping, told_store) = (0, StoreHealth::Well);
+        let worker = Self {
+            quorum,
+            entrance,
+            links,
+            peers,
+            waiting,
+            state,
+            status,
+            peer_room,
+            lease,
+            next_ping,
+            told_store,
+            own_key,
+            key_proposed_at: None,
+        };
+        Ok((worker, handle))
+    }
+
+    pub(super) async fn run(mut self, mut inputs: mpsc::Receiver<Input>) {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        self.take_effects();
+        let mut come = Vec::new();
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => self.tick(),
+                count = inputs.recv_many(&mut come, QUEUE) => if count == 0 { return },
+            }
+            // All that has come meanwhile shares one sync of the log.
+            for input in come.drain(..) {
+                if let Input::Stop(reply) = input {
+                    self.quorum.give_back(clock_ms());
+                    self.take_effects();
+                    // The links send by themselves; what is not sent in time is waited for by the others.
+                    tokio::time::sleep(LAST_MOMENT).await;
+                    let _ = reply.send(());
+                    return;
+                }
+                self.take(input);
+            }
+            self.take_effects();
+            self.publish_status();
+        }
+    }
+
+    fn tick(&mut self) {
+        let now_ms = clock_ms();
+        let store = self.lease.store_health(now_ms);
+        self.quorum.set_store_health(store == StoreHealth::Well);
+        self.quorum.handle_tick(now_ms);
+        self.next_ping = (self.next_ping + 1) % PING_TICKS;
+        let store = self.quorum.told_health(store);
+        if self.next_ping == 0 || store != self.told_store {
+            self.told_store = store;
+            for (name, links) in &self.links {
+                let sees_other_node = self.quorum.sees_node_beside(name);
+                let room = self.lease.room();
+                links.iter().for_each(|(link, _)| link.ping(store, sees_other_node, room));
+            }
+            self.record_a_key();
+        }
+    }
+
+    /// Has the cluster know each member by its key from the first time on that it is there.
+    fn record_a_key(&mut self) {
+        let was_just_tried = self.key_proposed_at.is_some_and(|at| at.elapsed() < KEY_PERIOD);
+        if was_just_tried || !self.quorum.view().leadership.may_decide {
+            return;
+        }
+        let state = self.quorum.state();
+        let others = self.links.values().flatten().filter_map(|(link, _)| {
+            let greeted = &link.greeted;
+            Some((&greeted.name, greeted.kind, greeted.key.as_ref()?))
+        });
+        let (name, kind, key) = &self.own_key;
+        let unknown = std::iter::once((name, *kind, key)).chain(others).find_map(|(name, kind, key)| {
+            let node = (kind == SeatKind::Node).then_some(name);
+            let is_unknown = state.key_of(node).is_some_and(|known| !known.is_known());
+            is_unknown.then(|| (node.cloned(), key.clone()))
+        });
+        if let Some((node, key)) = unknown {
+            self.key_proposed_at = Some(Instant::now());
+            self.quorum.propose(clock_ms(), &Command::SetKey { node, key, is_first: true });
+        }
+    }
+
+    fn take(&mut self, input: Input) {
+        match input {
+            Input::Link(event) => self.take_event(event),
+            Input::Propose(command, reply) => {
+                let number = self.quorum.propose(clock_ms(), &command);
+                self.waiting.insert(number, reply);
+            }
+            Input::GiveBack => self.quorum.give_back(clock_ms()),
+            Input::Resume => self.quorum.resume(),
+            Input::Replace(seat) => self.quorum.replace_member(seat),
+            Input::Remove(seat) => self.quorum.remove_member(seat),
+            Input::Answer(reply) => {
+                // Who asked may have gone.
+                let _ = reply.send(());
+            }
+            Input::Stop(_) => {}
+        }
+    }
+
+    fn take_event(&mut self, event: LinkEvent) {
+        match event {
+            LinkEvent::Up(link) => self.add(link),
+            LinkEvent::Heard { name, link, heard } => {
+                let links = self.links.entry(name.clone()).or_default();
+                let Some(known) = links.iter_mut().find(|(known, _)| known.number == link) else { return };
+                known.1 = Instant::now();
+                let message = match heard {
+                    Heard::Message(message) => message,
+                    Heard::Ping { store, sees_other_node, room } => {
+                        if let Some(peer) = self.peers.get_mut(&name) {
+                            peer.store = store;
+                            if peer.kind == SeatKind::Node {
+                                self.peer_room.send_replace(room);
+                            }
+                        }
+                        return self.quorum.handle_sight(&name, sees_other_node);
+                    }
+                };
+                if let Err(error) = self.quorum.handle_message(clock_ms(), &name, message) {
+                    tracing::warn!(peer = %name, %error, "a message of consensus cannot be read");
+                    self.remove(&name, link);
+                }
+            }
+            LinkEvent::Down { name, link } => self.remove(&name, link),
+            LinkEvent::Failed { name, trouble } => self.note_trouble(&name, trouble),
+            LinkEvent::Probed { name, silent, left } => {
+                if let Some(peer) = self.peers.get_mut(&name) {
+                    (peer.silent_addresses, peer.links_left) = (silent, left);
+                }
+            }
+        }
+    }
+
+    fn note_trouble(&mut self, name: &NodeName, Trouble { reason, is_refusal }: Trouble) {
+        let Some(peer) = self.peers.get_mut(name) else { return };
+        if peer.reason != reason {
+            tracing::warn!(peer = %name, reason, "no link");
+        }
+        // Both call each other, and one link is enough.
+        if !peer.is_reachable {
+            (peer.reason, peer.is_refused) = (reason, is_refusal);
+        }
+    }
+
+    fn add(&mut self, link: Link) {
+        let greeted = link.greeted.clone();
+        let links = self.links.entry(greeted.name.clone()).or_default();
+        // A peer that has begun a new life has no links of the old one any more.
+        links.retain(|(known, _)| known.greeted.member == greeted.member);
+        links.push((link, Instant::now()));
+        if let Some(peer) = self.peers.get_mut(&greeted.name) {
+            if !peer.is_reachable {
+                tracing::info!(peer = %greeted.name, "linked");
+                (peer.is_reachable, peer.since_unix_ms) = (true, unix_ms());
+            }
+            (peer.member, peer.build) = (Some(greeted.member), greeted.build);
+            (peer.reason, peer.is_refused) = (String::new(), false);
+        }
+        let newest_format = format::of_version(greeted.speaks.newest());
+        let info = PeerInfo { member: greeted.member, kind: greeted.kind, newest_format };
+        self.quorum.handle_peer(greeted.name, Some(info));
+    }
+
+    fn remove(&mut self, name: &NodeName, number: u64) {
+        let Some(links) = self.links.get_mut(name) else { return };
+        let before = links.len();
+        links.retain(|(link, _)| link.number != number);
+        if before > 0 && links.is_empty() {
+            tracing::warn!(peer = %name, "the link is gone");
+            if let Some(peer) = self.peers.get_mut(name) {
+                (peer.is_reachable, peer.since_unix_ms) = (false, unix_ms());
+                // It may be in another life when it is heard of again.
+                peer.store = StoreHealth::Well;
+                if peer.kind == SeatKind::Node {
+                    self.peer_room.send_replace(None);
+                }
+            }
+            self.quorum.handle_peer(name.clone(), None);
+        }
+    }
+
+    fn take_effects(&mut self) {
+        while let Some(effect) = self.quorum.poll_effect() {
+            match effect {
+                Effect::Send { to, message } => {
+                    let links = self.links.get(&to).into_iter().flatten();
+                    if let Some((link, _)) = links.max_by_key(|(_, heard)| *heard) {
+                        link.send(&message);
+                    }
+                }
+                Effect::StateChanged(state) => {
+                    self.entrance.refuse_before(format::version_of(state.format()));
+                    drop(self.state.send_replace(state));
+                }
+                Effect::LeaseChanged(lease) => self.lease.publish(lease),
+                Effect::Decided { number, result } => {
+                    if let Some(reply) = self.waiting.remove(&number) {
+                        // Nobody waits any more for what was given up.
+                        let _ = reply.send(result);
+                    }
+                }
+            }
+        }
+    }
+
+    fn publish_status(&self) {
+        let view = self.quorum.view();
+        self.status.send_if_modified(|status| {
+            let peers = self.peers.values();
+            if status.view == view && status.peers.iter().eq(peers.clone()) {
+                return false;
+            }
+            if status.view.failure != view.failure
+                && let Some(reason) = &view.failure
+            {
+                tracing::error!(reason, "this member takes no part any more");
+            }
+            if status.view.leadership.leader != view.leadership.leader {
+                let leader = view.leader().unwrap_or("nobody");
+                tracing::info!(leader, term = view.leadership.term, "leadership");
+            }
+            *status = Arc::new(QuorumStatus { view, peers: peers.cloned().collect() });
+            true
+        });
+    }
+}
+
+/// Takes calls and makes them, on the present event loop.
+fn begin_links(
+    introduction: Introduction,
+    keys: Keys,
+    peers: Vec<PeerAddress>,
+    (listeners, services): (Vec<TcpListener>, Option<Routes>),
+    inputs: mpsc::Sender<Input>,
+) -> Result<Arc<Links>, QuorumError> {
+    let system = |error: &dyn std::error::Error| QuorumError::System(error.to_string());
+    let (events, mut arriving) = mpsc::channel(QUEUE);
+    tokio::spawn(async move {
+        while let Some(event) = arriving.recv().await {
+            if inputs.send(Input::Link(event)).await.is_err() {
+                return;
+            }
+        }
+    });
+    let tls = if services.is_some() { keys.server_with_guests() } else { keys.server() };
+    let is_node = introduction.kind == SeatKind::Node;
+    let links = Links::new(introduction, keys, peers.clone(), events.clone());
+    let services = services.unwrap_or_default().add_service(links.service());
+    let census = Census::default();
+    for listener in listeners {
+        let listener = tokio::net::TcpListener::from_std(listener).map_err(|error| system(&error))?;
+        let mut server = tonic::transport::Server::builder()
+            .tls_config(tls.clone())
+            .map_err(|error| system(&error))?
+            .max_concurrent_streams(MOST_STREAMS)
+            .http2_keepalive_interval(Some(Duration::from_secs(5)))
+            .http2_keepalive_timeout(Some(Duration::from_secs(5)));
+        let incoming = Incoming::new(listener, census.clone());
+        let serving = server.add_routes(services.clone()).serve_with_incoming(incoming);
+        tokio::spawn(async move {
+            if let Err(error) = serving.await {
+                tracing::error!(%error, "calls of the others are not taken any more");
+            }
+        });
+    }
+    for peer in peers {
+        // A witness has nobody to tell, and may not be let in everywhere.
+        if is_node {
+            tokio::spawn(probe::watch(peer.clone(), events.clone()));
+        }
+        tokio::spawn(links.clone().call(peer));
+    }
+    Ok(links)
+}
+
+/// Opens the member whose log is in `directory`. Without a log, or with one that is not whole, it begins a new
+/// life in which it has no vote until the others accept it (I13).
+fn open(directory: &Path, cluster: ClusterUuid, timing: Timing) -> Result<Member<LogFile>, QuorumError> {
+    let failed = |source| QuorumError::Log { directory: directory.to_owned(), source };
+    let blank = match recover(LogFile::open(directory)?) {
+        Ok(Recovered::Whole(_, image)) if image.identity.cluster != cluster.0 => {
+            return Err(failed(LogError::OtherCluster));
+        }
+        Ok(Recovered::Whole(log, image)) => return Ok(Member::open(log, image, timing)?),
+        Ok(Recovered::Blank(medium)) => medium,
+        Err(error @ (LogError::Damaged { .. } | LogError::NotALog | LogError::Contradiction(_))) => {
+            let mut medium = LogFile::open(directory)?;
+            let aside = medium.set_aside(unix_ms())?;
+            tracing::error!(%error, aside = %aside.display(), "the log is not whole: this member begins anew");
+            medium
+        }
+        Err(error) => return Err(failed(error)),
+    };
+    let identity = Identity { member: MemberId(random()?), cluster: cluster.0 };
+    tracing::info!(member = identity.member.0, "a new life begins: the other members have to accept it");
+    Ok(Member::join(blank, identity, timing)?)
+}
+
+/// Time-outs are distinct by seat, so that two members seldom stand for election at once; the witness comes last.
+fn timing(own: &NodeName, kind: SeatKind, peers: &[PeerAddress]) -> Timing {
+    let before = peers.iter().filter(|peer| peer.kind() == SeatKind::Node && peer.name < *own).count();
+    let seat = if kind == SeatKind::Witness { 2 } else { before };
+    Timing { election_ticks: ELECTION_TICKS + STAGGER_TICKS * seat, heartbeat_ticks: HEARTBEAT_TICKS }
+}
+
+const TICK: Duration = Duration::from_millis(100);
+const STAGGER_TICKS: usize = 3;
+const PING_TICKS: u32 = 3;
+/// Between two proposals of keys.
+const KEY_PERIOD: Duration = Duration::from_secs(1);
+/// Calls at a time on one connection.
+const MOST_STREAMS: u32 = 4;
+const LAST_MOMENT: Duration = Duration::from_millis(50);

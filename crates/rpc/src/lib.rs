@@ -1,0 +1,188 @@
+//! The messages that nodes, command line and console exchange over gRPC.
+//!
+//! [`management`] is generated from `proto/management.proto`. What the command line prints with
+//! `--json` is a serialisation of these same messages, so their field names are a promise
+//! (fields are only ever added).
+
+pub mod json;
+pub mod schema;
+pub mod size;
+pub mod time;
+
+use tonic::transport::Channel;
+
+use self::management::management_client::ManagementClient;
+
+/// The management service, version 1.
+#[allow(missing_docs)] // documented in proto/management.proto
+#[allow(clippy::all, clippy::unwrap_used)] // generated
+pub mod management {
+    tonic::include_proto!("gemel.management.v1");
+
+    impl Event {
+        /// It as a line; without its time where that is not known.
+        #[must_use]
+        pub fn line(&self) -> String {
+            format!("{} {}", self.time, self.message).trim_start().to_owned()
+        }
+    }
+
+    impl Disk {
+        /// Whether somebody means it by this: its identity, path or place.
+        #[must_use]
+        pub fn is_called(&self, name: &str) -> bool {
+            self.id == name || self.path == name || self.slot.is_some_and(|place| place.to_string() == name)
+        }
+    }
+
+    impl Volume {
+        /// All schedules by which its snapshots are taken; an older release tells of the one that it knows.
+        #[must_use]
+        pub fn schedules(&self) -> &[SnapshotSchedule] {
+            match &self.snapshot_schedules[..] {
+                [] => self.snapshot_schedule.as_slice(),
+                all => all,
+            }
+        }
+    }
+
+    impl std::fmt::Display for SnapshotSchedule {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            let length =
+                |seconds| humantime::format_duration(std::time::Duration::from_secs(seconds)).to_string();
+            write!(f, "one every {}, {} kept", length(self.every_seconds), self.keep)?;
+            match self.protect_seconds {
+                0 => Ok(()),
+                seconds => write!(f, ", each protected for {}", length(seconds)),
+            }
+        }
+    }
+
+    impl ListDisksResponse {
+        /// The node whose disk somebody means by this, spares aside; none where no node has such a disk.
+        ///
+        /// # Errors
+        /// What to say when more than one node has one.
+        pub fn node_with(&self, disk: &str) -> Result<Option<&str>, String> {
+            let is_it = |known: &&Disk| known.state() != DiskState::Spare && known.is_called(disk);
+            let mut nodes = self.disks.iter().filter(is_it).map(|known| known.node.as_str());
+            let first = nodes.next();
+            if nodes.any(|node| Some(node) != first) {
+                return Err(format!("both nodes have a disk {disk}: say which with --node"));
+            }
+            Ok(first)
+        }
+    }
+
+    impl std::fmt::Debug for ChapCredential {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "ChapCredential({}, secret withheld)", self.user)
+        }
+    }
+
+    impl std::fmt::Debug for MailAlert {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "MailAlert {{ server: {:?}, to: {:?}, .. }}", self.server, self.to)
+        }
+    }
+
+    impl std::fmt::Debug for WebhookAlert {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            let told = gemel_cluster::state::alert::without_credentials(&self.url);
+            write!(f, "WebhookAlert {{ url: {told:?}, .. }}")
+        }
+    }
+
+    impl std::fmt::Debug for Backup {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("Backup(withheld)")
+        }
+    }
+
+    impl std::fmt::Debug for ApiToken {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "ApiToken({}, {}, withheld)", self.user, self.name)
+        }
+    }
+
+    impl std::fmt::Debug for AddUserRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "AddUserRequest({}, {}, withheld)", self.name, self.role)
+        }
+    }
+
+    impl std::fmt::Debug for SetPasswordRequest {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "SetPasswordRequest({}, withheld)", self.name)
+        }
+    }
+
+    impl std::fmt::Debug for UserAccess {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "UserAccess({}, withheld)", self.name)
+        }
+    }
+
+    impl std::fmt::Debug for JoinToken {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            write!(f, "JoinToken({}, withheld)", self.name)
+        }
+    }
+}
+
+/// A client of the management service, for answers as long as a list of all snapshots may be.
+#[must_use]
+pub fn client(channel: Channel) -> ManagementClient<Channel> {
+    ManagementClient::new(channel).max_decoding_message_size(MOST_ANSWER_BYTES)
+}
+
+/// What stands behind a member's name to say where it is: ` (attic)`, and nothing while its room has no name.
+#[must_use]
+pub fn in_room(room: &str) -> String {
+    if room.is_empty() { String::new() } else { format!(" ({room})") }
+}
+
+/// Some 60 volumes with all the snapshots that they may have, under long names.
+const MOST_ANSWER_BYTES: usize = 64 << 20;
+
+/// Socket file of the management service on a node itself.
+pub const MANAGEMENT_SOCKET: &str = "/run/gemel/gemeld.sock";
+/// Default port of the management service.
+pub const MANAGEMENT_PORT: u16 = 3261;
+/// Comes with events from a node that heeds whose are asked for: older releases give their own all the same.
+pub const HEEDS_NODE: &str = "gemel-heeds-node";
+
+#[cfg(test)]
+mod tests {
+    use super::management::{Disk, DiskState, ListDisksResponse};
+
+    #[test]
+    fn a_disk_that_each_node_has_is_not_guessed() {
+        let disk = |node: &str, place: Option<u32>, path: &str, state: DiskState| Disk {
+            id: format!("{node}-{path}"),
+            node: node.to_owned(),
+            slot: place,
+            path: path.to_owned(),
+            state: state.into(),
+            ..Disk::default()
+        };
+        let disks = vec![
+            disk("a", Some(0), "/dev/sdb", DiskState::Ok),
+            // Listed with its last path.
+            disk("a", Some(1), "/dev/sdc", DiskState::Missing),
+            disk("a", None, "/dev/sde", DiskState::Spare),
+            disk("b", Some(0), "/dev/sdb", DiskState::Ok),
+            disk("b", Some(2), "/dev/sde", DiskState::Failed),
+        ];
+        let listed = ListDisksResponse { disks };
+        for (name, node) in
+            [("1", "a"), ("/dev/sdc", "a"), ("2", "b"), ("/dev/sde", "b"), ("b-/dev/sdb", "b")]
+        {
+            assert_eq!(listed.node_with(name), Ok(Some(node)), "{name}");
+        }
+        assert_eq!(listed.node_with("7"), Ok(None));
+        for name in ["0", "/dev/sdb"] {
+            assert!(listed.node_with(name).unwrap_err().contains("--node"), "{name}");
+        }
+    }
+}

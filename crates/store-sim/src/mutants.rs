@@ -1,0 +1,67 @@
+//! Proof that the simulator finds bugs: each seeded bug of the store has to be found by some seed.
+//!
+//! `MUTANT=Name` takes one of them, `SEEDS=n` says how many seeds each may take, `FIRST=n` from which on. The unit tests of
+//! `gemel-store` find [`FOUND_BY_UNIT_TESTS`].
+
+use super::{TREE_SEEDS, Theme, run_theme};
+use gemel_array::mutant::{FOUND_BY_UNIT_TESTS, Mutant, with};
+use gemel_test_support::mutant_search::{self as search, Found};
+
+#[test]
+#[ignore = "takes minutes; make mutants runs it"]
+fn every_mutant_is_found() {
+    let is_wanted = |mutant: &Mutant| !FOUND_BY_UNIT_TESTS.contains(mutant);
+    let mutants: Vec<Mutant> = Mutant::ALL.into_iter().filter(is_wanted).collect();
+    let seeds = search::seeds().unwrap_or(search::DEFAULT_SEEDS);
+    search::all_are_found("store", &mutants, |mutant| find(mutant, seeds));
+}
+
+fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
+    let offset = if OF_TREES.contains(&mutant) { TREE_SEEDS } else { 0 };
+    let run = |seed| run_theme(offset + seed, theme_for(mutant)).map(drop);
+    let first = search::first();
+    Found::by_seed(first..=first + seeds - 1, |seed| with(mutant, || run(seed)), run)
+}
+
+/// The search keeps to the theme that meets a mistake soonest.
+fn theme_for(mutant: Mutant) -> Theme {
+    match mutant {
+        Mutant::ReadBeforeWrite => Theme::WritesOnly,
+        Mutant::NoSpaceFailsDisk => Theme::NoSpaceUnderDisks,
+        Mutant::ReconstructUnverified => Theme::TwoFaults,
+        Mutant::SealOmitted | Mutant::SealNeedsRoom => Theme::LostBatch,
+        Mutant::RebuildCountedTooEarly
+        | Mutant::RebuildFromUnproven
+        | Mutant::RebuildForgetsGeneration
+        | Mutant::RebuildingCountsAsWhole
+        | Mutant::SpareTwice => Theme::Healing,
+        Mutant::ScrubRepairsFromGarbage => Theme::TwoFaults,
+        Mutant::ReservationLeaks | Mutant::OverwriteNeedsSpace | Mutant::ReleaseUnderReaders => {
+            Theme::FullPool
+        }
+        Mutant::ElectLowestGeneration
+        | Mutant::UseStaleDisk
+        | Mutant::RetryFailedFlush
+        | Mutant::ReadUnverified
+        | Mutant::ReconstructWithoutOneMember
+        | Mutant::CleanForWorkingDisks
+        | Mutant::TableNotRepaired
+        | Mutant::DiscardedBatchCounts
+        | Mutant::AcknowledgeBeforeExclusion => Theme::OneFault,
+        _ => Theme::NoFault,
+    }
+}
+
+/// Those of maps that are kept on the disks.
+const OF_TREES: [Mutant; 10] = [
+    Mutant::SharersNotMoved,
+    Mutant::SharersLostInCheckpoint,
+    Mutant::TablesFreedTooEarly,
+    Mutant::SegmentsBeforeTablesInCheckpoint,
+    Mutant::EmptiedBeforeMoved,
+    Mutant::PlacesByNumber,
+    Mutant::WaitingMoveForgotten,
+    Mutant::LostPlacesNotTold,
+    Mutant::MergePositionForgotten,
+    Mutant::TableNotRepaired,
+];

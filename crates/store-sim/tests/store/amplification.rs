@@ -1,0 +1,226 @@
+//! How much the store writes for each byte that hosts write: random 4 KiB overwrites at queue depth 32, by how full the
+//! pool is. They are uniform, or skewed: four fifths of them to a fifth of the blocks. The table is in docs/benchmarks.md.
+//!
+//! The bounds hold what cleaning costs; `cargo test -p gemel-store-sim amplification -- --nocapture`
+//! prints the figures.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use gemel_array::superblock::{LogKey, Uuid};
+use gemel_array::{Array, FormatOptions};
+use gemel_base::buffer::{AlignedBuf, BufferPool};
+use gemel_base::checksum::Crc32;
+use gemel_base::event::discard;
+use gemel_base::runtime::Runtime;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_disk::Disk;
+use gemel_store::map::lsm::TreeOptions;
+use gemel_store::{Store, StoreOptions};
+use gemel_store_api::{BlockStore, BlockWrite};
+use gemel_testkit::disk::SimulatedDisk;
+use gemel_testkit::executor::Executor;
+use gemel_testkit::medium::SimulatedMedium;
+use gemel_testkit::random::Random;
+
+#[test]
+fn random_overwrites_cost_no_more_than_they_should() {
+    println!("{:>6} {:>8} {:>8} {:>8} {:>8}", "full", "load", "written", "moved", "maps");
+    let mut uniform = 0.0;
+    for (percent, is_skewed, most) in [(50, false, 1.6), (70, false, 2.5), (70, true, 2.5), (80, false, 3.0)]
+    {
+        let cost = measure(Full::OfUsable(percent), is_skewed, SEGMENTS, StoreOptions::default());
+        let load = if is_skewed { "skewed" } else { "uniform" };
+        println!(
+            "{percent:>5}% {load:>8} {:>8.2} {:>8.2} {:>8.2}",
+            cost.written, cost.moved, cost.checkpoints
+        );
+        assert!(cost.written <= most, "{percent} % full, {load}: {cost:?}");
+        // Of what hosts write; in a pool that is fuller than it should be, of all that is written.
+        let written = if percent <= 70 { 1.0 } else { cost.written };
+        assert!(cost.checkpoints <= MOST_FOR_THE_MAP * written, "{percent} % full, {load}: {cost:?}");
+        if is_skewed {
+            assert!(cost.written < uniform, "what dies soon is waited for");
+        }
+        uniform = cost.written;
+    }
+}
+
+/// Where 70 % of *all* that the segments hold is live, which is 84 % of what volumes may fill, and over 90 % with the map on the
+/// disks. Hosts outrun the cleaner there. Some 70 segments have to be free in any pool, so this small one costs a little more than others.
+/// `SEGMENTS` makes it larger; each is a mebibyte of simulated disks.
+#[test]
+#[ignore = "takes minutes"]
+fn live_data_in_most_of_all_segments_costs_more() {
+    let segments = std::env::var("SEGMENTS").map_or(1200, |segments| segments.parse().unwrap());
+    let mut tree = with_tree();
+    tree.tree.memtable_statements *= (segments as usize / 1200).max(1);
+    for (map, options) in [("on the disks", tree), ("in memory", StoreOptions::default())] {
+        let cost = measure(Full::OfAll(70), false, segments, options);
+        println!("70% of all {segments} segments, the map {map}: {cost:.2?}");
+        assert!(cost.written <= 2.8, "{cost:?}");
+    }
+}
+
+/// The same in a pool that keeps its map on its disks, as all but small ones do, and what a read costs there that finds nothing of
+/// the map in the cache: `cargo test -p gemel-store-sim a_map_on_the_disks -- --ignored --nocapture`. The pool is larger, for
+/// the segments that are the tables'.
+#[test]
+#[ignore = "takes minutes"]
+fn a_map_on_the_disks_costs_little_more() {
+    println!(
+        "{:>6} {:>8} {:>8} {:>8} {:>8}  reads with 0, 1, 2, more of the map",
+        "full", "load", "written", "moved", "maps"
+    );
+    let mut uniform = 0.0;
+    for (percent, is_skewed, most) in [(50, false, 1.6), (70, false, 2.5), (70, true, 2.5)] {
+        let mut options = with_tree();
+        options.tree.cache_bytes = 0;
+        let cost = measure(Full::OfUsable(percent), is_skewed, 1200, options);
+        let (full, load) = (format!("{percent}%"), if is_skewed { "skewed" } else { "uniform" });
+        println!(
+            "{full:>6} {load:>8} {:>8.2} {:>8.2} {:>8.2}  {:?}",
+            cost.written, cost.moved, cost.checkpoints, cost.reads
+        );
+        assert!(cost.written <= most && (!is_skewed || cost.written < uniform), "{full}, {load}: {cost:?}");
+        assert!(cost.checkpoints <= MOST_FOR_THE_MAP && cost.reads[3] == 0, "{full}, {load}: {cost:?}");
+        uniform = cost.written;
+    }
+}
+
+/// The map is on the disks, and has memtables in proportion to the pool.
+fn with_tree() -> StoreOptions {
+    let tree = TreeOptions { memtable_statements: 4096, ..TreeOptions::within(64 << 20) };
+    StoreOptions { map_memory_bytes: 0, tree, ..StoreOptions::default() }
+}
+
+/// How many percent hold live data.
+#[derive(Clone, Copy)]
+enum Full {
+    /// Of what volumes may fill.
+    OfUsable(u64),
+    /// Of all that the segments hold.
+    OfAll(u64),
+}
+
+/// Blocks written to segments for each block received; of these, moved ones, and checkpoints and tables of the map.
+#[derive(Debug)]
+struct Cost {
+    written: f64,
+    moved: f64,
+    checkpoints: f64,
+    /// Of random reads afterwards, how many took no, one, two and more disk reads besides that of the data.
+    reads: [u32; 4],
+}
+
+fn measure(full: Full, is_skewed: bool, segments: u64, options: StoreOptions) -> Cost {
+    let (Full::OfUsable(percent) | Full::OfAll(percent)) = full;
+    let executor = Executor::new(percent);
+    let world = executor.world("node");
+    let medium = |n| SimulatedMedium::new(&format!("disk{n}"), (1 << 20) + segments * SEGMENT_BYTES, n);
+    let media: Vec<_> = (0..4).map(medium).collect();
+    let open = |medium| -> Rc<dyn Disk> { SimulatedDisk::open(medium, world.clone()) };
+    let disks: Vec<_> = media.iter().map(open).collect();
+    let disk_reads = || media.iter().map(|medium| medium.counters().reads).sum::<u64>();
+    let run = async {
+        let format = FormatOptions {
+            segment_bytes: Some(SEGMENT_BYTES),
+            overwrite_foreign: false,
+            ..FormatOptions::default()
+        };
+        Array::format(&disks, &format, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
+        let buffers = BufferPool::new(1 << 20);
+        let (array, _) = Array::open(disks, world.clone(), buffers, discard()).await.unwrap();
+        let (store, _) = Store::open(array, world.clone(), options, discard()).await.unwrap();
+        store.put_volume(VOLUME, Version::default(), b"volume").await.unwrap();
+        let geometry = store.array().geometry();
+        let all = match full {
+            Full::OfUsable(_) => store.usage().capacity_bytes / BLOCK_SIZE as u64,
+            Full::OfAll(_) => segments * geometry.data_blocks(geometry.all_slots()),
+        };
+        let blocks = all * percent / 100;
+        let load = Load { store, blocks, is_skewed };
+        load.fill().await;
+        load.overwrite(3 * load.blocks).await; // until cleaning is in its stride
+        let before = load.counts();
+        load.overwrite(2 * load.blocks).await;
+        let after = load.counts();
+        let received = after[0] - before[0];
+        let share = |index: usize| (after[index] - before[index]) / received;
+        world.sleep(Duration::from_secs(10)).await; // until nobody else reads
+        let (mut reads, random) = ([0; 4], Random::new(percent));
+        for _ in 0..READS {
+            let before = disk_reads();
+            load.store.read(VOLUME, BlockAddress(random.below(blocks)), 1).await.unwrap();
+            reads[(disk_reads() - before - 1).min(3) as usize] += 1;
+        }
+        Cost { written: share(1) + share(3), moved: share(2), checkpoints: share(3), reads }
+    };
+    executor.block_on(run).unwrap()
+}
+
+struct Load {
+    store: Store,
+    blocks: u64,
+    is_skewed: bool,
+}
+
+impl Load {
+    async fn fill(&self) {
+        for first in (0..self.blocks).step_by(64) {
+            self.write(0, (first..self.blocks.min(first + 64)).collect()).await;
+        }
+    }
+
+    /// `count` overwrites, [`DEPTH`] at a time.
+    async fn overwrite(&self, count: u64) {
+        // Never the same blocks in the same order as before.
+        let began = self.store.statistics().written_blocks.get();
+        let host = async |host: u64| {
+            let random = Random::new(began + host);
+            for _ in 0..count / DEPTH {
+                self.write(host, vec![self.choose(&random)]).await;
+            }
+        };
+        join_all((1..=DEPTH).map(host)).await;
+    }
+
+    /// The next block to overwrite. In a skewed load its number is a multiple of five, four times out of five.
+    fn choose(&self, random: &Random) -> u64 {
+        if !self.is_skewed {
+            return random.below(self.blocks);
+        }
+        let often = random.below(self.blocks / 5) * 5;
+        if random.below(5) > 0 { often } else { often + 1 + random.below(4) }
+    }
+
+    async fn write(&self, stamp: u64, addresses: Vec<u64>) {
+        let write = |address: u64| {
+            let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
+            data[..8].copy_from_slice(&stamp.to_le_bytes());
+            data[8..16].copy_from_slice(&address.to_le_bytes());
+            let data = data.freeze();
+            BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(&data), data }
+        };
+        let sequence = self.store.statistics().written_blocks.get() + 1;
+        let version = Version { epoch: 1, sequence };
+        self.store.append(VOLUME, version, addresses.into_iter().map(write).collect()).await.unwrap();
+    }
+
+    /// Received, written to the log, moved, and written for the map.
+    fn counts(&self) -> [f64; 4] {
+        let counts = self.store.statistics();
+        let maps = counts.checkpoint_blocks.get() + counts.table_blocks.get();
+        [counts.written_blocks.get(), counts.log_blocks.get(), counts.moved_blocks.get(), maps]
+            .map(|count| count as f64)
+    }
+}
+
+/// Checkpoints and tables, of what is written.
+const MOST_FOR_THE_MAP: f64 = 0.1;
+const VOLUME: VolumeId = VolumeId(1);
+const DEPTH: u64 = 32;
+const READS: u32 = 5000;
+const SEGMENTS: u64 = 160;
+const SEGMENT_BYTES: u64 = 64 * BLOCK_SIZE as u64;

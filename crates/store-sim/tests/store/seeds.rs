@@ -1,0 +1,130 @@
+//! Random runs of the store in the simulator; `SEED=n` replays one, `SEEDS=n` runs more, `FIRST=n`
+//! begins elsewhere. `make sim` ends in `sim: N seeds, M failed`.
+
+use std::panic::catch_unwind;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+use gemel_store_sim::{ENCRYPTED_SEEDS, Report, TREE_SEEDS, Theme, run, run_theme};
+use gemel_test_support::seed_offset;
+
+#[test]
+fn random_seeds_lose_nothing() {
+    if let Some(seed) = number("SEED") {
+        let outcome = catch_unwind(|| run(seed)).unwrap_or_else(|_| Err("panicked".to_owned()));
+        summarize(1, usize::from(outcome.is_err()));
+        println!("{:#?}", outcome.expect("the seed passes"));
+        return;
+    }
+    let seeds = number("SEEDS").unwrap_or(CI_SEEDS);
+    let first = number("FIRST").unwrap_or(1 + seed_offset());
+    let (totals, failures) = run_all(first..first + seeds);
+    for (name, count) in &totals {
+        println!("{count:>10} {name}");
+    }
+    if seeds >= COVERAGE_SEEDS {
+        for (number, (name, count)) in totals.iter().enumerate() {
+            assert!(*count > 0 || is_met_by_two_faults(number, first + seeds), "no run ever met: {name}");
+        }
+    }
+    summarize(seeds, failures.len());
+    assert!(failures.is_empty(), "failing seeds: {failures:?}");
+}
+
+/// The same worlds with maps that are kept on the disks.
+#[test]
+fn random_seeds_lose_nothing_with_the_map_on_the_disks() {
+    if number("SEED").or(number("FIRST")).is_some() {
+        return; // one run is asked for: the other test does it
+    }
+    let seeds = number("SEEDS").unwrap_or(CI_TREE_SEEDS);
+    let first = TREE_SEEDS + seed_offset();
+    let (_, failures) = run_all(first..first + seeds);
+    println!("sim: {seeds} seeds with the map on the disks, {} failed", failures.len());
+    assert!(failures.is_empty(), "failing seeds: {failures:?}");
+}
+
+/// The same worlds on encrypted disks, half of them with the map there.
+#[test]
+fn random_seeds_lose_nothing_on_encrypted_disks() {
+    if number("SEED").or(number("FIRST")).is_some() {
+        return; // one run is asked for: the first test does it
+    }
+    let seeds = number("SEEDS").unwrap_or(CI_ENCRYPTED_SEEDS).div_ceil(2);
+    let mut failures = Vec::new();
+    for first in [ENCRYPTED_SEEDS, ENCRYPTED_SEEDS + TREE_SEEDS].map(|first| first + seed_offset()) {
+        failures.extend(run_all(first..first + seeds).1);
+    }
+    println!("sim: {} seeds on encrypted disks, {} failed", seeds * 2, failures.len());
+    assert!(failures.is_empty(), "failing seeds: {failures:?}");
+}
+
+#[test]
+fn a_seed_run_twice_gives_the_same_trace() {
+    for (seed, theme) in (1..).zip(Theme::ALL) {
+        for seed in [seed, TREE_SEEDS + seed, ENCRYPTED_SEEDS + seed] {
+            assert_eq!(run_theme(seed, theme).unwrap(), run_theme(seed, theme).unwrap(), "{theme:?}");
+        }
+    }
+}
+
+/// Whether a life with two faults meets what is counted there: few seeds are of that kind, and some things are rare in it.
+fn is_met_by_two_faults(number: usize, first: u64) -> bool {
+    (first..first + COVERAGE_SEEDS).any(|seed| {
+        let report = run_theme(seed, Theme::TwoFaults).expect("the seed passes");
+        report.counts()[number].1 > 0
+    })
+}
+
+/// Runs seeds on two threads, each seed a world of its own; sums what they met.
+fn run_all(seeds: std::ops::Range<u64>) -> (Vec<(&'static str, u64)>, Vec<u64>) {
+    let next = AtomicU64::new(seeds.start);
+    let totals = Mutex::new(Report::default().counts().to_vec());
+    let failures = Mutex::new(Vec::new());
+    let work = || {
+        loop {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if seed >= seeds.end {
+                return;
+            }
+            let outcome = catch_unwind(|| run(seed));
+            match outcome.unwrap_or_else(|_| Err(format!("seed {seed} ({:?}): panicked", Theme::of(seed)))) {
+                Ok(report) => {
+                    let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
+                    for (total, (_, count)) in totals.iter_mut().zip(report.counts()) {
+                        total.1 += count;
+                    }
+                }
+                Err(problem) => {
+                    println!("{problem}\n  replay: make sim SEED={seed}");
+                    failures.lock().unwrap_or_else(PoisonError::into_inner).push(seed);
+                }
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(work);
+        scope.spawn(work);
+    });
+    let mut failures = failures.into_inner().unwrap_or_else(PoisonError::into_inner);
+    failures.sort_unstable();
+    (totals.into_inner().unwrap_or_else(PoisonError::into_inner), failures)
+}
+
+/// The line that `make sim` reads.
+fn summarize(seeds: u64, failed: usize) {
+    println!("sim: {seeds} seeds, {failed} failed");
+}
+
+fn number(name: &str) -> Option<u64> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// Seeds of a run without `SEEDS`, as in `make test`.
+const CI_SEEDS: u64 = 200;
+/// More, with the map on the disks.
+const CI_TREE_SEEDS: u64 = 80;
+/// More, on encrypted disks.
+const CI_ENCRYPTED_SEEDS: u64 = 20;
+/// A run of this many seeds, as in `make test-full`, has to meet every situation that the world counts.
+const COVERAGE_SEEDS: u64 = 1000;

@@ -1,0 +1,619 @@
+//! Cleaning: what still counts in segments of which little is left moves together, so that whole segments come
+//! free; and checkpoints, which make them so.
+//!
+//! Moves keep version and checksum; the checksum is verified on the way, never made anew from
+//! unverified data. A block that nothing can give back moves as *lost*, so that it stays an error
+//! and never becomes silence. Moves are sorted by address, which puts neighbours together again.
+//!
+//! What a disk that is there does not give is no loss yet: the segment is put off, and looked at again some seconds later, and
+//! so on for as long as disks give nothing at all ([`PutOff`]).
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use futures::future::{Either, join, join_all, select};
+
+use gemel_array::geometry::data_columns;
+use gemel_array::mutant::{self, Mutant};
+use gemel_array::{MemberSet, Place, SegmentIndex};
+use gemel_base::checksum::Crc32;
+use gemel_base::event::{Event, Severity};
+use gemel_base::runtime::Instant;
+use gemel_base::units::{BlockAddress, VolumeId};
+
+use super::batch::{BatchHeader, BatchKind, Content, Entry, height};
+use super::checkpoint;
+use super::compaction;
+use super::image::SegmentImage;
+use super::log::{CLEANING, FOREGROUND, Item, MAX_BATCH_BLOCKS, Pending, Tracker};
+use super::map::lsm::TreeOptions;
+use super::map::{Map, MapEntry, MapValue, TreeMap};
+use super::pacing;
+use super::read::Held;
+use super::rebuild::note_damaged;
+use super::segments::{Segment, SegmentState, SegmentTable};
+use super::shared::{CLEANER_SEGMENTS, Contents, Shared, add};
+use super::sharing;
+use gemel_store_api::StoreError;
+
+/// Starts the task.
+pub(super) fn start(shared: &Rc<Shared>) {
+    shared.runtime.spawn(Box::pin(run(shared.clone())));
+}
+
+async fn run(shared: Rc<Shared>) {
+    loop {
+        let progress = shared.progress.wait();
+        if shared.stopped.get() {
+            return;
+        }
+        let did_something = match next_task(&shared) {
+            Some((task, None)) => task.run(&shared).await,
+            Some((task, Some(gain))) => pacing::paced(&shared, gain, task.run(&shared)).await,
+            None => false,
+        };
+        if !did_something {
+            report_if_stuck(&shared, FOREGROUND);
+            rest(&shared).await;
+            progress.await;
+        }
+    }
+}
+
+/// While too little is free, [`next_task`] looks at all segments. When that was in vain, a large pool does not have it done
+/// again for each batch. Writes have a sixty-fourth of the pool before they would wait for that.
+async fn rest(shared: &Shared) {
+    let (free, total) = {
+        let segments = &shared.contents.borrow().segments;
+        (segments.free_count(), segments.count())
+    };
+    let pause = Duration::from_millis((total / SEGMENTS_A_MILLISECOND) as u64);
+    if !pause.is_zero() && free < least_free(shared) + shared.segments_for_order.get() {
+        shared.runtime.sleep(pause).await;
+    }
+}
+
+/// By the space accounting (see `USABLE_PERCENT`) there is always something to gain while writes wait, if not
+/// now, then when the reads have ended that are in emptied segments: no new ones begin there, and each is
+/// bounded by what a disk may take; or when the disks know which segments are free. Should it be wrong, nobody must wait in silence.
+/// `head` is the one that lacks room: the cleaner's where its moves wait.
+fn report_if_stuck(shared: &Shared, head: usize) {
+    let is_in_need = shared.stalled[FOREGROUND].get() && !shared.log.borrow().is_idle();
+    if !is_in_need || shared.want_full_merge(&shared.contents.borrow()) {
+        return;
+    }
+    let waits = shared.log.borrow().in_flight.is_empty();
+    let is_read = |(_, segment): (_, &Segment)| segment.is_empty() && segment.readers > 0;
+    let comes_free = shared.contents.borrow().segments.iter().any(is_read) || shared.discarding.get() > 0;
+    let serves = !shared.stopped.get() && !shared.array.is_offline();
+    let may_be_read = shared.healing.put_off.is_any_new(shared.runtime.now());
+    let is_stuck = waits && !has_room(shared, head) && !comes_free && !may_be_read && serves;
+    if is_stuck && shared.merges.has_failed.get() {
+        compaction::give_up(shared);
+        return;
+    }
+    if is_stuck && !shared.reported_stuck.replace(true) {
+        (shared.events)(Event {
+            severity: Severity::Critical,
+            kind: "pool-stuck",
+            message: "writes wait for space that cleaning cannot gain, though the pool counts as not full. Nothing \
+                      acknowledged is lost, and reads go on. If disks give read errors mend those first: without them \
+                      this node can't open its pool again. Otherwise restart this node; if that does not help, \
+                      move volumes away"
+                .to_owned(),
+        });
+    }
+}
+
+/// Whether there is a free segment that this head may take.
+fn has_room(shared: &Shared, head: usize) -> bool {
+    shared.contents.borrow().segments.free_count() > shared.keep_free()[head]
+}
+
+enum Task {
+    Checkpoint,
+    Clean(Vec<SegmentIndex>),
+}
+
+impl Task {
+    /// Does it, and says whether anything changed.
+    async fn run(self, shared: &Rc<Shared>) -> bool {
+        match self {
+            Self::Checkpoint => checkpoint::write(shared).await.is_ok(),
+            Self::Clean(victims) => clean(shared, victims).await,
+        }
+    }
+}
+
+/// Whether a checkpoint is due, however much is free.
+fn is_checkpoint_due(shared: &Shared) -> bool {
+    let contents = shared.contents.borrow();
+    let is_due_for = |map: &TreeMap| {
+        // Merges wait for what they have given up to come free.
+        let is_short = contents.segments.table_count() * 4 > shared.table_segments() * 3;
+        // Copies fill a memtable with hardly any log, and each checkpoint lists all segments: megabytes in a large pool.
+        let list_bytes = (contents.segments.count() * checkpoint::SEGMENT_BYTES) as u64;
+        let is_worth_it = shared.log_bytes.get() >= LOG_FOR_A_LIST * list_bytes;
+        let memtables = if is_worth_it { 1 } else { TreeOptions::PRESSING_MEMTABLES };
+        map.tree().memtables() >= memtables || (is_short && map.tree().retired_tables() > 0)
+    };
+    shared.log_bytes.get() >= shared.options.checkpoint_log_bytes || contents.tree().is_some_and(is_due_for)
+}
+
+/// What should be done next for space, if anything; and where hosts are to be held to its pace, the blocks that it gains.
+fn next_task(shared: &Shared) -> Option<(Task, Option<u64>)> {
+    if is_checkpoint_due(shared) {
+        return Some((Task::Checkpoint, None));
+    }
+    let keep_free = shared.keep_free()[0];
+    let contents = shared.contents.borrow();
+    let retired = contents.tree().map_or(0, |map| map.tree().retired_tables());
+    let total = contents.segments.count();
+    let free = contents.segments.free_count();
+    let needed = least_free(shared);
+    let wanted = needed + shared.segments_for_order.get();
+    if free >= wanted {
+        return on_one_disk(shared, &contents).map(|segment| (Task::Clean(vec![segment]), None));
+    }
+    let durable = shared.log.borrow().durable;
+    // What a checkpoint now would free.
+    let empty =
+        |segment: &Segment| segment.is_empty() && segment.last_batch <= durable && segment.readers == 0;
+    let is_free =
+        |(index, segment): &(SegmentIndex, &Segment)| empty(segment) && !shared.sharing.is_pinned(*index);
+    let cleaned = contents.segments.iter().filter(is_free).count();
+    let releasable = cleaned + retired;
+    let is_behind = free + cleaned < keep_free + pacing::segments_in_hand(total);
+    // A checkpoint gives back what is empty and costs the whole map: it has to be worth it, or nothing
+    // else is left to do. (crates/store-sim/tests/store/amplification.rs shows what these shares cost.)
+    let worthwhile = (total / 32).max(2 * shared.checkpoint_segments());
+    // What tables give back is kept for tables: it is of no use to hosts.
+    let of_use = if has_room(shared, CLEANING) { cleaned } else { releasable };
+    if releasable >= worthwhile || (of_use > 0 && free <= keep_free) {
+        return Some((Task::Checkpoint, is_behind.then_some(0)));
+    }
+    // For order alone only what is soon done: else it would move all the pool has, again and again.
+    let (least_gain, least_releasable) = match free >= needed {
+        true => (GAIN_FOR_ORDER, wanted - free),
+        false => (LEAST_GAIN, 1),
+    };
+    let Some((victims, gain)) = choose_victims(&contents.segments, durable, shared, least_gain) else {
+        return (releasable >= least_releasable).then_some((Task::Checkpoint, None));
+    };
+    Some((Task::Clean(victims), is_behind.then_some(gain)))
+}
+
+/// A segment that an earlier release wrote over the one disk that was left of two. What is moved is on both again.
+fn on_one_disk(shared: &Shared, contents: &Contents) -> Option<SegmentIndex> {
+    let is_none = &shared.healing.is_none_on_one_disk;
+    if is_none.get() || shared.members_for_writing().width() < 2 || shared.array.live().width() < 2 {
+        return None;
+    }
+    let is_on_one = |(_, segment): &(SegmentIndex, &Segment)| {
+        matches!(segment.state, SegmentState::Open | SegmentState::Sealed)
+            && segment.members.width() == 1
+            && !segment.is_empty()
+    };
+    let mut found = contents.segments.iter().filter(is_on_one).peekable();
+    is_none.set(found.peek().is_none()); // there will be no new ones
+    let (durable, now) = (shared.log.borrow().durable, shared.runtime.now());
+    let may_move = |(index, segment): &(SegmentIndex, &Segment)| {
+        let is_settled = segment.state == SegmentState::Sealed && segment.last_batch <= durable;
+        let is_put_off = shared.healing.put_off.has((*index, segment.generation), now);
+        is_settled && !segment.is_unknown && !is_put_off && !shared.sharing.is_pinned(*index)
+    };
+    found.find(may_move).map(|(index, _)| index)
+}
+
+/// Free segments below which cleaning begins.
+pub(super) fn least_free(shared: &Shared) -> usize {
+    shared.keep_free()[FOREGROUND] + CLEANER_SEGMENTS + shared.contents.borrow().segments.count() / 64
+}
+
+/// The segments that are worth most to clean, as many as fill one with what lives in them, and the blocks that this gains; none when that is no
+/// more than `least_gain` percent of one.
+fn choose_victims(
+    segments: &SegmentTable,
+    durable: u64,
+    shared: &Shared,
+    least_gain: u64,
+) -> Option<(Vec<SegmentIndex>, u64)> {
+    let (geometry, now) = (shared.array.geometry(), shared.runtime.now());
+    // What is moved goes to segments over these disks, which may be more than those that work.
+    let members = match mutant::is(Mutant::CleanForWorkingDisks) {
+        true => shared.array.live(),
+        false => shared.members_for_writing(),
+    };
+    let output = geometry.data_blocks(members) * 95 / 100;
+    // By what has to be moved, not by the share of it: every victim gives back one segment, and what
+    // is moved takes the same room whatever the width of the segment that it came from. Where that gains more than half
+    // of one, age counts too: what has lived long will go on to, and what is new is waited for, as it may die soon.
+    // Also while writes wait: were the emptiest taken then, twice as many would, where some blocks are written
+    // far more often than others.
+    let cost = |segment: &Segment| {
+        let live = u64::from(segment.live_blocks);
+        let (gain, age) = (output.saturating_sub(live), durable - segment.last_batch + 1);
+        if gain > output / 2 { (false, (live << 36) / (gain * age)) } else { (true, live) }
+    };
+    let candidates = segments
+        .iter()
+        .filter(|(_, segment)| segment.state == SegmentState::Sealed && segment.last_batch <= durable)
+        .filter(|(_, segment)| !segment.is_empty() && !segment.is_unknown)
+        .map(|(index, segment)| (cost(segment), index, u64::from(segment.live_blocks)));
+    let candidates = least(candidates, VICTIM_SEGMENTS, |(_, index, _)| {
+        let is_put_off = shared.healing.put_off.has((*index, segments.get(*index).generation), now);
+        !is_put_off && !shared.sharing.is_pinned(*index)
+    });
+    let (mut victims, mut live_sum) = (Vec::new(), 0);
+    for (_, segment, live) in candidates {
+        if !victims.is_empty() && live_sum + live > output {
+            break;
+        }
+        live_sum += live;
+        victims.push(segment);
+    }
+    let gain = (victims.len() as u64 * output).saturating_sub(live_sum);
+    // Where headers and padding take what is gained, the same blocks would go round for ever on disks that nobody writes to.
+    let is_sure =
+        rows_to_move(live_sum as usize, data_columns(members)) < victims.len() * geometry.rows as usize;
+    let is_worth_it = gain * 100 > output * least_gain && (is_sure || shared.stalled[FOREGROUND].get());
+    is_worth_it.then_some((victims, gain))
+}
+
+/// Most rows that moves of so many blocks take while hosts write nothing: their batches, one header more where a segment ends,
+/// and a seal.
+fn rows_to_move(blocks: usize, columns: usize) -> usize {
+    let rows = |blocks| height(blocks, blocks, columns);
+    blocks / MAX_BATCH_BLOCKS * rows(MAX_BATCH_BLOCKS) + rows(blocks % MAX_BATCH_BLOCKS) + 2
+}
+
+/// The `count` least of those that are fit, in ascending order: of hundreds of thousands, of which few are asked or kept.
+fn least<T: Ord>(items: impl Iterator<Item = T>, count: usize, is_fit: impl Fn(&T) -> bool) -> Vec<T> {
+    let mut least: Vec<T> = Vec::new();
+    for item in items {
+        if least.get(count - 1).is_none_or(|last| item < *last) && is_fit(&item) {
+            least.insert(least.partition_point(|known| *known < item), item);
+            least.truncate(count);
+        }
+    }
+    least
+}
+
+/// Moves what lives in `victims`. Returns whether anything changed.
+pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bool {
+    shared.sharing.begin_cleaning(&victims);
+    let _under_way = UnderWay::begin(shared, &victims);
+    // What is empty may come free meanwhile, and be taken anew: then what is said here is not about it.
+    let mut uses: Vec<(SegmentIndex, u64)> = {
+        let contents = shared.contents.borrow();
+        victims.iter().map(|victim| (*victim, contents.segments.get(*victim).generation)).collect()
+    };
+    // What is read and what the map says of it have to be of one use, however long the disks take.
+    let held: Vec<Held> = victims.iter().map(|victim| Held::segment(shared, *victim)).collect();
+    let (mut moves, mut put_off): (Vec<Item>, Vec<SegmentIndex>) = Default::default();
+    add(&shared.statistics.read_segments, uses.len() as u64);
+    let mut detached = 0;
+    for (segment, generation) in &uses {
+        detach(shared, &mut moves[detached..]).await;
+        detached = moves.len();
+        match collect(shared, *segment).await {
+            Ok(found) if found.may_be_more && puts_off(shared, (*segment, *generation)).await => {
+                put_off.push(*segment);
+            }
+            Ok(found) => {
+                shared.healing.put_off.forget(*segment);
+                moves.extend(found.moves);
+            }
+            Err(StoreError::Offline) => return false,
+            Err(_) if puts_off(shared, (*segment, *generation)).await => put_off.push(*segment),
+            // A part of the map can't be read: what it says of stays where it is.
+            Err(_) => {
+                shared.contents.borrow_mut().segments.get_mut(*segment).is_unknown = true;
+                return true;
+            }
+        }
+    }
+    drop(held);
+    uses.retain(|(segment, _)| !put_off.contains(segment));
+    if uses.is_empty() {
+        return true;
+    }
+    let given_up = moves.iter().filter(|item| item.entry.content == Content::Lost);
+    let given_up: Vec<_> = given_up.map(|item| (item.entry.volume, item.entry.address)).collect();
+    moves.sort_by_key(|item| (item.entry.volume, item.entry.address, item.entry.version));
+    add(&shared.statistics.moved_blocks, moves.len() as u64);
+    let (tracker, done) = Tracker::new();
+    shared.log.borrow_mut().enqueue(CLEANING, Pending { items: moves.into(), tracker });
+    shared.work.notify();
+    // The map will give up what was there, when it comes to it.
+    let empty = || {
+        let mut contents = shared.contents.borrow_mut();
+        // One that others began to share meanwhile is cleaned again.
+        for (victim, generation) in &uses {
+            let segment = contents.segments.get_mut(*victim);
+            let is_same = segment.generation == *generation;
+            segment.is_emptied |= is_same && shared.has_tree && shared.sharing.is_cleaned(*victim);
+        }
+    };
+    if mutant::is(Mutant::EmptiedBeforeMoved) {
+        empty();
+    }
+    let moved = until_moved(shared, done).await;
+    // Who puts them back need not wait for this any more.
+    note_damaged(shared, given_up);
+    if moved {
+        empty();
+        add(&shared.statistics.cleaned_segments, uses.len() as u64);
+    }
+    moved
+}
+
+/// Gives moves memory of their own: as parts of a segment's image they keep all of that while the next one is read.
+async fn detach(shared: &Shared, moves: &mut [Item]) {
+    for some in moves.chunks_mut(BLOCKS_A_TURN) {
+        for payload in some.iter_mut().filter_map(|item| item.payload.as_mut()) {
+            *payload = shared.array.buffers().copy_of(payload).freeze();
+        }
+        shared.runtime.give_way().await;
+    }
+}
+
+/// Segments that are being cleaned, as long as this lives.
+struct UnderWay<'a>(&'a Shared);
+
+impl<'a> UnderWay<'a> {
+    fn begin(shared: &'a Shared, segments: &[SegmentIndex]) -> Self {
+        *shared.healing.cleaned.borrow_mut() = segments.to_vec();
+        Self(shared)
+    }
+}
+
+impl Drop for UnderWay<'_> {
+    fn drop(&mut self) {
+        self.0.healing.cleaned.borrow_mut().clear();
+    }
+}
+
+/// Waits until moves are durable, and says whether they are. They need room too: where there is none, what
+/// comes free meanwhile is given back here, as nobody else does that.
+async fn until_moved(shared: &Rc<Shared>, mut done: oneshot::Receiver<Result<(), StoreError>>) -> bool {
+    loop {
+        let progress = shared.progress.wait();
+        if shared.stalled[CLEANING].get() {
+            // A checkpoint that is under way gives back what it has taken.
+            drop(shared.checkpointing.lock().await);
+            let is_due = || matches!(next_task(shared), Some((Task::Checkpoint, _)));
+            if has_room(shared, CLEANING) {
+                shared.work.notify();
+            } else if !is_due() || checkpoint::write(shared).await.is_err() {
+                report_if_stuck(shared, CLEANING);
+            }
+        }
+        done = match select(done, progress).await {
+            Either::Left((moved, _)) => return matches!(moved, Ok(Ok(()))),
+            Either::Right(((), done)) => done,
+        };
+    }
+}
+
+/// Whether a segment is to be looked at again later, of which a disk that is there did not give what nothing else gives back.
+async fn puts_off(shared: &Shared, (segment, generation): (SegmentIndex, u64)) -> bool {
+    let is_silent = shared.array.is_silent().await;
+    let found = shared.healing.put_off.note((segment, generation), is_silent, shared.runtime.now());
+    let Some(pause) = found else { return false };
+    let (progress, pause) = (shared.progress.clone(), shared.runtime.sleep(pause));
+    shared.runtime.spawn(Box::pin(async move {
+        pause.await;
+        progress.notify();
+    }));
+    true
+}
+
+/// What lives in a segment.
+struct Collected {
+    /// Verified, as moves.
+    moves: Vec<Item>,
+    /// Some is lost, and a disk that is there did not give all that it has.
+    may_be_more: bool,
+}
+
+async fn collect(shared: &Rc<Shared>, segment: SegmentIndex) -> Result<Collected, StoreError> {
+    let (generation, members, last_batch) = {
+        let contents = shared.contents.borrow();
+        let info = contents.segments.get(segment);
+        (info.generation, info.members, info.last_batch)
+    };
+    let image = SegmentImage::read(&shared.array, segment).await.map_err(|_| StoreError::Offline)?;
+    let memberships: [MemberSet; 2] = [members, shared.array.live()];
+    // Behind the last batch may lie one that a recovery discarded.
+    let accept = |header: &BatchHeader| {
+        header.kind == BatchKind::Log && header.place.generation == generation && header.number <= last_batch
+    };
+    let batches = image.batches(&memberships, accept);
+    let mut moves = Vec::new();
+    let entries = batches.iter().flat_map(BatchHeader::entries_with_places);
+    let blocks: Vec<(&Entry, Place)> = entries.filter_map(|(entry, place)| Some((entry, place?))).collect();
+    for some in blocks.chunks(BLOCKS_A_TURN) {
+        let lookups = some.iter().map(|(entry, place)| live_at(shared, entry, *place));
+        for ((entry, _), live) in some.iter().zip(join_all(lookups).await) {
+            let Some((live, is_older)) = live? else { continue };
+            add(&shared.statistics.moved_older_blocks, u64::from(is_older));
+            moves.push(move_of(&image, members, entry.volume, entry.address, live));
+        }
+        shared.runtime.give_way().await;
+    }
+    if !mutant::is(Mutant::SharersNotMoved) {
+        for (volume, address, live) in sharing::live_in(shared, segment).await? {
+            moves.push(move_of(&image, members, volume, address, live));
+        }
+    }
+    let is_all = match shared.has_tree {
+        // What is counted there may be less than what is live, never more than what the batches hold.
+        true => batches.last().is_some_and(|last| last.number >= last_batch),
+        // Some may have been overwritten since they were found.
+        false => moves.len() as u64 >= u64::from(shared.contents.borrow().segments.get(segment).live_blocks),
+    };
+    if !is_all {
+        // A header is damaged beyond parity: the map still knows what lies in the segment.
+        let inside = shared.contents.borrow().map.entries_in(segment);
+        let inside = beside_checkpoints(shared, inside).await?.into_iter();
+        moves =
+            inside.map(|(volume, address, live)| move_of(&image, members, volume, address, live)).collect();
+    }
+    let is_any_lost = moves.iter().any(|item| item.entry.content == Content::Lost);
+    Ok(Collected { moves, may_be_more: is_any_lost && image.is_partial() })
+}
+
+/// Does what may take many minutes, and meanwhile writes the checkpoints that come due: nobody else does, and writes would wait.
+async fn beside_checkpoints<T>(shared: &Rc<Shared>, work: impl Future<Output = T>) -> T {
+    let is_done = Cell::new(false);
+    let working = async {
+        let done = work.await;
+        is_done.set(true);
+        shared.progress.notify();
+        done
+    };
+    let writing = async {
+        while !is_done.get() && !shared.stopped.get() {
+            let progress = shared.progress.wait();
+            if !is_checkpoint_due(shared) || checkpoint::write(shared).await.is_err() {
+                progress.await;
+            }
+        }
+    };
+    join(working, writing).await.0
+}
+
+/// What the map has of a block in this place, and whether it is not the newest of its address.
+async fn live_at(
+    shared: &Shared,
+    entry: &Entry,
+    place: Place,
+) -> Result<Option<(MapEntry, bool)>, StoreError> {
+    let (volume, address, version) = (entry.volume, entry.address, entry.version);
+    let lookup = shared.contents.borrow().map.look_up_version(volume, address, version);
+    let live =
+        lookup.await?.filter(|live| matches!(live.value, MapValue::Data { place: at, .. } if at == place));
+    let Some(live) = live else { return Ok(None) };
+    if shared.contents.borrow().volumes.get(&volume).is_none_or(|state| state.snapshots.newest().is_none()) {
+        return Ok(Some((live, false)));
+    }
+    let next = shared.contents.borrow().map.next_version(volume, address, version);
+    Ok(Some((live, next.await?.is_some())))
+}
+
+/// The statement that moves a live block, or that gives it up when nothing can give it back.
+fn move_of(
+    image: &SegmentImage,
+    members: MemberSet,
+    volume: VolumeId,
+    address: BlockAddress,
+    live: MapEntry,
+) -> Item {
+    let mut entry = Entry { volume, address, version: live.version, content: Content::Lost };
+    let mut payload = None;
+    if let MapValue::Data { place, checksum } = live.value {
+        let plain = checksum.bind(&entry.identity());
+        payload = image.verified(members, place.slot(), place.row(), plain);
+        let raw = image.raw(place.slot(), place.row(), 1).filter(|_| mutant::is(Mutant::MoveUnverified));
+        if let Some(raw) = raw {
+            entry.content = Content::Moved { checksum: Crc32::of(&raw).bind(&entry.identity()) };
+            payload = Some(raw);
+        } else if payload.is_some() {
+            entry.content = Content::Moved { checksum };
+        }
+    }
+    Item { entry, payload, new_blocks: 0 }
+}
+
+/// Segments that are cleaned later, as disks did not give all of them.
+#[derive(Default)]
+pub(super) struct PutOff {
+    segments: RefCell<BTreeMap<SegmentIndex, Tries>>,
+}
+
+#[derive(Clone, Copy)]
+struct Tries {
+    generation: u64,
+    /// Those in which the disks gave other things.
+    count: u32,
+    first: Instant,
+    last: Instant,
+}
+
+impl Tries {
+    fn pause(&self) -> Duration {
+        self.last.since(self.first).clamp(LEAST_PAUSE, LONGEST_PAUSE)
+    }
+}
+
+impl PutOff {
+    /// Notes that a use of a segment could not be read, and says for how long it is put off; none when that is for good.
+    fn note(
+        &self,
+        (segment, generation): (SegmentIndex, u64),
+        is_silent: bool,
+        now: Instant,
+    ) -> Option<Duration> {
+        let mut segments = self.segments.borrow_mut();
+        let known = segments.get(&segment).filter(|tries| tries.generation == generation);
+        let tries = known.copied().unwrap_or(Tries { generation, count: 0, first: now, last: now });
+        let count = if is_silent { 0 } else { tries.count + 1 };
+        let tries = Tries { count, last: now, ..tries };
+        segments.insert(segment, tries);
+        (count < MOST_TRIES).then(|| tries.pause())
+    }
+
+    fn forget(&self, segment: SegmentIndex) {
+        self.segments.borrow_mut().remove(&segment);
+    }
+
+    /// Whether this use of a segment is not to be looked at yet.
+    fn has(&self, (segment, generation): (SegmentIndex, u64), now: Instant) -> bool {
+        let segments = self.segments.borrow();
+        let known = segments.get(&segment).filter(|tries| tries.generation == generation);
+        known.is_some_and(|tries| now.since(tries.last) < tries.pause())
+    }
+
+    /// Whether one was put off for the first time lately.
+    fn is_any_new(&self, now: Instant) -> bool {
+        self.segments.borrow().values().any(|tries| now.since(tries.first) < LONGEST_PAUSE)
+    }
+}
+
+/// What disks do not give, though they give other things, is lost when it was tried so often.
+const MOST_TRIES: u32 = 3;
+const LEAST_PAUSE: Duration = Duration::from_secs(5);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+
+/// A list of all segments is worth writing for a full memtable when the log has grown by so many times as much.
+const LOG_FOR_A_LIST: u64 = 16;
+/// What cleaning has to gain, in percent of a segment.
+const LEAST_GAIN: u64 = 2;
+/// The same, while only blocks are to be put in order.
+const GAIN_FOR_ORDER: u64 = 50;
+/// Most segments that are cleaned together.
+const VICTIM_SEGMENTS: usize = 6;
+/// Blocks that are looked up together, or copied, before other tasks have their turn.
+const BLOCKS_A_TURN: usize = 64;
+/// Segments for which the cleaner rests a millisecond: some thirty times as long as it takes to look at them.
+const SEGMENTS_A_MILLISECOND: usize = 2048;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_least_are_the_first_of_all_in_order() {
+        for length in [0, 1, 5, 6, 7, 1000] {
+            let (items, is_fit) = ((0..length).map(|n| (n * 37 % 11, n)), |(_, n): &(u64, u64)| *n != 11);
+            let mut all: Vec<(u64, u64)> = items.clone().filter(is_fit).collect();
+            all.sort_unstable();
+            all.truncate(VICTIM_SEGMENTS);
+            assert_eq!(least(items, VICTIM_SEGMENTS, is_fit), all);
+        }
+    }
+}

@@ -1,0 +1,414 @@
+//! Data blocks of a table: rows of one volume, packed.
+//!
+//! Each field of a row is a column: the block has the column's least value and how many bits the others are above
+//! it, and then the rows, all of one length. So an entry of random overwrites takes some 14 bytes, and a column
+//! that says the same in all rows takes none. A block's checksum covers which table it is of and where it stands in
+//! it, so that no block passes for another.
+//!
+//! | bytes | what |
+//! |---|---|
+//! | 4 | CRC-32 of table, block number and the rest |
+//! | 1 | format: 1 |
+//! | 1 | 0 |
+//! | 2 | rows |
+//! | 4 | volume |
+//! | for each of 11 columns | bits a row (1 byte), bytes of the base (1), base |
+//! | rest | rows, column by column |
+//!
+//! The fifth column is not used any more: it is 0, and what it says is ignored.
+
+use std::ops::Range;
+
+use gemel_array::Place;
+use gemel_base::checksum::Crc32;
+use gemel_base::codec::{CutShort, Reader, Writer};
+use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
+
+use super::super::MapValue;
+use super::super::bits::{self, BitWriter, Column};
+use super::statement::{Row, Statement};
+use super::storage::TableId;
+
+/// The checksum of a block's bytes behind the first four.
+fn checksum(table: TableId, number: u32, rest: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&table.0.to_le_bytes());
+    hasher.update(&number.to_le_bytes());
+    hasher.update(rest);
+    hasher.finalize()
+}
+
+/// Whether these bytes are block `number` of a table, unharmed: data blocks and others alike.
+#[must_use]
+pub fn is_intact(table: TableId, number: u32, bytes: &[u8]) -> bool {
+    let Some((stored, rest)) = bytes.split_first_chunk::<4>() else { return false };
+    bytes.len() == BLOCK_SIZE && checksum(table, number, rest) == u32::from_le_bytes(*stored)
+}
+
+/// Puts the checksum into a block.
+pub(super) fn sign(table: TableId, number: u32, bytes: &mut [u8]) {
+    let checksum = Crc32(checksum(table, number, &bytes[4..]));
+    bytes[..4].copy_from_slice(&checksum.0.to_le_bytes());
+}
+
+type Fields = [u64; COLUMNS];
+
+#[inline(always)]
+fn fields_of(row: &Row) -> Fields {
+    let statement = &row.statement;
+    let (kind, place, checksum) = statement.value.parts();
+    let place = place.bits();
+    let flags = u64::from(statement.is_move) << 2 | u64::from(statement.counts) << 3;
+    [
+        row.start,
+        row.end - row.start - 1,
+        u64::from(statement.version.epoch),
+        statement.version.sequence,
+        0,
+        u64::from(kind) | flags,
+        place >> 32,
+        place >> 24 & 0xff,
+        (place & 0xff_ffff) / SECTORS,
+        (place & 0xff_ffff) % SECTORS,
+        u64::from(checksum.0),
+    ]
+}
+
+#[inline(always)]
+fn row_of(volume: VolumeId, fields: &Fields) -> Option<Row> {
+    let [start, length, epoch, sequence, _, kind, segment, slot, sectors, sector, checksum] = *fields;
+    let place = Place::from_bits(segment << 32 | slot << 24 | (sectors * SECTORS + sector));
+    let value = MapValue::of_parts(kind as u8 & 3, place, Crc32(checksum as u32))?;
+    let statement = Statement {
+        version: Version { epoch: epoch as u32, sequence },
+        value,
+        is_move: kind & 4 != 0,
+        counts: kind & 8 != 0,
+    };
+    Some(Row { volume, start, end: start.checked_add(length)?.checked_add(1)?, order: 0, statement })
+}
+
+/// Rows on their way to a block.
+pub(super) struct BlockBuilder {
+    rows: Vec<Row>,
+    /// Most rows of a block.
+    limit: usize,
+    /// Least and greatest value of each column; of places and checksums only those that are there.
+    least: Fields,
+    greatest: Fields,
+    /// The greatest values that the columns hold without becoming wider.
+    widest: Fields,
+    /// Rows that fit with these.
+    room: usize,
+}
+
+impl BlockBuilder {
+    pub(super) fn new(limit: usize) -> Self {
+        let (rows, limit) = (Vec::new(), limit.clamp(1, MAX_ROWS));
+        Self {
+            rows,
+            limit,
+            least: [u64::MAX; COLUMNS],
+            greatest: [0; COLUMNS],
+            widest: [0; COLUMNS],
+            room: 0,
+        }
+    }
+
+    pub(super) fn rows(&self) -> &[Row] {
+        &self.rows
+    }
+
+    /// Makes room for a row's fields in the columns, unless the block would be too large with one row more.
+    #[inline(always)]
+    fn widen(&mut self, row: &Row) -> bool {
+        let fields = fields_of(row);
+        match row.statement.place() {
+            Some(_) => self.widen_first::<COLUMNS>(&fields),
+            None => self.widen_first::<FIRST_OF_PLACE>(&fields),
+        }
+    }
+
+    /// The same where only the first columns are there.
+    #[inline(always)]
+    fn widen_first<const THERE: usize>(&mut self, fields: &Fields) -> bool {
+        let holds = |at: usize| (self.least[at] <= fields[at]) & (fields[at] <= self.widest[at]);
+        let is_held = (0..THERE).fold(true, |all, at| all & holds(at));
+        let has_room = if is_held { self.rows.len() < self.room } else { self.lay_out_for(&fields[..THERE]) };
+        if has_room {
+            (0..THERE).for_each(|at| self.greatest[at] = self.greatest[at].max(fields[at]));
+        }
+        has_room
+    }
+
+    /// Gives the columns other bases or widths that hold these values too, if one row more fits then.
+    fn lay_out_for(&mut self, values: &[u64]) -> bool {
+        let (mut least, mut greatest) = (self.least, self.greatest);
+        for (at, value) in values.iter().enumerate() {
+            (least[at], greatest[at]) = (least[at].min(*value), greatest[at].max(*value));
+        }
+        let columns = columns_between(&least, &greatest);
+        let head_bytes = FIXED_BYTES + columns.iter().map(|column| column.head_bytes()).sum::<usize>();
+        let row_bits: usize = columns.iter().map(|column| column.width as usize).sum();
+        let room = (BLOCK_SIZE - head_bytes) * 8 / row_bits.max(1);
+        if self.rows.len() < room {
+            (self.least, self.widest, self.room) = (least, columns.map(Column::greatest), room);
+        }
+        self.rows.len() < room
+    }
+
+    /// Takes a row, if there is room for it.
+    #[inline(always)]
+    pub(super) fn push(&mut self, row: Row) -> bool {
+        if self.rows.first().is_some_and(|first| first.volume != row.volume) {
+            return false;
+        }
+        if self.rows.len() == self.limit || !self.widen(&row) {
+            return false;
+        }
+        self.rows.push(row);
+        true
+    }
+
+    /// Lets a row that is there already end later, if there is room for that.
+    pub(super) fn extend(&mut self, index: usize, end: u64) -> bool {
+        let row = Row { end, ..self.rows[index] };
+        // One row is counted twice here, which costs a row of room.
+        if !self.widen(&row) {
+            return false;
+        }
+        self.rows[index] = row;
+        true
+    }
+
+    /// The block. There are rows.
+    pub(super) fn finish(&mut self, table: TableId, number: u32) -> (Vec<u8>, Vec<Row>) {
+        let rows = std::mem::take(&mut self.rows);
+        let columns = columns_between(&self.least, &self.greatest);
+        *self = Self { rows: Vec::with_capacity(rows.capacity()), ..Self::new(self.limit) };
+        let mut bytes = vec![0; 4];
+        bytes.put_u8(FORMAT);
+        bytes.put_u8(0);
+        bytes.put_u16(rows.len() as u16);
+        bytes.put_u32(rows.first().map_or(0, |row| row.volume.0));
+        columns.iter().for_each(|column| column.put_head(&mut bytes));
+        let mut writer = BitWriter::default();
+        let all: Vec<(Fields, bool)> =
+            rows.iter().map(|row| (fields_of(row), row.statement.place().is_some())).collect();
+        for (column, Column { base, width }) in
+            columns.into_iter().enumerate().filter(|(_, column)| column.width > 0)
+        {
+            for (fields, has_place) in &all {
+                let is_there = *has_place || column < FIRST_OF_PLACE;
+                writer.put(if is_there { fields[column] - base } else { 0 }, width);
+            }
+        }
+        bytes.extend(writer.finish());
+        debug_assert!(bytes.len() <= BLOCK_SIZE);
+        bytes.resize(BLOCK_SIZE, 0);
+        sign(table, number, &mut bytes);
+        (bytes, rows)
+    }
+}
+
+fn columns_between(least: &Fields, greatest: &Fields) -> [Column; COLUMNS] {
+    std::array::from_fn(|at| Column::between(least[at], greatest[at]))
+}
+
+/// Reads a block whose checksum was found right; none when it makes no sense.
+pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Row>> {
+    let packed = Packed::new(bytes)?;
+    let mut rows = Vec::with_capacity(packed.count);
+    packed.unpack(0..packed.count, |row| rows.push(row))?;
+    Some(rows)
+}
+
+/// Whether [`decode`] would read a block: mostly without unpacking it.
+pub(super) fn is_sound(bytes: &[u8]) -> bool {
+    let Some(packed) = Packed::new(bytes) else { return false };
+    let may_overflow =
+        |column: &Column| column.width == 64 || column.base.checked_add(1 << column.width).is_none();
+    if packed.columns.iter().any(may_overflow) {
+        return decode(bytes).is_some();
+    }
+    let is_row = |row| {
+        let [start, length, kind] =
+            [START, LENGTH, KIND].map(|column| packed.field(column, row).unwrap_or(0));
+        kind & 3 != 0 && start.checked_add(length).is_some_and(|last| last < u64::MAX)
+    };
+    (0..packed.count).all(is_row)
+}
+
+/// Gives the rows of a block that are about some of these addresses, in their order, without unpacking the others; none
+/// when the block makes no sense.
+pub(super) fn rows_about(bytes: &[u8], addresses: &Range<u64>, mut found: impl FnMut(Row)) -> Option<()> {
+    let packed = Packed::new(bytes)?;
+    let are_single = packed.columns[LENGTH] == Column::default();
+    let first = packed.rows_before(addresses.start)?;
+    for index in 0..if are_single { 0 } else { first } {
+        if packed.field(START, index)?.saturating_add(packed.field(LENGTH, index)?) >= addresses.start {
+            packed.unpack(index..index + 1, &mut found)?;
+        }
+    }
+    packed.unpack(first..packed.rows_before(addresses.end)?, found)
+}
+
+/// A block as it lies there.
+struct Packed<'a> {
+    volume: VolumeId,
+    count: usize,
+    columns: [Column; COLUMNS],
+    /// The bit at which each begins.
+    begins: [usize; COLUMNS],
+    bits: &'a [u8],
+}
+
+impl<'a> Packed<'a> {
+    fn new(bytes: &'a [u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes.get(4..)?);
+        let (volume, count, columns) = read_head(&mut reader).ok()??;
+        let bits = &bytes[bytes.len() - reader.remaining()..];
+        let (mut begins, mut end) = ([0; COLUMNS], 0);
+        for (begin, column) in begins.iter_mut().zip(&columns) {
+            *begin = end;
+            end += column.width as usize * count;
+        }
+        (end <= bits.len() * 8).then_some(Self { volume, count, columns, begins, bits })
+    }
+
+    #[inline]
+    fn field(&self, column: usize, row: usize) -> Option<u64> {
+        let Column { base, width } = self.columns[column];
+        base.checked_add(bits::get(self.bits, self.begins[column] + row * width as usize, width))
+    }
+
+    /// How many rows begin before an address: they stand in the order of their first blocks.
+    fn rows_before(&self, address: u64) -> Option<usize> {
+        let (mut low, mut high) = (0, self.count);
+        while low < high {
+            let middle = low + (high - low) / 2;
+            if self.field(START, middle)? < address {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        Some(low)
+    }
+
+    /// Gives these rows. Some at a time go column by column, as they lie, and what is the same in all is set once.
+    fn unpack(&self, rows: Range<usize>, mut found: impl FnMut(Row)) -> Option<()> {
+        let mut some = [self.columns.map(|column| column.base); ROWS_AT_A_TIME];
+        for first in rows.clone().step_by(ROWS_AT_A_TIME) {
+            let some = &mut some[..ROWS_AT_A_TIME.min(rows.end - first)];
+            for column in (0..COLUMNS).filter(|column| self.columns[*column].width > 0) {
+                let Column { base, width } = self.columns[column];
+                let mut at = self.begins[column] + first * width as usize;
+                for fields in &mut *some {
+                    fields[column] = base.checked_add(bits::get(self.bits, at, width))?;
+                    at += width as usize;
+                }
+            }
+            for fields in &*some {
+                found(row_of(self.volume, fields)?);
+            }
+        }
+        Some(())
+    }
+}
+
+type Head = (VolumeId, usize, [Column; COLUMNS]);
+
+fn read_head(reader: &mut Reader<'_>) -> Result<Option<Head>, CutShort> {
+    if (reader.u8()?, reader.u8()?) != (FORMAT, 0) {
+        return Ok(None);
+    }
+    let (count, volume) = (usize::from(reader.u16()?), VolumeId(reader.u32()?));
+    let mut columns = [Column::default(); COLUMNS];
+    for column in &mut columns {
+        let Some(found) = Column::read_head(reader)? else { return Ok(None) };
+        *column = found;
+    }
+    Ok(Some((volume, count, columns)))
+}
+
+const FORMAT: u8 = 1;
+const COLUMNS: usize = 11;
+const START: usize = 0;
+/// Less one.
+const LENGTH: usize = 1;
+const KIND: usize = 5;
+/// The columns from here on are those of places and checksums.
+const FIRST_OF_PLACE: usize = 6;
+const FIXED_BYTES: usize = 12;
+const ROWS_AT_A_TIME: usize = 16;
+/// Rows that are all alike take no room.
+pub(super) const MAX_ROWS: usize = 2048;
+const SECTORS: u64 = (BLOCK_SIZE / 512) as u64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_testkit::random::Random;
+
+    fn random_row(random: &Random, start: u64) -> Row {
+        let value = match random.below(8) {
+            0 => MapValue::Hole,
+            1 => MapValue::Lost,
+            _ => MapValue::Data {
+                place: Place::from_bits(random.next() >> random.below(40)),
+                checksum: Crc32(random.next() as u32),
+            },
+        };
+        let end = start + if value == MapValue::Hole { 1 + random.below(1 << 30) } else { 1 };
+        let version = Version { epoch: random.below(3) as u32, sequence: random.next() >> random.below(60) };
+        let (is_move, counts) = (random.coin(), random.coin());
+        let statement = Statement { version, value, is_move, counts };
+        Row { volume: VolumeId(7), start, end, order: 0, statement }
+    }
+
+    #[test]
+    fn rows_come_back_and_blocks_are_full() {
+        for seed in 0..200 {
+            let random = Random::new(seed);
+            let (mut builder, mut expected) = (BlockBuilder::new(MAX_ROWS), Vec::new());
+            let mut address = random.next() >> 20;
+            loop {
+                let row = random_row(&random, address);
+                if !builder.push(row) {
+                    break;
+                }
+                expected.push(row);
+                address += random.below(1 << random.below(30));
+            }
+            let (bytes, rows) = builder.finish(TableId(9), 3);
+            assert_eq!(rows, expected);
+            assert!(bytes[BLOCK_SIZE * 3 / 4..].iter().any(|byte| *byte != 0), "seed {seed}");
+            assert!(is_intact(TableId(9), 3, &bytes), "seed {seed}");
+            assert!(!is_intact(TableId(9), 4, &bytes) && !is_intact(TableId(8), 3, &bytes));
+            for address in expected.iter().flat_map(|row| [row.start, row.start + 1, row.end]) {
+                let addresses = address..address + 1 + random.below(1 << random.below(32));
+                let about = |row: &&Row| row.start < addresses.end && addresses.start < row.end;
+                let about: Vec<Row> = expected.iter().filter(about).copied().collect();
+                let mut found = Vec::new();
+                rows_about(&bytes, &addresses, |row| found.push(row)).unwrap();
+                assert_eq!(found, about, "seed {seed}, {addresses:?}");
+            }
+            assert!(is_sound(&bytes));
+            assert_eq!(decode(&bytes), Some(expected), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn no_bytes_are_too_strange() {
+        let random = Random::new(5);
+        for _ in 0..2000 {
+            let mut bytes: Vec<u8> = (0..BLOCK_SIZE).map(|_| random.next() as u8).collect();
+            bytes[4] = FORMAT;
+            bytes[5] = 0;
+            bytes.iter_mut().skip(12).take(60).for_each(|byte| *byte %= 70);
+            assert_eq!(is_sound(&bytes), decode(&bytes).is_some());
+            let _ = rows_about(&bytes, &(random.next()..u64::MAX), drop);
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! What memtables and tables say of some neighbouring blocks, gathered from the newest source to the oldest.
+//!
+//! It knows for each block below which version nothing is of interest any more, so that tables which have nothing else
+//! are not read, and forgets what is found to be of none: its memory is bounded by the answer, however much is said. Rows that
+//! make an extent are joined as they come, and stay so unless something else is said of their blocks: what was written in
+//! sequence is decided of once, not block by block. Left to [`super::lookup`]: finding and reading the sources.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::super::{MapExtent, MapValue};
+use super::statement::{History, Resolved, Row, Statement, resolve};
+use gemel_array::mutant::{self, Mutant};
+use gemel_base::units::Version;
+
+/// Which entries of a block are asked for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wanted {
+    /// The one that the view at this version shows, and the next one.
+    ShownAt(Version),
+    /// Those of this version and newer ones.
+    From(Version),
+}
+
+/// See the head of this file.
+pub(super) struct Gathering {
+    blocks: Range<u64>,
+    wanted: Wanted,
+    /// For each block: what is older than this is not wanted.
+    floors: Vec<Version>,
+    /// For each block, in the view at a snapshot: the oldest version that is too new, which is all that is wanted of those.
+    ceilings: Vec<Version>,
+    said: Vec<(Rank, Statement)>,
+    /// At this length what is not wanted any more is taken out of `said`.
+    thinned_at: usize,
+    source: u32,
+    /// How many rows and extents have come.
+    arrived: u32,
+    /// The last rows, while the next one may continue them.
+    joining: Option<Joined>,
+    /// By their first blocks; no two are about one block.
+    joined: BTreeMap<u64, Joined>,
+}
+
+/// Of a statement: its block's offset, its source, its order there, and when it came.
+type Rank = (u32, Reverse<u32>, u32, u32);
+
+/// Rows of one source that came one behind the other, and make an extent.
+struct Joined {
+    start: u64,
+    extent: MapExtent,
+    /// Of each row.
+    orders: Vec<u32>,
+    source: u32,
+    arrived: u32,
+}
+
+impl Joined {
+    fn end(&self) -> u64 {
+        self.start + self.extent.blocks()
+    }
+
+    /// Takes a row if it is the next one.
+    #[inline(always)]
+    fn takes(&mut self, row: &Row) -> bool {
+        let (Statement { version, value, is_move, .. }, extent) = (row.statement, &mut self.extent);
+        let MapValue::Data { place, checksum } = value else { return false };
+        let is_next = row.start == self.start + extent.blocks()
+            && place == extent.place.down(extent.blocks() as u32)
+            && (version, is_move) == (extent.version, false);
+        if is_next {
+            extent.checksums.push(checksum);
+            self.orders.push(row.order);
+        }
+        is_next
+    }
+}
+
+impl Gathering {
+    pub(super) fn new(blocks: Range<u64>, wanted: Wanted) -> Self {
+        let floor = match wanted {
+            Wanted::ShownAt(_) => Version::default(),
+            Wanted::From(version) => version,
+        };
+        let count = (blocks.end - blocks.start) as usize;
+        let is_past = matches!(wanted, Wanted::ShownAt(at) if at != Version::GREATEST);
+        Self {
+            blocks,
+            wanted,
+            floors: vec![floor; count],
+            ceilings: vec![Version::GREATEST; if is_past { count } else { 0 }],
+            said: Vec::with_capacity(count),
+            thinned_at: 4 * count + 64,
+            source: 0,
+            arrived: 0,
+            joining: None,
+            joined: BTreeMap::new(),
+        }
+    }
+
+    /// What is taken from now on came earlier in the log than all before.
+    pub(super) fn next_source(&mut self) {
+        self.end_joining();
+        self.source += 1;
+    }
+
+    /// The blocks, from the first to the last, of which a source that has nothing newer than this may have something wanted.
+    pub(super) fn open_to(&self, greatest: Version) -> Range<u64> {
+        let first = self.floors.iter().position(|floor| *floor <= greatest);
+        let last = first.and_then(|_| self.floors.iter().rposition(|floor| *floor <= greatest));
+        let address = |offset: usize| self.blocks.start + offset as u64;
+        first.zip(last).map_or(0..0, |(first, last)| address(first)..address(last + 1))
+    }
+
+    /// Takes what a row says of these of the blocks. Rows of one source and of equal order come in log order.
+    #[inline(always)]
+    pub(super) fn take(&mut self, row: &Row, blocks: &Range<u64>) {
+        if !self.joining.as_mut().is_some_and(|joining| joining.takes(row)) {
+            self.take_anew(row, blocks);
+        }
+    }
+
+    /// The same for one that continues nothing. It begins an extent, unless what came before was scattered.
+    fn take_anew(&mut self, row: &Row, blocks: &Range<u64>) {
+        let (Statement { version, value, is_move, .. }, source) = (row.statement, self.source);
+        let follows_extent =
+            self.joining.as_ref().is_some_and(|joining| joining.extent.blocks() >= LEAST_JOINED);
+        self.end_joining();
+        self.arrived += 1;
+        let is_shown = !is_move && matches!(self.wanted, Wanted::ShownAt(at) if version <= at);
+        if let MapValue::Data { place, checksum } = value
+            && is_shown
+            && row.start >= blocks.start
+            && row.start + LEAST_JOINED <= blocks.end
+            && (follows_extent || self.said.last().is_none_or(|(_, last)| last.version == version))
+        {
+            let room = (blocks.end - row.start).min(ROOM_TO_JOIN) as usize;
+            let (mut checksums, mut orders) = (Vec::with_capacity(room), Vec::with_capacity(room));
+            checksums.push(checksum);
+            orders.push(row.order);
+            let extent = MapExtent { version, place, checksums };
+            self.joining = Some(Joined { start: row.start, extent, orders, source, arrived: self.arrived });
+            return;
+        }
+        let blocks = row.start.max(blocks.start)..row.end.min(blocks.end);
+        self.say(blocks, row.statement, (source, row.order, self.arrived));
+    }
+
+    /// Keeps the rows that were being joined as one, if they are enough for that and the first about their blocks.
+    fn end_joining(&mut self) {
+        let Some(rows) = self.joining.take() else { return };
+        let before = self.joined.range(..rows.end()).next_back();
+        if rows.extent.blocks() < LEAST_JOINED || before.is_some_and(|(_, other)| other.end() > rows.start) {
+            return self.part(&rows);
+        }
+        let floors = &mut self.floors[(rows.start - self.blocks.start) as usize..][..rows.orders.len()];
+        floors.iter_mut().for_each(|floor| *floor = rows.extent.version.max(*floor));
+        self.joined.insert(rows.start, rows);
+    }
+
+    /// Takes joined rows one by one after all.
+    fn part(&mut self, rows: &Joined) {
+        for ((address, entry), order) in (rows.start..).zip(rows.extent.entries()).zip(&rows.orders) {
+            self.say(address..address + 1, Statement::of(entry), (rows.source, *order, rows.arrived));
+        }
+    }
+
+    /// Keeps a statement for those of some blocks of which it is wanted.
+    #[inline]
+    fn say(&mut self, blocks: Range<u64>, statement: Statement, (source, order, arrived): (u32, u32, u32)) {
+        let Statement { version, is_move, .. } = statement;
+        let hides_older = !is_move && matches!(self.wanted, Wanted::ShownAt(at) if version <= at);
+        let is_too_new = matches!(self.wanted, Wanted::ShownAt(at) if version > at);
+        for address in blocks {
+            let offset = (address - self.blocks.start) as usize;
+            if is_too_new && !is_move && version < self.ceilings[offset] {
+                self.ceilings[offset] = version;
+            } else if is_too_new || version < self.floors[offset] {
+                continue;
+            } else if hides_older {
+                self.floors[offset] = version;
+            }
+            self.said.push(((offset as u32, Reverse(source), order, arrived), statement));
+        }
+        if self.said.len() >= self.thinned_at {
+            self.thin();
+        }
+    }
+
+    fn thin(&mut self) {
+        self.said.retain(|((offset, ..), statement)| {
+            let ceiling = self.ceilings.get(*offset as usize).unwrap_or(&Version::GREATEST);
+            (self.floors[*offset as usize]..=*ceiling).contains(&statement.version)
+        });
+        self.thinned_at = self.thinned_at.max(2 * self.said.len());
+    }
+
+    /// The extents of whose blocks nothing else is said, each with its first block; the others are parted.
+    fn take_extents(&mut self) -> Vec<(u64, MapExtent)> {
+        self.end_joining();
+        let mut joined = std::mem::take(&mut self.joined);
+        if joined.is_empty() {
+            return Vec::new();
+        }
+        let said = self.said.iter().map(|((offset, ..), _)| self.blocks.start + u64::from(*offset));
+        let take_met = |address| {
+            let (start, rows) = joined.range(..=address).next_back()?;
+            let met = (address < rows.end() && !mutant::is(Mutant::JoinedRowsNotParted)).then_some(*start)?;
+            joined.remove(&met)
+        };
+        let met: Vec<Joined> = said.filter_map(take_met).collect();
+        met.iter().for_each(|rows| self.part(rows));
+        joined.into_values().map(|rows| (rows.start, rows.extent)).collect()
+    }
+
+    /// Gives the wanted entries of each block that has any, by version, but for those of the extents that it returns: all that
+    /// is wanted of their blocks. There are none but in a view.
+    pub(super) fn resolve(
+        mut self,
+        history: &History,
+        mut found: impl FnMut(u64, &[Statement]),
+    ) -> Vec<(u64, MapExtent)> {
+        let extents = self.take_extents();
+        self.said.sort_by_key(|(key, _)| *key);
+        let (mut statements, mut resolved) = (Vec::new(), Resolved::default());
+        for of_block in self.said.chunk_by(|(one, _), (other, _)| one.0 == other.0) {
+            let ((offset, ..), ref first) = of_block[0];
+            let address = self.blocks.start + u64::from(offset);
+            if of_block.len() == 1 && !first.is_move {
+                found(address, std::slice::from_ref(first));
+                continue;
+            }
+            let all = of_block.iter().map(|(_, statement)| *statement);
+            statements.clear();
+            statements.extend(all.filter(|statement| statement.version >= self.floors[offset as usize]));
+            resolve(&mut statements, history, true, &mut resolved);
+            found(address, &resolved.kept);
+        }
+        extents
+    }
+}
+
+/// Fewer rows are not worth joining.
+const LEAST_JOINED: u64 = 4;
+/// Rows for which there is room at first: a column of a batch.
+const ROOM_TO_JOIN: u64 = 128;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_base::units::VolumeId;
+
+    #[test]
+    fn what_is_said_again_and_again_takes_no_memory() {
+        let (blocks, version) = (0..256, |sequence| Version { epoch: 1, sequence });
+        let history = History { snapshots: (1..=2000).map(version).collect(), newest: version(2000) };
+        for (at, shown) in [(Version::GREATEST, 2000), (version(1), 1), (version(1000), 1000)] {
+            for is_newest_first in [false, true] {
+                let mut gathering = Gathering::new(blocks.clone(), Wanted::ShownAt(at));
+                for order in 1..=2000 {
+                    let version = version(u64::from(if is_newest_first { 2001 - order } else { order }));
+                    let statement =
+                        Statement { version, value: MapValue::Hole, is_move: false, counts: false };
+                    gathering
+                        .take(&Row { volume: VolumeId(1), start: 0, end: 300, order, statement }, &blocks);
+                    assert!(gathering.said.len() < 8 * 256, "{} statements", gathering.said.len());
+                }
+                let mut found = Vec::new();
+                gathering.resolve(&history, |_, kept| {
+                    found.extend(super::super::statement::shown_at(kept, at).map(|entry| entry.version));
+                });
+                assert_eq!(found, [version(shown); 256]);
+            }
+        }
+    }
+}

@@ -1,0 +1,617 @@
+//! Lookups: each is tried with what is in memory, reads what it misses, and is tried again.
+//!
+//! A try does not wait, so the one that finds everything says what holds at the moment it completes, whatever
+//! was applied, flushed or merged while others read. Only the runs that have a block are read, and none that is
+//! older than what is asked for ([`super::gathering`]).
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+
+use futures::future::join_all;
+
+use super::super::{Lineage, MapEntry, MapExtent, View};
+use super::cache::{Cache, Pins, Unreadable};
+use super::gathering::{Gathering, Wanted};
+use super::statement::{Key, Resolved, Row, Statement, resolve, shown_at};
+use super::storage::{TableId, TableStorage};
+use super::sweep::{Blocks, Group, Missing, Source, Sweep};
+use super::table::Table;
+use super::tree::State;
+use super::{DataEntries, block};
+use gemel_array::SegmentIndex;
+use gemel_base::runtime::yield_now;
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_store_api::{ChangedRun, Changes, StoreError};
+
+/// The parts of a tree that a lookup needs; it borrows nothing.
+pub(super) struct Tree<S> {
+    pub(super) storage: S,
+    pub(super) state: RefCell<State>,
+    pub(super) cache: Rc<RefCell<Cache>>,
+}
+
+/// Versions of blocks that may be in a segment, and where to go on.
+type Candidates = (Vec<(VolumeId, u64, Version)>, Option<Key>);
+
+/// What is shown of a block, with the volume whose entry it is.
+pub(crate) enum Shown {
+    Nothing,
+    Entry(VolumeId, MapEntry),
+    /// Of this one and of those behind it.
+    Extent(VolumeId, Box<MapExtent>),
+    InExtent,
+}
+
+impl Shown {
+    fn is_nothing(&self) -> bool {
+        matches!(self, Self::Nothing)
+    }
+
+    /// This is shown, unless a nearer view has shown something else.
+    fn or_entry(&mut self, volume: VolumeId, entry: MapEntry) {
+        if self.is_nothing() {
+            *self = Self::Entry(volume, entry);
+        }
+    }
+}
+
+/// What keeps a try from being the last one.
+enum Stop {
+    Missing(Vec<Missing>),
+    Failed(StoreError),
+}
+
+/// One lookup: what it has read, and what it could not read.
+struct Attempt<'t, S> {
+    tree: &'t Tree<S>,
+    pins: Pins,
+    bad: BTreeMap<(TableId, Option<u32>), Option<StoreError>>,
+}
+
+impl<S: TableStorage> Tree<S> {
+    /// Tries until all is there.
+    async fn attempt<T>(
+        &self,
+        mut attempt: impl FnMut(&State, &Attempt<'_, S>) -> Result<T, Stop>,
+    ) -> Result<T, StoreError> {
+        let pins = Pins::new(self.cache.clone(), true);
+        let mut this = Attempt { tree: self, pins, bad: BTreeMap::new() };
+        loop {
+            let tried = attempt(&self.state.borrow(), &this);
+            match tried {
+                Ok(found) => return Ok(found),
+                Err(Stop::Failed(error)) => return Err(error),
+                Err(Stop::Missing(missing)) => this.fetch(missing).await,
+            }
+        }
+    }
+
+    /// What is shown of each of some blocks, up to the first one that can't be looked up; and why that is.
+    pub(super) async fn show(
+        &self,
+        lineage: &Lineage,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<(Vec<Shown>, Option<StoreError>), StoreError> {
+        let blocks = address.0..address.0 + count;
+        self.attempt(|state, attempt| match attempt.shown(state, lineage, blocks.clone()) {
+            Err(Stop::Failed(_)) => attempt.shown_until_error(state, lineage, blocks.clone()),
+            shown => Ok((shown?, None)),
+        })
+        .await
+    }
+
+    /// As [`Map::look_up`](super::super::Map::look_up) says.
+    pub(super) async fn look_up(
+        &self,
+        lineage: &Lineage,
+        address: BlockAddress,
+        count: u64,
+        mut found: impl FnMut(BlockAddress, Option<(VolumeId, MapEntry)>),
+    ) -> Result<(), StoreError> {
+        let (all, error) = self.show(lineage, address, count).await?;
+        for (block, shown) in (address.0..).map(BlockAddress).zip(all) {
+            match shown {
+                Shown::Nothing => found(block, None),
+                Shown::Entry(volume, entry) => found(block, Some((volume, entry))),
+                Shown::Extent(volume, extent) => {
+                    for (offset, entry) in (0..).zip(extent.entries()) {
+                        found(block.offset(offset), Some((volume, entry)));
+                    }
+                }
+                Shown::InExtent => {}
+            }
+        }
+        error.map_or(Ok(()), Err)
+    }
+
+    /// As [`Map::look_up_version`](super::super::Map::look_up_version) says.
+    pub(super) async fn look_up_version(
+        &self,
+        (volume, address): Key,
+        version: Version,
+    ) -> Result<Option<MapEntry>, StoreError> {
+        self.attempt(|state, attempt| {
+            let kept = attempt.entries(state, (volume, address), version)?;
+            Ok(kept.iter().find(|kept| kept.version == version).map(Statement::entry))
+        })
+        .await
+    }
+
+    /// The entry that follows the one of a version.
+    pub(super) async fn next_version(
+        &self,
+        key: Key,
+        version: Version,
+    ) -> Result<Option<Version>, StoreError> {
+        self.attempt(|state, attempt| {
+            let kept = attempt.entries(state, key, version)?;
+            Ok(kept.iter().map(|kept| kept.version).find(|next| *next > version))
+        })
+        .await
+    }
+
+    /// As [`Map::run_from`](super::super::Map::run_from) says.
+    pub(super) async fn run_from(
+        &self,
+        lineage: &Lineage,
+        address: BlockAddress,
+    ) -> Result<(u64, bool), StoreError> {
+        self.attempt(|state, attempt| {
+            let mut length = u64::MAX - address.0;
+            for view in lineage.views() {
+                let (alike, is_mapped) = attempt.alike(state, view, address.0)?;
+                length = length.min(alike);
+                if let Some(is_mapped) = is_mapped {
+                    return Ok((length, is_mapped));
+                }
+            }
+            Ok((length, false))
+        })
+        .await
+    }
+
+    /// As [`Map::changed_since`](super::super::Map::changed_since) says. Tables that have nothing but what is
+    /// covered are read only where others have more.
+    pub(super) async fn changed_since(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        at: Version,
+        from: BlockAddress,
+        limit: usize,
+    ) -> Result<Changes, StoreError> {
+        self.attempt(|state, attempt| attempt.changed_since(state, (volume, from.0), (since, at), limit))
+            .await
+    }
+
+    /// As [`Map::history_since`](super::super::Map::history_since) says.
+    pub(super) async fn history_since(
+        &self,
+        (volume, from): Key,
+        since: Version,
+        count: u64,
+    ) -> Result<(Vec<ChangedRun>, BlockAddress), StoreError> {
+        self.attempt(|state, attempt| {
+            let (mut history, mut looked_at) = (Vec::new(), 0);
+            let (mut block, end) = (from, from.saturating_add(count));
+            while block < end && looked_at < ROWS_A_CALL {
+                let some = block..end.min(block.saturating_add(HISTORIES_AT_A_TIME));
+                block = some.end;
+                attempt.gather(state, volume, some, Wanted::From(Version::default()), |address, kept| {
+                    looked_at += kept.len();
+                    let entries = kept.iter().map(|kept| (kept.version, kept.is_mapped()));
+                    history.extend(ChangedRun::history_since(since, BlockAddress(address), entries));
+                })?;
+            }
+            Ok((history, BlockAddress(block)))
+        })
+        .await
+    }
+
+    /// As [`Map::entries_in`](super::super::Map::entries_in) says: reads the whole map.
+    pub(super) async fn entries_in(
+        &self,
+        segment: SegmentIndex,
+    ) -> Result<Vec<(VolumeId, BlockAddress, MapEntry)>, StoreError> {
+        let mut from = Some((VolumeId(0), 0));
+        let mut candidates = Vec::new();
+        while let Some(key) = from {
+            let part = |state: &State, attempt: &Attempt<'_, S>| attempt.candidates_in(state, key, segment);
+            let (found, next) = self.attempt(part).await?;
+            candidates.extend(found);
+            from = next;
+            yield_now().await;
+        }
+        let mut inside = Vec::new();
+        for (volume, address, version) in candidates {
+            let entry = self.look_up_version((volume, address), version).await?;
+            let is_inside =
+                |entry: &MapEntry| entry.value.place().is_some_and(|place| place.segment() == segment);
+            inside.extend(entry.filter(is_inside).map(|entry| (volume, BlockAddress(address), entry)));
+        }
+        Ok(inside)
+    }
+
+    /// Every entry with data from a block on, in a bounded part of the map, and where to go on: for audits.
+    pub(super) async fn data_entries(&self, from: Key) -> Result<DataEntries, StoreError> {
+        self.attempt(|state, attempt| attempt.data_entries(state, from)).await
+    }
+
+    /// Finds out of blocks which of them have space.
+    pub(super) async fn learn_space(&self, (volume, address): Key, count: u64) -> Result<(), StoreError> {
+        let lineage = Lineage::newest(volume);
+        let limit = self.state.borrow().options.mixed_regions;
+        let mark = |block: BlockAddress, shown: Option<(VolumeId, MapEntry)>| {
+            let entry = shown.map(|(_, entry)| entry).filter(|entry| entry.value.is_mapped());
+            if let (Some(entry), Some(volume)) = (entry, self.state.borrow_mut().volumes.get_mut(&volume)) {
+                volume.space.mark(block.0, entry.version, limit);
+            }
+        };
+        self.look_up(&lineage, BlockAddress(address), count, mark).await
+    }
+}
+
+impl<S: TableStorage> Attempt<'_, S> {
+    async fn fetch(&mut self, missing: Vec<Missing>) {
+        let mut wanted: Vec<Missing> = Vec::new();
+        for missing in missing {
+            if !wanted.iter().any(|other| key_of(other) == key_of(&missing)) {
+                wanted.push(missing);
+            }
+        }
+        let reads = wanted.iter().map(|missing| self.pins.fetch(&self.tree.storage, missing));
+        let results: Vec<Result<(), Unreadable>> = join_all(reads).await;
+        for (missing, result) in wanted.iter().zip(results) {
+            if let Err(unreadable) = result {
+                self.bad.insert((key_of(missing).0, unreadable.block), unreadable.error);
+            }
+        }
+    }
+
+    /// Whether what is missing was tried in vain: then these blocks can't be looked up.
+    fn stop(&self, missing: Missing, (volume, address): Key) -> Stop {
+        match self.bad.get(&key_of(&missing)) {
+            None => Stop::Missing(vec![missing]),
+            Some(Some(StoreError::Offline)) => Stop::Failed(StoreError::Offline),
+            Some(_) => Stop::Failed(StoreError::Medium { volume, address: BlockAddress(address) }),
+        }
+    }
+
+    /// For each block, what the first view shows that knows it.
+    fn shown(&self, state: &State, lineage: &Lineage, blocks: Range<u64>) -> Result<Vec<Shown>, Stop> {
+        let mut all: Vec<Shown> = blocks.clone().map(|_| Shown::Nothing).collect();
+        for View { volume, at } in lineage.views() {
+            let unknown = all.iter().position(Shown::is_nothing).zip(all.iter().rposition(Shown::is_nothing));
+            let Some((first, last)) = unknown else { break };
+            let unknown = blocks.start + first as u64..blocks.start + last as u64 + 1;
+            let extents = self.gather(state, volume, unknown, Wanted::ShownAt(at), |address, kept| {
+                if let Some(shown) = shown_at(kept, at) {
+                    all[(address - blocks.start) as usize].or_entry(volume, shown.entry());
+                }
+            })?;
+            for (address, extent) in extents {
+                let here = &mut all[(address - blocks.start) as usize..][..extent.checksums.len()];
+                if here.iter().all(Shown::is_nothing) {
+                    here.fill_with(|| Shown::InExtent);
+                    here[0] = Shown::Extent(volume, Box::new(extent));
+                } else {
+                    here.iter_mut()
+                        .zip(extent.entries())
+                        .for_each(|(shown, entry)| shown.or_entry(volume, entry));
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// The same where a part of the map can't be read: block by block, up to the first one that needs that part.
+    fn shown_until_error(
+        &self,
+        state: &State,
+        lineage: &Lineage,
+        blocks: Range<u64>,
+    ) -> Result<(Vec<Shown>, Option<StoreError>), Stop> {
+        let mut all = Vec::new();
+        for block in blocks {
+            match self.shown(state, lineage, block..block + 1) {
+                Err(Stop::Failed(error)) => return Ok((all, Some(error))),
+                shown => all.extend(shown?),
+            }
+        }
+        Ok((all, None))
+    }
+
+    /// The entries of a block from a version on.
+    fn entries(&self, state: &State, (volume, address): Key, from: Version) -> Result<Vec<Statement>, Stop> {
+        let mut entries = Vec::new();
+        self.gather(state, volume, address..address + 1, Wanted::From(from), |_, kept| entries.extend(kept))?;
+        Ok(entries)
+    }
+
+    /// Gives the wanted entries of each of some blocks that has any, as [`Gathering::resolve`] does.
+    fn gather(
+        &self,
+        state: &State,
+        volume: VolumeId,
+        blocks: Range<u64>,
+        wanted: Wanted,
+        found: impl FnMut(u64, &[Statement]),
+    ) -> Result<Vec<(u64, MapExtent)>, Stop> {
+        let Some(volume_state) = state.volumes.get(&volume) else { return Ok(Vec::new()) };
+        let (mut gathering, mut missing) = (Gathering::new(blocks.clone(), wanted), Vec::new());
+        for memtable in state.memtables() {
+            memtable.rows_about(volume, &blocks, |row| gathering.take(&row, &blocks));
+            gathering.next_source();
+        }
+        for run in state.runs.iter().rev() {
+            let (tables, here) = run.tables_of(volume, &blocks);
+            for table in tables {
+                let Some(summary) = table.meta.summary(volume) else { continue };
+                let open = gathering.open_to(summary.greatest);
+                let open = open.start.max(here.start)..open.end;
+                if !open.is_empty() {
+                    missing.extend(self.rows_in(table, volume, &open, |row| gathering.take(&row, &open)));
+                }
+            }
+            gathering.next_source();
+            if wanted == Wanted::ShownAt(Version::GREATEST)
+                && blocks.end == blocks.start + 1
+                && !missing.is_empty()
+            {
+                break; // as a rule what is newest decides, and nothing else has to be read
+            }
+        }
+        if let Some(bad) = missing.iter().find(|missing| self.bad.contains_key(&key_of(missing))) {
+            return Err(self.stop(bad.clone(), (volume, blocks.start)));
+        }
+        if !missing.is_empty() {
+            return Err(Stop::Missing(missing));
+        }
+        Ok(gathering.resolve(&volume_state.history, found))
+    }
+
+    /// Gives the rows of a table that are about some blocks. Returns what has to be read for them to be all.
+    fn rows_in(
+        &self,
+        table: &Rc<Table>,
+        volume: VolumeId,
+        blocks: &Range<u64>,
+        mut found: impl FnMut(Row),
+    ) -> Vec<Missing> {
+        let Some(index) = self.pins.index(table) else { return vec![Missing::Index(table.clone())] };
+        let mut numbers = index.blocks_of((volume, blocks.start));
+        if blocks.end > blocks.start + 1 {
+            numbers.end = index.blocks_of((volume, blocks.end - 1)).end;
+        }
+        let mut missing = Vec::new();
+        for number in numbers.filter(|number| index.may_have(*number, volume, blocks)) {
+            let bytes = self.pins.block((table.meta.id, number));
+            let of_volume = |row: Row| {
+                if row.volume == volume {
+                    found(row);
+                }
+            };
+            if bytes.and_then(|bytes| block::rows_about(&bytes, blocks, of_volume)).is_none() {
+                missing.push(Missing::Blocks(table.clone(), number..number + 1));
+            }
+        }
+        missing
+    }
+
+    /// A sweep over all that is said from a key on, of each memtable about so many rows, and the key before which
+    /// that is all.
+    fn sweep(
+        &self,
+        state: &State,
+        from: Key,
+        memtable_rows: usize,
+        is_wanted: impl Fn(&Table) -> bool,
+    ) -> (Sweep, Key) {
+        let mut until = (VolumeId(from.0.0.saturating_add(1)), 0);
+        let mut sources = Vec::new();
+        for run in &state.runs {
+            let start = run.from.max(from);
+            let passed = run.tables.partition_point(|table| table.meta.last < start);
+            let here: Vec<Rc<Table>> = run.tables[passed..]
+                .iter()
+                .take_while(|table| table.meta.first < until)
+                .filter(|table| is_wanted(table))
+                .take(TABLES_A_RUN + 1)
+                .cloned()
+                .collect();
+            if let Some(behind) = here.get(TABLES_A_RUN) {
+                until = until.min(behind.meta.first);
+            }
+            sources.push(Source::of_run(Rc::new(here), start));
+        }
+        for memtable in state.memtables().rev() {
+            let (rows, end) = memtable.rows_from(from, memtable_rows);
+            until = until.min(end);
+            sources.push(Source::of_rows(rows));
+        }
+        (Sweep::new(sources), until)
+    }
+
+    /// How many blocks from one on are alike in a view of one volume, and whether they are allocated; none where it
+    /// does not know them.
+    fn alike(&self, state: &State, view: View, address: u64) -> Result<(u64, Option<bool>), Stop> {
+        let from = (view.volume, address);
+        let Some(volume_state) = state.volumes.get(&view.volume) else {
+            return Ok((u64::MAX - address, None));
+        };
+        let (mut sweep, until) = self.sweep(state, from, ROWS_A_LOOK, |_| true);
+        let until = behind(until, view.volume);
+        let (mut group, mut found) = (Group::default(), Resolved::default());
+        let (mut end, mut first) = (address, None);
+        let mut goes_on = |shown: Option<bool>| *first.get_or_insert(shown) == shown;
+        for _ in 0..ROWS_A_LOOK {
+            let has_more = match sweep.step(&self.pins, &mut group) {
+                Ok(has_more) => has_more && group.volume == view.volume && group.start < until,
+                Err(missing) if end == address => return Err(self.stop(missing, from)),
+                // Nobody may want to know more than this.
+                Err(_) => break,
+            };
+            let start = if has_more { group.start } else { until };
+            if start > end {
+                if !goes_on(None) {
+                    break;
+                }
+                end = start;
+            }
+            if !has_more {
+                break;
+            }
+            resolve(&mut group.statements, &volume_state.history, true, &mut found);
+            if !goes_on(shown_at(&found.kept, view.at).map(Statement::is_mapped)) {
+                break;
+            }
+            end = group.end.min(until);
+        }
+        Ok((end - address, first.flatten()))
+    }
+
+    fn changed_since(
+        &self,
+        state: &State,
+        from: Key,
+        (since, at): (Version, Version),
+        limit: usize,
+    ) -> Result<Changes, Stop> {
+        let (volume, mut address) = from;
+        let mut changes = Changes::default();
+        let Some(volume_state) = state.volumes.get(&volume) else { return Ok(changes) };
+        let is_new =
+            |table: &Table| table.meta.summary(volume).is_some_and(|summary| !summary.is_covered_by(since));
+        let (mut group, mut found) = (Group::default(), Resolved::default());
+        let (mut candidates, until) = self.sweep(state, from, ROWS_A_MEMTABLE, is_new);
+        let (mut passed, mut looked_at, mut statements) = (0, 0, 0);
+        loop {
+            let stop = |missing| self.stop(missing, (volume, address));
+            let has_more = candidates.step(&self.pins, &mut group).map_err(stop)?;
+            if !has_more || group.volume != volume || (volume, group.start) >= until {
+                if until.0 == volume {
+                    changes.next = Some(BlockAddress(until.1.max(address)));
+                }
+                return Ok(changes);
+            }
+            if group.end <= address || group.statements.iter().all(|one| one.version.is_covered_by(since)) {
+                passed += 1;
+                if passed >= ROWS_PASSED {
+                    changes.next = Some(BlockAddress(group.end.min(behind(until, volume)).max(address)));
+                    return Ok(changes);
+                }
+                continue;
+            }
+            address = group.start.max(address);
+            // Beginning a sweep costs as much as going on for a while, and where one block has changed its neighbours often have.
+            let end = group.end.max(address.saturating_add(BLOCKS_A_SWEEP));
+            let rows =
+                usize::try_from(end - address).map_or(ROWS_A_MEMTABLE, |blocks| blocks.min(ROWS_A_MEMTABLE));
+            let (mut all, all_until) = self.sweep(state, (volume, address), rows, |_| true);
+            while address < end {
+                let stop = |missing| self.stop(missing, (volume, address));
+                if (volume, address) >= all_until || looked_at >= ROWS_A_CALL || statements > 4 * ROWS_A_CALL
+                {
+                    changes.next = Some(BlockAddress(address));
+                    return Ok(changes);
+                }
+                if !all.step(&self.pins, &mut group).map_err(stop)? || group.volume != volume {
+                    break;
+                }
+                looked_at += 1;
+                statements += group.statements.len();
+                let (first, last) =
+                    (group.start.max(address), group.end.min(end).min(behind(all_until, volume)));
+                resolve(&mut group.statements, &volume_state.history, true, &mut found);
+                let shown = shown_at(&found.kept, at).filter(|entry| !entry.version.is_covered_by(since));
+                if let Some(entry) = shown.filter(|_| first < last)
+                    && !push_run(&mut changes, (first, last), entry, limit)
+                {
+                    return Ok(changes);
+                }
+                address = last.max(address);
+            }
+        }
+    }
+
+    fn data_entries(&self, state: &State, from: Key) -> Result<DataEntries, Stop> {
+        let (mut sweep, until) = self.sweep(state, from, ROWS_A_MEMTABLE, |_| true);
+        let (mut group, mut found, mut entries) = (Group::default(), Resolved::default(), Vec::new());
+        loop {
+            let stop = |missing| self.stop(missing, from);
+            let position = sweep.position(&self.pins).map_err(stop)?;
+            if position >= until || entries.len() >= ROWS_A_CALL {
+                let next = position.min(until);
+                let is_end = next.0.0 == u32::MAX || state.volumes.range(next.0..).next().is_none();
+                return Ok((entries, (!is_end).then_some(next)));
+            }
+            sweep.step(&self.pins, &mut group).map_err(stop)?;
+            let Some(volume_state) = state.volumes.get(&group.volume) else { continue };
+            resolve(&mut group.statements, &volume_state.history, true, &mut found);
+            let data = found.kept.iter().filter(|kept| kept.is_mapped() && !kept.is_move);
+            entries.extend(data.map(|kept| (group.volume, BlockAddress(group.start), kept.entry())));
+        }
+    }
+
+    fn candidates_in(&self, state: &State, from: Key, segment: SegmentIndex) -> Result<Candidates, Stop> {
+        let (mut sweep, until) = self.sweep(state, from, ROWS_A_MEMTABLE, |_| true);
+        let (mut group, mut found) = (Group::default(), Vec::new());
+        let mut rows = 0;
+        loop {
+            let stop = |missing| self.stop(missing, from);
+            let position = sweep.position(&self.pins).map_err(stop)?;
+            if position >= until || rows >= ROWS_A_CALL {
+                let next = position.min(until);
+                let is_end = next.0.0 == u32::MAX || state.volumes.range(next.0..).next().is_none();
+                return Ok((found, (!is_end).then_some(next)));
+            }
+            sweep.step(&self.pins, &mut group).map_err(stop)?;
+            rows += 1;
+            for statement in &group.statements {
+                if statement.place().is_some_and(|place| place.segment() == segment) {
+                    found.push((group.volume, group.start, statement.version));
+                }
+            }
+            found.dedup();
+        }
+    }
+}
+
+fn behind(until: Key, volume: VolumeId) -> u64 {
+    if until.0 == volume { until.1 } else { u64::MAX }
+}
+
+/// Adds blocks of one version, joined with those before where they go on. Whether there was room.
+fn push_run(changes: &mut Changes, (first, last): (u64, u64), entry: &Statement, limit: usize) -> bool {
+    let is_mapped = entry.is_mapped();
+    if !changes.push(BlockAddress(first), entry.version, is_mapped, limit) {
+        return false;
+    }
+    if let Some(run) = changes.runs.last_mut() {
+        run.count += last - first - 1;
+    }
+    true
+}
+
+fn key_of(missing: &Missing) -> (TableId, Option<u32>) {
+    match missing {
+        Missing::Index(table) => (table.meta.id, None),
+        Missing::Blocks(table, blocks) => (table.meta.id, Some(blocks.start)),
+    }
+}
+
+/// Tables of a run that one call goes through.
+const TABLES_A_RUN: usize = 64;
+const ROWS_A_MEMTABLE: usize = 1024;
+/// That one look at the allocation goes through, and takes of each memtable: runs may be single blocks.
+const ROWS_A_LOOK: usize = 64;
+/// Blocks that are looked at together behind one that may have changed.
+const BLOCKS_A_SWEEP: u64 = 64;
+/// Blocks of which all entries are gathered together: each may have thousands.
+const HISTORIES_AT_A_TIME: u64 = 8;
+const ROWS_A_CALL: usize = 2048;
+/// Rows without news that one look for changes goes through.
+const ROWS_PASSED: usize = 8192;

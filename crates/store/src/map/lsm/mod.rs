@@ -1,0 +1,547 @@
+//! The map as a log-structured merge tree of bounded memory.
+//!
+//! Statements of the log go to a memtable unseen what they replace ([`statement`] says how that is made good), full
+//! memtables become sorted runs of tables ([`table`]), and runs are merged ([`merge`]). Lookups read what they need
+//! ([`lookup`]). docs/map.md has the design, what it costs and what is not there yet.
+//!
+//! What differs from the map in memory, as [`super::Map`] allows:
+//! - Places that are not referenced any more are told by flushes and merges, not when they are replaced.
+//! - Blocks of a volume are counted too high until merges have seen that what was written was there before
+//!   (account.md).
+//! - A hole is known where nothing was before, too.
+//!
+//! # What counts as space
+#![doc = include_str!("account.md")]
+
+mod block;
+mod cache;
+mod extents;
+mod gathering;
+mod index;
+mod lookup;
+mod manifest;
+mod memtable;
+mod merge;
+mod sorted_rows;
+mod space;
+mod statement;
+mod storage;
+mod sweep;
+mod table;
+mod tree;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::ops::Range;
+use std::rc::Rc;
+
+use super::{Covered, Lineage, Map, MapEntry, MapExtent, References, SavePosition};
+pub use block::is_intact;
+use cache::Cache;
+use gemel_array::{Geometry, Place, SegmentIndex};
+use gemel_base::codec::{CutShort, Reader};
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_store_api::{ChangedRun, Changes, StoreError};
+pub(crate) use lookup::Shown;
+use lookup::Tree;
+pub(crate) use manifest::TAG_TREE;
+pub use merge::Turn;
+use space::KnownSpace;
+use statement::Statement;
+pub use storage::{TableId, TableStorage};
+use tree::State;
+pub use tree::TreeOptions;
+
+/// The map of all volumes, in tables.
+pub struct LsmMap<S> {
+    tree: Rc<Tree<S>>,
+    /// The records of the save that is under way.
+    saving: Vec<Vec<u8>>,
+}
+
+/// What only a merge of all gives back.
+#[derive(Debug)]
+pub struct GivenUp {
+    has_dropped: bool,
+    unmapped: u64,
+    unmapped_alone: u64,
+}
+
+/// Entries with data, and where to go on.
+pub type DataEntries = (Vec<(VolumeId, BlockAddress, MapEntry)>, Option<(VolumeId, u64)>);
+
+/// Bytes of memory, by what they are for; and what is on disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TreeUsage {
+    /// Statements in memtables.
+    pub memory_statements: usize,
+    /// Cached blocks.
+    pub cache_bytes: usize,
+    /// Indexes.
+    pub index_bytes: usize,
+    /// What is known of blocks that have space.
+    pub space_bytes: usize,
+    /// Runs and tables.
+    pub runs: usize,
+    /// See above.
+    pub tables: usize,
+    /// Blocks of all tables, and rows in them.
+    pub table_blocks: u64,
+    /// See above.
+    pub rows: u64,
+    /// Reads of data blocks so far.
+    pub block_reads: u64,
+    /// Reads of indexes so far.
+    pub index_reads: u64,
+}
+
+impl<S: TableStorage> LsmMap<S> {
+    /// A blank map; [`Map::load`] gives it what was saved. Before tables are written, [`Self::number_tables_from`] has
+    /// to say from which number on none was ever given.
+    #[must_use]
+    pub fn new(storage: S, options: TreeOptions) -> Self {
+        let cache = Rc::new(RefCell::new(Cache::new(options.cache_bytes, options.index_bytes)));
+        let state = State::new(options);
+        Self { tree: Rc::new(Tree { storage, state: RefCell::new(state), cache }), saving: Vec::new() }
+    }
+
+    /// What is in memory, in memtables' worths: at one and more it is time to flush.
+    #[must_use]
+    pub fn memtables(&self) -> usize {
+        self.tree.state.borrow().memtables_worth()
+    }
+
+    /// Runs that no merge has met, in the number of them that is merged together: at some of it merges are behind.
+    #[must_use]
+    pub fn merges_behind(&self) -> usize {
+        let state = self.tree.state.borrow();
+        state.runs.iter().filter(|run| run.level == 0).count() / state.options.tier_runs
+    }
+
+    /// Whether a merge is under way or due.
+    #[must_use]
+    pub fn has_merges(&self) -> bool {
+        merge::begin(&mut self.tree.state.borrow_mut());
+        !self.tree.state.borrow().jobs.is_empty()
+    }
+
+    /// Numbers of tables are from now on at least this.
+    pub fn number_tables_from(&self, first: TableId) {
+        let mut state = self.tree.state.borrow_mut();
+        state.next_table = state.next_table.max(first.0);
+    }
+
+    /// What keeps the tables.
+    #[must_use]
+    pub fn storage(&self) -> &S {
+        &self.tree.storage
+    }
+
+    /// Every entry with data from a block on, in a bounded part of the map, and where to go on: for audits.
+    ///
+    /// # Errors
+    /// Those of lookups.
+    pub fn data_entries(
+        &self,
+        from: (VolumeId, u64),
+    ) -> impl Future<Output = Result<DataEntries, StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { tree.data_entries(from).await }
+    }
+
+    /// What [`Map::look_up`] finds, with extents as they are; nothing where it ends in an error.
+    pub(crate) fn show(
+        &self,
+        lineage: &Lineage,
+        address: BlockAddress,
+        count: u64,
+    ) -> impl Future<Output = Result<Vec<Shown>, StoreError>> + use<S> {
+        let (tree, lineage) = (self.tree.clone(), lineage.clone());
+        async move {
+            let (all, error) = tree.show(&lineage, address, count).await?;
+            error.map_or(Ok(all), Err)
+        }
+    }
+
+    /// The memtable takes nothing more. Once [`Self::flush`] has said that there is nothing to flush, all statements
+    /// so far are in tables.
+    pub fn freeze(&self) {
+        self.tree.state.borrow_mut().freeze();
+    }
+
+    /// Writes the oldest memtable that takes nothing more to a run. None when there is none.
+    ///
+    /// # Errors
+    /// What the storage says; nothing has changed then.
+    pub fn flush(&self) -> impl Future<Output = Result<Option<Turn>, StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { merge::flush(&tree.storage, &tree.state, &tree.cache).await }
+    }
+
+    /// Does a turn of a merge; dropping the future gives that turn up and no other. None when nothing is to be
+    /// merged. `may_forget` is as [`Map::save`] has it. One call at a time.
+    ///
+    /// # Errors
+    /// What the storage says, and [`StoreError::Offline`] when a block of an input is not what it should be; nothing
+    /// has changed then.
+    pub fn merge<F: Fn(VolumeId, Version) -> bool>(
+        &self,
+        may_forget: F,
+    ) -> impl Future<Output = Result<Option<Turn>, StoreError>> + use<S, F> {
+        let tree = self.tree.clone();
+        async move { merge::merge(&tree.storage, &tree.state, &tree.cache, &may_forget).await }
+    }
+
+    /// Has all runs merged into one by the next turns. False while something is being merged: then nothing was begun.
+    pub fn begin_full_merge(&self) -> bool {
+        merge::begin_all(&mut self.tree.state.borrow_mut())
+    }
+
+    /// All will be merged, with all that was said so far: what was given up before this is not asked about any more.
+    /// Returns that, for [`Self::expect_no_full_merge`].
+    #[must_use]
+    pub fn expect_full_merge(&self) -> GivenUp {
+        let mut state = self.tree.state.borrow_mut();
+        GivenUp {
+            has_dropped: std::mem::take(&mut state.has_dropped),
+            unmapped: std::mem::take(&mut state.unmapped),
+            unmapped_alone: std::mem::take(&mut state.unmapped_alone),
+        }
+    }
+
+    /// What is merged lacks some of what was said before: another merge has to give back what was given up.
+    pub fn expect_no_full_merge(&self, given_up: &GivenUp) {
+        let mut state = self.tree.state.borrow_mut();
+        state.has_dropped |= given_up.has_dropped;
+        state.unmapped = state.unmapped.saturating_add(given_up.unmapped);
+        state.unmapped_alone += given_up.unmapped_alone;
+    }
+
+    /// How often something was said of each volume that may have hidden what was there: who merges all when no more is said
+    /// of one has nothing left of it that is hidden.
+    #[must_use]
+    pub fn changes(&self) -> BTreeMap<VolumeId, u64> {
+        let state = self.tree.state.borrow();
+        state.volumes.iter().map(|(volume, known)| (*volume, known.changes)).collect()
+    }
+
+    /// Whether a merge of all would give back much: what dropped snapshots or volumes had, or more unmapped blocks than so many.
+    #[must_use]
+    pub fn has_given_up(&self, most_unmapped: u64) -> bool {
+        let state = self.tree.state.borrow();
+        state.has_dropped || state.unmapped.saturating_add(state.unmapped_alone) > most_unmapped
+    }
+
+    /// Whether a merge is under way that gives back what the oldest run has.
+    #[must_use]
+    pub fn is_merging_oldest(&self) -> bool {
+        self.tree.state.borrow().oldest_job().is_some()
+    }
+
+    /// Finds out of `count` blocks which of them have space: then [`Map::has_space`] knows.
+    ///
+    /// # Errors
+    /// Those of lookups.
+    pub fn learn_space(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        count: u64,
+    ) -> impl Future<Output = Result<(), StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { tree.learn_space((volume, address.0), count).await }
+    }
+
+    /// The version of the block's entry that follows `version`.
+    ///
+    /// # Errors
+    /// Those of lookups.
+    pub fn next_version(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        version: Version,
+    ) -> impl Future<Output = Result<Option<Version>, StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { tree.next_version((volume, address.0), version).await }
+    }
+
+    /// Tables to which neither the tree nor any lookup refers any more: they may go when no durable manifest does
+    /// either.
+    #[must_use]
+    pub fn take_retired(&self) -> Vec<TableId> {
+        self.tree.state.borrow().retired.take()
+    }
+
+    /// Whether merges have met all that there is: then all that is counted is exact.
+    #[must_use]
+    pub fn is_one_run(&self) -> bool {
+        let state = self.tree.state.borrow();
+        state.runs.len() <= 1 && state.memtables().all(|memtable| memtable.len() == 0)
+    }
+
+    /// Whether merging all would tell hardly anything new of space: nothing was dropped, and little is outside of the
+    /// oldest run and of what is being merged into it.
+    #[must_use]
+    pub fn is_nearly_exact(&self) -> bool {
+        let state = self.tree.state.borrow();
+        let (oldest, all) = (state.oldest_rows(), state.runs.iter().map(tree::Run::rows).sum::<u64>());
+        let in_memory: usize = state.memtables().map(memtable::Memtable::len).sum();
+        // One row may be a hole over very many blocks.
+        let news = (all - oldest + in_memory as u64).saturating_add(state.unmapped);
+        !state.has_dropped && news.saturating_mul(NEARLY) <= oldest
+    }
+
+    /// How many tables [`Self::take_retired`] would give.
+    #[must_use]
+    pub fn retired_tables(&self) -> usize {
+        self.tree.state.borrow().retired.borrow().len()
+    }
+
+    /// The tables that the tree refers to.
+    #[must_use]
+    pub fn tables(&self) -> Vec<TableId> {
+        let state = self.tree.state.borrow();
+        state.runs.iter().flat_map(|run| run.tables.iter()).map(|table| table.meta.id).collect()
+    }
+
+    /// Places to which statements refer that are in no table, as so many rows from one on: replay finds them again.
+    #[must_use]
+    pub fn places_in_memory(&self) -> Vec<(Place, u32)> {
+        let state = self.tree.state.borrow();
+        state.memtables().flat_map(memtable::Memtable::places).collect()
+    }
+
+    /// What it takes.
+    #[must_use]
+    pub fn usage(&self) -> TreeUsage {
+        let (state, mut cache) = (self.tree.state.borrow(), self.tree.cache.borrow_mut());
+        let (cache_bytes, index_bytes) = cache.memory();
+        let tables = || state.runs.iter().flat_map(|run| run.tables.iter());
+        TreeUsage {
+            memory_statements: state.memtables().map(memtable::Memtable::len).sum(),
+            cache_bytes,
+            index_bytes,
+            space_bytes: state.volumes.values().map(|volume| volume.space.memory()).sum(),
+            runs: state.runs.len(),
+            tables: tables().count(),
+            table_blocks: tables().map(|t| u64::from(t.meta.data_blocks + t.meta.footer_blocks)).sum(),
+            rows: tables().map(|table| table.meta.rows).sum(),
+            block_reads: cache.block_reads,
+            index_reads: cache.index_reads,
+        }
+    }
+}
+
+impl<S: TableStorage> Map for LsmMap<S> {
+    fn look_up<F: FnMut(BlockAddress, Option<(VolumeId, MapEntry)>)>(
+        &self,
+        lineage: &Lineage,
+        address: BlockAddress,
+        count: u64,
+        found: F,
+    ) -> impl Future<Output = Result<(), StoreError>> + use<S, F> {
+        let (tree, lineage) = (self.tree.clone(), lineage.clone());
+        async move { tree.look_up(&lineage, address, count, found).await }
+    }
+
+    fn look_up_version(
+        &self,
+        volume: VolumeId,
+        address: BlockAddress,
+        version: Version,
+    ) -> impl Future<Output = Result<Option<MapEntry>, StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { tree.look_up_version((volume, address.0), version).await }
+    }
+
+    fn run_from(
+        &self,
+        lineage: &Lineage,
+        address: BlockAddress,
+    ) -> impl Future<Output = Result<(u64, bool), StoreError>> + use<S> {
+        let (tree, lineage) = (self.tree.clone(), lineage.clone());
+        async move { tree.run_from(&lineage, address).await }
+    }
+
+    fn has_space(&self, volume: VolumeId, address: BlockAddress, newest: Option<Version>) -> bool {
+        let state = self.tree.state.borrow();
+        state.volumes.get(&volume).is_some_and(|known| known.space.has(address.0, newest))
+    }
+
+    fn have_space(
+        &self,
+        volume: VolumeId,
+        blocks: Range<u64>,
+        newest: Option<Version>,
+        mut found: impl FnMut(BlockAddress, bool),
+    ) {
+        let (state, nothing) = (self.tree.state.borrow(), KnownSpace::default());
+        let space = state.volumes.get(&volume).map_or(&nothing, |known| &known.space);
+        space.have(blocks, newest, |address, has_space| found(BlockAddress(address), has_space));
+    }
+
+    fn set_snapshots(&mut self, volume: VolumeId, snapshots: &[Version]) {
+        self.tree.state.borrow_mut().set_snapshots(volume, snapshots);
+    }
+
+    fn apply(
+        &mut self,
+        volume: VolumeId,
+        address: BlockAddress,
+        entry: MapEntry,
+        snapshots: &[Version],
+        references: &mut impl References,
+    ) {
+        let mut state = self.tree.state.borrow_mut();
+        state.apply((volume, address.0), [Statement::of(entry)], Some(snapshots), references);
+    }
+
+    fn apply_extent(
+        &mut self,
+        volume: VolumeId,
+        address: BlockAddress,
+        extent: MapExtent,
+        snapshots: &[Version],
+        references: &mut impl References,
+    ) {
+        self.tree.state.borrow_mut().apply_extent((volume, address.0), extent, snapshots, references);
+    }
+
+    fn apply_move(
+        &mut self,
+        volume: VolumeId,
+        address: BlockAddress,
+        entry: MapEntry,
+        references: &mut impl References,
+    ) {
+        let mut state = self.tree.state.borrow_mut();
+        state.apply(
+            (volume, address.0),
+            [Statement { is_move: true, ..Statement::of(entry) }],
+            None,
+            references,
+        );
+    }
+
+    /// One statement, however many blocks; there is never anything left to be done.
+    fn apply_hole(
+        &mut self,
+        volume: VolumeId,
+        address: BlockAddress,
+        count: u64,
+        version: Version,
+        covered: Covered<'_>,
+        references: &mut impl References,
+    ) -> Option<(BlockAddress, u64)> {
+        let blocks = (address.0, address.0 + count);
+        self.tree.state.borrow_mut().apply_hole(volume, blocks, version, covered.snapshots, references);
+        None
+    }
+
+    /// Merges give up what was kept for it.
+    fn drop_snapshot(
+        &mut self,
+        volume: VolumeId,
+        _: Version,
+        _: BlockAddress,
+        snapshots: &[Version],
+        _: &mut impl References,
+    ) -> Option<BlockAddress> {
+        self.set_snapshots(volume, snapshots);
+        None
+    }
+
+    /// Merges give up what it had.
+    fn drop_volume(&mut self, volume: VolumeId, _: &mut impl References) -> bool {
+        self.tree.state.borrow_mut().drop_volume(volume);
+        false
+    }
+
+    /// With [`Map::held_blocks`] never less than is true; the split is what merges know.
+    fn mapped_blocks(&self, volume: VolumeId) -> u64 {
+        let state = self.tree.state.borrow();
+        state.volumes.get(&volume).map_or(0, |known| known.counted().saturating_sub(known.older))
+    }
+
+    fn total_mapped_blocks(&self) -> u64 {
+        let state = self.tree.state.borrow();
+        state.volumes.values().map(|known| known.counted().saturating_sub(known.older)).sum()
+    }
+
+    fn held_blocks(&self, volume: VolumeId) -> u64 {
+        let state = self.tree.state.borrow();
+        state.volumes.get(&volume).map_or(0, |known| known.older.min(known.counted()))
+    }
+
+    fn total_held_blocks(&self) -> u64 {
+        let state = self.tree.state.borrow();
+        state.volumes.values().map(|known| known.older.min(known.counted())).sum()
+    }
+
+    fn entries_in(
+        &self,
+        segment: SegmentIndex,
+    ) -> impl Future<Output = Result<Vec<(VolumeId, BlockAddress, MapEntry)>, StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { tree.entries_in(segment).await }
+    }
+
+    fn changed_since(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        at: Version,
+        from: BlockAddress,
+        limit: usize,
+    ) -> impl Future<Output = Result<Changes, StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { tree.changed_since(volume, since, at, from, limit).await }
+    }
+
+    fn history_since(
+        &self,
+        volume: VolumeId,
+        since: Version,
+        from: BlockAddress,
+        count: u64,
+    ) -> impl Future<Output = Result<(Vec<ChangedRun>, BlockAddress), StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { tree.history_since((volume, from.0), since, count).await }
+    }
+
+    /// The manifest, as it was when the first piece was asked for. Holes are forgotten by merges.
+    fn save(
+        &mut self,
+        from: SavePosition,
+        _: impl Fn(VolumeId, Version) -> bool,
+        bytes: &mut Vec<u8>,
+    ) -> Option<SavePosition> {
+        if from == SavePosition::START {
+            self.saving = manifest::encode(&self.tree.state.borrow());
+        }
+        let record = self.saving.get(from.1 as usize)?;
+        bytes.extend_from_slice(record);
+        Some(SavePosition(VolumeId(0), from.1 + 1))
+    }
+
+    fn saved_bytes(&self) -> u64 {
+        let state = self.tree.state.borrow();
+        let of_volumes =
+            state.volumes.values().map(|known| known.history.saved_bytes() + known.space.saved_bytes());
+        let jobs = state.jobs.iter().map(|job| 16 + 8 * job.inputs.len() as u64);
+        let heads = 64 + 4 * state.dropped.len() as u64 + 32 * state.runs.len() as u64;
+        heads + of_volumes.sum::<u64>() + jobs.sum::<u64>() + state.table_bytes
+    }
+
+    fn load(&mut self, reader: &mut Reader<'_>, _: u32, _: &Geometry) -> Result<bool, CutShort> {
+        manifest::load(&mut self.tree.state.borrow_mut(), reader)
+    }
+}
+
+/// What is this part of the oldest run is little.
+const NEARLY: u64 = 64;
+
+#[cfg(test)]
+pub(crate) mod tests;

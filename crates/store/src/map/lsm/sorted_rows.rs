@@ -1,0 +1,148 @@
+//! Rows about single blocks, by key and of one block in log order: what a memtable mostly holds.
+//!
+//! They lie in short vectors, so that a block which follows the one before takes no search, and going through them is as
+//! fast as memory. Invariant: all rows of a block are in one chunk.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::statement::{END_OF_KEYS, Key, Row};
+use gemel_base::units::VolumeId;
+
+/// See the head of this file.
+pub(super) struct SortedRows {
+    chunks: Vec<Chunk>,
+    /// Each chunk by the first of its keys.
+    order: BTreeMap<Key, usize>,
+    /// The chunk that was changed last.
+    last: usize,
+    count: usize,
+}
+
+struct Chunk {
+    /// Those of all chunks follow each other without a gap.
+    keys: Range<Key>,
+    rows: Vec<Row>,
+}
+
+impl Default for SortedRows {
+    fn default() -> Self {
+        let all = Chunk { keys: (VolumeId(0), 0)..END_OF_KEYS, rows: Vec::new() };
+        Self { order: BTreeMap::from([(all.keys.start, 0)]), chunks: vec![all], last: 0, count: 0 }
+    }
+}
+
+impl SortedRows {
+    pub(super) fn len(&self) -> usize {
+        self.count
+    }
+
+    /// The rows from a key on.
+    pub(super) fn from(&self, key: Key) -> impl Iterator<Item = &Row> {
+        let first = &self.chunks[self.chunk_of(key)];
+        let later = std::iter::once(first.keys.end).flat_map(|end| self.order.range(end..));
+        let here = &first.rows[first.rows.partition_point(|row| row.key() < key)..];
+        here.iter().chain(later.flat_map(|(_, chunk)| &self.chunks[*chunk].rows))
+    }
+
+    /// Puts a row behind those of its block. Where there are any, `thin_out` gets the last of them, `most` with the new one,
+    /// and says which take their place.
+    #[inline]
+    pub(super) fn insert(&mut self, row: Row, most: usize, thin_out: impl FnOnce(&[Row]) -> Vec<Row>) {
+        let key = row.key();
+        self.last = self.chunk_of(key);
+        if self.chunks[self.last].rows.len() >= CHUNK_ROWS {
+            self.split(key);
+            self.last = self.chunk_of(key);
+        }
+        let rows = &mut self.chunks[self.last].rows;
+        if rows.len() == rows.capacity() {
+            rows.reserve_exact(GROWTH_ROWS.max(rows.len() / 4));
+        }
+        self.count += 1;
+        if rows.last().is_none_or(|last| last.key() < key) {
+            return rows.push(row);
+        }
+        let end = rows.partition_point(|other| other.key() <= key) + 1;
+        rows.insert(end - 1, row);
+        let same = rows[..end].iter().rev().take(most).take_while(|other| other.key() == key).count();
+        if same > 1 {
+            let kept = thin_out(&rows[end - same..end]);
+            self.count -= same - kept.len();
+            rows.splice(end - same..end, kept);
+        }
+    }
+
+    #[inline]
+    fn chunk_of(&self, key: Key) -> usize {
+        if self.chunks[self.last].keys.contains(&key) {
+            return self.last;
+        }
+        self.order.range(..=key).next_back().map_or(0, |(_, chunk)| *chunk)
+    }
+
+    /// Makes two of the chunk that `key` is about to go to: at its end where that follows its last block, else in the middle.
+    fn split(&mut self, key: Key) {
+        let Chunk { keys, rows } = &mut self.chunks[self.last];
+        let (first, last) = (rows[0].key(), rows[rows.len() - 1].key());
+        let is_in_sequence = key == (last.0, last.1 + 1);
+        let start = if is_in_sequence { key } else { rows[rows.len() / 2].key().max((first.0, first.1 + 1)) };
+        if start >= keys.end {
+            return; // all are about one block
+        }
+        let mut behind = rows.split_off(rows.partition_point(|row| row.key() < start));
+        rows.shrink_to_fit();
+        if is_in_sequence {
+            behind.reserve_exact(CHUNK_ROWS / 2);
+        }
+        let keys = start..std::mem::replace(&mut keys.end, start);
+        self.order.insert(start, self.chunks.len());
+        self.chunks.push(Chunk { keys, rows: behind });
+    }
+}
+
+const CHUNK_ROWS: usize = 32;
+/// A chunk grows by so many, not to twice its size: a row then takes 100 bytes at most, with what is free beside it.
+const GROWTH_ROWS: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::super::statement::Statement;
+    use super::*;
+    use crate::map::MapValue;
+    use gemel_base::units::Version;
+    use gemel_testkit::random::Random;
+
+    #[test]
+    fn rows_stand_by_key_and_in_the_order_in_which_they_came() {
+        let statement =
+            Statement { version: Version::default(), value: MapValue::Lost, is_move: false, counts: false };
+        for seed in 0..60 {
+            let (random, blocks) = (Random::new(seed), 2 << (seed % 20));
+            let (mut sorted, mut expected, mut key) =
+                (SortedRows::default(), Vec::<Row>::new(), (VolumeId(1), 0));
+            for order in 0..2000 {
+                let jumps = random.below(1 + seed % 3 * 30) == 0;
+                key = if jumps {
+                    (VolumeId(random.below(2) as u32), random.below(blocks))
+                } else {
+                    (key.0, key.1 + 1)
+                };
+                let row = Row { volume: key.0, start: key.1, end: key.1 + 1, order, statement };
+                let replaces = random.coin();
+                sorted.insert(row, 2, |last| last[usize::from(replaces)..].to_vec());
+                let before = expected.iter().rposition(|other| replaces && other.key() == key);
+                before.map(|index| expected.remove(index));
+                expected.push(row);
+            }
+            expected.sort_by_key(Row::key);
+            assert_eq!(sorted.len(), expected.len());
+            for from in [(VolumeId(0), 0), key, (VolumeId(1), random.below(blocks))] {
+                assert!(sorted.from(from).eq(expected.iter().filter(|row| row.key() >= from)), "seed {seed}");
+            }
+            let room: usize =
+                sorted.chunks.iter().map(|chunk| chunk.rows.capacity() * size_of::<Row>()).sum();
+            assert!(room <= 90 * expected.len(), "seed {seed}: {room} bytes");
+        }
+    }
+}

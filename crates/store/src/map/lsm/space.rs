@@ -1,0 +1,275 @@
+//! Which blocks certainly have space already: asked before each write, so all of it is in memory.
+//!
+//! A region of 4096 blocks costs nothing while nothing is known of it, a bit when all of it is known to have
+//! space, and 512 bytes in between. The regions in between are bounded; beyond that some are forgotten, and of
+//! their blocks it is not known any more. What is not known counts as new space until a merge finds that it was not
+//! (see account.md); who must know asks for it to be learned.
+//!
+//! Invariant: a block that is marked has data, newer than `floor`, as its newest entry.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use gemel_base::units::Version;
+
+/// Blocks of a volume that certainly have space.
+#[derive(Default)]
+pub(super) struct KnownSpace {
+    /// No snapshot that is newer than this was there when the marks were made.
+    floor: Option<Version>,
+    /// A bit for each region, by the number of its word.
+    full: BTreeMap<u64, u64>,
+    full_count: u64,
+    /// A bit for each block, by region.
+    mixed: BTreeMap<u64, Box<[u64; WORDS]>>,
+    /// The first region that may be forgotten next.
+    forget_next: u64,
+}
+
+impl KnownSpace {
+    /// The volume's newest snapshot is this: what is older does not count as space any more. What is known under an
+    /// older one of a volume whose newest snapshot was dropped holds all the same.
+    pub(super) fn set_floor(&mut self, newest: Option<Version>) {
+        if newest > self.floor {
+            *self = Self::default();
+        }
+        self.floor = newest;
+    }
+
+    /// Whether a block certainly has space, where `newest` is the newest snapshot.
+    pub(super) fn has(&self, address: u64, newest: Option<Version>) -> bool {
+        self.marks_around(address, newest) & bit(address) != 0
+    }
+
+    /// How many of some blocks do.
+    pub(super) fn count(&self, blocks: &Range<u64>, newest: Option<Version>) -> u64 {
+        let marked = |(address, mask): (u64, u64)| (self.marks_around(address, newest) & mask).count_ones();
+        words_of(blocks.clone()).map(marked).map(u64::from).sum()
+    }
+
+    /// [`Self::has`] of each of some blocks, in order.
+    pub(super) fn have(&self, blocks: Range<u64>, newest: Option<Version>, mut found: impl FnMut(u64, bool)) {
+        let mut marks = 0;
+        for address in blocks.clone() {
+            if address == blocks.start || address.is_multiple_of(64) {
+                marks = self.marks_around(address, newest);
+            }
+            found(address, marks & bit(address) != 0);
+        }
+    }
+
+    /// The word of marks in which a block has its bit.
+    fn marks_around(&self, address: u64, newest: Option<Version>) -> u64 {
+        match address / REGION_BLOCKS {
+            _ if !self.holds_under(newest) => 0,
+            number if self.is_full(number) => u64::MAX,
+            number => self.mixed.get(&number).map_or(0, |bits| bits[word(address)]),
+        }
+    }
+
+    /// Whether its marks hold where this is the newest snapshot.
+    pub(super) fn holds_under(&self, newest: Option<Version>) -> bool {
+        newest <= self.floor
+    }
+
+    fn is_full(&self, number: u64) -> bool {
+        self.full.get(&(number / 64)).is_some_and(|word| word & bit(number) != 0)
+    }
+
+    fn set_full(&mut self, number: u64, is_full: bool) {
+        let word = self.full.entry(number / 64).or_default();
+        self.full_count = self.full_count + u64::from(is_full) - u64::from(*word & bit(number) != 0);
+        *word = if is_full { *word | bit(number) } else { *word & !bit(number) };
+        if *word == 0 {
+            self.full.remove(&(number / 64));
+        }
+    }
+
+    /// Those of some regions that are full, in order.
+    fn full_among(&self, first: u64, last: u64) -> impl Iterator<Item = u64> {
+        let of_word = |(index, word): (&u64, &u64)| {
+            let word = *word;
+            (index * 64..(index + 1) * 64).filter(move |number| word & bit(*number) != 0)
+        };
+        let near = self.full.range(first / 64..=last / 64).flat_map(of_word);
+        near.filter(move |number| (first..=last).contains(number))
+    }
+
+    /// Marks a block whose newest entry has data, of this version. Forgets others when more than `limit` regions
+    /// are known in part. Whether it was marked before.
+    #[inline]
+    pub(super) fn mark(&mut self, address: u64, version: Version, limit: usize) -> bool {
+        self.mark_in_word(address, bit(address), version, limit) & bit(address) != 0
+    }
+
+    /// The same for each of some blocks.
+    pub(super) fn mark_all(&mut self, blocks: Range<u64>, version: Version, limit: usize) {
+        for (address, mask) in words_of(blocks) {
+            self.mark_in_word(address, mask, version, limit);
+        }
+    }
+
+    /// Sets these marks of the word in which a block has its bit. What the word was before.
+    #[inline]
+    fn mark_in_word(&mut self, address: u64, mask: u64, version: Version, limit: usize) -> u64 {
+        let number = address / REGION_BLOCKS;
+        if self.floor.is_some_and(|floor| version <= floor) || self.is_full(number) {
+            return self.marks_around(address, None);
+        }
+        let bits = self.mixed.entry(number).or_insert_with(|| Box::new([0; WORDS]));
+        let before = bits[word(address)];
+        bits[word(address)] |= mask;
+        if bits[word(address)] == u64::MAX && bits.iter().all(|word| *word == u64::MAX) {
+            self.mixed.remove(&number);
+            self.set_full(number, true);
+        }
+        if self.mixed.len() > limit {
+            self.forget_one(number);
+        }
+        before
+    }
+
+    /// Nothing is known of these blocks any more.
+    pub(super) fn clear(&mut self, start: u64, end: u64, limit: usize) {
+        let (first, last) = (start / REGION_BLOCKS, (end - 1) / REGION_BLOCKS);
+        let mixed = self.mixed.range(first..=last).map(|(number, _)| *number);
+        let touched: Vec<u64> = mixed.chain(self.full_among(first, last)).collect();
+        for number in touched {
+            let base = number * REGION_BLOCKS;
+            let (from, to) = (start.max(base), end.min(base + REGION_BLOCKS));
+            let (known, was_full) = (self.mixed.remove(&number), self.is_full(number));
+            self.set_full(number, false);
+            if to - from < REGION_BLOCKS
+                && let Some(mut bits) = known.or_else(|| was_full.then(|| Box::new([u64::MAX; WORDS])))
+            {
+                (from..to).for_each(|address| bits[word(address)] &= !bit(address));
+                self.mixed.insert(number, bits);
+            }
+            if self.mixed.len() > limit {
+                self.forget_one(number);
+            }
+        }
+    }
+
+    /// Regions that are known in part.
+    pub(super) fn mixed(&self) -> usize {
+        self.mixed.len()
+    }
+
+    /// Forgets so many of them.
+    pub(super) fn forget(&mut self, count: usize) {
+        (0..count.min(self.mixed.len())).for_each(|_| self.forget_one(NO_REGION));
+    }
+
+    fn forget_one(&mut self, but: u64) {
+        // Each in its turn, so that what was just learned stays for a while.
+        let mut in_turn = self.mixed.range(self.forget_next..).chain(&self.mixed).map(|(number, _)| *number);
+        if let Some(number) = in_turn.find(|number| *number != but) {
+            self.mixed.remove(&number);
+            self.forget_next = number + 1;
+        }
+    }
+
+    /// What a manifest keeps of it: the floor, and runs of regions that are full, each its first and how many.
+    pub(super) fn full_regions(&self) -> (Option<Version>, Vec<(u64, u64)>) {
+        let mut runs: Vec<(u64, u64)> = Vec::new();
+        for number in self.full_among(0, NO_REGION) {
+            match runs.last_mut() {
+                Some((first, count)) if *first + *count == number => *count += 1,
+                _ => runs.push((number, 1)),
+            }
+        }
+        (self.floor, runs)
+    }
+
+    /// How many bytes a manifest needs for it, at most.
+    pub(super) fn saved_bytes(&self) -> u64 {
+        // Each region may be a run of its own, and begin a record.
+        self.full_count * 40
+    }
+
+    /// Takes what [`Self::full_regions`] gave.
+    pub(super) fn restore(&mut self, floor: Option<Version>, runs: impl IntoIterator<Item = (u64, u64)>) {
+        self.set_floor(floor);
+        for (first, count) in runs {
+            (first..first + count).for_each(|number| self.set_full(number, true));
+        }
+    }
+
+    /// Bytes that it takes, about.
+    pub(super) fn memory(&self) -> usize {
+        self.full.len() * 64 * FULL_REGION_BYTES as usize + self.mixed.len() * REGION_BYTES
+    }
+}
+
+/// For each word of marks that some blocks reach: the first of them that is in it, and their bits.
+fn words_of(blocks: Range<u64>) -> impl Iterator<Item = (u64, u64)> {
+    let firsts = std::iter::successors(Some(blocks.start), |address| Some((address | 63) + 1));
+    firsts.take_while(move |first| *first < blocks.end).map(move |first| {
+        let last = (first | 63).min(blocks.end - 1);
+        (first, (u64::MAX << (first % 64)) & (u64::MAX >> (63 - last % 64)))
+    })
+}
+
+fn word(address: u64) -> usize {
+    (address % REGION_BLOCKS / 64) as usize
+}
+
+fn bit(address: u64) -> u64 {
+    1 << (address % 64)
+}
+
+pub(super) const REGION_BLOCKS: u64 = 4096;
+/// Greater than any number of a region.
+const NO_REGION: u64 = u64::MAX;
+const WORDS: usize = REGION_BLOCKS as usize / 64;
+/// Memory of a region that is known in part.
+pub(super) const REGION_BYTES: usize = WORDS * 8;
+/// Memory of a region that is full, or lies beside some that are, at most.
+pub(super) const FULL_REGION_BYTES: u64 = 1;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_marked_is_known_until_something_comes_over_it() {
+        let version = |sequence| Version { epoch: 1, sequence };
+        let mut space = KnownSpace::default();
+        (0..3 * REGION_BLOCKS).for_each(|address| assert!(!space.mark(address, version(5), 4)));
+        assert_eq!((space.mixed(), space.full_count), (0, 3));
+        let mut restored = KnownSpace::default();
+        let (floor, full) = space.full_regions();
+        restored.restore(floor, full);
+        assert!(restored.has(0, None) && restored.has(3 * REGION_BLOCKS - 1, None));
+        assert!(!restored.has(3 * REGION_BLOCKS, None));
+        space.clear(100, REGION_BLOCKS + 1, 4);
+        assert!(space.has(99, None) && !space.has(100, None) && !space.has(REGION_BLOCKS, None));
+        assert!(space.has(REGION_BLOCKS + 1, None) && !space.has(0, Some(version(1))));
+        assert_eq!((space.mixed(), space.full_count), (2, 1));
+        space.have(30..4 * REGION_BLOCKS, None, |address, has| assert_eq!(has, space.has(address, None)));
+        assert!(space.mark(99, version(6), 4) && space.mark(2 * REGION_BLOCKS, version(6), 4));
+        (0..9).for_each(|number| assert!(!space.mark((10 + number) * REGION_BLOCKS, version(5), 4)));
+        assert!(space.mixed() <= 5);
+        space.set_floor(Some(version(9)));
+        assert!(!space.has(0, None));
+        space.mark(0, version(9), 4);
+        assert!(!space.has(0, Some(version(9))));
+        space.mark(0, version(10), 4);
+        assert!(space.has(0, Some(version(9))) && space.has(0, None));
+    }
+
+    #[test]
+    fn blocks_are_marked_and_counted_together_as_one_by_one() {
+        let version = Version { epoch: 1, sequence: 1 };
+        for blocks in [0..0, 0..1, 63..65, 64..128, 5..60, 1..3 * REGION_BLOCKS - 1] {
+            let mut space = KnownSpace::default();
+            space.mark_all(blocks.clone(), version, 4);
+            space.have(0..4 * REGION_BLOCKS, None, |address, has| assert_eq!(has, blocks.contains(&address)));
+            for asked in [0..64, 30..64, 59..66, 100..2 * REGION_BLOCKS] {
+                let both = asked.clone().filter(|address| blocks.contains(address)).count();
+                assert_eq!(space.count(&asked, None), both as u64, "{asked:?} of {blocks:?}");
+            }
+        }
+    }
+}

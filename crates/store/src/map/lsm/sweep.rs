@@ -1,0 +1,282 @@
+//! Goes through sorted sources side by side, and gives what all of them say of each block.
+//!
+//! Nothing here waits: where a block or an index is not in memory, the sweep says so, has changed nothing, and goes
+//! on when it is asked again with what was missing. So merges and lookups of ranges are the same code; a lookup
+//! begins anew with what it has read, until one go finds all of it and holds at that moment.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use super::index::Index;
+use super::memtable::Memtable;
+use super::statement::{END_OF_KEYS, Key, Row, Statement};
+use super::table::Table;
+use gemel_base::units::VolumeId;
+
+/// What has to be read first.
+#[derive(Clone)]
+pub(super) enum Missing {
+    Index(Rc<Table>),
+    Blocks(Rc<Table>, Range<u32>),
+}
+
+/// What is in memory.
+pub(super) trait Blocks {
+    /// The rows of a data block.
+    fn rows(&self, table: &Rc<Table>, number: u32) -> Option<Rc<Vec<Row>>>;
+    /// The index of a table.
+    fn index(&self, table: &Rc<Table>) -> Option<Rc<Index>>;
+}
+
+/// Rows in the order of their first blocks, and of one block in log order, from a key on.
+pub(super) struct Source {
+    from: Key,
+    /// Those that are at hand, and which is next.
+    rows: Rc<Vec<Row>>,
+    position: usize,
+    rest: Rest,
+}
+
+/// Where the rows behind those at hand come from.
+enum Rest {
+    Nothing,
+    /// From this key on.
+    Memtable(Rc<Memtable>, Key),
+    /// `block` says which is next; none before the index was asked.
+    Run {
+        tables: Rc<Vec<Rc<Table>>>,
+        table: usize,
+        block: Option<u32>,
+    },
+}
+
+impl Source {
+    pub(super) fn of_rows(rows: Vec<Row>) -> Self {
+        Self { from: (VolumeId(0), 0), rows: Rc::new(rows), position: 0, rest: Rest::Nothing }
+    }
+
+    /// All of a memtable that takes nothing more.
+    pub(super) fn of_memtable(memtable: Rc<Memtable>) -> Self {
+        Self { rest: Rest::Memtable(memtable, (VolumeId(0), 0)), ..Self::of_rows(Vec::new()) }
+    }
+
+    /// The tables of a run, from a key on.
+    pub(super) fn of_run(tables: Rc<Vec<Rc<Table>>>, from: Key) -> Self {
+        let table = tables.partition_point(|table| table.meta.last < from);
+        Self { from, rest: Rest::Run { tables, table, block: None }, ..Self::of_rows(Vec::new()) }
+    }
+
+    /// Goes on to the next row. Where it begins.
+    #[inline]
+    fn settle(&mut self, blocks: &impl Blocks) -> Result<Key, Missing> {
+        loop {
+            // What ends before where this begins is passed.
+            while let Some(row) = self.rows.get(self.position) {
+                if (row.volume, row.end) > self.from {
+                    return Ok(row.key().max(self.from));
+                }
+                self.position += 1;
+            }
+            let Some(rows) = self.rest.next(self.from, blocks)? else { return Ok(END_OF_KEYS) };
+            (self.rows, self.position) = (rows, 0);
+        }
+    }
+}
+
+impl Rest {
+    fn next(&mut self, from: Key, blocks: &impl Blocks) -> Result<Option<Rc<Vec<Row>>>, Missing> {
+        match self {
+            Self::Nothing | Self::Memtable(_, END_OF_KEYS) => Ok(None),
+            Self::Memtable(memtable, next) => {
+                let rows;
+                (rows, *next) = memtable.rows_beginning(*next, MEMTABLE_ROWS);
+                Ok(Some(Rc::new(rows)))
+            }
+            Self::Run { tables, table: number, block: next } => loop {
+                let Some(table) = tables.get(*number) else { return Ok(None) };
+                let block = match *next {
+                    Some(block) => block,
+                    None if table.meta.first >= from => 0,
+                    None => {
+                        blocks
+                            .index(table)
+                            .ok_or_else(|| Missing::Index(table.clone()))?
+                            .blocks_of(from)
+                            .start
+                    }
+                };
+                if block == table.meta.data_blocks {
+                    (*number, *next) = (*number + 1, Some(0));
+                    continue;
+                }
+                let end = table.meta.data_blocks.min(block + READ_AHEAD);
+                let rows =
+                    blocks.rows(table, block).ok_or_else(|| Missing::Blocks(table.clone(), block..end))?;
+                *next = Some(block + 1);
+                return Ok(Some(rows));
+            },
+        }
+    }
+}
+
+/// Some blocks about which the same was said.
+#[derive(Debug)]
+pub(super) struct Group {
+    pub(super) volume: VolumeId,
+    pub(super) start: u64,
+    pub(super) end: u64,
+    /// In log order.
+    pub(super) statements: Vec<Statement>,
+}
+
+impl Default for Group {
+    fn default() -> Self {
+        Self { volume: VolumeId(0), start: 0, end: 0, statements: Vec::new() }
+    }
+}
+
+/// See the head of this file.
+pub(super) struct Sweep {
+    /// The oldest first.
+    sources: Vec<Source>,
+    /// Where the next row of each begins, but for those that are not settled.
+    heads: Vec<Key>,
+    unsettled: Vec<usize>,
+    /// Holes that reach the present block, each with its source.
+    active: Vec<(usize, Row)>,
+    volume: VolumeId,
+    at: u64,
+    /// What is said of the present block.
+    points: Vec<(usize, Row)>,
+    /// While the rows of a block are taken: which.
+    taking: bool,
+}
+
+impl Sweep {
+    pub(super) fn new(sources: Vec<Source>) -> Self {
+        let (heads, unsettled) = (vec![END_OF_KEYS; sources.len()], (0..sources.len()).collect());
+        let (active, points) = (Vec::new(), Vec::new());
+        Self { sources, heads, unsettled, active, volume: VolumeId(0), at: 0, points, taking: false }
+    }
+
+    /// Has all sources stand at their next rows.
+    fn settle(&mut self, blocks: &impl Blocks) -> Result<(), Missing> {
+        if self.unsettled.is_empty() {
+            return Ok(());
+        }
+        let (sources, heads) = (&mut self.sources, &mut self.heads);
+        let mut missing = None;
+        self.unsettled.retain(|rank| match sources[*rank].settle(blocks) {
+            Ok(head) => {
+                heads[*rank] = head;
+                false
+            }
+            Err(needed) => {
+                missing = Some(needed);
+                true
+            }
+        });
+        missing.map_or(Ok(()), Err)
+    }
+
+    /// Where the next row of all begins.
+    fn next(&mut self, blocks: &impl Blocks) -> Result<Key, Missing> {
+        self.settle(blocks)?;
+        Ok(self.heads.iter().copied().min().unwrap_or(END_OF_KEYS))
+    }
+
+    /// Where the next group begins, if the sources are settled: nothing is said of the blocks before.
+    pub(super) fn position(&mut self, blocks: &impl Blocks) -> Result<Key, Missing> {
+        if self.taking {
+            return Ok((self.volume, self.at));
+        }
+        let next = self.next(blocks)?;
+        Ok(if self.active.is_empty() { next } else { next.min((self.volume, self.at)) })
+    }
+
+    /// Takes the next rows as long as each is all that is said of its one block, has data, and is no move: nothing has to
+    /// be decided of these, and most are such. `each` says whether it has taken one.
+    pub(super) fn take_plain(&mut self, mut each: impl FnMut(&Row) -> bool) {
+        if self.taking || !self.active.is_empty() || !self.unsettled.is_empty() {
+            return;
+        }
+        while let Some(rank) = (0..self.heads.len()).min_by_key(|rank| self.heads[*rank]) {
+            let others = self.heads[..rank].iter().chain(&self.heads[rank + 1..]);
+            let others = others.copied().min().unwrap_or(END_OF_KEYS);
+            let source = &mut self.sources[rank];
+            let first = source.position;
+            // Of the last one at hand it is not known what follows.
+            for pair in source.rows[first..].windows(2).take_while(|pair| pair[0].key() < others) {
+                let (row, next) = (&pair[0], pair[1].key());
+                let is_plain = row.key() < next && row.statement.is_mapped() && !row.statement.is_move;
+                if !is_plain || !each(row) {
+                    return;
+                }
+                source.position += 1;
+                self.heads[rank] = next;
+            }
+            if source.position == first {
+                return;
+            }
+        }
+    }
+
+    /// What is said of the next blocks; false at the end.
+    pub(super) fn step(&mut self, blocks: &impl Blocks, group: &mut Group) -> Result<bool, Missing> {
+        if !self.taking {
+            let next = self.next(blocks)?;
+            if !self.active.is_empty() {
+                let reach = self.active.iter().map(|(_, row)| row.end).min().unwrap_or(u64::MAX);
+                let end = if next.0 == self.volume { reach.min(next.1) } else { reach };
+                if end > self.at {
+                    self.give_holes(end, group);
+                    return Ok(true);
+                }
+            }
+            if next == END_OF_KEYS {
+                return Ok(false);
+            }
+            (self.volume, self.at) = next;
+            self.taking = true;
+            self.points.clear();
+        }
+        // Rows of one block may be spread over several blocks of a table.
+        self.settle(blocks)?;
+        let here = (self.volume, self.at);
+        for (rank, source) in self.sources.iter_mut().enumerate() {
+            while self.heads[rank] == here {
+                self.points.push((rank, Row { start: self.at, ..source.rows[source.position] }));
+                source.position += 1;
+                self.heads[rank] = source.settle(blocks).inspect_err(|_| self.unsettled.push(rank))?;
+            }
+        }
+        self.taking = false;
+        self.points.extend(&self.active);
+        self.at += 1;
+        let at = self.at;
+        self.active.clear();
+        self.active.extend(self.points.iter().filter(|(_, row)| row.end > at));
+        self.give(self.at - 1, group);
+        Ok(true)
+    }
+
+    fn give_holes(&mut self, end: u64, group: &mut Group) {
+        let start = std::mem::replace(&mut self.at, end);
+        self.points.clear();
+        self.points.extend(&self.active);
+        self.give(start, group);
+        self.active.retain(|(_, row)| row.end > end);
+    }
+
+    fn give(&mut self, start: u64, group: &mut Group) {
+        self.points.sort_by_key(|(rank, row)| (*rank, row.order));
+        (group.volume, group.start, group.end) = (self.volume, start, self.at);
+        group.statements.clear();
+        group.statements.extend(self.points.iter().map(|(_, row)| row.statement));
+    }
+}
+
+/// Blocks that are read at a time.
+const READ_AHEAD: u32 = 8;
+/// Rows that are taken of a memtable at a time.
+const MEMTABLE_ROWS: usize = 256;

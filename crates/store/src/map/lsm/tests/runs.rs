@@ -1,0 +1,148 @@
+//! How much one look at the allocation covers: as few runs as there are, whatever they are made of. And that merges get on.
+
+use futures::FutureExt;
+
+use super::super::{LsmMap, TreeOptions};
+use super::MemoryStorage;
+use crate::map::{Covered, Lineage, Map, MapEntry, MapValue, Uncounted};
+use gemel_array::Place;
+use gemel_base::checksum::Crc32;
+use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_testkit::executor::Executor;
+
+const VOLUME: VolumeId = VolumeId(1);
+
+fn tree() -> LsmMap<MemoryStorage> {
+    LsmMap::new(MemoryStorage::default(), TreeOptions::default())
+}
+
+fn version(sequence: u64) -> Version {
+    Version { epoch: 1, sequence }
+}
+
+fn write(tree: &mut LsmMap<MemoryStorage>, address: u64, sequence: u64, snapshots: &[Version]) {
+    let value = MapValue::Data { place: Place::from_bits(sequence), checksum: Crc32(0) };
+    let entry = MapEntry { version: version(sequence), value };
+    tree.apply(VOLUME, BlockAddress(address), entry, snapshots, &mut Uncounted);
+}
+
+fn punch(tree: &mut LsmMap<MemoryStorage>, blocks: std::ops::Range<u64>, sequence: u64) {
+    let (address, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
+    let covered = Covered { snapshots: &[], ancestors: &[] };
+    tree.apply_hole(VOLUME, address, count, version(sequence), covered, &mut Uncounted);
+}
+
+/// What each look finds, up to a block: where it began, how many blocks are alike, and whether they are allocated.
+fn looks(tree: &LsmMap<MemoryStorage>, until: u64) -> Vec<(u64, u64, bool)> {
+    let (mut looks, mut address) = (Vec::new(), 0);
+    // No test has more: it fails with the first ones instead of never.
+    while address < until && looks.len() < 20 {
+        let looking = tree.run_from(&Lineage::newest(VOLUME), BlockAddress(address));
+        let (length, mapped) = looking.now_or_never().unwrap().unwrap();
+        assert!(length > 0, "nothing is said of block {address}");
+        looks.push((address, length.min(until - address), mapped));
+        address += length;
+    }
+    looks
+}
+
+#[test]
+fn a_run_is_one_look_however_it_was_written() {
+    let end = 1 << 30;
+    let mut tree = tree();
+    punch(&mut tree, 0..end, 1);
+    (0..40).for_each(|block| write(&mut tree, 100 + block, 2 + block, &[]));
+    punch(&mut tree, 5000..6000, 50);
+    write(&mut tree, 7000, 51, &[]);
+    let expected =
+        [(0, 100, false), (100, 40, true), (140, 6860, false), (7000, 1, true), (7001, end - 7001, false)];
+    assert_eq!(looks(&tree, end), expected, "in memory");
+    tree.freeze();
+    while tree.flush().now_or_never().unwrap().unwrap().is_some() {}
+    assert_eq!(looks(&tree, end), expected, "in tables");
+}
+
+#[test]
+fn zeros_over_the_same_blocks_again_and_again_are_one_statement() {
+    let mut tree = tree();
+    (1..1000).for_each(|sequence| punch(&mut tree, 0..2048, sequence));
+    assert_eq!(tree.usage().memory_statements, 1);
+}
+
+#[test]
+fn a_block_with_very_many_versions_holds_nobody_up() {
+    let mut tree = tree();
+    let mut snapshots = Vec::new();
+    for sequence in 1..1100 {
+        write(&mut tree, 7, sequence, &snapshots);
+        snapshots.push(version(sequence));
+        tree.set_snapshots(VOLUME, &snapshots);
+    }
+    assert_eq!(looks(&tree, 9), [(0, 7, false), (7, 1, true), (8, 1, false)]);
+    let asked = tree.changed_since(VOLUME, version(0), Version::GREATEST, BlockAddress(7), 10);
+    let changes = asked.now_or_never().unwrap().unwrap();
+    assert!(changes.next.is_none_or(|next| next > BlockAddress(7)), "{changes:?}");
+}
+
+#[test]
+fn a_look_for_changes_ends_after_so_many_rows_without_any() {
+    let mut tree = tree();
+    let last = 20_000;
+    (0..=last).for_each(|block| write(&mut tree, block, 1 + block, &[]));
+    tree.freeze();
+    while tree.flush().now_or_never().unwrap().unwrap().is_some() {}
+    let (mut looks, mut from) = (0, BlockAddress(0));
+    let found = loop {
+        let looking = tree.changed_since(VOLUME, version(last), Version::GREATEST, from, 10);
+        let changes = looking.now_or_never().unwrap().unwrap();
+        looks += 1;
+        if let Some(run) = changes.runs.first() {
+            break run.address;
+        }
+        let next = changes.next.unwrap();
+        assert!(next > from, "{next:?}");
+        from = next;
+    };
+    assert_eq!((found, looks), (BlockAddress(last), 3));
+}
+
+#[test]
+fn a_merge_that_forgets_holes_ends_though_old_versions_come_all_the_time() {
+    for (is_move, turns, rows) in [(true, 1, 1), (false, 2, 2)] {
+        let executor = Executor::new(1);
+        let storage = MemoryStorage { is_slow: true, ..MemoryStorage::default() };
+        let mut tree = LsmMap::new(storage, TreeOptions::default());
+        punch(&mut tree, 100..200, 1);
+        write(&mut tree, 7, 9, &[]);
+        tree.freeze();
+        executor.block_on(tree.flush()).unwrap().unwrap();
+        assert!(tree.begin_full_merge());
+        for _ in 0..turns {
+            let mut turn = Box::pin(tree.merge(|_, _| true));
+            assert!((&mut turn).now_or_never().is_none());
+            let old = MapEntry { version: version(5), value: MapValue::Lost };
+            match is_move {
+                true => tree.apply_move(VOLUME, BlockAddress(8), old, &mut Uncounted),
+                false => tree.apply(VOLUME, BlockAddress(8), old, &[], &mut Uncounted),
+            }
+            executor.block_on(turn).unwrap().unwrap();
+        }
+        assert_eq!((tree.has_merges(), tree.usage().rows), (false, rows), "moves: {is_move}");
+    }
+}
+
+#[test]
+pub(crate) fn a_hole_stays_while_a_memtable_has_something_older_under_it() {
+    let (executor, mut tree) = (Executor::new(1), tree());
+    punch(&mut tree, 100..200, 5);
+    write(&mut tree, 7, 9, &[]);
+    tree.freeze();
+    executor.block_on(tree.flush()).unwrap().unwrap();
+    write(&mut tree, 150, 3, &[]);
+    assert!(tree.begin_full_merge());
+    executor.block_on(tree.merge(|_, _| true)).unwrap().unwrap();
+    assert!(!tree.has_merges());
+    let looking = tree.run_from(&Lineage::newest(VOLUME), BlockAddress(150));
+    let (_, is_mapped) = executor.block_on(looking).unwrap().unwrap();
+    assert!(!is_mapped, "what was unmapped has come back");
+}

@@ -1,0 +1,122 @@
+//! A volume that is being rolled back, as it shows itself: see [`gemel_store_api`].
+//!
+//! Which blocks are shown as they were is asked of the map in a lookup of its own, before they are read in that view. A block
+//! that is written in between is newer than the rollback; what it was shows for that read still, which began before. When
+//! the rollback itself has begun or ended in between, all is done again.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use super::map::Map;
+use super::shared::Shared;
+use super::snapshots::Rollback;
+use super::{Store, read};
+use gemel_array::mutant::{self, Mutant};
+use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_store_api::{BlockRun, StoreError};
+
+impl Shared {
+    fn rollback(&self, volume: VolumeId) -> Option<Rollback> {
+        self.contents.borrow().volumes.get(&volume)?.snapshots.rollback()
+    }
+
+    /// Runs of `count` blocks that are alike, and whether they are shown as they were.
+    async fn returned(
+        &self,
+        volume: VolumeId,
+        rollback: Rollback,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<(u64, bool)>, StoreError> {
+        let looking = {
+            let contents = self.contents.borrow();
+            let lineage = contents.lineage(volume, None)?;
+            let runs: Rc<std::cell::RefCell<Vec<(u64, bool)>>> = Rc::default();
+            let found = runs.clone();
+            let looking = contents.map.look_up(&lineage, address, count, move |_, shown| {
+                // What a clone has from its origin was never written in it.
+                let is_returned =
+                    shown.is_some_and(|(owner, entry)| owner == volume && rollback.returns(entry.version));
+                let mut runs = found.borrow_mut();
+                match runs.last_mut() {
+                    Some((length, alike)) if *alike == is_returned => *length += 1,
+                    _ => runs.push((1, is_returned)),
+                }
+            });
+            (looking, runs)
+        };
+        looking.0.await?;
+        Ok(looking.1.take())
+    }
+}
+
+/// Reads blocks of a volume as it is now.
+pub(super) async fn read_now(
+    shared: &Rc<Shared>,
+    volume: VolumeId,
+    address: BlockAddress,
+    count: u64,
+) -> Result<Vec<Bytes>, StoreError> {
+    loop {
+        let Some(rollback) = shared.rollback(volume) else {
+            return read::read(shared, volume, None, address, count).await;
+        };
+        let mut next = address;
+        let read_run = |(length, is_returned): (u64, bool)| {
+            let at = next;
+            next = at.offset(length);
+            read::read(shared, volume, is_returned.then_some(rollback.to), at, length)
+        };
+        let runs = shared.returned(volume, rollback, address, count).await?;
+        let pieces: Result<Vec<_>, _> = join_all(runs.into_iter().map(read_run)).await.into_iter().collect();
+        if shared.rollback(volume) == Some(rollback) {
+            return Ok(pieces?.into_iter().flatten().collect());
+        }
+    }
+}
+
+/// Runs of mapped and unmapped blocks of a volume as it is now.
+pub(super) async fn runs_now(
+    store: &Store,
+    volume: VolumeId,
+    address: BlockAddress,
+    count: u64,
+    limit: usize,
+) -> Result<Vec<BlockRun>, StoreError> {
+    let shared = store.shared();
+    'again: loop {
+        let rollback = shared.rollback(volume).filter(|_| !mutant::is(Mutant::RollbackAllocationNotShown));
+        let Some(rollback) = rollback else {
+            return store.runs(volume, None, address, count, limit).await;
+        };
+        let mut runs: Vec<BlockRun> = Vec::new();
+        let mut done = 0;
+        while done < count {
+            let window = WINDOW_BLOCKS.min(count - done);
+            let mut at = address.offset(done);
+            for (length, is_returned) in shared.returned(volume, rollback, at, window).await? {
+                let view = is_returned.then_some(rollback.to);
+                let found = store.runs(volume, view, at, length, usize::MAX).await;
+                if shared.rollback(volume) != Some(rollback) {
+                    continue 'again;
+                }
+                for run in found? {
+                    let is_full = runs.len() == limit;
+                    match runs.last_mut() {
+                        Some(last) if last.mapped == run.mapped => last.count += run.count,
+                        _ if is_full => return Ok(runs),
+                        _ => runs.push(run),
+                    }
+                }
+                at = at.offset(length);
+            }
+            done += window;
+        }
+        return Ok(runs);
+    }
+}
+
+/// Blocks that are looked up together.
+const WINDOW_BLOCKS: u64 = 1024;

@@ -1,0 +1,139 @@
+//! What the map shows of some blocks, joined to runs of which one operation gives each: for reads, and for copies.
+
+use gemel_array::Place;
+use gemel_base::checksum::{Binder, Crc32};
+use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
+
+use super::map::{MapEntry, MapExtent, MapValue};
+
+/// Consecutive blocks that one operation gives.
+pub(super) struct Run {
+    pub(super) first: BlockAddress,
+    pub(super) count: u32,
+    pub(super) source: Source,
+}
+
+pub(super) enum Source {
+    Zeros,
+    Lost,
+    /// Consecutive rows of one column, and the blocks' own checksums.
+    Rows {
+        place: Place,
+        checksums: Vec<Crc32>,
+    },
+}
+
+/// The runs of a lookup in a volume, as it finds their blocks.
+pub(super) struct Runs {
+    pub(super) all: Vec<Run>,
+    /// Of the entries that are the volume's own, not those of what it is a clone of.
+    pub(super) newest: Version,
+    volume: VolumeId,
+    binder: Binder,
+}
+
+impl Runs {
+    pub(super) fn new(volume: VolumeId) -> Self {
+        Self { all: Vec::new(), newest: Version::default(), volume, binder: Binder::default() }
+    }
+
+    /// Adds the next block, of which the map shows this.
+    #[inline]
+    pub(super) fn push(&mut self, block: BlockAddress, shown: Option<(VolumeId, MapEntry)>) {
+        let Some((volume, MapEntry { version, value })) = shown else { return self.push_zeros(block) };
+        self.note(volume, version);
+        match value {
+            MapValue::Hole => self.push_zeros(block),
+            MapValue::Lost => self.all.push(Run { first: block, count: 1, source: Source::Lost }),
+            MapValue::Data { place, checksum } => {
+                let checksum = self.binder.bind(checksum, &BlockIdentity { volume, address: block, version });
+                self.push_rows(block, place, &[checksum]);
+            }
+        }
+    }
+
+    /// Adds the next blocks, which are an extent of this volume.
+    pub(super) fn push_extent(&mut self, first: BlockAddress, volume: VolumeId, extent: MapExtent) {
+        let MapExtent { version, place, mut checksums } = extent;
+        self.note(volume, version);
+        for (address, checksum) in (first.0..).map(BlockAddress).zip(&mut checksums) {
+            *checksum = self.binder.bind(*checksum, &BlockIdentity { volume, address, version });
+        }
+        self.push_rows(first, place, &checksums);
+    }
+
+    #[inline]
+    fn note(&mut self, volume: VolumeId, version: Version) {
+        if volume == self.volume {
+            self.newest = self.newest.max(version);
+        }
+    }
+
+    fn push_zeros(&mut self, block: BlockAddress) {
+        match self.all.last_mut() {
+            Some(Run { count, source: Source::Zeros, .. }) => *count += 1,
+            _ => self.all.push(Run { first: block, count: 1, source: Source::Zeros }),
+        }
+    }
+
+    /// To the last run as far as they continue it, and to new ones.
+    #[inline]
+    fn push_rows(&mut self, block: BlockAddress, place: Place, all: &[Crc32]) {
+        let mut done = 0;
+        if let Some(Run { count, source: Source::Rows { place: first, checksums }, .. }) = self.all.last_mut()
+            && place == first.down(*count)
+        {
+            done = all.len().min(MAX_RUN_BLOCKS - checksums.len());
+            checksums.extend_from_slice(&all[..done]);
+            *count += done as u32;
+        }
+        for some in all[done..].chunks(MAX_RUN_BLOCKS) {
+            let source = Source::Rows { place: place.down(done as u32), checksums: some.to_vec() };
+            self.all.push(Run { first: block.offset(done as u64), count: some.len() as u32, source });
+            done += some.len();
+        }
+    }
+}
+
+/// Most blocks that one disk read gives: 1 MiB.
+const MAX_RUN_BLOCKS: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use gemel_array::{SegmentIndex, Slot};
+
+    #[test]
+    fn extents_make_the_runs_that_their_blocks_do() {
+        let (volume, first) = (VolumeId(3), BlockAddress(1000));
+        let (mut whole, mut singly) = (Runs::new(volume), Runs::new(volume));
+        let mut next = first;
+        for (sequence, row, count) in [(5, 0, 200), (9, 200, 600), (7, 900, 4)] {
+            let extent = MapExtent {
+                version: Version { epoch: 1, sequence },
+                place: Place::of_row(SegmentIndex(1), Slot(2), row),
+                checksums: (0..count).map(Crc32).collect(),
+            };
+            whole.push_extent(next, volume, extent.clone());
+            for entry in extent.entries() {
+                singly.push(next, Some((volume, entry)));
+                next = next.offset(1);
+            }
+        }
+        let told = |runs: &Runs| -> Vec<_> {
+            let rows = |run: &Run| match &run.source {
+                Source::Rows { place, checksums } => (run.first.0, run.count, place.row(), checksums.clone()),
+                Source::Zeros | Source::Lost => panic!("all is data"),
+            };
+            runs.all.iter().map(rows).collect()
+        };
+        assert_eq!(told(&whole), told(&singly));
+        let heads: Vec<_> =
+            told(&whole).into_iter().map(|(first, count, row, _)| (first, count, row)).collect();
+        assert_eq!(
+            heads,
+            [(1000, 256, 0), (1256, 256, 256), (1512, 256, 512), (1768, 32, 768), (1800, 4, 900)]
+        );
+        assert_eq!((whole.newest.sequence, singly.newest.sequence), (9, 9));
+    }
+}

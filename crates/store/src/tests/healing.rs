@@ -1,0 +1,588 @@
+//! Pools on simulated disks of which one dies and is replaced, or some do not give what they have.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{join, join_all};
+
+use super::space::{Pool, SCATTERED, options_with_tree};
+use crate::segments::{Segment, SegmentState};
+use crate::{PoolError, RecoveryError, StoreOptions, cleaner};
+use gemel_array::mutant::{Mutant, with};
+use gemel_array::superblock::{Uuid, copy_offset};
+use gemel_array::{DiskState, SegmentIndex, Slot};
+use gemel_base::runtime::Runtime;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_disk::{Disk, DiskErrorKind, Operation};
+use gemel_store_api::pool::MapDamage;
+use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
+use gemel_testkit::disk::SimulatedDisk;
+use gemel_testkit::fault::{Effect, Fault};
+use gemel_testkit::medium::SimulatedMedium;
+
+const VOLUME: VolumeId = VolumeId(1);
+const ROWS: u64 = 32;
+const EIO: Effect = Effect::Fail(DiskErrorKind::Io(libc::EIO));
+
+#[test]
+pub(crate) fn what_one_disk_of_two_took_is_rebuilt_on_the_other() {
+    let mut pool = Pool::new(2, ROWS, 60, StoreOptions::default());
+    write_while_degraded(&pool);
+    replace(&mut pool, 0);
+    fail(&pool, 1);
+    pool.read(0..200);
+}
+
+#[test]
+pub(crate) fn what_the_log_is_writing_to_is_rebuilt_too() {
+    let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+    pool.write(VOLUME, 0..200).unwrap();
+    // Nothing is written while the disk is away: the log stays in the segment that had it.
+    fail(&pool, 0);
+    replace(&mut pool, 0);
+    fail(&pool, 1);
+    pool.read(0..200);
+}
+
+#[test]
+pub(crate) fn tables_of_the_map_are_rebuilt_too() {
+    let mut options = options_with_tree();
+    (options.tree.cache_bytes, options.tree.index_bytes) = (0, 0);
+    let mut pool = Pool::new(4, ROWS, 200, options);
+    pool.write(VOLUME, 0..2000).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    fail(&pool, 0);
+    replace(&mut pool, 0);
+    fail(&pool, 1);
+    pool.read(0..2000);
+}
+
+#[test]
+fn what_an_earlier_release_wrote_over_one_disk_of_two_is_moved_to_both() {
+    let mut pool = Pool::new(2, ROWS, 60, StoreOptions::default());
+    with(Mutant::WrittenOverOneDisk, || write_while_degraded(&pool));
+    let is_on_one =
+        |pool: &Pool| pool.store.segments().iter().any(|(_, s)| s.members.width() == 1 && s.live_blocks > 0);
+    assert!(is_on_one(&pool));
+    pool.restart();
+    replace(&mut pool, 0);
+    // The head of the log leaves such a segment when the next one is named.
+    (300..304).for_each(|block| pool.write(VOLUME, block..block + 1).unwrap());
+    pool.wait(Duration::from_secs(1));
+    assert!(!is_on_one(&pool));
+    fail(&pool, 1);
+    pool.read(0..200);
+}
+
+#[test]
+fn a_pool_that_is_being_overwritten_loses_a_disk_and_goes_on() {
+    let mut pool = Pool::new(3, 16, 3000, StoreOptions::default());
+    pool.write(VOLUME, 0..SCATTERED).unwrap();
+    while pool.store.statistics().stalls.get() < 100 {
+        pool.overwrite(VOLUME, 1024);
+    }
+    fail(&pool, 0);
+    pool.overwrite(VOLUME, SCATTERED / 4);
+    assert!(!pool.was_told("pool-stuck"));
+    let segments = pool.store.segments();
+    let mut checkpoint = segments.iter().filter(|(_, segment)| segment.state == SegmentState::Checkpoint);
+    assert!(checkpoint.all(|(_, segment)| !segment.members.contains(Slot(0))), "it is redundant again");
+    replace(&mut pool, 0);
+}
+
+#[test]
+fn a_restart_needs_nothing_of_which_a_lost_disk_had_a_part() {
+    for (disks, is_replaced) in [(4_usize, false), (4, true), (2, true)] {
+        for damaged in 1..disks {
+            let mut pool = Pool::new(disks as u64, ROWS, 60, StoreOptions::default());
+            pool.write(VOLUME, 0..200).unwrap();
+            pool.block_on(pool.store.renew_checkpoint()).unwrap();
+            fail(&pool, 0);
+            pool.wait(Duration::from_secs(1));
+            // A sector of the map can't be read on another disk.
+            for (index, segment) in pool.store.segments() {
+                if segment.state == SegmentState::Checkpoint {
+                    pool.media[damaged].make_unreadable(first_row(index));
+                }
+            }
+            if is_replaced {
+                replace(&mut pool, 0);
+            }
+            pool.restart();
+            pool.read(0..200);
+        }
+    }
+}
+
+#[test]
+fn what_is_wrong_on_another_disk_is_repaired_before_a_retired_one_is_let_go() {
+    for rotten in 1..4 {
+        let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+        pool.write(VOLUME, 0..200).unwrap();
+        // The headers of batches are there, and parity of them.
+        for (index, segment) in pool.store.segments() {
+            if segment.state != SegmentState::Free {
+                pool.media[rotten].rot(first_row(index));
+            }
+        }
+        let spare = SimulatedMedium::new("spare", pool.media[0].size_bytes(), 99);
+        let disk: Rc<dyn Disk> = SimulatedDisk::open(&spare, pool.world.clone());
+        pool.block_on(pool.store.array().add_spare(disk, Uuid([9; 16]), false)).unwrap();
+        pool.block_on(pool.store.retire_disk(Slot(0), "it is not trusted")).unwrap();
+        wait_until_rebuilt(&pool);
+        pool.media[0] = spare;
+        for index in (0..60).map(SegmentIndex) {
+            let report = pool.block_on(pool.store.scrub_segment(index)).unwrap();
+            assert_eq!(report.found, 0, "disk {rotten}, {index:?}: {report:?}");
+        }
+        pool.read(0..200);
+    }
+}
+
+#[test]
+pub(crate) fn what_a_scrub_has_repaired_stays_so_when_the_power_fails() {
+    let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+    pool.write(VOLUME, 0..200).unwrap();
+    // Then opening the pool reads nothing of that.
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    pool.wait(Duration::from_secs(1));
+    let is_full = |segment: &Segment| segment.state == SegmentState::Sealed && segment.live_blocks > 0;
+    let (index, _) = pool.store.segments().into_iter().find(|(_, segment)| is_full(segment)).unwrap();
+    pool.media[1].rot(first_row(index));
+    assert!(pool.block_on(pool.store.scrub_segment(index)).unwrap().repaired > 0);
+    pool.media.iter().for_each(|medium| medium.crash_keeping(0));
+    pool.restart();
+    assert_eq!(pool.block_on(pool.store.scrub_segment(index)).unwrap().found, 0);
+}
+
+#[test]
+fn a_pool_whose_disks_give_nothing_for_a_while_is_opened_whole_or_not_at_all() {
+    for has_checkpoint in [false, true] {
+        let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+        pool.write(VOLUME, 0..150).unwrap();
+        if has_checkpoint {
+            pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        }
+        pool.write(VOLUME, 150..200).unwrap();
+        // The superblocks could still be read.
+        for medium in &pool.media {
+            medium.inject(Fault::always(Operation::Read, EIO).within(1 << 20..medium.size_bytes()));
+        }
+        assert!(matches!(pool.reopen(), Err(PoolError::Recovery(RecoveryError::Silent))));
+        pool.media.iter().for_each(|medium| medium.clear_faults());
+        pool.restart();
+        assert_eq!(pool.used_blocks(), 200);
+        pool.read(0..200);
+    }
+}
+
+#[test]
+fn read_errors_that_pass_while_a_pool_is_opened_cost_nothing() {
+    for errors in (1..400).step_by(13) {
+        let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+        pool.write(VOLUME, 0..200).unwrap();
+        if errors % 2 == 0 {
+            pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        }
+        for medium in &pool.media[1..3] {
+            let behind_superblocks = 1 << 20..medium.size_bytes();
+            let error = Fault::once(Operation::Read, EIO).within(behind_superblocks);
+            (0..errors).for_each(|_| medium.inject(error.clone()));
+        }
+        while let Err(refused) = pool.reopen() {
+            assert!(matches!(refused, PoolError::Recovery(RecoveryError::Silent)), "{errors}: {refused}");
+        }
+        assert_eq!(pool.used_blocks(), 200, "{errors} errors");
+        pool.read(0..200);
+    }
+}
+
+#[test]
+fn what_a_disk_does_not_give_for_a_while_is_not_cleaned_away() {
+    let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+    pool.write(VOLUME, 0..1200).unwrap();
+    fail(&pool, 0);
+    pool.media[1].inject(Fault::always(Operation::Read, EIO));
+    overwrite_most(&pool);
+    assert!(pool.store.statistics().cleaned_segments.get() > 0, "what is whole without it is cleaned");
+    assert_eq!(pool.store.take_damaged(), []);
+    pool.media[1].clear_faults();
+    overwrite_most(&pool);
+    pool.read(0..1200);
+}
+
+#[test]
+fn a_disk_may_leave_while_what_another_one_lacked_is_cleaned() {
+    let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+    pool.write(VOLUME, 0..200).unwrap();
+    fail(&pool, 0);
+    begin_to_replace(&pool, 0);
+    let array = pool.store.array();
+    let full = full_segment(&pool);
+    assert!(array.lacks_column(Slot(0), full));
+    let start = first_row(full).start;
+    let slow = Fault::once(Operation::Read, Effect::Stall(Duration::from_secs(3)));
+    pool.media[1].inject(slow.within(start..start + ROWS * BLOCK_SIZE as u64));
+    let leaving = async {
+        while !array.is_whole() {
+            pool.world.sleep(Duration::from_millis(100)).await;
+        }
+        array.fail(Slot(1), "somebody wanted it").await.unwrap();
+    };
+    pool.block_on(join(cleaner::clean(pool.store.shared_handle(), vec![full]), leaving));
+    pool.read(0..200);
+}
+
+#[test]
+pub(crate) fn what_is_wrong_on_a_disk_is_right_again_where_it_is_moved() {
+    for rotten in 0..4 {
+        let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+        pool.write(VOLUME, 0..200).unwrap();
+        let full = full_segment(&pool);
+        let start = first_row(full).start;
+        pool.media[rotten].rot(start..start + ROWS * BLOCK_SIZE as u64);
+        assert!(pool.block_on(cleaner::clean(pool.store.shared_handle(), vec![full])));
+        assert_eq!(pool.store.segments()[full.index()].1.live_blocks, 0);
+        pool.read(0..200);
+    }
+}
+
+#[test]
+fn what_no_disk_gives_any_more_is_told_when_its_segment_is_cleaned() {
+    let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+    pool.write(VOLUME, 0..1200).unwrap();
+    fail(&pool, 0);
+    let medium = &pool.media[1];
+    // Some rows in each segment that is full.
+    let is_full = |index: &SegmentIndex| pool.store.segments()[index.index()].1.state == SegmentState::Sealed;
+    for segment in (0..60).map(SegmentIndex).filter(is_full) {
+        let start = first_row(segment).start;
+        medium.make_unreadable(start + 4 * BLOCK_SIZE as u64..start + 30 * BLOCK_SIZE as u64);
+    }
+    overwrite_most(&pool);
+    let damaged = pool.store.take_damaged();
+    assert!(!damaged.is_empty());
+    for address in 0..1200 {
+        let read = pool.block_on(pool.store.read(VOLUME, BlockAddress(address), 1));
+        let lost = Err(StoreError::Medium { volume: VOLUME, address: BlockAddress(address) });
+        assert!(read.is_ok() || read == lost);
+        assert!(read == lost || !damaged.contains(&(VOLUME, BlockAddress(address))), "block {address}");
+    }
+}
+
+#[test]
+fn what_the_cleaner_gave_up_is_told_again_after_a_crash_until_it_is_back() {
+    for options in [StoreOptions::default(), options_with_tree()] {
+        let mut pool = Pool::new(4, ROWS, 200, options);
+        pool.write(VOLUME, 0..600).unwrap();
+        pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        let segment = full_segment(&pool);
+        let row = first_row(segment).start + 10 * BLOCK_SIZE as u64;
+        pool.media.iter().for_each(|medium| medium.rot(row..row + BLOCK_SIZE as u64));
+        assert!(pool.block_on(crate::cleaner::clean(pool.store.shared_handle(), vec![segment])));
+        let given_up = pool.store.take_damaged();
+        assert_eq!(given_up.len(), 3);
+        pool.restart();
+        pool.wait(Duration::from_millis(100));
+        assert_eq!(pool.store.take_damaged(), given_up, "by the replay");
+        pool.write(VOLUME, [given_up[0].1.0].into_iter()).unwrap();
+        pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        pool.restart();
+        (0..200).for_each(|index| drop(pool.block_on(pool.store.scrub_segment(SegmentIndex(index)))));
+        assert_eq!(pool.store.take_damaged(), given_up[1..], "by the scrub");
+    }
+}
+
+/// Writes all but each 32nd block again and again, so that segments with the others are cleaned.
+fn overwrite_most(pool: &Pool) {
+    for turn in 0..600 {
+        let scattered = |n: u64| (turn * 16 + n).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
+        let some = (0..16).map(|n| scattered(n) % 1200).filter(|address| address % 32 != 0);
+        pool.write(VOLUME, some.collect::<BTreeSet<_>>().into_iter()).unwrap();
+        pool.wait(Duration::from_millis(100));
+    }
+}
+
+/// Meanwhile what the cleaner reads is overwritten, and would come free and be filled anew.
+#[test]
+fn a_disk_that_takes_long_does_not_have_the_cleaner_give_up_what_is_new() {
+    let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+    pool.media[1].inject(Fault::always(Operation::Read, Effect::Stall(Duration::from_secs(1))));
+    for turn in 0..400_u64 {
+        let scattered = (0..100).map(|n| (turn * 100 + n).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32);
+        let addresses: BTreeSet<u64> = scattered.map(|address| address % 2000).collect();
+        pool.write(VOLUME, addresses.into_iter()).unwrap();
+        pool.wait(Duration::from_millis(20));
+        if turn % 4 == 0 {
+            // Beside the cleaner's own.
+            pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        }
+    }
+    assert!(pool.store.statistics().cleaned_segments.get() > 0);
+    pool.media[1].clear_faults();
+    pool.wait(Duration::from_secs(10));
+    assert_eq!(pool.store.take_damaged(), []);
+    pool.read(0..2000);
+}
+
+#[test]
+fn what_a_disk_does_not_give_for_a_while_is_not_missing_on_a_rebuilt_one() {
+    for errors in [10, 50, 5000] {
+        let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+        pool.write(VOLUME, 0..200).unwrap();
+        fail(&pool, 0);
+        (0..errors).for_each(|_| pool.media[2].inject(Fault::once(Operation::Read, EIO)));
+        replace(&mut pool, 0);
+        pool.media[2].clear_faults();
+        fail(&pool, 1);
+        pool.read(0..200);
+    }
+}
+
+#[test]
+fn a_disk_that_was_pulled_out_is_no_full_file_system() {
+    for offset in [0, 1 << 20] {
+        let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+        pool.write(VOLUME, 0..100).unwrap();
+        // So Linux answers for a device that is gone.
+        let medium = &pool.media[2];
+        let places = offset..medium.size_bytes();
+        let no_space = Effect::Fail(DiskErrorKind::NoSpace);
+        medium.inject(Fault::always(Operation::Write, no_space).within(places.clone()));
+        medium.inject(Fault::always(Operation::Read, Effect::Fail(DiskErrorKind::Short)).within(places));
+        medium.inject(Fault::always(Operation::Flush, EIO));
+        let began = pool.world.now();
+        if offset == 0 {
+            pool.block_on(pool.store.array().commit(pool.store.array().root())).unwrap();
+        }
+        pool.write(VOLUME, 100..200).unwrap();
+        assert!(pool.world.now().since(began) < Duration::from_secs(8));
+        assert_eq!(pool.store.array().status()[2].state, DiskState::Failed);
+        pool.read(0..200);
+    }
+}
+
+#[test]
+fn a_scrub_goes_on_where_the_map_can_not_be_read() {
+    let mut options = options_with_tree();
+    (options.tree.cache_bytes, options.tree.index_bytes) = (0, 0);
+    let pool = Pool::new(4, ROWS, 200, options);
+    pool.write(VOLUME, 0..2000).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    for (index, segment) in pool.store.segments() {
+        let rows = match segment.state {
+            SegmentState::Table => ROWS,
+            SegmentState::Sealed => 1, // the headers
+            _ => continue,
+        };
+        let start = first_row(index).start;
+        pool.media.iter().for_each(|medium| medium.rot(start..start + rows * BLOCK_SIZE as u64));
+    }
+    let scrubbed = (0..200).map(|index| pool.block_on(pool.store.scrub_segment(SegmentIndex(index))));
+    let reports: Vec<_> = scrubbed.collect::<Result<_, _>>().unwrap();
+    assert!(reports.iter().any(|report| report.found > 0));
+}
+
+#[test]
+fn a_map_that_merges_can_not_go_on_over_is_damaged_for_good() {
+    let mut options = options_with_tree();
+    (options.tree.cache_bytes, options.tree.index_bytes) = (0, 0);
+    let pool = Pool::new(4, ROWS, 200, options);
+    pool.write(VOLUME, 0..2000).unwrap();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    let is_table = |(_, segment): &(SegmentIndex, Segment)| segment.state == SegmentState::Table;
+    let tables: Vec<_> = pool.store.segments().into_iter().filter(is_table).map(|(index, _)| index).collect();
+    let rot = |disk: usize| {
+        for start in tables.iter().map(|index| first_row(*index).start) {
+            pool.media[disk].rot(start..start + ROWS * BLOCK_SIZE as u64);
+        }
+    };
+    let scrub =
+        || tables.iter().for_each(|index| drop(pool.block_on(pool.store.scrub_segment(*index)).unwrap()));
+    rot(0);
+    scrub();
+    assert_eq!(pool.store.map_damage(), None, "parity has given it back");
+    rot(0);
+    rot(1);
+    scrub();
+    assert_eq!(pool.store.map_damage(), Some(MapDamage::Found));
+    pool.write(VOLUME, 0..10).unwrap();
+    assert!(
+        pool.within(Duration::from_secs(120), pool.store.merge_map()).is_some_and(|merged| merged.is_err())
+    );
+    assert_eq!(pool.store.map_damage(), Some(MapDamage::StopsMerges));
+    assert!(pool.was_told("map-damaged"));
+}
+
+#[test]
+fn a_disk_that_takes_for_ever_to_discard_keeps_nobody_waiting() {
+    let pool = Pool::new(4, ROWS, 60, StoreOptions { discard: true, ..StoreOptions::default() });
+    let hangs = Fault::always(Operation::Discard, Effect::Stall(Duration::from_secs(1 << 20)));
+    pool.media[1].inject(hangs);
+    for _ in 0..8 {
+        pool.write(VOLUME, 0..200).unwrap();
+        let written = pool.within(Duration::from_secs(60), pool.store.renew_checkpoint());
+        assert_eq!(written, Some(Ok(())));
+        pool.wait(Duration::from_secs(20));
+    }
+    let free = pool.store.usage().free_segments;
+    let unused = pool.store.segments().iter().filter(|(_, s)| s.state == SegmentState::Free).count() as u64;
+    assert_eq!(unused, free + 1, "only what is being discarded may not be taken");
+}
+
+#[test]
+fn writing_goes_on_as_before_when_a_disk_fails_as_it_joins() {
+    let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
+    fail(&pool, 0);
+    pool.wait(Duration::from_secs(1));
+    let medium = SimulatedMedium::new("new", pool.media[0].size_bytes(), 98);
+    let disk: Rc<dyn Disk> = SimulatedDisk::open(&medium, pool.world.clone());
+    let replacing = pool.store.array().replace(Slot(0), disk, Uuid([8; 16]), false);
+    // The first write there is to the disk before it joins.
+    let copy = copy_offset(1)..copy_offset(1) + 1;
+    let first_write = medium.watch(copy.clone()).wait();
+    let breaking = async {
+        first_write.await;
+        let broken = Effect::Fail(DiskErrorKind::Io(5));
+        medium.inject(Fault::once(Operation::Write, broken).within(copy));
+    };
+    assert!(pool.block_on(join(replacing, breaking)).0.is_err());
+    let in_use = || pool.store.segments().iter().filter(|(_, s)| s.state != SegmentState::Free).count();
+    let before = in_use();
+    (0..100).for_each(|block| pool.write(VOLUME, block..block + 1).unwrap());
+    assert!(in_use() <= before + 8, "{} and {before}", in_use());
+}
+
+/// A pool with a snapshot of 200 blocks, all written anew since; with what it shows, of which two disks have lost a part.
+fn with_lost_history(options: StoreOptions) -> (Pool, Version, Vec<Bytes>) {
+    let pool = Pool::new(4, ROWS, 200, options);
+    pool.write(VOLUME, 0..200).unwrap();
+    let at = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "snapshot".into() }]).unwrap();
+    let shown = pool.block_on(pool.store.read_at(VOLUME, at, BlockAddress(0), 200)).unwrap().concat();
+    fail(&pool, 0);
+    // But for the headers of batches.
+    for segment in full_segments(&pool) {
+        let start = first_row(segment).start;
+        pool.media[1].rot(start + 4 * BLOCK_SIZE as u64..start + ROWS * BLOCK_SIZE as u64);
+    }
+    pool.write(VOLUME, 0..200).unwrap();
+    (pool, at, shown.chunks(BLOCK_SIZE).map(Bytes::copy_from_slice).collect())
+}
+
+/// The blocks of which a snapshot does not show what it showed.
+fn lost_at(pool: &Pool, at: Version, was: &[Bytes]) -> Vec<usize> {
+    let is_lost = |address: &usize| {
+        let block = BlockAddress(*address as u64);
+        match pool.block_on(pool.store.read_at(VOLUME, at, block, 1)) {
+            Ok(read) => {
+                assert_eq!(read.concat(), was[*address], "block {address}");
+                false
+            }
+            Err(error) => {
+                assert_eq!(error, StoreError::Medium { volume: VOLUME, address: block });
+                true
+            }
+        }
+    };
+    (0..was.len()).filter(is_lost).collect()
+}
+
+#[test]
+fn what_a_snapshot_shows_is_put_back_where_it_was() {
+    for options in [StoreOptions::default(), options_with_tree()] {
+        let (mut pool, at, was) = with_lost_history(options);
+        let lost = lost_at(&pool, at, &was);
+        assert!(lost.len() > 10, "{}", lost.len());
+        let used = pool.used_blocks();
+        let restore = |pool: &Pool, address: usize, data: &Bytes| {
+            pool.block_on(pool.store.restore(VOLUME, at, BlockAddress(address as u64), data.clone()))
+        };
+        for address in lost {
+            let other = &was[(address + 1) % was.len()];
+            assert_eq!(restore(&pool, address, other), Ok(false), "it is not what was there");
+            assert_eq!(restore(&pool, address, &was[address]), Ok(true));
+        }
+        for _ in 0..3 {
+            assert_eq!(lost_at(&pool, at, &was), [0; 0]);
+            pool.read(0..200);
+            assert_eq!(pool.used_blocks(), used);
+            for segment in (0..200).map(SegmentIndex) {
+                let report = pool.block_on(pool.store.scrub_segment(segment)).unwrap();
+                assert_eq!(report.unrecoverable, [], "{segment:?}");
+            }
+            pool.restart();
+            pool.block_on(pool.store.renew_checkpoint()).unwrap();
+        }
+        pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: at }]).unwrap();
+        let gone = StoreError::NoSuchSnapshot { volume: VOLUME, snapshot: at };
+        assert_eq!(restore(&pool, 0, &was[0]), Err(gone));
+    }
+}
+
+/// The cleaner has looked before, or comes to it meanwhile, and gives up what it can't read.
+#[test]
+pub(crate) fn what_is_put_back_while_its_segment_is_cleaned_stays() {
+    for moment in 0..30 {
+        let options = if moment % 3 == 0 { options_with_tree() } else { StoreOptions::default() };
+        let (pool, at, was) = with_lost_history(options);
+        let lost = lost_at(&pool, at, &was);
+        let restoring = async {
+            pool.world.sleep(Duration::from_micros(moment * 100)).await;
+            let restored = lost.iter().map(|address| {
+                pool.store.restore(VOLUME, at, BlockAddress(*address as u64), was[*address].clone())
+            });
+            join_all(restored).await
+        };
+        let cleaning = cleaner::clean(pool.store.shared_handle(), full_segments(&pool));
+        let (_, restored) = pool.block_on(join(cleaning, restoring));
+        assert!(restored.iter().all(|outcome| *outcome == Ok(true)), "{restored:?}");
+        assert_eq!(lost_at(&pool, at, &was), [0; 0], "moment {moment}");
+    }
+}
+
+fn write_while_degraded(pool: &Pool) {
+    fail(pool, 0);
+    pool.write(VOLUME, 0..200).unwrap();
+}
+
+fn fail(pool: &Pool, slot: u8) {
+    pool.block_on(pool.store.array().fail(Slot(slot), "somebody wanted it")).unwrap();
+}
+
+/// Puts a new disk into the place of one that left, and waits until it has everything.
+fn replace(pool: &mut Pool, slot: u8) {
+    let medium = begin_to_replace(pool, slot);
+    wait_until_rebuilt(pool);
+    pool.media[usize::from(slot)] = medium;
+}
+
+fn begin_to_replace(pool: &Pool, slot: u8) -> Rc<SimulatedMedium> {
+    let medium = SimulatedMedium::new("new", pool.media[0].size_bytes(), 98);
+    let disk: Rc<dyn Disk> = SimulatedDisk::open(&medium, pool.world.clone());
+    pool.block_on(pool.store.array().replace(Slot(slot), disk, Uuid([8; 16]), false)).unwrap();
+    medium
+}
+
+fn wait_until_rebuilt(pool: &Pool) {
+    while !pool.store.array().is_whole() {
+        pool.wait(Duration::from_millis(100));
+    }
+}
+
+fn full_segment(pool: &Pool) -> SegmentIndex {
+    full_segments(pool)[0]
+}
+
+fn full_segments(pool: &Pool) -> Vec<SegmentIndex> {
+    let is_full = |(_, segment): &(SegmentIndex, Segment)| segment.state == SegmentState::Sealed;
+    pool.store.segments().into_iter().filter(is_full).map(|(index, _)| index).collect()
+}
+
+/// Where a disk has the first row of a segment.
+fn first_row(segment: SegmentIndex) -> Range<u64> {
+    let at = (1 << 20) + u64::from(segment.0) * ROWS * BLOCK_SIZE as u64;
+    at..at + BLOCK_SIZE as u64
+}

@@ -1,0 +1,52 @@
+//! The seeded bugs that a scenario finds, or random histories of the store's state (`versions`) or of a tree (`histories`).
+
+use super::{healing, recovery, space, versions};
+use crate::map::lsm::tests::{histories, runs};
+use gemel_array::mutant::{FOUND_BY_UNIT_TESTS, Mutant, with};
+use gemel_test_support::mutant_search::{self as search, Found};
+
+#[test]
+fn every_mutant_is_found() {
+    search::all_are_found("store (unit tests)", FOUND_BY_UNIT_TESTS, find);
+}
+
+fn find(mutant: Mutant) -> Option<Found> {
+    let scenario: fn() = match mutant {
+        Mutant::HostsNotPaced => space::hosts_that_outrun_the_cleaner_cost_no_checkpoint_for_each_segment,
+        Mutant::AcceptOldIncarnation | Mutant::KeepIncarnation => {
+            recovery::a_discarded_batch_stays_discarded_when_its_data_is_readable_again
+        }
+        Mutant::OrderTakesAllRoom => {
+            space::hosts_that_resume_during_defragmentation_leave_it_the_room_that_it_needs
+        }
+        Mutant::AllPinned => space::copies_on_their_way_leave_the_cleaner_enough,
+        Mutant::SharedWhileCleaned => space::what_is_copied_while_its_segment_is_cleaned_stays,
+        Mutant::SharedPlacesNotPinned => {
+            space::what_is_copied_stays_though_it_is_overwritten_before_the_copy_is
+        }
+        Mutant::MoveUnverified => healing::what_is_wrong_on_a_disk_is_right_again_where_it_is_moved,
+        Mutant::LateSnapshotUnprepared => space::a_snapshot_that_comes_late_shows_what_stays,
+        Mutant::WrittenOverOneDisk => healing::what_one_disk_of_two_took_is_rebuilt_on_the_other,
+        Mutant::RestoredGivenUp => healing::what_is_put_back_while_its_segment_is_cleaned_stays,
+        Mutant::RebuildSkipsOpenSegment => healing::what_the_log_is_writing_to_is_rebuilt_too,
+        Mutant::ScrubNotFlushed => healing::what_a_scrub_has_repaired_stays_so_when_the_power_fails,
+        Mutant::HoleForgottenUnderMemtable => {
+            runs::a_hole_stays_while_a_memtable_has_something_older_under_it
+        }
+        Mutant::TableNotRebuilt => healing::tables_of_the_map_are_rebuilt_too,
+        Mutant::SnapshotsBeforeMapInCheckpoint | Mutant::HoleForgottenUnderLateWrite => {
+            return find_by_seed(mutant, |seed| versions::run(seed, &mut versions::Met::default()));
+        }
+        _ => return find_by_seed(mutant, |seed| _ = histories::run(seed)),
+    };
+    with(mutant, || Found::by_test(scenario))
+}
+
+fn find_by_seed(mutant: Mutant, history: fn(u64)) -> Option<Found> {
+    let run = |seed| {
+        history(seed);
+        Ok::<(), ()>(())
+    };
+    let (first, count) = (search::first(), search::seeds().unwrap_or(200));
+    Found::by_seed(first..=first + count - 1, |seed| with(mutant, || run(seed)), run)
+}

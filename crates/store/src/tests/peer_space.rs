@@ -1,0 +1,84 @@
+//! A pool whose volumes are bounded by the pool of the other node.
+
+use std::time::Duration;
+
+use super::space::Pool;
+use crate::StoreOptions;
+use gemel_base::runtime::Runtime;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
+use gemel_store_api::StoreError;
+use gemel_store_api::space::Room;
+
+const BOTH: VolumeId = VolumeId(1);
+const LOCAL: VolumeId = VolumeId(2);
+
+#[test]
+fn what_is_on_both_takes_no_more_than_the_other_pool_has_room_for() {
+    let pool = serving();
+    pool.write(BOTH, 0..64).unwrap();
+    report(&pool, 256);
+    pool.write(BOTH, 64..256).unwrap();
+    report(&pool, 64);
+    report(&pool, 64);
+    assert_eq!(pool.write(BOTH, 256..384), Err(StoreError::OutOfSpace));
+    assert_eq!(pool.write(BOTH, 0..256), Ok(()), "what has space is overwritten");
+    assert_eq!(pool.write(LOCAL, 0..512), Ok(()), "the other node has nothing of it");
+    pool.write(BOTH, 256..320).unwrap();
+    report(&pool, 0);
+    assert_eq!(pool.write(BOTH, 320..321), Err(StoreError::OutOfSpace));
+    report(&pool, 300);
+    assert_eq!(pool.write(BOTH, 320..384), Ok(()), "there is room again");
+
+    // The other node has left, or takes over: what it has acknowledged is taken.
+    report(&pool, 0);
+    pool.store.set_on_both(BOTH, false);
+    assert_eq!(pool.write(BOTH, 400..464), Ok(()));
+    pool.store.set_on_both(BOTH, true);
+    pool.store.bind_space(BOTH, false);
+    assert_eq!(pool.write(BOTH, 500..564), Ok(()));
+    pool.store.bind_space(BOTH, true);
+    pool.store.set_peer_room(None);
+    assert_eq!(pool.write(BOTH, 600..664), Ok(()), "nothing is known of it");
+}
+
+#[test]
+fn nobody_is_refused_by_an_old_report() {
+    let pool = serving();
+    report(&pool, 256);
+    pool.write(BOTH, 0..200).unwrap();
+    // The other node has counted these, or has not: that is known after two more reports.
+    let (store, world) = (pool.store.clone(), pool.world.clone());
+    pool.world.spawn(Box::pin(async move {
+        for free in [256, 100, 100] {
+            world.sleep(Duration::from_millis(300)).await;
+            store.set_peer_room(room(free));
+        }
+    }));
+    let began = pool.world.now();
+    assert_eq!(pool.write(BOTH, 200..300), Ok(()));
+    let waited = pool.world.now().since(began);
+    assert!((Duration::from_millis(500)..Duration::from_secs(1)).contains(&waited), "{waited:?}");
+
+    // Without reports the wait has an end.
+    let began = pool.world.now();
+    assert_eq!(pool.write(BOTH, 300..350), Err(StoreError::OutOfSpace));
+    assert!(pool.world.now().since(began) < Duration::from_secs(4));
+}
+
+/// A pool that serves both volumes, one of which is on the other node too.
+fn serving() -> Pool {
+    let pool = Pool::new(4, 64, 100, StoreOptions::default());
+    [BOTH, LOCAL].into_iter().for_each(|volume| pool.store.bind_space(volume, true));
+    pool.store.set_on_both(BOTH, true);
+    pool
+}
+
+fn room(free_blocks: u64) -> Option<Room> {
+    let bytes = |blocks: u64| blocks * BLOCK_SIZE as u64;
+    Some(Room { capacity_bytes: bytes(4096), free_bytes: bytes(free_blocks) })
+}
+
+/// The other node says that so many blocks are free there.
+fn report(pool: &Pool, free_blocks: u64) {
+    pool.store.set_peer_room(room(free_blocks));
+}

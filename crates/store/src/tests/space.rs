@@ -1,0 +1,638 @@
+//! Pools on simulated disks in which space is short, lies scattered, or is shared.
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{Either, join, join_all, select};
+
+use crate::batch::BatchHeader;
+use crate::map::lsm::TreeOptions;
+use crate::read::Held;
+use crate::segments::{Segment, SegmentState};
+use crate::sharing;
+use crate::{PoolError, Quiet, Store, StoreOptions, cleaner, compaction};
+use gemel_array::superblock::{LogKey, Uuid};
+use gemel_array::{Array, FormatOptions, MemberSet, SegmentIndex};
+use gemel_base::buffer::{AlignedBuf, BufferPool};
+use gemel_base::checksum::Crc32;
+use gemel_base::event::Event;
+use gemel_base::runtime::Runtime;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_disk::{Disk, Operation};
+use gemel_store_api::{BlockStore, BlockWrite, Prepared, SharedBlocks, SnapshotStore, StoreError};
+use gemel_testkit::disk::SimulatedDisk;
+use gemel_testkit::executor::{Executor, World};
+use gemel_testkit::fault::{Effect, Fault};
+use gemel_testkit::medium::SimulatedMedium;
+
+const VOLUME: VolumeId = VolumeId(1);
+const OTHER: VolumeId = VolumeId(2);
+/// Blocks among which some are chosen at random.
+pub(super) const SCATTERED: u64 = 256 * 148;
+
+#[test]
+fn the_cleaner_comes_to_rest_in_a_small_pool_that_is_full() {
+    for (disks, rows, segments) in [(2, 16, 40), (2, 16, 60), (3, 16, 40), (6, 16, 40), (24, 12, 24)] {
+        let pool = Pool::new(disks, rows, segments, StoreOptions::default());
+        let blocks = pool.capacity_blocks();
+        pool.write(VOLUME, 0..blocks).unwrap();
+        (0..blocks / 2).for_each(|turn| pool.write(VOLUME, std::iter::once(turn * 7919 % blocks)).unwrap());
+        pool.wait(Duration::from_secs(2));
+        let moved = pool.store.statistics().moved_blocks.get();
+        pool.wait(Duration::from_secs(1));
+        assert_eq!(pool.store.statistics().moved_blocks.get(), moved, "{disks} disks of {segments} segments");
+    }
+}
+
+#[test]
+pub(crate) fn hosts_that_outrun_the_cleaner_cost_no_checkpoint_for_each_segment() {
+    let pool = Pool::new(3, 16, 2000, options_with_tree());
+    let counts = pool.store.statistics();
+    pool.write(VOLUME, 0..SCATTERED).unwrap();
+    pool.overwrite(VOLUME, SCATTERED);
+    let before = (counts.cleaned_segments.get(), counts.checkpoints.get());
+    pool.overwrite(VOLUME, SCATTERED / 4);
+    let (cleaned, checkpoints) =
+        (counts.cleaned_segments.get() - before.0, counts.checkpoints.get() - before.1);
+    println!("{cleaned} segments, {checkpoints} checkpoints");
+    assert!(checkpoints > 0 && cleaned >= 8 * checkpoints, "{cleaned} segments, {checkpoints} checkpoints");
+    pool.assert_no_alarm();
+}
+
+#[test]
+fn a_full_pool_with_its_map_on_disk_gets_back_what_dropped_snapshots_kept() {
+    let pool = Pool::new(4, 32, 200, options_with_tree());
+    let capacity = pool.capacity_blocks();
+    let part = capacity * 3 / 10;
+    pool.write(VOLUME, 0..part).unwrap();
+    let snapshots: Vec<Version> = (0..2)
+        .map(|_| {
+            let snapshot = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "snapshot".into() }]);
+            pool.write(VOLUME, 0..part).unwrap();
+            snapshot.unwrap()
+        })
+        .collect();
+    pool.fill(VOLUME, capacity);
+    let full = pool.used_blocks();
+    assert!(full + 64 > capacity, "{full} of {capacity}");
+    pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: snapshots[0] }]).unwrap();
+    pool.wait(Duration::from_secs(60));
+    assert!(pool.used_blocks() <= full - part, "nobody has to be refused for it: {}", pool.used_blocks());
+    // That does not happen again so soon, unless somebody is refused.
+    pool.fill(VOLUME, capacity * 2);
+    pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: snapshots[1] }]).unwrap();
+    let _ = pool.write(VOLUME, capacity * 3..capacity * 3 + 64);
+    pool.wait(Duration::from_secs(60));
+    assert_eq!(pool.write(VOLUME, capacity * 3..capacity * 3 + part / 2), Ok(()));
+    pool.assert_no_alarm();
+}
+
+#[test]
+fn a_full_pool_with_its_map_on_disk_gets_back_what_one_large_unmap_gave_up() {
+    let pool = Pool::new(4, 32, 200, options_with_tree());
+    let capacity = pool.capacity_blocks();
+    pool.fill(VOLUME, 0);
+    pool.append(VOLUME, vec![BlockWrite::Hole { address: BlockAddress(0), count: capacity / 2 }]).unwrap();
+    let _ = pool.write(VOLUME, capacity * 3..capacity * 3 + 64);
+    pool.wait(Duration::from_secs(60));
+    assert_eq!(pool.write(VOLUME, capacity * 3..capacity * 3 + capacity / 3), Ok(()));
+    pool.assert_no_alarm();
+}
+
+#[test]
+fn what_hosts_unmap_comes_back_before_a_write_is_refused() {
+    let pool = Pool::new(4, 32, 200, options_with_tree());
+    let capacity = pool.capacity_blocks();
+    pool.fill(VOLUME, 0);
+    let full = pool.used_blocks();
+    let unmap = |first: u64, count: u64| {
+        let hole = BlockWrite::Hole { address: BlockAddress(first), count };
+        pool.append(VOLUME, vec![hole]).unwrap();
+        pool.wait(Duration::from_secs(60));
+    };
+    unmap(0, capacity / 100);
+    assert_eq!(pool.used_blocks(), full, "that is not worth a merge of all");
+    unmap(capacity / 2, capacity / 4);
+    assert!(pool.used_blocks() <= full - capacity / 4, "{} of {full}", pool.used_blocks());
+    pool.assert_no_alarm();
+}
+
+#[test]
+fn what_was_unmapped_comes_back_though_there_was_no_room_for_a_checkpoint() {
+    let pool = Pool::new(4, 32, 200, options_with_tree());
+    let capacity = pool.capacity_blocks();
+    pool.fill(VOLUME, 0);
+    pool.append(VOLUME, vec![BlockWrite::Hole { address: BlockAddress(0), count: capacity / 2 }]).unwrap();
+    let shared = pool.store.shared_handle();
+    let take = || shared.contents.borrow_mut().segments.take(SegmentState::Open, MemberSet::first(4));
+    let taken: Vec<_> = std::iter::from_fn(take).collect();
+    assert!(shared.want_full_merge(&shared.contents.borrow()));
+    pool.block_on(compaction::begin_full_merge(shared));
+    taken.iter().for_each(|taken| shared.contents.borrow_mut().segments.release(taken.segment));
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    pool.wait(Duration::from_secs(60));
+    let _ = pool.write(VOLUME, capacity * 3..capacity * 3 + 64);
+    pool.wait(Duration::from_secs(60));
+    assert_eq!(pool.write(VOLUME, capacity * 3..capacity * 3 + capacity / 3), Ok(()));
+    pool.assert_no_alarm();
+}
+
+#[test]
+fn writes_go_on_in_the_space_of_a_dropped_volume_that_lies_everywhere() {
+    let pool = Pool::new(4, 32, 200, options_with_tree());
+    let capacity = pool.capacity_blocks();
+    for first in (0..capacity / 2 - 128).step_by(16) {
+        pool.write(VOLUME, first..first + 16).unwrap();
+        pool.write(OTHER, first..first + 16).unwrap();
+    }
+    pool.block_on(pool.store.merge_map()).unwrap();
+    pool.block_on(pool.store.drop_volume(OTHER)).unwrap();
+    assert_eq!(pool.write(VOLUME, capacity..capacity + capacity / 2 - 128), Ok(()));
+    pool.assert_no_alarm();
+}
+
+#[test]
+fn a_full_pool_that_gets_its_map_on_disk_goes_on() {
+    let mut pool = Pool::new(3, 16, 1500, StoreOptions::default());
+    pool.write(VOLUME, 0..SCATTERED).unwrap();
+    while pool.store.statistics().stalls.get() < 100 {
+        pool.overwrite(VOLUME, 1024);
+    }
+    pool.block_on(pool.store.close());
+    pool.options = options_with_tree();
+    pool.restart();
+    pool.overwrite(VOLUME, SCATTERED);
+    assert!(pool.store.map_usage().is_some());
+    pool.assert_no_alarm();
+}
+
+#[test]
+fn a_full_pool_goes_on_when_its_first_checkpoint_comes_late() {
+    let pool = Pool::new(3, 16, 1500, StoreOptions::default());
+    pool.write(VOLUME, 0..SCATTERED).unwrap();
+    // Cleaning takes long, so that writes have taken all that they may when it has gained the first segments.
+    let slow = Fault::always(Operation::Read, Effect::Stall(Duration::from_secs(1)));
+    pool.media.iter().for_each(|medium| medium.inject(slow.clone()));
+    pool.overwrite(VOLUME, SCATTERED / 4);
+    pool.assert_no_alarm();
+}
+
+#[test]
+fn a_full_pool_waits_for_reads_that_are_in_all_that_was_cleaned() {
+    for options in [StoreOptions::default(), options_with_tree()] {
+        let pool = Pool::new(4, 32, 200, options);
+        let blocks = pool.capacity_blocks() * 9 / 10;
+        pool.write(VOLUME, 0..blocks).unwrap();
+        let slow = Fault::always(Operation::Read, Effect::Stall(Duration::from_secs(1)));
+        pool.media.iter().for_each(|medium| medium.inject(slow.clone()));
+        let store = pool.store.clone();
+        pool.world.spawn(Box::pin(async move {
+            let reads = (0..blocks).step_by(16).map(|block| store.read(VOLUME, BlockAddress(block), 1));
+            assert!(join_all(reads).await.iter().all(Result::is_ok));
+        }));
+        pool.wait(Duration::from_millis(1));
+        pool.media.iter().for_each(|medium| medium.clear_faults());
+        for turn in 0..8 {
+            pool.write(VOLUME, (turn % 4..blocks).step_by(4)).unwrap();
+        }
+        pool.assert_no_alarm();
+    }
+}
+
+#[test]
+fn the_end_of_the_last_read_in_an_emptied_segment_is_noticed() {
+    let pool = Pool::new(4, 32, 200, options_with_tree());
+    pool.write(VOLUME, 0..1024).unwrap();
+    let (shared, full) = (pool.store.shared_handle(), pool.full_segments());
+    let read = Held::segment(shared, full[0]);
+    assert!(pool.block_on(cleaner::clean(shared, full)));
+    let noticed = shared.progress.wait();
+    drop(read);
+    assert!(noticed.now_or_never().is_some());
+}
+
+#[test]
+fn a_pool_in_which_moves_lack_room_too_says_that_it_is_stuck() {
+    let pool = Pool::new(4, 32, 100, StoreOptions::default());
+    // Half of each segment lives, from all over the volume: none is empty before all moves are done.
+    pool.write(VOLUME, (0..4096).map(|n| n * 43 % 4096)).unwrap();
+    pool.write(VOLUME, (0..4096).step_by(2)).unwrap();
+    let shared = pool.store.shared_handle();
+    let take = || shared.contents.borrow_mut().segments.take(SegmentState::Open, MemberSet::first(4));
+    let taken: Vec<_> = std::iter::from_fn(take).collect();
+    let some = pool.full_segments().into_iter().take(6).collect();
+    assert_eq!(pool.within(Duration::from_secs(1), cleaner::clean(shared, some)), None);
+    pool.assert_no_alarm();
+    let version = pool.next_version();
+    let writes = (4096..4352).map(|address| block(address, version)).collect();
+    let waiting = pool.store.append(VOLUME, version, writes);
+    assert_eq!(pool.within(Duration::from_secs(1), waiting), None);
+    assert!(pool.was_told("pool-stuck"));
+    taken.iter().for_each(|taken| shared.contents.borrow_mut().segments.release(taken.segment));
+    assert_eq!(pool.write(VOLUME, 0..4096), Ok(()));
+}
+
+#[test]
+fn a_second_look_at_many_disks_moves_nothing() {
+    let pool =
+        Pool::new(18, 256, 48, StoreOptions { defragment: Some(Quiet::default()), ..Default::default() });
+    let moved = || pool.store.statistics().moved_blocks.get();
+    pool.write(VOLUME, 0..4096).unwrap();
+    pool.wait(Duration::from_secs(60));
+    assert_eq!(moved(), 0, "it was written in order");
+    (0..1024).for_each(|n| pool.write(VOLUME, n * 37 % 1024..n * 37 % 1024 + 1).unwrap());
+    pool.wait(Duration::from_secs(60));
+    let once = moved();
+    assert!((1024..=2048).contains(&once), "what lay scattered, and nothing else: {once}");
+    for _ in 0..5 {
+        pool.write(VOLUME, 2000..2064).unwrap();
+        pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "moment".into() }]).unwrap();
+        pool.wait(Duration::from_secs(60));
+    }
+    assert_eq!(moved(), once);
+}
+
+#[test]
+fn a_pool_whose_log_has_gone_round_is_put_in_order_too() {
+    let pool =
+        Pool::new(4, 64, 400, StoreOptions { defragment: Some(Quiet::default()), ..Default::default() });
+    let blocks = pool.capacity_blocks() * 6 / 10;
+    pool.write(VOLUME, 0..blocks).unwrap();
+    // Each turn writes one half anew, and another one each time: then segments have to be cleaned.
+    for turn in 0.. {
+        if pool.store.statistics().cleaned_segments.get() > 0 {
+            break;
+        }
+        assert!(turn < 20);
+        let is_turn = |block: &u64| block.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (32 + turn) & 1 == 1;
+        pool.write(VOLUME, (0..blocks).filter(is_turn)).unwrap();
+    }
+    (0..4096).for_each(|n| pool.write(VOLUME, n * 37 % 4096..n * 37 % 4096 + 1).unwrap());
+    let pieces = || pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 4096)).unwrap().len();
+    assert!(pieces() > 4000);
+    pool.wait(Duration::from_secs(300));
+    assert!(pieces() < 400, "{}", pieces());
+}
+
+/// Segments are small here, so one window of the defragmentation fills dozens of them.
+#[test]
+pub(crate) fn hosts_that_resume_during_defragmentation_leave_it_the_room_that_it_needs() {
+    for (disks, segments) in [(3, 250), (4, 200)] {
+        let options = StoreOptions { defragment: Some(Quiet::default()), ..Default::default() };
+        let pool = Pool::new(disks, 16, segments, options);
+        let blocks = pool.capacity_blocks() * 70 / 100;
+        pool.write(VOLUME, (0..blocks).map(|n| n * 7919 % blocks)).unwrap();
+        let moved = || pool.store.statistics().moved_blocks.get();
+        // The cleaner moves a few blocks at a time; a window is counted all at once, when it is queued.
+        let window_is_queued = async {
+            loop {
+                let before = moved();
+                pool.world.sleep(Duration::from_micros(200)).await;
+                if moved() >= before + 512 {
+                    break;
+                }
+            }
+        };
+        pool.wait(Duration::from_secs(9));
+        pool.within(Duration::from_secs(30), window_is_queued).expect("defragmentation begins");
+        pool.write(VOLUME, (0..blocks * 3).map(|n| (n * 104_729 + n / blocks) % blocks)).unwrap();
+        pool.read(0..blocks);
+        pool.assert_no_alarm();
+    }
+}
+
+#[test]
+pub(crate) fn copies_on_their_way_leave_the_cleaner_enough() {
+    let pool = &Pool::new(4, 32, 100, StoreOptions::default());
+    let count = pool.capacity_blocks() * 9 / 10 / 64;
+    pool.write(VOLUME, 0..count * 64).unwrap();
+    // Each part of the volume becomes what another one is, while all of it is written anew.
+    let copies = (0..count).map(|part| {
+        let (from, to) = (part * 64, (part + count / 2) % count * 64);
+        async move {
+            let found = pool.store.share(VOLUME, BlockAddress(from), 64).await?;
+            pool.world.sleep(Duration::from_millis(20)).await;
+            let Some((blocks, _prepared)) = found else { return Ok(()) };
+            let write = BlockWrite::Shared { address: BlockAddress(to), blocks };
+            pool.store.append(VOLUME, pool.next_version(), vec![write]).await
+        }
+    });
+    let writes = (0..count).map(|part| async move {
+        pool.world.sleep(Duration::from_millis(10)).await;
+        let version = pool.next_version();
+        let data = (part * 64..part * 64 + 64).map(|address| block(address, version)).collect();
+        pool.store.append(VOLUME, version, data).await
+    });
+    let all = async { join(join_all(copies), join_all(writes)).await };
+    let patience = pool.world.sleep(Duration::from_secs(600));
+    match pool.block_on(select(pin!(all), patience)) {
+        Either::Left(((copied, written), _)) => {
+            assert!(copied.into_iter().chain(written).all(|outcome| outcome.is_ok()));
+        }
+        Either::Right(_) => panic!("what waits for room waits for itself"),
+    }
+    pool.assert_no_alarm();
+}
+
+#[test]
+pub(crate) fn what_is_copied_while_its_segment_is_cleaned_stays() {
+    let pool = Pool::new(4, 32, 200, options_with_tree());
+    pool.write(VOLUME, 0..1024).unwrap();
+    // The copy looks when cleaning has begun, and is written when that has ended.
+    let cleaning = cleaner::clean(pool.store.shared_handle(), pool.full_segments());
+    let (is_clean, found) = pool.block_on(join(cleaning, pool.store.share(VOLUME, BlockAddress(0), 64)));
+    assert!(is_clean);
+    pool.finish_copy(found.unwrap().unwrap());
+}
+
+#[test]
+pub(crate) fn what_is_copied_stays_though_it_is_overwritten_before_the_copy_is() {
+    let pool = Pool::new(4, 32, 200, options_with_tree());
+    pool.write(VOLUME, 0..256).unwrap();
+    let found = pool.block_on(pool.store.share(VOLUME, BlockAddress(0), 64)).unwrap().unwrap();
+    pool.write(VOLUME, 0..256).unwrap();
+    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    pool.finish_copy(found);
+}
+
+#[test]
+pub(crate) fn a_snapshot_that_comes_late_shows_what_stays() {
+    let mut options = options_with_tree();
+    options.tree.tier_runs = 1000; // no merge comes by itself
+    let pool = &Pool::new(4, 32, 200, options);
+    let snapshot = || vec![BlockWrite::Snapshot { record: "snapshot".into() }];
+    let write_scattered = || {
+        (0..64).for_each(|block| {
+            pool.write(VOLUME, block..block + 1).unwrap();
+            pool.write(OTHER, 0..64).unwrap();
+        });
+    };
+    let half = pool.capacity_blocks() / 2;
+    pool.write(OTHER, 64..64 + half).unwrap();
+    write_scattered();
+    pool.block_on(pool.store.merge_map()).unwrap();
+    let version = pool.append(VOLUME, snapshot()).unwrap();
+    write_scattered();
+    pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: version }]).unwrap();
+    // What it showed is cleaned away, and the map does not know it yet.
+    for _ in 0..300 {
+        pool.write(OTHER, 0..64).unwrap();
+        pool.wait(Duration::from_millis(10));
+    }
+    let is_prepared = |_: &i32| {
+        pool.wait(Duration::from_secs(1));
+        pool.store.takes_late_snapshots(VOLUME)
+    };
+    assert!((0..60).any(|turn| is_prepared(&turn)));
+    pool.block_on(pool.store.start_append_at(VOLUME, version, snapshot()).unwrap()).unwrap();
+    let shown = || {
+        let read = pool.block_on(pool.store.read_at(VOLUME, version, BlockAddress(0), 64));
+        read.unwrap();
+        pool.block_on(pool.store.allocation_at(VOLUME, version, BlockAddress(0), 64, 1)).unwrap()
+    };
+    assert!(shown().iter().all(|run| !run.mapped));
+}
+
+/// A block that tells where it belongs and when it was written: a new disk gives zeros.
+fn block(address: u64, version: Version) -> BlockWrite {
+    let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
+    for words in data.chunks_exact_mut(16) {
+        words[..8].copy_from_slice(&(address + 1).to_le_bytes());
+        words[8..].copy_from_slice(&version.sequence.to_le_bytes());
+    }
+    let data = data.freeze();
+    BlockWrite::Data { address: BlockAddress(address), checksum: Crc32::of(&data), data }
+}
+
+#[test]
+fn what_a_crash_leaves_to_be_replayed_counts_for_the_next_checkpoint() {
+    let options = StoreOptions { checkpoint_log_bytes: 4 << 20, ..StoreOptions::default() };
+    let mut pool = Pool::new(4, 64, 100, options);
+    for crashes in 0.. {
+        pool.write(VOLUME, 0..256).unwrap();
+        pool.wait(Duration::from_secs(1));
+        if pool.store.statistics().checkpoints.get() > 0 {
+            assert!((2..4).contains(&crashes), "{crashes}");
+            break;
+        }
+        assert!(crashes < 4);
+        pool.restart();
+    }
+}
+
+#[test]
+fn a_copy_whose_record_is_lost_keeps_nothing_else_from_being_read() {
+    let mut pool = Pool::new(4, 64, 100, StoreOptions::default());
+    pool.write(VOLUME, 0..64).unwrap();
+    let found = pool.block_on(sharing::find(pool.store.shared_handle(), VOLUME, BlockAddress(0), 64));
+    let found = found.unwrap().unwrap();
+    let version = pool.next_version();
+    let (_, record) = found.statements(OTHER, BlockAddress(0), version).remove(0);
+    let copy = vec![BlockWrite::Shared { address: BlockAddress(0), blocks: found.blocks }];
+    pool.block_on(pool.store.append(OTHER, version, copy)).unwrap();
+    drop(found);
+    pool.write(OTHER, 100..164).unwrap();
+    pool.wait(Duration::from_secs(1));
+    let pages = (1u64 << 20..pool.media[0].size_bytes()).step_by(BLOCK_SIZE);
+    let page = |at: u64| at..at + BLOCK_SIZE as u64;
+    let lies_at =
+        |at: &u64| pool.media.iter().any(|medium| medium.peek(page(*at)) == record.as_ref().unwrap()[..]);
+    let at = pages.into_iter().find(lies_at).unwrap();
+    // With what it could be rebuilt from, but for the header, which lies beside it.
+    let is_header = |medium: &Rc<SimulatedMedium>| BatchHeader::peek_blocks(&medium.peek(page(at))).is_some();
+    pool.media.iter().filter(|medium| !is_header(medium)).for_each(|medium| medium.rot(page(at)));
+    pool.restart();
+    let read = |volume, first| pool.block_on(pool.store.read(volume, BlockAddress(first), 64));
+    assert!(matches!(read(OTHER, 0), Err(StoreError::Medium { .. })));
+    assert!(read(VOLUME, 0).is_ok() && read(OTHER, 100).is_ok());
+}
+
+/// An open pool with two volumes.
+pub(super) struct Pool {
+    pub(super) executor: Executor,
+    pub(super) world: Rc<World>,
+    pub(super) media: Vec<Rc<SimulatedMedium>>,
+    options: StoreOptions,
+    pub(super) store: Store,
+    events: Rc<RefCell<Vec<Event>>>,
+    sequence: Cell<u64>,
+}
+
+impl Pool {
+    pub(super) fn new(disks: u64, rows: u64, segments: u64, options: StoreOptions) -> Self {
+        let executor = Executor::new(7);
+        let world = executor.world("node");
+        let segment_bytes = rows * BLOCK_SIZE as u64;
+        let medium =
+            |n: u64| SimulatedMedium::new(&format!("disk{n}"), (1 << 20) + segments * segment_bytes, n);
+        let media: Vec<_> = (0..disks).map(medium).collect();
+        let events = Rc::default();
+        let format = FormatOptions { segment_bytes: Some(segment_bytes), ..FormatOptions::default() };
+        let opening = async {
+            let disks = disks_of(&media, &world);
+            Array::format(&disks, &format, Uuid([1; 16]), LogKey([2; 16])).await.unwrap();
+            let store = open(&media, &world, &options, &events).await.unwrap();
+            for volume in [VOLUME, OTHER] {
+                store.put_volume(volume, Version::default(), b"volume").await.unwrap();
+            }
+            store
+        };
+        let store = executor.block_on(opening).unwrap();
+        Self { executor, world, media, options, store, events, sequence: Cell::new(0) }
+    }
+
+    /// Loses its power, and is opened again.
+    pub(super) fn restart(&mut self) {
+        self.reopen().unwrap();
+    }
+
+    /// The same, where it may be refused.
+    pub(super) fn reopen(&mut self) -> Result<(), PoolError> {
+        self.world.crash();
+        self.media.iter().for_each(|medium| medium.crash());
+        self.world = self.executor.world("node");
+        let opening = open(&self.media, &self.world, &self.options, &self.events);
+        self.store = self.executor.block_on(opening).unwrap()?;
+        Ok(())
+    }
+
+    pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.executor.block_on(future).unwrap()
+    }
+
+    /// What comes of it; none when it takes longer.
+    pub(super) fn within<T>(&self, patience: Duration, future: impl Future<Output = T>) -> Option<T> {
+        match self.block_on(select(pin!(future), self.world.sleep(patience))) {
+            Either::Left((done, _)) => Some(done),
+            Either::Right(_) => None,
+        }
+    }
+
+    pub(super) fn wait(&self, duration: Duration) {
+        self.block_on(self.world.sleep(duration));
+    }
+
+    pub(super) fn capacity_blocks(&self) -> u64 {
+        self.store.usage().capacity_bytes / BLOCK_SIZE as u64
+    }
+
+    pub(super) fn used_blocks(&self) -> u64 {
+        self.store.usage().used_bytes / BLOCK_SIZE as u64
+    }
+
+    pub(super) fn full_segments(&self) -> Vec<SegmentIndex> {
+        let is_full = |(_, segment): &(SegmentIndex, Segment)| segment.state == SegmentState::Sealed;
+        self.store.segments().into_iter().filter(is_full).map(|(index, _)| index).collect()
+    }
+
+    fn next_version(&self) -> Version {
+        self.sequence.set(self.sequence.get() + 1);
+        Version { epoch: 1, sequence: self.sequence.get() }
+    }
+
+    pub(super) fn append(&self, volume: VolumeId, writes: Vec<BlockWrite>) -> Result<Version, StoreError> {
+        let version = self.next_version();
+        self.block_on(async {
+            let _prepared = self.store.prepare(volume, &writes).await;
+            self.store.append(volume, version, writes).await
+        })?;
+        Ok(version)
+    }
+
+    /// Writes what was found as the first blocks of the other volume, and reads them when what is free was given back.
+    fn finish_copy(&self, (blocks, prepared): (SharedBlocks, Prepared)) {
+        self.append(OTHER, vec![BlockWrite::Shared { address: BlockAddress(0), blocks }]).unwrap();
+        drop(prepared);
+        self.block_on(self.store.renew_checkpoint()).unwrap();
+        let read = self.block_on(self.store.read(OTHER, BlockAddress(0), blocks.count)).unwrap().concat();
+        assert!((1u64..).zip(read.chunks(BLOCK_SIZE)).all(|(first, data)| data[..8] == first.to_le_bytes()));
+    }
+
+    /// Writes blocks, 256 at a time and some of these together.
+    pub(super) fn write(
+        &self,
+        volume: VolumeId,
+        blocks: impl Iterator<Item = u64>,
+    ) -> Result<(), StoreError> {
+        let blocks: Vec<u64> = blocks.collect();
+        for together in blocks.chunks(1024) {
+            let writes = together.chunks(256).map(|blocks| {
+                let version = self.next_version();
+                let writes: Vec<_> = blocks.iter().map(|address| block(*address, version)).collect();
+                async move {
+                    let _prepared = self.store.prepare(volume, &writes).await;
+                    self.store.append(volume, version, writes).await
+                }
+            });
+            let written = self.within(Duration::from_secs(600), join_all(writes));
+            written.expect("writes wait in vain").into_iter().collect::<Result<(), _>>()?;
+        }
+        Ok(())
+    }
+
+    /// Reads blocks of [`VOLUME`] that all have been written.
+    pub(super) fn read(&self, blocks: Range<u64>) {
+        for address in blocks {
+            let read = self.block_on(self.store.read(VOLUME, BlockAddress(address), 1));
+            let Ok([data]) = read.as_deref() else { panic!("block {address}: {read:?}") };
+            assert_eq!(data[..8], (address + 1).to_le_bytes(), "block {address}");
+        }
+    }
+
+    /// Writes blocks anew that lie scattered over the first [`SCATTERED`] of a volume.
+    pub(super) fn overwrite(&self, volume: VolumeId, count: u64) {
+        let (mut random, part) = (self.sequence.get(), SCATTERED / 256);
+        let scattered = (0..count).map(|n| {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            n % 256 * part + (random >> 33) % part
+        });
+        self.write(volume, scattered).unwrap();
+    }
+
+    /// Writes new blocks from one on until that is refused, though all of the map has been merged.
+    fn fill(&self, volume: VolumeId, first: u64) {
+        let mut at = first;
+        for _ in 0..2 {
+            while self.write(volume, at..at + 64).is_ok() {
+                at += 64;
+            }
+            self.wait(Duration::from_secs(60));
+        }
+    }
+
+    /// Whether something of this kind was reported.
+    pub(super) fn was_told(&self, kind: &str) -> bool {
+        self.events.borrow().iter().any(|event| event.kind == kind)
+    }
+
+    fn assert_no_alarm(&self) {
+        let events = self.events.borrow();
+        assert!(events.is_empty(), "{events:?}");
+    }
+}
+
+fn disks_of(media: &[Rc<SimulatedMedium>], world: &Rc<World>) -> Vec<Rc<dyn Disk>> {
+    media.iter().map(|medium| -> Rc<dyn Disk> { SimulatedDisk::open(medium, world.clone()) }).collect()
+}
+
+async fn open(
+    media: &[Rc<SimulatedMedium>],
+    world: &Rc<World>,
+    options: &StoreOptions,
+    events: &Rc<RefCell<Vec<Event>>>,
+) -> Result<Store, PoolError> {
+    let heard = events.clone();
+    let sink = Rc::new(move |event| heard.borrow_mut().push(event));
+    let (disks, buffers) = (disks_of(media, world), BufferPool::new(1 << 20));
+    let (array, _) = Array::open(disks, world.clone(), buffers, sink.clone()).await?;
+    Ok(Store::open(array, world.clone(), options.clone(), sink).await?.0)
+}
+
+pub(super) fn options_with_tree() -> StoreOptions {
+    let tree = TreeOptions { memtable_statements: 1024, ..TreeOptions::within(64 << 20) };
+    StoreOptions { map_memory_bytes: 0, tree, ..StoreOptions::default() }
+}

@@ -1,0 +1,188 @@
+//! How changes get into the store: checked, in the order of their calls, and after a while.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use futures::channel::oneshot;
+
+use super::{Block, Shared, data_count};
+use gemel_base::buffer::{AlignedBuf, is_block_aligned};
+use gemel_base::checksum::Crc32;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_store_api::{BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, StoreError, is_shown};
+
+/// An append that has not settled yet.
+pub(super) struct Entry {
+    volume: VolumeId,
+    version: Version,
+    writes: Vec<BlockWrite>,
+    is_durable: Rc<Cell<bool>>,
+    settled: oneshot::Sender<()>,
+}
+
+impl Shared {
+    pub(super) fn start_append(
+        self: &Rc<Self>,
+        volume: VolumeId,
+        version: Version,
+        writes: Vec<BlockWrite>,
+    ) -> Result<impl Future<Output = Result<(), StoreError>> + use<>, StoreError> {
+        let writes = self.expand(writes)?;
+        self.admit(volume, version, &writes)?;
+        let settled = self.clone().log_append(volume, version, writes);
+        let shared = self.clone();
+        Ok(async move {
+            // The sender is dropped only with the whole world.
+            let _ = settled.await;
+            shared.delay().await;
+            if shared.is_offline.get() { Err(StoreError::Offline) } else { Ok(()) }
+        })
+    }
+
+    /// Checks an append for what its caller owes and for what the store can take.
+    fn admit(&self, volume: VolumeId, version: Version, writes: &[BlockWrite]) -> Result<(), StoreError> {
+        let latest = self.latest.borrow().get(&volume).map_or(version, |latest| version.max(*latest));
+        self.latest.borrow_mut().insert(volume, latest);
+        assert!(!writes.is_empty(), "an append without changes");
+        self.append_count.set(self.append_count.get() + 1);
+        let mut end = 0;
+        let mut data_count = 0;
+        let learned = self.learned.take();
+        for write in writes {
+            let (address, count) = match write {
+                BlockWrite::Data { address, data, checksum } => {
+                    assert_eq!(data.len(), BLOCK_SIZE);
+                    assert!(is_block_aligned(data), "block {} is not aligned in memory", address.0);
+                    assert_eq!(*checksum, Crc32::of(data), "checksum of block {}", address.0);
+                    data_count += u64::from(!learned.contains(&(volume, *address)));
+                    (address, 1)
+                }
+                BlockWrite::Hole { address, count } => (address, *count),
+                BlockWrite::Unreadable { address, .. } => {
+                    data_count += u64::from(!learned.contains(&(volume, *address)));
+                    (address, 1)
+                }
+                BlockWrite::Shared { blocks, .. } => return Err(StoreError::NotShared(blocks.source)),
+                BlockWrite::Snapshot { record } => {
+                    assert!(writes.len() == 1 && record.len() <= MAX_SNAPSHOT_RECORD_BYTES);
+                    let snapshots = self.snapshots.borrow();
+                    let most = self.most_snapshots.get();
+                    if snapshots.get(&volume).is_some_and(|snapshots| snapshots.len() >= most) {
+                        return Err(StoreError::TooManySnapshots(volume));
+                    }
+                    continue;
+                }
+                BlockWrite::SnapshotDropped { .. } => {
+                    assert_eq!(writes.len(), 1);
+                    continue;
+                }
+            };
+            assert!(count > 0 && address.0 >= end, "changes are not ascending and disjoint");
+            end = address.0 + count;
+        }
+        self.check(volume)?;
+        // Counts overwrites as new blocks unless it was prepared for them, which is only ever too strict.
+        let fits = data_count == 0 || self.data_count.get() + data_count <= self.capacity_blocks.get();
+        if fits { Ok(()) } else { Err(StoreError::OutOfSpace) }
+    }
+
+    /// Puts an append into the log; it becomes durable after a delay whether anyone waits or not.
+    pub(super) fn log_append(
+        self: Rc<Self>,
+        volume: VolumeId,
+        version: Version,
+        writes: Vec<BlockWrite>,
+    ) -> oneshot::Receiver<()> {
+        let is_durable = Rc::new(Cell::new(self.longest_delay.is_zero()));
+        let (settled, receiver) = oneshot::channel();
+        let entry = Entry { volume, version, writes, is_durable: is_durable.clone(), settled };
+        self.log.borrow_mut().push_back(entry);
+        if is_durable.get() {
+            self.settle();
+        } else {
+            let runtime = self.runtime.clone();
+            runtime.spawn(Box::pin(async move {
+                self.delay().await;
+                is_durable.set(true);
+                self.settle();
+            }));
+        }
+        receiver
+    }
+
+    /// Applies the durable beginning of the log.
+    fn settle(&self) {
+        let mut log = self.log.borrow_mut();
+        while log.front().is_some_and(|entry| entry.is_durable.get()) {
+            let Some(entry) = log.pop_front() else { return };
+            if !self.is_offline.get() {
+                for write in entry.writes {
+                    self.apply(entry.volume, entry.version, write);
+                }
+            }
+            // Nobody may be waiting any more.
+            let _ = entry.settled.send(());
+        }
+    }
+
+    /// As the real store does: entries take their place by version, of equal ones the later append wins, and
+    /// what no view shows is not kept.
+    fn apply(&self, volume: VolumeId, version: Version, write: BlockWrite) {
+        match write {
+            BlockWrite::Data { address, data, .. } => {
+                let mut blocks = self.blocks.borrow_mut();
+                // A copy, so that a buffer reused too early shows.
+                let kept = AlignedBuf::copy_of(&data).freeze();
+                let block = blocks.entry((volume, address)).or_default();
+                self.unreadable.borrow_mut().remove(&(volume, address, version));
+                self.change(volume, block, |block| drop(block.insert(version, Some(kept))));
+            }
+            BlockWrite::Unreadable { address, .. } => {
+                let mut blocks = self.blocks.borrow_mut();
+                let block = blocks.entry((volume, address)).or_default();
+                self.unreadable.borrow_mut().insert((volume, address, version), false);
+                let nothing = self.zeros.clone();
+                self.change(volume, block, |block| drop(block.insert(version, Some(nothing))));
+            }
+            // Was expanded, or refused.
+            BlockWrite::Shared { .. } => {}
+            BlockWrite::Hole { address, count } => {
+                if self.remembers_all_holes.get() {
+                    for offset in 0..count {
+                        self.blocks.borrow_mut().entry((volume, address.offset(offset))).or_default();
+                    }
+                }
+                let range = (volume, address)..(volume, address.offset(count));
+                for ((_, address), block) in self.blocks.borrow_mut().range_mut(range) {
+                    self.unreadable.borrow_mut().remove(&(volume, *address, version));
+                    self.change(volume, block, |block| drop(block.insert(version, None)));
+                }
+            }
+            BlockWrite::Snapshot { record } => {
+                self.snapshots.borrow_mut().entry(volume).or_default().insert(version, record);
+            }
+            BlockWrite::SnapshotDropped { snapshot } => {
+                let dropped =
+                    self.snapshots.borrow_mut().get_mut(&volume).and_then(|known| known.remove(&snapshot));
+                if dropped.is_some() {
+                    let all = (volume, BlockAddress(0))..=(volume, BlockAddress(u64::MAX));
+                    let mut blocks = self.blocks.borrow_mut();
+                    blocks.range_mut(all).for_each(|(_, block)| self.change(volume, block, |_| {}));
+                }
+            }
+        }
+    }
+
+    /// Changes a block, and gives up what no view shows any more.
+    fn change(&self, volume: VolumeId, block: &mut Block, change: impl FnOnce(&mut Block)) {
+        let before = data_count(block);
+        change(block);
+        let snapshots: Vec<Version> =
+            self.snapshots.borrow().get(&volume).into_iter().flatten().map(|(version, _)| *version).collect();
+        let versions: Vec<Version> = block.keys().copied().collect();
+        for pair in versions.windows(2).filter(|pair| !is_shown(&snapshots, pair[0], pair[1])) {
+            block.remove(&pair[0]);
+        }
+        self.data_count.set(self.data_count.get() + data_count(block) - before);
+    }
+}

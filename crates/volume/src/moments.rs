@@ -1,0 +1,607 @@
+//! The retention window: a volume as it was at any second of the last hours.
+//!
+//! A *moment* is a snapshot that is taken by itself when something has been written since the one before, and is dropped when it
+//! is older than the window. What is true of snapshots is true of moments: the same cut on every replica, through crashes,
+//! failovers and resyncs. What the volume was at a time is what the newest moment shows that is not younger: while nothing is
+//! written none is taken. Newest is the one with the greatest version: times ascend with these but where a clock was put back.
+//!
+//! While a rollback is under way none can be taken. One that *begins a gap* is taken at its end, dated as the rollback's beginning:
+//! it says that from there to the next moment nothing is known.
+//!
+//! Who keeps the window (a node's control) says when one is due, and which have to stay, as volumes were cloned from them.
+
+use std::rc::Rc;
+
+use futures::future::join_all;
+
+use super::Volume;
+use super::history::SnapshotError;
+use super::mutant::{self, Mutant};
+use super::range_lock::LockMode;
+use gemel_base::units::Version;
+use gemel_store_api::{
+    BlockWrite, MomentTimes, SnapshotEntry, SnapshotStore, StoreError, kept_since, moment_of, moment_record,
+};
+
+/// A moment that is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moment {
+    /// Names it, as any snapshot.
+    pub version: Version,
+    /// By the clock of the node that served the volume.
+    pub times: MomentTimes,
+}
+
+/// Which moments may go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Surplus {
+    /// All: the window is closed.
+    All,
+    /// Those that tell nothing of the time from this one on, in milliseconds since 1970.
+    Before(u64),
+    /// Every second one of the older half, so that there is room for others.
+    EverySecond,
+    /// Of those that a replica lacks, and would be given one by one, all but some that are evenly spread.
+    Lacked {
+        /// Through which version it has everything: what this covers stays.
+        common: Version,
+        /// None goes unless it lacks more than so many; half as many are left then.
+        most: usize,
+    },
+}
+
+/// How far apart the moments of a window of so many seconds are: a second up to eight hours. That leaves a tenth of
+/// [`MAX_MOMENTS`](gemel_store_api::MAX_MOMENTS) for those that clones keep, and for what is dropped late.
+#[must_use]
+pub fn seconds_between_moments(window_seconds: u64) -> u64 {
+    window_seconds.div_ceil(8 * 3600).max(1)
+}
+
+/// What a volume was at a time, of the moments in its window, oldest first: the newest one that is not younger. None for times of
+/// which not all moments are kept. Of one that begins a gap it is not known.
+#[must_use]
+pub fn moment_at(moments: &[Moment], at_unix_ms: u64) -> Option<Moment> {
+    let kept_since = kept_since(moments.iter().map(|moment| moment.times))?;
+    let newest = moments.iter().rfind(|moment| moment.times.taken_unix_ms <= at_unix_ms);
+    newest.filter(|_| at_unix_ms >= kept_since).copied()
+}
+
+/// The moment that may show what the volume was at a time as well as `shown`, which [`moment_at`] gives: the clock had been there
+/// before, and was put back. The oldest one from before that, if what was there then is not kept. None when the clock was not put
+/// back; dates that are still to come are of one that was ahead, and say nothing.
+#[must_use]
+pub fn shown_before_clock_was_put_back(
+    moments: &[Moment],
+    shown: Moment,
+    at_unix_ms: u64,
+    now_unix_ms: u64,
+) -> Option<Moment> {
+    let taken_ms = |moment: &Moment| moment.times.taken_unix_ms;
+    let is_later = |date: u64| taken_ms(&shown) < date && date <= now_unix_ms;
+    let last =
+        moments.iter().rposition(|moment| moment.version < shown.version && is_later(taken_ms(moment)))?;
+    let not_younger = moments[..=last].iter().filter(|moment| taken_ms(moment) <= at_unix_ms);
+    not_younger.max_by_key(|moment| taken_ms(moment)).or(moments.first()).copied()
+}
+
+/// From when on the newer half of a window is, so that [`Surplus::Before`] drops the older one: past all dates in that, but for
+/// those of a clock that was ahead.
+#[must_use]
+pub fn newer_half_since(moments: &[Moment]) -> Option<u64> {
+    let newest_ms = moments.last()?.times.taken_unix_ms;
+    let half = Some(moments.len() / 2).filter(|half| *half > 0)?;
+    let is_right = |moment: &&Moment| moment.times.taken_unix_ms <= newest_ms;
+    let first = half + moments[half..].iter().position(|moment| is_right(&moment))?;
+    moments[..=first].iter().filter(is_right).map(|moment| moment.times.taken_unix_ms).max()
+}
+
+impl<S: SnapshotStore + 'static> Volume<S> {
+    /// Takes a moment if something was written since the last one, or the window begins. Whether it did; durable wherever a write
+    /// would be then. `cloned` are those that clones need.
+    ///
+    /// # Errors
+    /// As [`Volume::take_snapshot`].
+    pub async fn take_moment(&self, now_unix_ms: u64, cloned: &[Version]) -> Result<bool, SnapshotError> {
+        let shared = &self.shared;
+        let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
+        if !self.is_news(shared.last_moment.get()) {
+            return Ok(false);
+        }
+        let turn = shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
+        let last = self.last_moment(cloned)?;
+        // The view at it would not be what the volume shows.
+        if !self.is_news(last) || self.is_rolled_back()? {
+            return Ok(false);
+        }
+        // One that is far ahead was taken by a wrong clock.
+        let next_ms = last.map_or(0, |last| last.times.taken_unix_ms + 1);
+        let taken_unix_ms =
+            if next_ms <= now_unix_ms + MOST_AHEAD_MS { next_ms.max(now_unix_ms) } else { now_unix_ms };
+        let goes_on = last.filter(|_| !shared.is_window_closed.get());
+        let kept_since_unix_ms =
+            goes_on.map_or(taken_unix_ms, |last| last.times.kept_since_unix_ms.min(taken_unix_ms));
+        let times = MomentTimes { taken_unix_ms, kept_since_unix_ms };
+        self.append_moment(times, kept_since_unix_ms, turn).await?;
+        Ok(true)
+    }
+
+    /// Drops moments, but for those in `needed`, and the one that a rollback goes back to. How many it were.
+    ///
+    /// # Errors
+    /// As [`Volume::drop_snapshot`].
+    pub async fn drop_moments(&self, surplus: Surplus, needed: &[Version]) -> Result<usize, SnapshotError> {
+        let shared = &self.shared;
+        let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
+        let turn = Rc::new(shared.snapshot_turn.acquire(0..1, LockMode::Shared).await);
+        let moments = self.moments()?;
+        let past = match surplus {
+            Surplus::All => {
+                shared.is_window_closed.set(true);
+                shared.last_moment.set(None);
+                moments
+            }
+            Surplus::Before(since) => {
+                // Those behind one that is in the window were taken later, whatever a clock that was put back has dated them.
+                let newest_ms = moments.last().map_or(0, |moment| moment.times.taken_unix_ms);
+                let is_inside = |date: u64| since < date && date <= newest_ms;
+                let inside = moments.iter().position(|moment| is_inside(moment.times.taken_unix_ms));
+                let before = &moments[..inside.unwrap_or(moments.len())];
+                // The newest of those before still says what the volume was then.
+                let first = before.iter().rposition(|moment| moment.times.taken_unix_ms <= since);
+                if let (Some(first), Some(mut last)) = (first, self.last_moment(needed)?) {
+                    let first_ms = moments[first].times.taken_unix_ms;
+                    last.times.kept_since_unix_ms = last.times.kept_since_unix_ms.max(first_ms);
+                    shared.last_moment.set(Some(last));
+                }
+                moments[..first.unwrap_or(0)].to_vec()
+            }
+            Surplus::EverySecond => {
+                let older = moments[..moments.len() / 2].iter().skip(1).step_by(2);
+                older.filter(|moment| !moment.times.begins_gap()).copied().collect()
+            }
+            Surplus::Lacked { common, most } => {
+                let is_lacked = |moment: &&Moment| !moment.version.is_covered_by(common);
+                let lacked: Vec<&Moment> = moments.iter().filter(is_lacked).collect();
+                let each_is = if lacked.len() > most { (2 * lacked.len()).div_ceil(most.max(1)) } else { 1 };
+                let newest_first = lacked.into_iter().skip(1).rev().enumerate();
+                let fine =
+                    newest_first.filter(|(index, moment)| index % each_is != 0 && !moment.times.begins_gap());
+                fine.map(|(_, moment)| *moment).collect()
+            }
+        };
+        let shown = self.rollback()?.map(|rollback| rollback.to);
+        let is_needed = |version: &Version| needed.contains(version) || shown == Some(*version);
+        let dropped = past.iter().map(|moment| moment.version).filter(|version| !is_needed(version));
+        // Oldest first: whoever serves next may have heard of a part, and must not take an older moment for one that is gone.
+        let mut dropped: Vec<Version> = dropped.collect();
+        if mutant::is(Mutant::MomentsDroppedNewestFirst) {
+            dropped.reverse();
+        }
+        for together in dropped.chunks(DROPPED_TOGETHER) {
+            let statements = together.iter().map(|snapshot| {
+                self.settle(vec![BlockWrite::SnapshotDropped { snapshot: *snapshot }], turn.clone())
+            });
+            for outcome in join_all(statements).await {
+                match outcome {
+                    // A clone came from somewhere that nobody here knows of: it keeps what it needs.
+                    Ok(()) | Err(StoreError::HasClones { .. }) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        if matches!(surplus, Surplus::Before(_)) && !dropped.is_empty() && dropped.len() < past.len() {
+            // What stays says nothing of the time behind it: the next moment is taken soon, so that whoever serves next knows.
+            shared.last_change.set(self.latest_version());
+        }
+        Ok(dropped.len())
+    }
+
+    /// The moments that are kept, in the order of their versions.
+    ///
+    /// # Errors
+    /// When the store does not say.
+    pub fn moments(&self) -> Result<Vec<Moment>, StoreError> {
+        let entries = self.shared.services.store.snapshots(self.shared.id)?;
+        let moment =
+            |entry: &SnapshotEntry| Some(Moment { version: entry.version, times: moment_of(&entry.record)? });
+        let mut moments: Vec<Moment> = entries.iter().filter_map(moment).collect();
+        // It may have been dropped from since the newest one was taken.
+        if let (Some(newest), Some(last)) = (moments.last_mut(), self.shared.last_moment.get())
+            && newest.version == last.version
+        {
+            newest.times = last.times;
+        }
+        Ok(moments)
+    }
+
+    /// The moments that say what the volume was, for [`moment_at`]: none while the window is closed, though clones may need some. A
+    /// rollback that is under way begins a gap behind them.
+    ///
+    /// # Errors
+    /// When the store does not say.
+    pub fn window(&self) -> Result<Vec<Moment>, StoreError> {
+        if self.shared.is_window_closed.get() {
+            return Ok(Vec::new());
+        }
+        let mut moments = self.moments()?;
+        if let (Some(last), Some(rollback)) = (moments.last(), self.rollback()?) {
+            moments.push(self.gap_from(rollback.mark, *last));
+        }
+        Ok(moments)
+    }
+
+    /// Since when all moments are kept, if any are, in milliseconds since 1970. `stored` is what the store says.
+    #[must_use]
+    pub fn kept_since(&self, stored: Option<u64>) -> Option<u64> {
+        let known = self.shared.last_moment.get().map(|last| last.times.kept_since_unix_ms);
+        known.or(stored).filter(|_| !self.shared.is_window_closed.get())
+    }
+
+    /// What the window has to say of the time since a rollback began, of which this is the mark; none when there is no window.
+    pub(super) fn gap_since(&self, mark: Version) -> Result<Option<MomentTimes>, StoreError> {
+        let last = self.last_moment(&[])?.filter(|_| !self.shared.is_window_closed.get());
+        Ok(last.map(|last| self.gap_from(mark, last).times))
+    }
+
+    /// Has the window say so, when the rollback has ended.
+    pub(super) async fn note_gap(
+        &self,
+        gap: Option<MomentTimes>,
+        turn: impl Sized + 'static,
+    ) -> Result<(), StoreError> {
+        let (Some(gap), Some(last)) = (gap, self.shared.last_moment.get()) else { return Ok(()) };
+        self.append_moment(gap, last.times.kept_since_unix_ms, turn).await
+    }
+
+    fn gap_from(&self, mark: Version, last: Moment) -> Moment {
+        let began_ms = self.record_of(mark).map_or(0, |mark| mark.taken_unix_ms);
+        let taken_unix_ms = began_ms.max(last.times.taken_unix_ms + 1);
+        Moment { version: mark, times: MomentTimes { taken_unix_ms, kept_since_unix_ms: u64::MAX } }
+    }
+
+    /// Appends a moment, at once. `kept_since_unix_ms` is true also of one that begins a gap.
+    async fn append_moment(
+        &self,
+        times: MomentTimes,
+        kept_since_unix_ms: u64,
+        turn: impl Sized + 'static,
+    ) -> Result<(), StoreError> {
+        let shared = &self.shared;
+        let before = (shared.last_moment.get(), shared.is_window_closed.take());
+        let durable = self.settle(vec![BlockWrite::Snapshot { record: moment_record(times).into() }], turn);
+        // Behind a gap the next one is taken, whatever was written.
+        let version = if times.begins_gap() { Version::default() } else { self.latest_version() };
+        let last = Some(Moment { version, times: MomentTimes { kept_since_unix_ms, ..times } });
+        shared.last_moment.set(last);
+        let appended = durable.await;
+        if appended.is_err() && shared.last_moment.get() == last {
+            shared.last_moment.set(before.0);
+            shared.is_window_closed.set(before.1);
+        }
+        appended
+    }
+
+    /// Whether a moment would say anything, if this is the last one.
+    fn is_news(&self, last: Option<Moment>) -> bool {
+        self.shared.is_window_closed.get()
+            || last.is_none_or(|last| last.version.sequence < self.shared.last_change.get().sequence)
+    }
+
+    /// The newest moment, with since when all are kept. Looks at the list when that is not known yet.
+    fn last_moment(&self, cloned: &[Version]) -> Result<Option<Moment>, StoreError> {
+        let shared = &self.shared;
+        if let Some(known) = shared.last_moment.get() {
+            return Ok(Some(known));
+        }
+        let moments = self.moments()?;
+        let Some(mut last) = moments.last().copied() else { return Ok(None) };
+        // Where clones alone need what is there, the window was closed by whoever served the volume before.
+        if last.version.sequence < shared.last_change.get().sequence
+            && moments.iter().all(|moment| cloned.contains(&moment.version))
+        {
+            shared.is_window_closed.set(true);
+        }
+        if last.times.begins_gap() {
+            last.version = Version::default();
+        }
+        let since = kept_since(moments.iter().map(|moment| moment.times));
+        let since = since.filter(|_| !mutant::is(Mutant::WindowBegunAnew));
+        last.times.kept_since_unix_ms = since.unwrap_or(last.times.taken_unix_ms);
+        shared.last_moment.set(Some(last));
+        Ok(Some(last))
+    }
+
+    /// Whether a rollback is under way. The caller has the turn of snapshots, so that no mark is in flight.
+    fn is_rolled_back(&self) -> Result<bool, StoreError> {
+        let may_be = &self.shared.may_be_rolled_back;
+        if may_be.get() {
+            may_be.set(self.rollback()?.is_some());
+        }
+        Ok(may_be.get())
+    }
+}
+
+/// Statements that are on their way together.
+const DROPPED_TOGETHER: usize = 512;
+/// So much later than the clock says the last moment may have been taken: the next ones follow it closely until the clock has
+/// caught up.
+const MOST_AHEAD_MS: u64 = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::device::{BlockDevice, DeviceGeometry};
+    use crate::snapshot::{SnapshotKind, SnapshotRecord};
+    use crate::{VolumeParameters, VolumeServices};
+    use gemel_base::buffer::BufferPool;
+    use gemel_base::units::VolumeId;
+    use gemel_testkit::executor::Executor;
+    use gemel_testkit::memory_store::MemoryStore;
+
+    /// Of one volume.
+    const MOST_SNAPSHOTS: usize = 400;
+
+    fn with_volume<F: Future<Output = ()>>(work: impl FnOnce(Volume<MemoryStore>) -> F) {
+        let executor = Executor::new(1);
+        let runtime = executor.world("node");
+        let store = Rc::new(MemoryStore::new(runtime.clone(), Duration::from_micros(100)));
+        store.limit_snapshots(MOST_SNAPSHOTS);
+        let geometry = DeviceGeometry { logical_block_bytes: 4096, block_count: 64 };
+        let parameters = VolumeParameters { id: VolumeId(5), epoch: 1, next_sequence: 1, geometry };
+        let services = VolumeServices { store, runtime, pool: BufferPool::new(1 << 20) };
+        executor.block_on(work(Volume::open(parameters, services))).unwrap();
+    }
+
+    fn block(value: u8) -> Vec<Bytes> {
+        vec![Bytes::from(vec![value; 4096])]
+    }
+
+    fn times(volume: &Volume<MemoryStore>) -> Vec<u64> {
+        volume.moments().unwrap().iter().map(|moment| moment.times.taken_unix_ms).collect()
+    }
+
+    #[test]
+    fn a_moment_is_taken_when_something_was_written_and_shows_that() {
+        with_volume(|volume| async move {
+            volume.write(0, block(1)).await.unwrap();
+            assert_eq!(volume.take_moment(1000, &[]).await, Ok(true));
+            assert_eq!(volume.take_moment(2000, &[]).await, Ok(false), "nothing is new");
+            volume.write(0, block(2)).await.unwrap();
+            assert_eq!(volume.take_moment(900, &[]).await, Ok(true), "a clock that was put back");
+            volume.unmap(0, 1).await.unwrap();
+            assert_eq!(volume.take_moment(5000, &[]).await, Ok(true));
+            let moments = volume.moments().unwrap();
+            assert_eq!(times(&volume), [1000, 1001, 5000]);
+            for (moment, value) in moments.iter().zip([1, 2, 0]) {
+                let shown = volume.read_at(moment.version, 0, 1).await.unwrap().concat();
+                assert!(shown.iter().all(|byte| *byte == value), "{value}");
+            }
+            assert_eq!(volume.snapshots().await, Ok(Vec::new()), "they are in no list");
+        });
+    }
+
+    #[test]
+    fn what_the_window_needs_stays() {
+        with_volume(|volume| async move {
+            for second in 1..=9 {
+                volume.write(0, block(second)).await.unwrap();
+                assert_eq!(volume.take_moment(u64::from(second) * 1000, &[]).await, Ok(true));
+            }
+            let moments = volume.moments().unwrap();
+            let needed = [moments[1].version];
+            assert_eq!(volume.drop_moments(Surplus::Before(5500), &needed).await, Ok(3));
+            assert_eq!(
+                times(&volume),
+                [2000, 5000, 6000, 7000, 8000, 9000],
+                "that of 5 s says what was at 5.5 s"
+            );
+            assert_eq!(volume.drop_moments(Surplus::Before(5500), &needed).await, Ok(0));
+            assert_eq!(volume.take_moment(9500, &[]).await, Ok(true), "it says that not all are kept");
+            // What was at 3 s is not known any more, though the moment before it is there for a clone.
+            let kept = volume.moments().unwrap();
+            let shown = |at| moment_at(&kept, at).map(|moment| moment.times.taken_unix_ms);
+            assert_eq!(
+                [2000, 3000, 4999, 5000, 5999, 6000, 99_000].map(shown),
+                [None, None, None, Some(5000), Some(5000), Some(6000), Some(9500)]
+            );
+            assert_eq!(volume.take_moment(10_000, &[]).await, Ok(false), "nothing is new");
+            assert_eq!(volume.drop_moments(Surplus::All, &needed).await, Ok(6));
+            assert_eq!(times(&volume), [2000]);
+            // A window that begins anew says nothing of the time between.
+            volume.write(0, block(10)).await.unwrap();
+            assert_eq!(volume.take_moment(20_000, &[]).await, Ok(true));
+            let kept = volume.moments().unwrap();
+            assert_eq!(moment_at(&kept, 19_999), None);
+            assert_eq!(moment_at(&kept, 20_000).map(|moment| moment.version), Some(kept[1].version));
+        });
+    }
+
+    #[test]
+    fn what_a_volume_is_rolled_back_to_stays_and_none_is_taken_meanwhile() {
+        with_volume(|volume| async move {
+            volume.write(0, block(1)).await.unwrap();
+            volume.take_moment(1000, &[]).await.unwrap();
+            volume.write(0, block(2)).await.unwrap();
+            volume.take_moment(2000, &[]).await.unwrap();
+            let to = volume.moments().unwrap()[0].version;
+            let before = SnapshotRecord {
+                id: 1,
+                name: "before".to_owned(),
+                taken_unix_ms: 3000,
+                protected_until_unix_ms: None,
+                kind: SnapshotKind::Manual,
+                group: None,
+            };
+            volume.roll_back(to, &before).await.unwrap();
+            volume.write(1, block(3)).await.unwrap();
+            assert!(volume.rollback().unwrap().is_some());
+            assert_eq!(volume.take_moment(4000, &[]).await, Ok(false));
+            assert_eq!(volume.drop_moments(Surplus::All, &[]).await, Ok(1));
+            assert_eq!(times(&volume), [1000]);
+        });
+    }
+
+    #[test]
+    fn a_window_that_begins_anew_begins_with_what_there_is() {
+        with_volume(|volume| async move {
+            volume.write(0, block(1)).await.unwrap();
+            assert_eq!(volume.take_moment(1000, &[]).await, Ok(true));
+            assert_eq!(volume.drop_moments(Surplus::All, &[]).await, Ok(1));
+            assert_eq!((volume.kept_since(None), volume.window()), (None, Ok(Vec::new())));
+            assert_eq!(volume.take_moment(9000, &[]).await, Ok(true), "though nothing was written");
+            assert_eq!((times(&volume), volume.kept_since(None)), (vec![9000], Some(9000)));
+        });
+    }
+
+    #[test]
+    fn what_a_clone_has_left_of_a_window_is_none_for_the_next_node() {
+        with_volume(|volume| async move {
+            volume.write(0, block(1)).await.unwrap();
+            volume.take_moment(1000, &[]).await.unwrap();
+            let cloned = [volume.moments().unwrap()[0].version];
+            let volume = reopened(&volume);
+            assert_eq!(volume.take_moment(2000, &cloned).await, Ok(false), "the window goes on");
+            assert_eq!(volume.kept_since(None), Some(1000));
+            volume.drop_moments(Surplus::All, &cloned).await.unwrap();
+            volume.write(0, block(2)).await.unwrap();
+            let volume = reopened(&volume);
+            assert_eq!(volume.take_moment(9000, &cloned).await, Ok(true));
+            let window = volume.window().unwrap();
+            assert_eq!([1000, 8999, 9000].map(|at| moment_at(&window, at)), [None, None, Some(window[1])]);
+        });
+    }
+
+    #[test]
+    fn what_a_wrong_clock_has_dated_hides_nothing() {
+        with_volume(|volume| async move {
+            for (value, now_ms) in [(1, 10_000), (2, 900_000), (3, 901_000), (4, 12_000), (5, 13_000)] {
+                volume.write(0, block(value)).await.unwrap();
+                assert_eq!(volume.take_moment(now_ms, &[]).await, Ok(true));
+            }
+            let shown = |at| {
+                let window = volume.window().unwrap();
+                moment_at(&window, at).map(|moment| (moment.version.sequence, moment.times.taken_unix_ms))
+            };
+            assert_eq!(times(&volume), [10_000, 900_000, 901_000, 12_000, 13_000]);
+            assert_eq!([10_500, 12_500, 950_000].map(|at| shown(at).unwrap().1), [10_000, 12_000, 13_000]);
+            assert_eq!(volume.drop_moments(Surplus::Before(12_500), &[]).await, Ok(3));
+            assert_eq!((times(&volume), volume.kept_since(None)), (vec![12_000, 13_000], Some(12_000)));
+        });
+    }
+
+    #[test]
+    fn what_was_before_a_clock_was_put_back_stays_as_long() {
+        with_volume(|volume| async move {
+            // From 80 s on it is a minute behind, for two moments.
+            for (value, now_ms) in
+                [(1, 60_000), (2, 70_000), (3, 80_000), (4, 21_000), (5, 22_000), (6, 90_000)]
+            {
+                volume.write(0, block(value)).await.unwrap();
+                assert_eq!(volume.take_moment(now_ms, &[]).await, Ok(true));
+            }
+            assert_eq!(newer_half_since(&volume.window().unwrap()), Some(80_000));
+            let dropped = async |since| volume.drop_moments(Surplus::Before(since), &[]).await;
+            assert_eq!(dropped(65_000).await, Ok(0), "that of 60 s says what was at 65 s");
+            assert_eq!(dropped(70_000).await, Ok(1));
+            assert_eq!(times(&volume), [70_000, 80_000, 21_000, 22_000, 90_000]);
+            assert_eq!(dropped(80_000).await, Ok(3));
+            assert_eq!(times(&volume), [22_000, 90_000]);
+        });
+    }
+
+    #[test]
+    fn one_that_was_refused_is_taken_when_there_is_room() {
+        with_volume(|volume| async move {
+            let mut now_ms = 0;
+            let refused = loop {
+                now_ms += 1000;
+                volume.write(0, block(1)).await.unwrap();
+                if let Err(error) = volume.take_moment(now_ms, &[]).await {
+                    break error;
+                }
+            };
+            assert_eq!(refused, StoreError::TooManySnapshots(volume.id()).into());
+            assert_eq!(volume.take_moment(now_ms, &[]).await, Err(refused), "it is not taken for taken");
+            let before = times(&volume);
+            assert_eq!(volume.drop_moments(Surplus::EverySecond, &[]).await, Ok(before.len() / 4));
+            assert_eq!(volume.take_moment(now_ms, &[]).await, Ok(true));
+            assert_eq!(times(&volume)[..3], [before[0], before[2], before[4]]);
+            assert_eq!(volume.kept_since(None), Some(1000), "it goes back as far");
+        });
+    }
+
+    #[test]
+    fn a_window_for_a_replica_goes_back_as_far_with_fewer_moments() {
+        with_volume(|volume| async move {
+            for second in 1..=200 {
+                volume.write(0, block(second)).await.unwrap();
+                assert_eq!(volume.take_moment(u64::from(second) * 1000, &[]).await, Ok(true));
+            }
+            let lacked = |common| Surplus::Lacked { common, most: 128 };
+            let had = volume.moments().unwrap();
+            assert_eq!(volume.drop_moments(lacked(had[71].version), &[]).await, Ok(0), "it lacks few");
+            assert_eq!(volume.drop_moments(lacked(Version::default()), &[]).await, Ok(149));
+            let left = times(&volume);
+            assert_eq!((left[..3].to_vec(), left.last()), (vec![1000, 4000, 8000], Some(&200_000)));
+            assert_eq!(volume.drop_moments(lacked(Version::default()), &[]).await, Ok(0));
+            assert_eq!(
+                (volume.kept_since(None), volume.take_moment(201_000, &[]).await),
+                (Some(1000), Ok(false))
+            );
+        });
+    }
+
+    #[test]
+    fn a_rollback_leaves_a_gap() {
+        with_volume(|volume| async move {
+            volume.write(0, block(1)).await.unwrap();
+            volume.take_moment(1000, &[]).await.unwrap();
+            volume.write(0, block(2)).await.unwrap();
+            volume.take_moment(2000, &[]).await.unwrap();
+            let to = volume.moments().unwrap()[0].version;
+            let before = SnapshotRecord {
+                id: 1,
+                name: "before".to_owned(),
+                taken_unix_ms: 3000,
+                protected_until_unix_ms: None,
+                kind: SnapshotKind::Manual,
+                group: None,
+            };
+            volume.roll_back(to, &before).await.unwrap();
+            let is_known = |volume: &Volume<MemoryStore>, at| {
+                moment_at(&volume.window().unwrap(), at).map(|moment| !moment.times.begins_gap())
+            };
+            let all = [999, 1000, 2999, 3000, 8999, 9000];
+            let seen = all.map(|at| is_known(&volume, at));
+            assert_eq!(seen, [None, Some(true), Some(true), Some(false), Some(false), Some(false)]);
+            while volume.rollback().unwrap().is_some() {
+                volume.shared.services.runtime.sleep(Duration::from_millis(1)).await;
+            }
+            for volume in [volume.clone(), reopened(&volume)] {
+                assert_eq!(all.map(|at| is_known(&volume, at)), seen, "nor when it has ended");
+            }
+            let volume = reopened(&volume);
+            assert_eq!(volume.take_moment(9000, &[]).await, Ok(true), "though nothing was written");
+            assert_eq!(all.map(|at| is_known(&volume, at))[3..], [Some(false), Some(false), Some(true)]);
+            assert_eq!(volume.kept_since(None), Some(1000));
+        });
+    }
+
+    /// As another node opens it.
+    fn reopened(volume: &Volume<MemoryStore>) -> Volume<MemoryStore> {
+        let latest = volume.latest_version();
+        let parameters = VolumeParameters {
+            id: volume.id(),
+            epoch: latest.epoch + 1,
+            next_sequence: latest.sequence + 1,
+            geometry: volume.geometry(),
+        };
+        let VolumeServices { store, runtime, pool } = &volume.shared.services;
+        let services = VolumeServices { store: store.clone(), runtime: runtime.clone(), pool: pool.clone() };
+        Volume::open(parameters, services)
+    }
+}

@@ -1,0 +1,389 @@
+//! Rolling a volume back: from one version on it shows what it was at a snapshot.
+//!
+//! How:
+//! 1. With no write in flight, a snapshot of what there is (so that a rollback can be undone) and behind it the *mark*, a
+//!    snapshot whose record names the one to go back to ([`rollback_record`]), go into the volume's chain. From the mark on
+//!    the volume shows the older state, on both replicas at one cut: the store sees to that.
+//! 2. Meanwhile hosts read and write, what the snapshots differ in is written again, as it shows itself: ordinary writes, each
+//!    under the lock of its blocks.
+//! 3. When all of that is durable, the mark is dropped.
+//!
+//! What is to be written is told by the two snapshots, which are the same on both replicas, and not by what has been written
+//! since: entries that are newer than the mark may be copies that a resync, or healing, has put there on one side alone. So
+//! whoever serves the volume anew begins the writing anew, and the mark goes only when one of them has done all of it
+//! ([`Mutant::RestoreTrustsVersions`]).
+//!
+//! Until the mark is gone no snapshot is taken: its view would not be what the volume shows. So blocks that can't be read do not
+//! keep it for ever: after [`MOST_UNREADABLE_ROUNDS`] they are written as what they are, unreadable until a host writes them. The
+//! snapshot still has whatever a disk that comes back may have of them.
+//!
+//! [`rollback_record`]: gemel_store_api::rollback_record
+
+use std::ops::Range;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+
+use super::blocks::{AppendBuilder, BLOCK_BYTES};
+use super::history::SnapshotError;
+use super::mutant::{self, Mutant};
+use super::range_lock::LockMode;
+use super::snapshot::{SnapshotKind, SnapshotRecord};
+use super::{HOLE_BLOCKS, Shared, Volume};
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
+use gemel_store_api::{BlockWrite, Reach, SnapshotEntry, SnapshotStore, StoreError, rollback_of};
+
+/// A rollback that is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rollback {
+    /// The snapshot that the volume shows.
+    pub to: Version,
+    /// The mark.
+    pub mark: Version,
+}
+
+impl<S: SnapshotStore + 'static> Volume<S> {
+    /// Has the volume show what it was at the snapshot `to`, from some version on, and takes a snapshot of what it is before
+    /// that, with this record; that one's version. What follows goes on by itself.
+    ///
+    /// # Errors
+    /// As in [`SnapshotError`]; after an error of the store it may come about all the same, as any write.
+    pub async fn roll_back(&self, to: Version, before: &SnapshotRecord) -> Result<Version, SnapshotError> {
+        let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
+        let turn = self.shared.snapshot_turn.acquire(0..1, LockMode::Exclusive).await;
+        let target = self.record_of(to)?;
+        self.check_new(before)?;
+        // A store that keeps no versions can't: it says so.
+        let (store, id) = (&self.shared.services.store, self.shared.id);
+        store.changed_between(id, Version::default(), to, BlockAddress(0), 1).await?;
+        // Nothing is between the two snapshots but what was never acknowledged.
+        let blocks = self.shared.locks.acquire(0..u64::MAX, LockMode::Exclusive).await;
+        let kept = self.settle(vec![statement(before)], ());
+        let version = self.latest_version();
+        kept.await?;
+        let mark = SnapshotRecord {
+            id: before.id,
+            name: target.name,
+            taken_unix_ms: before.taken_unix_ms,
+            protected_until_unix_ms: None,
+            kind: SnapshotKind::Rollback { to },
+            group: None,
+        };
+        self.shared.may_be_rolled_back.set(true);
+        let marked = self.settle(vec![statement(&mark)], (turn, blocks));
+        // Whether or not anybody waits for the mark: it begins when that has its turn.
+        self.start_restoring();
+        marked.await?;
+        Ok(version)
+    }
+
+    /// Goes on with a rollback that is under way, if one is, as a task: to be called when the volume's service begins.
+    pub fn go_on_with_rollback(&self) {
+        if !matches!(self.rollback(), Ok(None)) {
+            self.start_restoring();
+        }
+    }
+
+    fn start_restoring(&self) {
+        if self.shared.is_restoring.replace(true) {
+            return;
+        }
+        let (shared, runtime) = (Rc::downgrade(&self.shared), self.shared.services.runtime.clone());
+        let clock = runtime.clone();
+        runtime.spawn(Box::pin(async move {
+            let mut unreadable_rounds = 0;
+            while let Some(pause) = Self::restore_once(&shared, &mut unreadable_rounds).await {
+                clock.sleep(pause).await;
+            }
+        }));
+    }
+
+    /// The rollback that is under way, if one is.
+    ///
+    /// # Errors
+    /// When the store does not say.
+    pub fn rollback(&self) -> Result<Option<Rollback>, StoreError> {
+        let entries = self.shared.services.store.snapshots(self.shared.id)?;
+        let found = |entry: &SnapshotEntry| {
+            rollback_of(&entry.record).map(|(to, _)| Rollback { to, mark: entry.version })
+        };
+        Ok(entries.iter().rev().find_map(found))
+    }
+
+    /// How much of a rollback is done: blocks of the volume that were looked through, and all of them.
+    #[must_use]
+    pub fn rollback_progress(&self) -> Option<(u64, u64)> {
+        let shared = &self.shared;
+        shared.is_restoring.get().then(|| (shared.restored_until.get(), self.size_bytes() / BLOCK_BYTES))
+    }
+
+    /// When to try again; none when there is nothing more to do. Counts the rounds that met what can't be read.
+    async fn restore_once(shared: &Weak<Shared<S>>, unreadable_rounds: &mut u32) -> Option<Duration> {
+        let volume = Self { shared: shared.upgrade()? };
+        // A node that lacks something, or may be of an older release, gets whole blocks only.
+        let knows_lost = volume.shared.services.store.reach() != Reach::Unequal;
+        match volume.restore(knows_lost && *unreadable_rounds >= MOST_UNREADABLE_ROUNDS).await {
+            Ok(Restored::All) => Some(Duration::ZERO),
+            Ok(Restored::Nothing) | Err(SnapshotError::Closed) => None,
+            // A disk or the other node may come back, or a host may write what can't be read.
+            Err(SnapshotError::Store(StoreError::Medium { .. })) => {
+                *unreadable_rounds += 1;
+                Some(UNREADABLE_PAUSE)
+            }
+            Err(_) => Some(PAUSE),
+        }
+    }
+
+    /// Writes again what the rollback shows, and ends it. What can't be read is written as lost, or keeps it from ending.
+    async fn restore(&self, gives_up_unreadable: bool) -> Result<Restored, SnapshotError> {
+        let shared = &self.shared;
+        let (id, store) = (shared.id, &shared.services.store);
+        let rollback = {
+            let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
+            let _turn = shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
+            let rollback = self.rollback()?;
+            // Whoever begins one has the turn alone when he looks at this.
+            shared.is_restoring.set(rollback.is_some());
+            rollback
+        };
+        let Some(Rollback { to, mark }) = rollback else { return Ok(Restored::Nothing) };
+        let (mut next, mut unreadable) = (Some(BlockAddress(0)), None);
+        while let Some(from) = next {
+            shared.restored_until.set(from.0);
+            let changes = store.changed_between(id, to, mark, from, RUNS_AT_A_TIME).await?;
+            next = changes.next;
+            shared.services.runtime.give_way().await;
+            let end = self.size_bytes() / BLOCK_BYTES;
+            let runs = changes.runs.iter().map(|run| run.address.0..run.end().0.min(end));
+            let (mut runs, mut rest) = (runs.peekable(), 0..0);
+            while !rest.is_empty() || runs.peek().is_some() {
+                let mut pieces = Vec::new();
+                while pieces.len() < PIECES_AT_A_TIME {
+                    let Some(run) = Some(rest).filter(|rest| !rest.is_empty()).or_else(|| runs.next()) else {
+                        rest = 0..0;
+                        break;
+                    };
+                    let start = self.put_back_holes(run.clone()).await?;
+                    let piece = start..run.end.min(start + PIECE_BLOCKS);
+                    rest = piece.end..run.end;
+                    pieces.extend(Some(piece).filter(|piece| !piece.is_empty()));
+                }
+                let pieces =
+                    pieces.into_iter().step_by(if mutant::is(Mutant::MarkDroppedEarly) { 2 } else { 1 });
+                for put_back in
+                    join_all(pieces.map(|blocks| self.put_back(blocks, mark, gives_up_unreadable))).await
+                {
+                    match put_back {
+                        Err(SnapshotError::Store(error @ StoreError::Medium { .. })) => {
+                            unreadable = Some(error)
+                        }
+                        put_back => put_back?,
+                    }
+                }
+            }
+        }
+        if let Some(error) = unreadable {
+            return Err(error.into());
+        }
+        let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
+        let turn = Rc::new(shared.snapshot_turn.acquire(0..1, LockMode::Shared).await);
+        let gap = self.gap_since(mark)?;
+        let ended = self.settle(vec![BlockWrite::SnapshotDropped { snapshot: mark }], turn.clone());
+        let (ended, noted) = join(ended, self.note_gap(gap, turn)).await;
+        ended.and(noted)?;
+        Ok(Restored::All)
+    }
+
+    /// Writes the first of these blocks as holes, as far as they show none and are more than a piece: a host may have unmapped
+    /// terabytes. The first block that is left.
+    async fn put_back_holes(&self, mut blocks: Range<u64>) -> Result<u64, SnapshotError> {
+        let shared = &self.shared;
+        let unmapped = async |first: u64, count: u64| {
+            let runs = shared.services.store.allocation(shared.id, BlockAddress(first), count, 1).await;
+            // What can't be looked up is met again when it is read.
+            runs.ok()
+                .and_then(|runs| runs.first().filter(|run| !run.mapped).map(|run| run.count))
+                .unwrap_or(0)
+        };
+        // Hosts wait for no lock where there is data.
+        while blocks.start + PIECE_BLOCKS < blocks.end
+            && unmapped(blocks.start, PIECE_BLOCKS).await == PIECE_BLOCKS
+        {
+            let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
+            let held = blocks.start..blocks.end.min(blocks.start + HOLE_BLOCKS);
+            let alone = shared.locks.acquire(held.clone(), LockMode::Exclusive).await;
+            let count = unmapped(held.start, held.end - held.start).await;
+            if count == 0 {
+                break;
+            }
+            self.settle(vec![BlockWrite::Hole { address: BlockAddress(held.start), count }], alone).await?;
+            blocks.start += count;
+            shared.restored_until.set(blocks.start);
+        }
+        Ok(blocks.start)
+    }
+
+    /// Writes blocks as they show themselves. All that can be read are, when some can't; those are given up, if they may be.
+    async fn put_back(
+        &self,
+        blocks: Range<u64>,
+        mark: Version,
+        gives_up_unreadable: bool,
+    ) -> Result<(), SnapshotError> {
+        let shared = &self.shared;
+        let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
+        let mode = if mutant::is(Mutant::RestoreUnlocked) { LockMode::Shared } else { LockMode::Exclusive };
+        let alone = shared.locks.acquire(blocks.clone(), mode).await;
+        let mut outcome = Ok(());
+        let mut builder = AppendBuilder::new((blocks.end - blocks.start) as usize);
+        match self.read_blocks_of(blocks.clone()).await {
+            Ok(data) => (blocks.start..).zip(data).for_each(|(block, data)| builder.push(block, data)),
+            Err(StoreError::Medium { .. }) => {
+                for block in blocks {
+                    match self.read_blocks_of(block..block + 1).await {
+                        Ok(data) => data.into_iter().for_each(|data| builder.push(block, data)),
+                        Err(StoreError::Medium { .. })
+                            if gives_up_unreadable && !shared.services.store.may_be_elsewhere() =>
+                        {
+                            builder.push_unreadable(block)
+                        }
+                        Err(error @ StoreError::Medium { .. }) => outcome = Err(error.into()),
+                        Err(error) => return Err(error.into()),
+                    }
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+        let mut writes = builder.finish();
+        if mutant::is(Mutant::RestoreTrustsVersions) {
+            writes = self.without_newer(writes, mark).await?;
+        }
+        if !writes.is_empty() {
+            self.settle(writes, alone).await?;
+        }
+        outcome
+    }
+
+    async fn read_blocks_of(&self, blocks: Range<u64>) -> Result<Vec<bytes::Bytes>, StoreError> {
+        let (first, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
+        let pieces = self.shared.services.store.read(self.shared.id, first, count).await?;
+        let block = |piece: bytes::Bytes| {
+            let parts = (0..piece.len()).step_by(BLOCK_SIZE);
+            parts.map(|at| piece.slice(at..at + BLOCK_SIZE)).collect::<Vec<_>>()
+        };
+        Ok(pieces.into_iter().flat_map(block).collect())
+    }
+
+    /// A mistake: what is newer than the mark is taken for written.
+    async fn without_newer(
+        &self,
+        writes: Vec<BlockWrite>,
+        mark: Version,
+    ) -> Result<Vec<BlockWrite>, StoreError> {
+        let (store, id) = (&self.shared.services.store, self.shared.id);
+        let mut left = Vec::new();
+        for write in writes {
+            let address = match &write {
+                BlockWrite::Data { address, .. }
+                | BlockWrite::Hole { address, .. }
+                | BlockWrite::Shared { address, .. }
+                | BlockWrite::Unreadable { address, .. } => *address,
+                BlockWrite::Snapshot { .. } | BlockWrite::SnapshotDropped { .. } => continue,
+            };
+            let newer = store.changed_between(id, mark, Version::GREATEST, address, 1).await?;
+            if newer.runs.first().is_none_or(|run| run.address != address) {
+                left.push(write);
+            }
+        }
+        Ok(left)
+    }
+}
+
+/// What became of an attempt to end a rollback.
+enum Restored {
+    /// It has ended.
+    All,
+    /// There was none.
+    Nothing,
+}
+
+fn statement(record: &SnapshotRecord) -> BlockWrite {
+    BlockWrite::Snapshot { record: record.encode().into() }
+}
+
+/// Blocks that are locked and written together.
+const PIECE_BLOCKS: u64 = 64;
+const PIECES_AT_A_TIME: usize = 8;
+const RUNS_AT_A_TIME: usize = 64;
+/// Until what failed is tried again: a pool may have space again, or a node its right to serve.
+const PAUSE: Duration = Duration::from_secs(1);
+const UNREADABLE_PAUSE: Duration = Duration::from_secs(60);
+/// How often what can't be read is tried again, before a rollback ends without it.
+const MOST_UNREADABLE_ROUNDS: u32 = 10;
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::device::{BlockDevice, DeviceError, DeviceGeometry};
+    use crate::{VolumeParameters, VolumeServices};
+    use gemel_base::buffer::BufferPool;
+    use gemel_base::runtime::RuntimeHandle;
+    use gemel_base::units::VolumeId;
+    use gemel_testkit::executor::Executor;
+    use gemel_testkit::memory_store::MemoryStore;
+
+    #[test]
+    fn blocks_that_stay_unreadable_do_not_keep_a_rollback_for_ever() {
+        let executor = Executor::new(1);
+        let runtime: RuntimeHandle = executor.world("node");
+        let store = Rc::new(MemoryStore::new(runtime.clone(), Duration::from_micros(100)));
+        let geometry = DeviceGeometry { logical_block_bytes: 4096, block_count: 64 };
+        let parameters = VolumeParameters { id: VolumeId(5), epoch: 1, next_sequence: 1, geometry };
+        let services =
+            VolumeServices { store: store.clone(), runtime: runtime.clone(), pool: BufferPool::new(1 << 20) };
+        let block = |value: u8| vec![Bytes::from(vec![value; 4096])];
+        let record = |name: &str, id| SnapshotRecord {
+            id,
+            name: name.to_owned(),
+            taken_unix_ms: id,
+            protected_until_unix_ms: None,
+            kind: SnapshotKind::Manual,
+            group: None,
+        };
+        let work = async move {
+            let volume = Volume::open(parameters, services);
+            for address in 0..8 {
+                volume.write(address, block(1)).await.unwrap();
+            }
+            let to = volume.take_snapshot(&record("good", 1)).await.unwrap();
+            for address in 0..8 {
+                volume.write(address, block(2)).await.unwrap();
+            }
+            store.spoil(VolumeId(5), BlockAddress(3));
+            store.set_reach(Reach::Unequal);
+            volume.roll_back(to, &record("before", 2)).await.unwrap();
+            runtime.sleep(UNREADABLE_PAUSE * (MOST_UNREADABLE_ROUNDS - 1)).await;
+            assert!(volume.rollback().unwrap().is_some(), "a disk may still come back");
+            runtime.sleep(UNREADABLE_PAUSE * 2).await;
+            assert!(volume.rollback().unwrap().is_some(), "an older release could not open the pool");
+            store.set_reach(Reach::Here);
+            runtime.sleep(UNREADABLE_PAUSE * 2).await;
+            assert_eq!(volume.rollback(), Ok(None));
+            for address in 0..8 {
+                let read = volume.read(address, 1).await.map(|pieces| pieces.concat());
+                if address == 3 {
+                    assert_eq!(read, Err(DeviceError::Medium { address }), "never a wrong byte");
+                } else {
+                    assert!(read.is_ok());
+                }
+            }
+            volume.take_snapshot(&record("next", 3)).await.unwrap();
+            volume.write(3, block(4)).await.unwrap();
+            assert_eq!(volume.read(3, 1).await.unwrap().concat(), vec![4; 4096]);
+        };
+        executor.block_on(work).unwrap();
+    }
+}

@@ -1,0 +1,76 @@
+//! Copies inside the pool: blocks become what others are, without being read or written.
+//!
+//! The source's blocks are held still from the look at them until the append has settled, on both nodes where there are two: so
+//! both have the same in them when they are told to share. Where that is not certain the caller copies.
+
+use super::Volume;
+use super::blocks::BLOCK_BYTES;
+use super::device::DeviceError;
+use super::range_lock::LockMode;
+use super::statistics::OperationKind;
+use gemel_base::units::BlockAddress;
+use gemel_store_api::{BlockStore, BlockWrite, MAX_SHARED_BLOCKS, Reach, StoreError};
+
+impl<S: BlockStore + 'static> Volume<S> {
+    /// See [`super::device::BlockDevice::share`].
+    pub(super) async fn share_blocks(
+        &self,
+        start: u64,
+        source: &Self,
+        from: u64,
+        length: u64,
+    ) -> Result<bool, DeviceError> {
+        let are_whole = [start, from, length].iter().all(|bytes| bytes.is_multiple_of(BLOCK_BYTES));
+        let (own, other) = ((self, start), (source, from));
+        let is_within = |(volume, start): (&Self, u64)| {
+            start.checked_add(length).is_some_and(|end| end <= volume.size_bytes())
+        };
+        if !is_within(own) || !is_within(other) {
+            return Err(DeviceError::OutOfRange);
+        }
+        let count = length / BLOCK_BYTES;
+        let overlap = self.id() == source.id() && start < from + length && from < start + length;
+        if !are_whole || overlap || !(1..=MAX_SHARED_BLOCKS).contains(&count) || !self.may_share(source) {
+            return Ok(false);
+        }
+        let _reading = source.shared.gate.enter().ok_or(DeviceError::Gone)?;
+        self.account(OperationKind::Write, length, async || {
+            let blocks = |start: u64| start / BLOCK_BYTES..start / BLOCK_BYTES + count;
+            // Both claims take their places in the same turn: else two copies could wait for each other.
+            let own = self.shared.locks.acquire(blocks(start), LockMode::Shared);
+            let still = source.shared.locks.acquire(blocks(from), LockMode::Exclusive);
+            let guards = (own.await, still.await);
+            let first = BlockAddress(from / BLOCK_BYTES);
+            let shared = source.shared.services.store.share(source.id(), first, count).await;
+            let found = match shared {
+                Ok(found) => found,
+                // Copying meets it again, and has the other node to ask.
+                Err(StoreError::Medium { .. }) => None,
+                Err(error) => return Err(source.device_error(error, from)),
+            };
+            let Some((shared, _prepared)) = found else { return Ok(false) };
+            let address = BlockAddress(start / BLOCK_BYTES);
+            let writes = vec![BlockWrite::Shared { address, blocks: shared }];
+            // Blocks that have space already need none.
+            let _has_room = self.shared.services.store.prepare(self.id(), &writes).await;
+            // Since it was asked last, one of the nodes may have fallen behind.
+            if !self.may_share(source) {
+                return Ok(false);
+            }
+            match self.settle(writes, guards).await {
+                Ok(()) => Ok(true),
+                Err(StoreError::NotShared(_)) => Ok(false),
+                Err(error) => Err(self.device_error(error, start)),
+            }
+        })
+        .await
+    }
+
+    /// Whether both volumes are the same wherever appends to this one go.
+    fn may_share(&self, source: &Self) -> bool {
+        match (self.shared.services.store.reach(), source.shared.services.store.reach()) {
+            (Reach::Here, _) | (Reach::Both, Reach::Both) => true,
+            (Reach::Both | Reach::Unequal, _) => false,
+        }
+    }
+}

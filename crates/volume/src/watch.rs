@@ -1,0 +1,76 @@
+//! Whether blocks have changed since somebody asked to be told: what tokens for copies go by.
+
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
+use std::rc::{Rc, Weak};
+
+use gemel_store_api::BlockWrite;
+
+/// Blocks as they were when this was made.
+#[derive(Clone, Debug, Default)]
+pub struct Watch(Rc<Cell<bool>>);
+
+impl Watch {
+    /// Whether one of them may hold something else by now.
+    #[must_use]
+    pub fn has_changed(&self) -> bool {
+        self.0.get()
+    }
+}
+
+/// All watches of a device. While there are none, a write pays one comparison.
+#[derive(Debug, Default)]
+pub struct Watches(RefCell<Vec<Watched>>);
+
+/// Blocks, and who is told.
+type Watched = (Range<u64>, Weak<Cell<bool>>);
+
+impl Watches {
+    /// Lets `watch` cover `blocks` too. Nothing that is being written may touch them now.
+    pub fn add(&self, blocks: Range<u64>, watch: &Watch) {
+        let mut all = self.0.borrow_mut();
+        all.retain(|(_, watch)| watch.strong_count() > 0);
+        all.push((blocks, Rc::downgrade(&watch.0)));
+    }
+
+    /// These blocks are about to change.
+    pub fn changes(&self, blocks: &Range<u64>) {
+        if self.0.borrow().is_empty() {
+            return;
+        }
+        self.0.borrow_mut().retain(|(watched, watch)| {
+            let Some(watch) = watch.upgrade() else { return false };
+            let is_touched = watched.start < blocks.end && blocks.start < watched.end;
+            watch.set(watch.get() || is_touched);
+            !is_touched
+        });
+    }
+
+    /// Before `writes` are appended, which ascend: what lies between them counts as changed too.
+    pub(super) fn note(&self, writes: &[BlockWrite]) {
+        if let (Some(first), Some(last)) = (writes.first(), writes.last()) {
+            self.changes(&(first.blocks().start..last.blocks().end));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changes_of_watched_blocks_count() {
+        let (watches, watch) = (Watches::default(), Watch::default());
+        watches.add(10..20, &watch);
+        watches.add(30..31, &watch);
+        for elsewhere in [0..10, 20..30, 31..u64::MAX] {
+            watches.changes(&elsewhere);
+        }
+        assert!(!watch.has_changed());
+        watches.changes(&(30..31));
+        assert!(watch.has_changed());
+        drop(watch);
+        watches.changes(&(0..1));
+        assert!(watches.0.borrow().is_empty());
+    }
+}

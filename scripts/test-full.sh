@@ -1,0 +1,31 @@
+#!/bin/sh
+# The deep checks that `make test` leaves out. All steps run, even after one has failed; STEPS="sim mutants" picks some.
+set -u
+cd "$(dirname "$0")/.."
+scripts/prerequisites.sh test && scripts/prerequisites.sh deny || exit
+# shellcheck source=scripts/steps.sh
+. scripts/steps.sh
+
+make="make --no-print-directory"
+# ignored FILTER: the tests marked #[ignore] that match a nextest filter
+ignored() {
+    cargo nextest run --locked --workspace --profile full --no-fail-fast --run-ignored only -E "$1"
+}
+
+step deny cargo deny --log-level error --workspace check licenses bans sources
+step rustdoc env RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" \
+    cargo doc --locked --workspace --lib --no-deps --document-private-items
+step compat scripts/compat.sh
+step sim $make sim
+step sim-parts env SEEDS=500 cargo nextest run --locked --workspace --profile full --no-fail-fast \
+    -E 'package(gemel-mirror) & test(random_lives) | package(gemel-scsi) & test(random_lives_keep)'
+step mutants $make mutants
+step model $make model
+# What no other step runs. The last test is the child process of another one.
+step long-tests ignored 'not (binary(system) | package(gemel-protocol-model) | test(/every_.*_is_found/) | test(holds_a_disk_for_another_test))'
+step sanitize ignored 'binary(system) & test(/^conformance/)'
+step failovers $make failovers FAILOVERS=30
+step soak $make soak MINUTES="${SOAK_MINUTES:-2}"
+step upgrade $make upgrade
+step packages sh -c "$make deb try-deb && scripts/try-demo.sh target/deb/*.deb"
+exit 0

@@ -1,0 +1,160 @@
+//! Holds the shape of the workspace: which crate may depend on which, how large one may be, and what stays out of the programs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use gemel_test_support::sources::{files, packages, root};
+use toml::Table;
+
+/// The crates in layers. A crate may depend only on crates of earlier layers.
+const LAYERS: &[&[&str]] = &[
+    &["base", "service", "protocol-model"],
+    &["store-api", "disk", "iscsi", "test-support"],
+    &["array", "volume", "testkit"],
+    &["store", "scsi", "mirror", "cluster"],
+    &["pair", "rpc", "peer", "store-sim"],
+    &["mirror-stream", "witness", "cluster-sim"],
+    &["node"],
+    &["data-plane", "control", "cli"],
+    &["console"],
+    &["daemon", "setup"],
+    &["gemel"],
+];
+
+/// Crates, and what each must not depend on, directly or through others.
+const FORBIDDEN: &[(&[&str], &[&str])] = &[
+    (&["daemon", "setup", "witness"], &["testkit", "store-sim", "test-support"]),
+    (&["setup", "control", "witness"], &["data-plane", "store", "array", "disk"]),
+    (&["witness", "cli", "data-plane"], &["console", "control"]),
+];
+
+/// Lines of Rust in a package, tests included.
+const MAX_LINES: usize = 25_000;
+
+#[test]
+fn no_crate_depends_on_its_own_layer_or_a_higher_one() {
+    let layer = |name: &str| {
+        LAYERS.iter().position(|layer| layer.contains(&name)).unwrap_or_else(|| panic!("{name} has no layer"))
+    };
+    for (name, dependencies) in graph() {
+        let own = layer(&name);
+        for dependency in dependencies {
+            assert!(layer(&dependency) < own, "{name} depends on {dependency}");
+        }
+    }
+}
+
+#[test]
+fn programs_depend_only_on_what_they_need() {
+    let graph = graph();
+    assert!(reachable(&graph, "daemon").contains("disk"));
+    for (crates, forbidden) in FORBIDDEN {
+        for name in *crates {
+            let reached = reachable(&graph, name);
+            let found: Vec<_> = forbidden.iter().filter(|name| reached.contains(**name)).collect();
+            assert!(found.is_empty(), "{name} depends on {found:?}");
+        }
+    }
+}
+
+/// Symbol names contain the names of their crates.
+#[test]
+fn programs_link_only_what_they_need() {
+    let has = |program: &str, name: &str| {
+        let mangled = format!("{}{name}", name.len());
+        let status = Command::new("grep").args(["-qaF", &mangled, program]).status().unwrap();
+        assert!(matches!(status.code(), Some(0 | 1)), "grep: {status}");
+        status.success()
+    };
+    let programs = [
+        (env!("CARGO_BIN_EXE_gemeld"), &["gemel_store", "gemel_console"][..], &[][..]),
+        (env!("CARGO_BIN_EXE_gemel"), &["gemel_cli"], &["gemel_store", "gemel_data_plane"]),
+        (env!("CARGO_BIN_EXE_gemel-witness"), &["gemel_peer"], &["gemel_store", "gemel_console"]),
+    ];
+    for (path, present, absent) in programs {
+        for name in present {
+            assert!(has(path, name), "{path} has no symbol of {name}");
+        }
+        for name in absent.iter().chain(&["gemel_testkit", "gemel_store_sim"]) {
+            assert!(!has(path, name), "{path} links {name}");
+        }
+    }
+}
+
+/// So programs and benchmarks, which are the root package's, lack them. `src/lib.rs` checks that again in optimized builds.
+#[test]
+fn only_the_tests_of_crates_enable_seeded_bugs() {
+    for (name, folder) in packages() {
+        let manifest = manifest(&folder);
+        let sections = if name == "gemel" {
+            &["dependencies", "dev-dependencies", "features", "workspace"][..]
+        } else {
+            &["dependencies"]
+        };
+        for section in sections.iter().filter_map(|section| manifest.get(*section)) {
+            assert!(!section.to_string().contains("mutants"), "{name}: {section}");
+        }
+        let defaults = manifest.get("features").and_then(|features| features.get("default"));
+        assert!(defaults.is_none(), "{name} has default features");
+    }
+}
+
+#[test]
+fn test_support_names_every_outside_dependency() {
+    let named = manifest(&root().join("crates/test-support"));
+    let workspace = manifest(root());
+    for name in workspace["workspace"]["dependencies"].as_table().unwrap().keys() {
+        let is_named = |section: &str| named.get(section).is_some_and(|section| section.get(name).is_some());
+        assert!(
+            name.starts_with("gemel-") || is_named("dependencies") || is_named("build-dependencies"),
+            "add {name} to crates/test-support/Cargo.toml"
+        );
+    }
+}
+
+#[test]
+fn no_crate_is_too_large() {
+    for (name, folder) in packages() {
+        let folders = ["src", "tests", "benches"].map(|part| folder.join(part));
+        let files = folders.iter().filter(|folder| folder.exists()).flat_map(|folder| files(folder, "rs"));
+        let lines: usize = files.map(|file| fs::read_to_string(file).unwrap().lines().count()).sum();
+        assert!(lines <= MAX_LINES, "{name} has {lines} lines: split it");
+    }
+}
+
+#[test]
+fn the_code_map_has_every_crate() {
+    let architecture = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    for (name, _) in packages() {
+        assert!(architecture.contains(&format!("\n| `{name}` |")), "ARCHITECTURE.md lacks {name}");
+    }
+}
+
+type Graph = BTreeMap<String, Vec<String>>;
+
+/// Each package with the crates of the workspace that it depends on, outside its tests.
+fn graph() -> Graph {
+    let dependencies = |folder: &Path| {
+        let manifest = manifest(folder);
+        let names =
+            manifest.get("dependencies").into_iter().flat_map(|table| table.as_table().unwrap().keys());
+        names.filter_map(|name| name.strip_prefix("gemel-")).map(str::to_owned).collect()
+    };
+    packages().into_iter().map(|(name, folder)| (name, dependencies(&folder))).collect()
+}
+
+fn reachable(graph: &Graph, from: &str) -> BTreeSet<String> {
+    let (mut reached, mut open) = (BTreeSet::new(), graph[from].clone());
+    while let Some(name) = open.pop() {
+        if reached.insert(name.clone()) {
+            open.extend_from_slice(&graph[&name]);
+        }
+    }
+    reached
+}
+
+fn manifest(folder: &Path) -> Table {
+    fs::read_to_string(folder.join("Cargo.toml")).unwrap().parse().unwrap()
+}

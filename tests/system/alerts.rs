@@ -1,0 +1,270 @@
+//! Alerts of real nodes to a real mail server and to a webhook: tests, matters that begin and end and why, who is told of
+//! errors alone, a silent node.
+
+use std::net::{TcpStream, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::Ordering;
+use std::time::SystemTime;
+
+use crate::support::pair::Pair;
+use crate::support::ports;
+use crate::support::service;
+use crate::support::service::{LIMIT, Service, wait_until};
+use crate::support::webhook::{Webhook, wait_for};
+
+/// A mail server that prints what it is given; mail goes in by STARTTLS only, and from those who know the password.
+struct MailServer {
+    process: Child,
+    port: u16,
+    folder: PathBuf,
+}
+
+impl MailServer {
+    fn start(folder: &Path) -> Self {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let parameters = rcgen::CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
+        let certificate = parameters.self_signed(&key).unwrap();
+        let (certificate_file, key_file) = (folder.join("mail.pem"), folder.join("mail.key"));
+        std::fs::write(&certificate_file, certificate.pem()).unwrap();
+        std::fs::write(&key_file, key.serialize_pem()).unwrap();
+        let port = ports::free_port();
+        // Debian's own interpreter is the one that has the module.
+        let process = Command::new("/usr/bin/python3")
+            .args(["-u", "-c", MAIL_SERVER])
+            .args([&certificate_file, &key_file])
+            .args([port.to_string().as_str(), MAIL_PASSWORD])
+            .stdin(Stdio::null())
+            .stdout(std::fs::File::create(folder.join("mails")).unwrap())
+            .spawn()
+            .unwrap();
+        wait_until("the mail server listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+        Self { process, port, folder: folder.to_owned() }
+    }
+
+    /// A node that knows the server's certificate, with more sections in its configuration.
+    fn node(&self, sections: &str) -> Service {
+        let mut node = Service::new(4);
+        node.extra = sections.to_owned();
+        node.configure();
+        let certificate = self.folder.join("mail.pem").display().to_string();
+        node.environment.push(("SSL_CERT_FILE".into(), certificate));
+        node.format();
+        node.start();
+        node
+    }
+
+    /// Has a node send its alerts by this server, which it knows by the name `host`, with more options; what the command says.
+    fn add_to(&self, node: &Service, host: &str, password: &str, more: &[&str]) -> String {
+        let file = self.folder.join("password");
+        std::fs::write(&file, format!("{password}\n")).unwrap();
+        let (server, file) = (format!("{host}:{}", self.port), file.display().to_string());
+        let by = ["alert", "add", "mail", "--server", &server, "--user", "gemel", "--password-file", &file];
+        let to = ["--from", "gemel@example.org", "--to", "one@example.org,two@example.org"];
+        node.succeed(&[&by[..], &to, more].concat())
+    }
+
+    fn mails(&self) -> String {
+        std::fs::read_to_string(self.folder.join("mails")).unwrap()
+    }
+}
+
+impl Drop for MailServer {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+#[test]
+fn mail_and_webhooks_arrive_or_it_is_said_why_not() {
+    let place = tempfile::tempdir().unwrap();
+    let mail = MailServer::start(place.path());
+    let webhook = Webhook::start();
+    let node = mail.node("");
+    assert!(mail.add_to(&node, "localhost", MAIL_PASSWORD, &[]).contains("gemel alert test mail"));
+    assert!(node.succeed(&["alert", "test"]).contains("delivered"));
+    let mails = mail.mails();
+    for part in
+        ["Subject: [gemel test] test: alerts arrive here", "one@example.org, two@example.org", "node a"]
+    {
+        assert!(mails.contains(part), "{part} in {mails}");
+    }
+    // A name that its certificate does not have, and a wrong password.
+    for (host, password, reason) in
+        [("127.0.0.1", MAIL_PASSWORD, "FAILED: the mail server 127.0.0.1"), ("localhost", "a guess", "(535)")]
+    {
+        mail.add_to(&node, host, password, &[]);
+        let output = node.gemel(&["alert", "test", "mail"]);
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(output.status.code(), Some(65), "{text}");
+        assert!(text.contains(reason), "{text}");
+    }
+    node.succeed(&["alert", "remove", "mail"]);
+
+    let token = place.path().join("token");
+    std::fs::write(&token, "a token\n").unwrap();
+    let token = token.display().to_string();
+    node.succeed(&[
+        "alert",
+        "add",
+        "webhook",
+        "--url",
+        &webhook.url,
+        "--token-file",
+        &token,
+        "--name",
+        "pager",
+    ]);
+    node.succeed(&["alert", "test", "pager"]);
+    let (head, body) = webhook.posted.lock().unwrap()[0].clone();
+    assert!(head.to_ascii_lowercase().contains("authorization: bearer a token"), "{head}");
+    assert_eq!((body["cluster"].as_str(), body["severity"].as_str()), (Some("test"), Some("info")));
+    webhook.status.store(500, Ordering::Relaxed);
+    let output = node.gemel(&["alert", "test"]);
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.code() == Some(65) && text.contains("answered 500"), "{text}");
+    let listed = &node.json(&["alert", "list"])[0];
+    let host = webhook.url.strip_suffix("/alerts").unwrap();
+    assert_eq!((&listed["name"], &listed["webhook"]["url"]), (&"pager".into(), &host.into()));
+    assert!(!listed.to_string().contains("a token"), "{listed}");
+
+    for (arguments, reason) in [
+        (&["alert", "remove", "mail"][..], "there is no alert mail"),
+        (&["alert", "test", "mail"], "there is no alert mail"),
+        (&["alert", "add", "webhook", "--url", "ftp://x"], "http:// or https://"),
+        (&["alert", "add", "webhook", "--url", "http://x", "--summary", "7"], "HH:MM"),
+    ] {
+        let (code, said) = node.refuse(arguments);
+        assert!(code >= 64 && said.contains(reason), "{said}");
+    }
+}
+
+/// The next event of a kind that comes by syslog.
+fn hear(syslog: &UdpSocket, kind: &str) -> String {
+    let mut datagram = vec![0; 1 << 16];
+    loop {
+        let length = syslog.recv(&mut datagram).unwrap();
+        let message = String::from_utf8_lossy(&datagram[..length]);
+        if message.contains(&format!(" {kind} [event@")) {
+            return message.into_owned();
+        }
+    }
+}
+
+#[test]
+fn a_disk_that_is_lost_is_mailed_and_so_are_the_end_and_a_summary() {
+    let place = tempfile::tempdir().unwrap();
+    let mail = MailServer::start(place.path());
+    let syslog = UdpSocket::bind("127.0.0.1:0").unwrap();
+    syslog.set_read_timeout(Some(LIMIT)).unwrap();
+    let for_errors = Webhook::start();
+    // A disk that is lost is a warning; hosts that may hold still after a snapshot are an error.
+    let sections = format!(
+        "[snapshots]\nafter = [\"false\"]\n[events]\nsyslog = [\"udp:{}\"]\n",
+        syslog.local_addr().unwrap()
+    );
+    let node = mail.node(&sections);
+    node.succeed(&["volume", "create", "data", "--size", "64M"]);
+    mail.add_to(&node, "localhost", MAIL_PASSWORD, &["--summary", &next_minute()]);
+    node.succeed(&["alert", "add", "webhook", "--url", &for_errors.url, "--severity", "error"]);
+    let new = place.path().join("new-disk");
+    service::create_disk(&new, 256 << 20);
+    node.succeed(&["disk", "fail", "3"]);
+    let heard = hear(&syslog, "disk-failed");
+    let events = node.json(&["event", "list"]);
+    let event = events.iter().find(|event| event["kind"] == "disk-failed").unwrap();
+    // A warning of a daemon, with the number and the words that the node's own log has.
+    assert!(heard.starts_with("<28>1 ") && heard.contains(" a gemeld "), "{heard}");
+    assert!(heard.contains(&format!(" sequence=\"{}\"", event["sequence"])), "{heard}");
+    assert!(heard.ends_with(event["message"].as_str().unwrap()), "{heard}");
+    // The summary of the day has the loss too, and may come before.
+    wait_for("the loss is mailed", || mail.mails().contains("Subject: [gemel test] WARNING: disk "));
+    node.succeed(&["disk", "add", &new.display().to_string()]);
+    node.succeed(&["snapshot", "create", "data@one"]);
+    wait_for("the end is mailed", || mail.mails().contains("\nOVER after "));
+    let summary = ["[gemel test] daily summary: ", "\nPool of node a: "];
+    wait_for("the summary of the day is mailed", || summary.iter().all(|part| mail.mails().contains(part)));
+    let mails = mail.mails();
+    let loss = mails.split("Subject: [gemel test] ").find(|mail| mail.starts_with("WARNING: disk ")).unwrap();
+    let is_reason = |line: &str| line.starts_with("  Why: ") && line.ends_with(" was taken out of service.");
+    assert!(loss.lines().any(is_reason), "{loss}");
+
+    // Messages to one receiver come in their order: the warning would have been there before.
+    wait_for("the error is told", || {
+        for_errors.items().iter().any(|item| item["kind"] == "hosts-may-hold-still")
+    });
+    let items = for_errors.items();
+    assert!(items.iter().all(|item| item["severity"] == "error"), "{items:?}");
+}
+
+/// A minute that begins when the node knows of it, and while this test waits for other things: HH:MM in UTC.
+fn next_minute() -> String {
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
+    let minute = (now + 10) / 60 + 1;
+    format!("{:02}:{:02}", minute / 60 % 24, minute % 60)
+}
+
+#[test]
+fn a_silent_node_is_told_by_the_other_one_once_and_so_is_the_end() {
+    let pair = Pair::start();
+    let webhook = Webhook::start();
+    let added = pair.gemel("a", &["alert", "add", "webhook", "--url", &webhook.url]);
+    assert!(added.status.success(), "{}", service::errors(&added));
+    wait_until("b knows of it", || !pair.gemel("b", &["alert", "list"]).stdout.is_empty());
+    pair.kill("a");
+    let items =
+        |news: &str| webhook.items().into_iter().filter(|item| item["news"] == news).collect::<Vec<_>>();
+    let is_told =
+        |news, kind: &str| items(news).iter().any(|item| item["kind"] == kind && item["about"] == "a");
+    wait_for("the loss is told", || {
+        is_told("begun", "member-unreachable") && is_told("begun", "not-redundant")
+    });
+    let text = webhook.bodies()[0]["text"].as_str().unwrap().to_owned();
+    for part in
+        ["What is safe: everything", "What to do: start node a", "next loss would do: Node b is alone"]
+    {
+        assert!(text.contains(part), "{part} in {text}");
+    }
+    let safe = items("begun")[0]["safe"].as_str().unwrap().to_owned();
+    assert!(text.contains(&format!("  What is safe: {safe}\n")), "{safe} in {text}");
+    assert!(webhook.bodies().iter().all(|body| body["node"] == "b"), "{:?}", webhook.bodies());
+    pair.restart("a");
+    wait_for("the end is told", || is_told("over", "member-unreachable") && is_told("over", "not-redundant"));
+    assert_eq!(items("begun").len(), 2, "{:?}", items("begun"));
+    pair.demo.interrupt();
+}
+
+const MAIL_PASSWORD: &str = "a password";
+
+/// Its arguments: certificate, key, port, password.
+const MAIL_SERVER: &str = r#"
+import asyncio, ssl, sys
+from email import message_from_bytes, policy
+from aiosmtpd.smtp import SMTP, AuthResult, LoginPassword
+
+certificate, key, port, password = sys.argv[1:]
+tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+tls.load_cert_chain(certificate, key)
+known = LoginPassword(b"gemel", password.encode())
+
+class Printer:
+    async def handle_DATA(self, server, session, envelope):
+        mail = message_from_bytes(envelope.content, policy=policy.default)
+        text = f"Subject: {mail['subject']}\nTo: {mail['to']}\n\n{mail.get_content()}"
+        print(text.replace("\r", ""))
+        return "250 OK"
+
+def check(server, session, envelope, mechanism, given):
+    return AuthResult(success=given == known, handled=False)
+
+def answer():
+    return SMTP(Printer(), tls_context=tls, require_starttls=True, authenticator=check, auth_required=True)
+
+async def serve():
+    server = await asyncio.get_running_loop().create_server(answer, "127.0.0.1", int(port))
+    await server.serve_forever()
+
+asyncio.run(serve())
+"#;

@@ -1,0 +1,323 @@
+//! Writable clones of a mirrored volume on real processes: made at once through either node, written to without a trace in what
+//! they are made of, there on both nodes, after a failover, and on a node whose disks were new; and what they need stays.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::{Duration, SystemTime};
+
+use gemel::iscsi::initiator::{Command as ScsiCommand, LoginSettings};
+use serde_json::Value;
+
+use crate::support::cluster::{Cluster, ClusterSettings, NODES};
+use crate::support::host::Host;
+use crate::support::initiator::Session;
+
+fn refused(output: &Output, why: &str) {
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(65) && text.contains(why), "{:?}: {text}", output.status);
+}
+
+fn url(cluster: &Cluster, node: &str, volume: &str) -> String {
+    let shown = cluster.try_ask(node, &["volume", "show", volume]).unwrap();
+    format!("iscsi://{}/{}/0", cluster.portal(node), shown["target"].as_str().unwrap())
+}
+
+/// Whether a volume, read over iSCSI through a node, is what a file holds.
+fn is_at(cluster: &Cluster, node: &str, volume: &str, file: &Path) -> bool {
+    let url = url(cluster, node, volume);
+    let mut compare = Command::new("timeout");
+    compare.args(["60", "qemu-img", "compare", "-f", "raw", "-F", "raw"]).arg(file).arg(&url);
+    let compared = compare.output().unwrap();
+    assert!(matches!(compared.status.code(), Some(0 | 1)), "{}", String::from_utf8_lossy(&compared.stderr));
+    compared.status.success()
+}
+
+/// Puts a file on a volume, over iSCSI through a node.
+fn put(cluster: &Cluster, node: &str, volume: &str, file: &Path) {
+    let url = url(cluster, node, volume);
+    let mut convert = Command::new("timeout");
+    convert.args(["60", "qemu-img", "convert", "-n", "-f", "raw", "-O", "raw"]).arg(file).arg(&url);
+    let converted = convert.output().unwrap();
+    assert!(converted.status.success(), "{}", String::from_utf8_lossy(&converted.stderr));
+}
+
+/// A file of 64 MiB of which so many are full.
+fn file(folder: &Path, name: &str, seed: u64, full: u64) -> PathBuf {
+    let mut data: Vec<u8> = (0..full << 20).map(|n| (n * seed + n / 4096 * 7) as u8 | 1).collect();
+    data.resize(64 << 20, 0);
+    let path = folder.join(name);
+    std::fs::write(&path, data).unwrap();
+    path
+}
+
+fn clone(cluster: &Cluster, node: &str, source: &str, name: &str) -> Value {
+    let made = cluster.gemel(node, &["volume", "clone", source, name]);
+    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    cluster.administer(node, &["access", "allow", name, "*"]);
+    serde_json::from_slice(&made.stdout).unwrap()
+}
+
+#[test]
+fn clones_begin_as_a_snapshot_on_both_nodes_and_go_their_own_way() {
+    let cluster = Cluster::start(ClusterSettings::default());
+    cluster.create_volume("data", "64M", &["--primary", "a"]);
+    cluster.wait_in_sync("a", "data");
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str, seed, full| file(folder.path(), name, seed, full);
+    let (old, new, own) = (file("old", 3, 8), file("new", 5, 6), file("own", 11, 2));
+    put(&cluster, "a", "data", &old);
+    cluster.administer("a", &["snapshot", "create", "data@one"]);
+    put(&cluster, "a", "data", &new);
+
+    // Through the node that does not serve the volume.
+    let made = clone(&cluster, "b", "data@one", "test");
+    assert_eq!((&made["origin"], &made["used_bytes"]), (&"data@one".into(), &0.into()), "{made}");
+    let made = clone(&cluster, "a", "data", "now");
+    assert_eq!(made["origin"], "data@clone-now", "{made}");
+    refused(&cluster.gemel("a", &["volume", "clone", "data", "test"]), "a volume named test exists already");
+    refused(&cluster.gemel("a", &["clone", "create", "data@none", "x"]), "has no snapshot none");
+    for node in NODES {
+        assert!(is_at(&cluster, node, "test", &old) && is_at(&cluster, node, "now", &new));
+        let listed = cluster.gemel(node, &["snapshot", "list", "data"]).stdout;
+        let listed: Value =
+            serde_json::from_str(String::from_utf8(listed).unwrap().lines().next().unwrap()).unwrap();
+        assert_eq!((&listed["name"], &listed["clones"][0]), (&"one".into(), &"test".into()), "{listed}");
+    }
+
+    // Each goes its own way, also on the other node.
+    put(&cluster, "b", "test", &own);
+    assert!(is_at(&cluster, "a", "test", &own) && is_at(&cluster, "a", "data", &new));
+    cluster.move_volume("test", "b");
+    assert!(is_at(&cluster, "a", "test", &own));
+    // A clone of the clone, and one of what is now.
+    cluster.administer("b", &["snapshot", "create", "test@mine"]);
+    put(&cluster, "b", "test", &old);
+    clone(&cluster, "a", "test@mine", "deep");
+
+    // What they need stays.
+    refused(&cluster.gemel("a", &["snapshot", "delete", "data@one"]), "volume test is a clone of data@one");
+    refused(&cluster.gemel("b", &["volume", "delete", "data", "--force"]), "has clones, which need it");
+    refused(&cluster.gemel("b", &["volume", "delete", "test", "--force"]), "deep is one of them");
+
+    // A failover.
+    cluster.kill("a");
+    cluster.wait_until("b serves", || cluster.volume("b", "data", "primary") == "b");
+    for (volume, contents) in [("data", &new), ("test", &old), ("now", &new), ("deep", &own)] {
+        cluster.wait_until("hosts are served", || {
+            cluster.volume("b", volume, "primary") == "b" && cluster.volume("b", volume, "state") == "solo"
+        });
+        assert!(is_at(&cluster, "b", volume, contents), "{volume}");
+    }
+    // Made while one node is away, of what it never heard of.
+    cluster.administer("b", &["snapshot", "create", "data@two"]);
+    let made = cluster.gemel("b", &["volume", "clone", "data@two", "alone"]);
+    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    cluster.administer("b", &["access", "allow", "alone", "*"]);
+    cluster.spawn("a");
+    for volume in ["data", "test", "now", "deep", "alone"] {
+        cluster.wait_in_sync("b", volume);
+    }
+    put(&cluster, "b", "alone", &own);
+    cluster.kill("b");
+    for (volume, contents) in [("data", &new), ("test", &old), ("now", &new), ("deep", &own), ("alone", &own)]
+    {
+        cluster.wait_until("a serves", || {
+            cluster.volume("a", volume, "primary") == "a" && cluster.volume("a", volume, "state") == "solo"
+        });
+        assert!(is_at(&cluster, "a", volume, contents), "{volume}");
+    }
+
+    // What was deleted while a node is away keeps its snapshot until that node has heard of it.
+    cluster.administer("a", &["volume", "delete", "deep"]);
+    refused(
+        &cluster.gemel("a", &["snapshot", "delete", "test@mine"]),
+        "not all nodes have given its space back",
+    );
+    cluster.administer("a", &["volume", "delete", "test"]);
+    cluster.spawn("b");
+    cluster.wait_in_sync("a", "data");
+    cluster.wait_until("it can be deleted", || {
+        cluster.gemel("a", &["snapshot", "delete", "data@one"]).status.success()
+    });
+    assert!(is_at(&cluster, "b", "data", &new) && is_at(&cluster, "b", "now", &new));
+}
+
+#[test]
+fn a_node_with_new_disks_gets_clones_after_what_they_are_made_of() {
+    let cluster = Cluster::start(ClusterSettings::default());
+    let of = cluster.create_volume("data", "64M", &["--primary", "a"]);
+    cluster.wait_in_sync("a", "data");
+    let mut host = Host::new("host", &of, NODES.map(|node| cluster.portal(node)), 0..64);
+    host.write(0, 48);
+    clone(&cluster, "a", "data", "test");
+    cluster.wait_in_sync("a", "test");
+    let folder = tempfile::tempdir().unwrap();
+    let before = folder.path().join("before");
+    let read = Command::new("timeout")
+        .args(["60", "qemu-img", "convert", "-f", "raw", "-O", "raw", &url(&cluster, "a", "test")])
+        .arg(&before)
+        .output()
+        .unwrap();
+    assert!(read.status.success(), "{}", String::from_utf8_lossy(&read.stderr));
+    host.write(16, 48);
+
+    cluster.kill("b");
+    for volume in ["data", "test"] {
+        cluster.wait_until("a is alone", || cluster.volume("a", volume, "state") == "solo");
+    }
+    cluster.replace_all_disks("b");
+    cluster.spawn("b");
+    for volume in ["data", "test"] {
+        cluster.wait_in_sync("a", volume);
+    }
+    cluster.kill("a");
+    for volume in ["data", "test"] {
+        cluster.wait_until("b serves", || {
+            cluster.volume("b", volume, "primary") == "b" && cluster.volume("b", volume, "state") == "solo"
+        });
+    }
+    assert!(is_at(&cluster, "b", "test", &before));
+    host.check_all();
+}
+
+/// Has the volume `data` be one file for some seconds, and another one from then on. A time at which it was the first.
+fn put_for_a_moment(cluster: &Cluster, node: &str, first: &Path, second: &Path) -> String {
+    put(cluster, node, "data", first);
+    std::thread::sleep(Duration::from_secs(3));
+    let then = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+    std::thread::sleep(Duration::from_secs(1));
+    put(cluster, node, "data", second);
+    std::thread::sleep(Duration::from_secs(3));
+    then
+}
+
+/// What a volume was is there at any second, through either node and after a failover, until the window is given up.
+#[test]
+fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
+    let cluster = Cluster::start(ClusterSettings::default());
+    cluster.create_volume("data", "64M", &["--primary", "a"]);
+    cluster.wait_in_sync("a", "data");
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str, seed, full| file(folder.path(), name, seed, full);
+    let (old, new) = (file("old", 3, 8), file("new", 5, 6));
+    refused(
+        &cluster.gemel("a", &["volume", "clone", "data", "x", "--at", "1s"]),
+        "gemel snapshot window data 8h",
+    );
+    cluster.administer("b", &["snapshot", "window", "data", "2h"]);
+
+    let then = put_for_a_moment(&cluster, "b", &old, &new);
+    let shown = cluster.try_ask("a", &["volume", "show", "data"]).unwrap();
+    assert_eq!(shown["retention_seconds"], 7200, "{shown}");
+    assert!(shown["kept_since_ms"].is_u64() && shown["snapshots"] == 0, "{shown}");
+
+    let made = cluster.gemel("b", &["volume", "clone", "data", "then", "--at", &then]);
+    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    cluster.administer("a", &["access", "allow", "then", "*"]);
+    assert!(is_at(&cluster, "a", "then", &old) && is_at(&cluster, "b", "data", &new));
+    refused(
+        &cluster.gemel("a", &["volume", "clone", "data", "x", "--at", "2000-01-01"]),
+        "kept as it was from",
+    );
+    refused(&cluster.gemel("a", &["volume", "clone", "data", "x", "--at", "2999-01-01"]), "is still to come");
+
+    cluster.kill("a");
+    cluster.wait_until("b serves", || {
+        cluster.volume("b", "data", "primary") == "b" && cluster.volume("b", "data", "state") == "solo"
+    });
+    // What there was before the failover, on the other node.
+    let back = ["snapshot", "rollback", "data", "--at", &then, "--confirm", "data"];
+    cluster.wait_until("it is rolled back", || cluster.gemel("b", &back).status.success());
+    assert!(is_at(&cluster, "b", "data", &old));
+
+    // Each second is kept by one node alone too, and the other one gets it.
+    let during = file("during", 7, 4);
+    cluster.wait_until("the rollback is through", || {
+        cluster.gemel("b", &["snapshot", "create", "data@through"]).status.success()
+    });
+    let alone = put_for_a_moment(&cluster, "b", &during, &new);
+    cluster.spawn("a");
+    cluster.wait_in_sync("b", "data");
+    cluster.wait_in_sync("b", "then");
+    cluster.move_volume("data", "a");
+    cluster.administer("a", &["volume", "clone", "data", "alone", "--at", &alone]);
+    cluster.administer("a", &["access", "allow", "alone", "*"]);
+    assert!(is_at(&cluster, "a", "alone", &during) && is_at(&cluster, "a", "data", &new));
+
+    // Given up, but for what the clone needs.
+    cluster.administer("a", &["snapshot", "window", "data", "off"]);
+    refused(&cluster.gemel("b", &["volume", "clone", "data", "x", "--at", "1s"]), "has no retention window");
+    assert!(is_at(&cluster, "b", "then", &old));
+}
+
+/// Copies that hosts leave to the array: EXTENDED COPY, which `qemu-img convert -C` sends, and a copy by token as Windows does it.
+/// Both share the blocks on both nodes, so nothing of them goes over any network.
+#[test]
+fn what_the_array_copies_by_itself_is_on_both_nodes() {
+    let cluster = Cluster::start(ClusterSettings::default());
+    let folder = tempfile::tempdir().unwrap();
+    for volume in ["data", "copy", "token"] {
+        cluster.create_volume(volume, "64M", &["--primary", "a"]);
+        cluster.wait_in_sync("a", volume);
+    }
+    let old = file(folder.path(), "old", 3, 60);
+    put(&cluster, "a", "data", &old);
+
+    let mut convert = Command::new("timeout");
+    convert.args(["60", "qemu-img", "convert", "-C", "-n", "-f", "raw", "-O", "raw"]);
+    let copied = convert.args(["data", "copy"].map(|volume| url(&cluster, "a", volume))).output().unwrap();
+    assert!(copied.status.success(), "{}", String::from_utf8_lossy(&copied.stderr));
+    for node in NODES {
+        assert_eq!(pool_format(&cluster, node), 4, "only a pool in which blocks are shared has this one");
+    }
+    copy_by_token(&cluster, "data", "token", 64 << 20);
+    put(&cluster, "a", "data", &file(folder.path(), "new", 5, 6));
+
+    cluster.kill("a");
+    for volume in ["copy", "token"] {
+        cluster.wait_until("b serves", || cluster.volume("b", volume, "primary") == "b");
+        assert!(is_at(&cluster, "b", volume, &old), "{volume}");
+    }
+}
+
+/// The format of a node's pool: behind the magic number of either superblock (docs/on-disk-format.md).
+fn pool_format(cluster: &Cluster, node: &str) -> u32 {
+    let disk = File::open(cluster.disk_path(node, 0)).unwrap();
+    let copies = [0, 524_288].map(|copy| {
+        let mut format = [0; 4];
+        disk.read_exact_at(&mut format, copy + 8).unwrap();
+        u32::from_le_bytes(format)
+    });
+    copies.into_iter().max().unwrap()
+}
+
+/// POPULATE TOKEN, RECEIVE ROD TOKEN INFORMATION and WRITE USING TOKEN for a whole volume.
+fn copy_by_token(cluster: &Cluster, from: &str, to: &str, bytes: u64) {
+    let open = |volume: &str| {
+        let shown = cluster.try_ask("a", &["volume", "show", volume]).unwrap();
+        let settings =
+            LoginSettings::normal("iqn.2026-11.io.gemel:windows", shown["target"].as_str().unwrap());
+        let mut session = Session::open(cluster.portal("a"), settings).unwrap();
+        // TEST UNIT READY gets the unit attention of a new session.
+        session.execute(ScsiCommand::new(&[0; 6]).to_lun(0)).unwrap();
+        session
+    };
+    let range = [[0; 8].as_slice(), &((bytes / 512) as u32).to_be_bytes(), &[0; 4]].concat();
+    let command = |action: u8, list: Vec<u8>| {
+        let mut cdb = [0; 16];
+        (cdb[0], cdb[1], cdb[9]) = (0x83, action, 7);
+        cdb[10..14].copy_from_slice(&(list.len() as u32).to_be_bytes());
+        ScsiCommand::new(&cdb).to_lun(0).with_data_out(list.into())
+    };
+    let mut source = open(from);
+    let populate = [[0; 14].as_slice(), &[0, 16], &range].concat();
+    assert!(source.execute(command(0x10, populate)).unwrap().is_good());
+    let ask = [0x84, 0x07, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0];
+    let told = source.execute(ScsiCommand::new(&ask).to_lun(0).with_data_in(1024)).unwrap();
+    let token = &told.data[38..38 + 512];
+    let write = [[0; 16].as_slice(), token, &[0; 6], &[0, 16], &range].concat();
+    let written = open(to).execute(command(0x11, write)).unwrap();
+    assert!(written.is_good(), "{written:?}");
+}

@@ -1,0 +1,364 @@
+//! What `deploy/` gives to other systems is read by the real tools, and asks for metrics that exist; a real Prometheus has data
+//! for every panel and rule.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use serde_json::Value;
+
+use crate::support::host::Host;
+use crate::support::pair::Pair;
+use crate::support::ports;
+use crate::support::service::{Service, errors, wait_until};
+
+fn deploy(file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy").join(file)
+}
+
+fn read(file: &str) -> String {
+    std::fs::read_to_string(deploy(file)).unwrap()
+}
+
+/// Prometheus or its checker, `promtool`, as `scripts/prerequisites.sh` unpacks them.
+fn program(name: &str) -> PathBuf {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/tools/prometheus/usr/bin");
+    let unpacked = folder.join(name);
+    if unpacked.exists() { unpacked } else { name.into() }
+}
+
+/// The dashboard's queries.
+fn queries() -> Vec<String> {
+    let dashboard: Value = serde_json::from_str(&read("grafana/gemel.json")).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
+    let targets = panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap());
+    targets.map(|target| target["expr"].as_str().unwrap().to_owned()).collect()
+}
+
+/// A real Prometheus on 127.0.0.1, ended with the test.
+struct Prometheus {
+    process: Child,
+    port: u16,
+    folder: tempfile::TempDir,
+}
+
+impl Prometheus {
+    /// It has our rules, and scrapes these consoles as `scrape.yml` says, but each second.
+    fn start(consoles: [SocketAddr; 2]) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let [a, b] = consoles.map(|console| console.to_string());
+        let mut configuration = read("prometheus/scrape.yml");
+        let own = [
+            ("interval: 10s", "interval: 1s"),
+            ("192.0.2.1:3262", a.as_str()),
+            ("192.0.2.2:3262", b.as_str()),
+        ];
+        for (line, instead) in own {
+            assert!(configuration.contains(line), "{line} in {configuration}");
+            configuration = configuration.replace(line, instead);
+        }
+        configuration +=
+            &format!("rule_files: [{:?}]\n", deploy("prometheus/rules.yml").display().to_string());
+        let file = folder.path().join("prometheus.yml");
+        std::fs::write(&file, configuration).unwrap();
+        let port = ports::free_port();
+        let process = Command::new("setpriv")
+            .args(["--pdeathsig", "KILL"])
+            .arg(program("prometheus"))
+            .arg(format!("--config.file={}", file.display()))
+            .arg(format!("--storage.tsdb.path={}", folder.path().join("data").display()))
+            .arg(format!("--web.listen-address=127.0.0.1:{port}"))
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(std::fs::File::create(folder.path().join("log")).unwrap())
+            .spawn()
+            .unwrap();
+        let mut prometheus = Self { process, port, folder };
+        wait_until("Prometheus is ready", || {
+            assert!(prometheus.process.try_wait().unwrap().is_none(), "Prometheus has ended");
+            prometheus.get("/-/ready").is_ok_and(|answer| answer.contains(" 200 OK"))
+        });
+        prometheus
+    }
+
+    /// An answer, head and body.
+    fn get(&self, path: &str) -> std::io::Result<String> {
+        let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
+        // With HTTP 1.0 the body comes in one piece.
+        write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer)?;
+        Ok(answer)
+    }
+
+    /// What its API answers, which has to be no error.
+    fn ask(&self, path: &str) -> Value {
+        let answer = self.get(&format!("/api/v1/{path}")).unwrap();
+        let (_, body) = answer.split_once("\r\n\r\n").unwrap();
+        let mut answer: Value = serde_json::from_str(body).unwrap_or_else(|_| panic!("{path}: {answer}"));
+        assert_eq!(answer["status"], "success", "{path}: {answer}");
+        answer["data"].take()
+    }
+
+    /// Whether an expression gives a number now.
+    fn has_data(&self, expression: &str) -> bool {
+        let query = form_urlencoded::Serializer::new(String::new()).append_pair("query", expression).finish();
+        let data = self.ask(&format!("query?{query}"));
+        data["result"].as_array().unwrap().iter().any(|series| series["value"][1] != "NaN")
+    }
+}
+
+impl Drop for Prometheus {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+        if std::thread::panicking() {
+            let log = std::fs::read_to_string(self.folder.path().join("log"));
+            eprintln!("Prometheus' log:\n{}", log.unwrap_or_default());
+        }
+    }
+}
+
+/// Names of metrics in a text, without the endings that belong to histograms.
+fn metrics_in(text: &str) -> BTreeSet<String> {
+    let is_part = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+    let words =
+        text.split(|c| !is_part(c)).filter(|word| word.starts_with("gemel_") || word.starts_with("process_"));
+    let base = |word: &str| {
+        let ends = ["_bucket", "_sum", "_count"];
+        ends.iter().find_map(|end| word.strip_suffix(end)).unwrap_or(word).to_owned()
+    };
+    words.map(base).collect()
+}
+
+#[test]
+fn rules_and_dashboard_ask_for_metrics_that_a_node_has() {
+    let service = Service::serving();
+    service.succeed(&["volume", "create", "data", "--size", "64M"]);
+    let (status, page) = service.page("/metrics");
+    assert!(status.contains("200"), "{status}");
+    let announced: BTreeSet<String> = page
+        .lines()
+        .filter_map(|line| Some(line.strip_prefix("# TYPE ")?.split(' ').next()?.to_owned()))
+        .collect();
+    for (file, text) in [("rules", read("prometheus/rules.yml")), ("dashboard", queries().join("\n"))] {
+        let asked = metrics_in(&text);
+        assert!(asked.len() > 5, "{asked:?}");
+        let missing: Vec<_> = asked.difference(&announced).collect();
+        assert!(missing.is_empty(), "{file}: {missing:?}");
+    }
+    let file = service.folder.path().join("metrics");
+    std::fs::write(&file, page).unwrap();
+    let mut promtool = Command::new(program("promtool"));
+    let checked = promtool.args(["check", "metrics"]).stdin(std::fs::File::open(&file).unwrap()).output();
+    let checked = checked.unwrap();
+    assert!(checked.status.success(), "{}", errors(&checked));
+}
+
+#[test]
+fn prometheus_reads_its_files() {
+    for arguments in [["check", "rules"].as_slice(), &["check", "config", "--syntax-only"]] {
+        let file = if arguments[1] == "rules" { "prometheus/rules.yml" } else { "prometheus/scrape.yml" };
+        let checked = Command::new(program("promtool")).args(arguments).arg(deploy(file)).output().unwrap();
+        let said = String::from_utf8_lossy(&checked.stdout);
+        assert!(checked.status.success() && said.contains("SUCCESS"), "{said} {}", errors(&checked));
+    }
+}
+
+#[test]
+fn prometheus_has_data_for_every_panel_and_rule() {
+    let pair = Pair::start();
+    let portals = ["a", "b"].map(|node| pair.portal_of(node));
+    let consoles = portals.map(|portal| SocketAddr::new(portal.ip(), portal.port() + 2));
+    let prometheus = Prometheus::start(consoles);
+    let mut host = Host::new("host", "iqn.2026-11.io.gemel:demo:demo", portals, 0..64);
+    let mut wait_for_data = |expression: &str| {
+        wait_until(&format!("there is data for {expression}"), || {
+            // Rates and latencies are those of a host at work.
+            host.write(0, 4);
+            host.check(0);
+            prometheus.has_data(expression)
+        });
+    };
+    for query in queries() {
+        // As Grafana fills it in where the data source has its defaults.
+        let query = query.replace("$__rate_interval", "1m0s");
+        assert!(!query.contains('$'), "a variable that is not known here: {query}");
+        wait_for_data(&query);
+    }
+
+    let loaded = prometheus.ask("rules");
+    let rules = loaded["groups"][0]["rules"].as_array().unwrap();
+    assert!(rules.len() > 5, "{loaded}");
+    for rule in rules {
+        let expression = rule["query"].as_str().unwrap();
+        // With `bool` a comparison says 0 where it else says nothing: so what it compares is there.
+        let compared = expression.replace(" == ", " == bool ").replace(" > ", " > bool ");
+        assert_ne!(compared, expression, "no comparison that is known here");
+        if rule["name"] == "GemelAttention" {
+            // There is nothing to compare while nothing is the matter: it has to be understood only.
+            prometheus.has_data(&compared);
+        } else {
+            wait_for_data(&compared);
+        }
+    }
+}
+
+#[test]
+fn multipath_reads_its_configuration() {
+    // In a mount namespace of its own, where /etc has nothing but this file.
+    let script = "mount -t tmpfs none /etc && mkdir -p /etc/multipath/conf.d && \
+                  cp \"$0\" /etc/multipath/conf.d/gemel.conf && multipath -t";
+    let shown = Command::new("unshare")
+        .args(["-rm", "sh", "-c", script])
+        .arg(deploy("hosts/multipath-gemel.conf"))
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    let text = format!("{}{}", String::from_utf8_lossy(&shown.stdout), errors(&shown));
+    if text.contains("unshare failed") || text.contains("mount:") {
+        gemel_test_support::skip(&format!(
+            "this machine allows no mount namespaces ({})",
+            text.lines().next().unwrap_or("")
+        ));
+        return;
+    }
+    assert!(shown.status.success(), "{text}");
+    assert!(!text.contains("invalid keyword"), "{text}");
+    let device = text.split("vendor \"GEMEL\"").nth(1).unwrap();
+    for line in
+        ["product \"VOLUME\"", "prio \"alua\"", "path_grouping_policy \"group_by_prio\"", "no_path_retry 30"]
+    {
+        assert!(device.contains(line), "{line} in {text}");
+    }
+    // The guide shows the same file.
+    let guide = include_str!("../../docs/install.md");
+    let own = read("hosts/multipath-gemel.conf");
+    let lines = own.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.for_each(|line| assert!(guide.contains(line), "{line}"));
+    let own = read("hosts/iscsid-gemel.conf");
+    let lines = own.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.for_each(|line| assert!(guide.contains(line), "{line}"));
+    let own = read("hosts/esx-claim-rule.sh");
+    let lines = own.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    lines.for_each(|line| assert!(guide.contains(line), "{line}"));
+}
+
+#[test]
+fn udev_gives_oracle_its_volumes() {
+    let devices = std::fs::read_dir("/sys/block").unwrap();
+    let Some(device) = devices.map(|device| device.unwrap().path()).next() else {
+        gemel_test_support::skip("this machine has no block device to ask udev about");
+        return;
+    };
+    // In a mount namespace of its own, where nothing is changed and a device has the names that multipath would give it.
+    let script = r#"for folder in /etc /run /dev; do mount -t tmpfs none $folder || exit; done
+        mkdir -p /etc/udev/rules.d
+        echo 'grid:x:54331:54321::/:/bin/sh' > /etc/passwd
+        echo 'asmadmin:x:54327:' > /etc/group
+        echo "ENV{DM_UUID}=\"mpath-36\", ENV{DM_NAME}=\"$2\"" > /etc/udev/rules.d/98-named.rules
+        cp "$0" /etc/udev/rules.d/
+        udevadm test --action=change "$1""#;
+    let test = |name: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["-rm", "sh", "-c", script]).arg(deploy("hosts/99-oracle-asm.rules"));
+        let output = command.arg(&device).arg(name).stdin(Stdio::null()).output().unwrap();
+        format!("{}{}", String::from_utf8_lossy(&output.stdout), errors(&output))
+    };
+    let text = test("asm-data1");
+    if ["unshare failed", "mount:", "udevadm: not found"].iter().any(|reason| text.contains(reason)) {
+        gemel_test_support::skip("this machine has no udev or allows no mount namespaces");
+        return;
+    }
+    let about_file = |text: &str| {
+        let lines = text.lines().filter_map(|line| line.split_once("99-oracle-asm.rules:"));
+        lines.filter_map(|(_, said)| Some(said.split_once(' ')?.1.to_owned())).collect::<Vec<_>>()
+    };
+    let set = about_file(&text);
+    let is_set = set.iter().zip(["54331", "54327", "660"]).all(|(said, wanted)| said.ends_with(wanted));
+    assert!(set.len() == 3 && is_set, "{text}");
+    assert!(about_file(&test("data1")).is_empty(), "it is another one's");
+}
+
+/// The units in a folder, with a program that is there in the place of theirs.
+fn units() -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    for unit in UNITS {
+        let text = read(unit);
+        let lines = text.lines().map(|line| match line.split_once("/usr/bin/gemel") {
+            Some((before, _)) => format!("{before}/bin/true\n"),
+            None => format!("{line}\n"),
+        });
+        std::fs::write(folder.path().join(unit), lines.collect::<String>()).unwrap();
+    }
+    folder
+}
+
+/// What `systemd-analyze` answers; none where there is none.
+fn systemd_analyze(folder: &Path, arguments: &[&str]) -> Option<String> {
+    let output = Command::new("systemd-analyze").args(arguments).current_dir(folder).output();
+    let Ok(output) = output else {
+        gemel_test_support::skip("there is no systemd-analyze here");
+        return None;
+    };
+    // What it does not understand is a warning, and no failure.
+    assert!(output.status.success() && output.stderr.is_empty(), "{}", errors(&output));
+    Some(String::from_utf8(output.stdout).unwrap())
+}
+
+#[test]
+fn systemd_reads_the_units_and_never_gives_them_up() {
+    let folder = units();
+    for unit in UNITS {
+        systemd_analyze(folder.path(), &["verify", &format!("./{unit}")]);
+        // In tenths, from 0 (nothing allowed) to 100.
+        systemd_analyze(
+            folder.path(),
+            &["security", "--offline=true", "--threshold=40", &format!("./{unit}")],
+        );
+        let text = read(unit);
+        let (head, service) = text.split_once("[Service]").unwrap();
+        assert!(head.contains("\nStartLimitIntervalSec=0\n"), "{unit}");
+        assert!(service.contains("\nRestart=on-failure\nRestartSec=3s\n"), "{unit}");
+        assert!(service.contains("\nWatchdogSec="), "{unit}");
+        assert!(service.contains("\nUser=gemel\n"), "{unit}");
+        // Who is not root has ambient capabilities only.
+        let set = |key: &str| service.lines().find_map(|line| line.strip_prefix(key)).unwrap();
+        let ambient = set("AmbientCapabilities=");
+        assert!(set("CapabilityBoundingSet=").split(' ').all(|name| ambient.contains(name)), "{unit}");
+    }
+}
+
+#[test]
+fn the_drop_in_allows_what_floating_addresses_need() {
+    let folder = units();
+    let refused = || {
+        let arguments = ["security", "--offline=true", "--json=short", "./gemeld.service"];
+        let checks: serde_json::Value =
+            serde_json::from_str(&systemd_analyze(folder.path(), &arguments)?).unwrap();
+        let is_refused = |check: &&serde_json::Value| check["set"] == true;
+        let names = checks.as_array().unwrap().iter().filter(is_refused);
+        Some(names.map(|check| check["json_field"].as_str().unwrap().to_owned()).collect::<BTreeSet<_>>())
+    };
+    let Some(without) = refused() else { return };
+    let place = folder.path().join("gemeld.service.d");
+    std::fs::create_dir(&place).unwrap();
+    std::fs::copy(deploy("floating.conf"), place.join("floating.conf")).unwrap();
+    let with = refused().unwrap();
+    let allowed: Vec<_> = without.difference(&with).map(String::as_str).collect();
+    let needed = [
+        "CapabilityBoundingSet_CAP_NET_ADMIN",
+        "RestrictAddressFamilies_AF_NETLINK",
+        "RestrictAddressFamilies_AF_PACKET",
+    ];
+    assert_eq!(allowed, needed);
+    assert!(read("floating.conf").contains("CAP_NET_RAW"), "of which it says nothing");
+    let unit = read("gemeld.service");
+    let ambient = unit.lines().find(|line| line.starts_with("AmbientCapabilities=")).unwrap();
+    assert!(ambient.ends_with("CAP_NET_ADMIN CAP_NET_RAW"), "its user would not get them: {ambient}");
+}
+
+const UNITS: [&str; 2] = ["gemeld.service", "gemel-witness.service"];

@@ -1,0 +1,273 @@
+//! Encrypted pools of real nodes: nothing that hosts write is readable on the disks, keys are asked for, changed and
+//! forgotten, a pool in the clear becomes an encrypted one disk by disk, and an erased one is gone.
+
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use gemel::disk::file::{Allocation, create};
+use gemel::iscsi::initiator::LoginSettings;
+use serde_json::Value;
+
+use crate::support::initiator::Session;
+use crate::support::node::{Node, NodeSettings, bounded};
+
+const VOLUME: &str = "data";
+const DISK_BYTES: u64 = 256 << 20;
+/// What hosts write, over and over.
+const PATTERN: &[u8; 16] = b"a host's secret!";
+
+/// A node with a volume that is full of [`PATTERN`], and its key file.
+struct Site {
+    folder: tempfile::TempDir,
+    node: Node,
+    target: String,
+}
+
+impl Site {
+    fn start(is_encrypted: bool) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let key_file = folder.path().join("pool.key");
+        gemeld(&["key", "new", &key_file.display().to_string()]).unwrap();
+        let pool = if is_encrypted { format!("key_file = {key_file:?}") } else { String::new() };
+        let allocation = Allocation::Sparse;
+        let settings = NodeSettings { disk_bytes: DISK_BYTES, allocation, pool, ..NodeSettings::default() };
+        let node = Node::start(folder.path(), settings);
+        let target = node.create_volume(VOLUME, "64M");
+        let site = Self { folder, node, target };
+        let data = Bytes::from(PATTERN.repeat(BYTES / PATTERN.len()));
+        let outcome = site.session().write(0, 0, data).unwrap();
+        assert!(outcome.is_good(), "{outcome:?}");
+        site
+    }
+
+    fn session(&self) -> Session {
+        let settings = LoginSettings::normal("iqn.2026-11.io.gemel:host", &self.target);
+        let mut session = Session::open(self.node.portals[0], settings).unwrap();
+        // The first command is told that the session is new.
+        assert!(!session.read(0, 0, 1).unwrap().is_good());
+        session
+    }
+
+    fn check(&self) {
+        let outcome = self.session().read(0, 0, (BYTES / 512) as u32).unwrap();
+        assert!(outcome.data == PATTERN.repeat(BYTES / PATTERN.len()), "it reads as something else");
+    }
+
+    fn key_file(&self) -> PathBuf {
+        self.folder.path().join("pool.key")
+    }
+
+    fn configuration(&self) -> PathBuf {
+        self.folder.path().join("a/gemeld.toml")
+    }
+
+    /// Runs a task of `gemeld` with the node's configuration; without one, it is to start, and not to come far.
+    fn gemeld(&self, task: &[&str]) -> Result<String, String> {
+        let configuration = self.configuration().display().to_string();
+        gemeld(&[&["--config", &configuration], task].concat())
+    }
+
+    fn set_key_file(&self, to: Option<&Path>) {
+        let text = std::fs::read_to_string(self.configuration()).unwrap();
+        let others = text.lines().filter(|line| !line.starts_with("key_file"));
+        let mut lines: Vec<String> = others.map(str::to_owned).collect();
+        if let Some(path) = to {
+            let pool = lines.iter().position(|line| line == "[pool]").unwrap();
+            lines.insert(pool + 1, format!("key_file = {path:?}"));
+        }
+        std::fs::write(self.configuration(), lines.join("\n")).unwrap();
+    }
+
+    fn disks(&self) -> Vec<Value> {
+        let output = self.node.administer(&["--json", "pool", "show"]);
+        serde_json::from_str::<Value>(&output).unwrap()["disks"].as_array().unwrap().clone()
+    }
+
+    fn encrypted(&self) -> usize {
+        self.disks().iter().filter(|disk| disk["encrypted"] == true).count()
+    }
+
+    fn wait_until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
+        let began = Instant::now();
+        while !holds(self) {
+            assert!(began.elapsed() < Duration::from_secs(90), "not within 90 s: {what}");
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn has_event(&self, kind: &str) -> bool {
+        self.node.administer(&["event", "list"]).lines().any(|line| line.contains(kind))
+    }
+}
+
+/// Gives what it printed, or its message when it failed.
+fn gemeld(arguments: &[&str]) -> Result<String, String> {
+    let output = bounded(env!("CARGO_BIN_EXE_gemeld"), "30").args(arguments).output().unwrap();
+    match output.status.success() {
+        true => Ok(String::from_utf8(output.stdout).unwrap()),
+        false => Err(String::from_utf8(output.stderr).unwrap()),
+    }
+}
+
+fn shows_plaintext(disk: &Path) -> bool {
+    std::fs::read(disk).unwrap().chunks(PATTERN.len()).any(|bytes| bytes == PATTERN)
+}
+
+#[test]
+fn what_hosts_write_survives_a_kill_and_is_nowhere_on_the_disks() {
+    let mut site = Site::start(true);
+    assert_eq!(site.encrypted(), 4);
+    for _ in 0..2 {
+        site.node.kill();
+        site.node.restart();
+        site.check();
+    }
+    site.node.kill();
+    assert!((0..4).all(|disk| !shows_plaintext(&site.node.disk_path(disk))));
+}
+
+/// Changes the first blocks of data on a disk as a forger would: by CRC-32's own polynomial, which leaves that as it is.
+fn forge(disk: &Path, first_segment: u64) {
+    let file = std::fs::File::options().read(true).write(true).open(disk).unwrap();
+    let mut blocks = vec![0; 64 * 4096];
+    file.read_exact_at(&mut blocks, first_segment).unwrap();
+    for block in blocks.chunks_mut(4096) {
+        block.iter_mut().zip([0x41, 0x06, 0x71, 0xdb, 0x01]).for_each(|(byte, change)| *byte ^= change);
+    }
+    file.write_all_at(&blocks, first_segment).unwrap();
+    file.sync_all().unwrap();
+}
+
+#[test]
+fn a_forgery_that_passes_the_checksums_in_the_clear_does_not_without_the_key() {
+    let read = |site: &Site| site.session().read(0, 0, (BYTES / 512) as u32).unwrap();
+    let clear = Site::start(false);
+    (0..4).for_each(|disk| forge(&clear.node.disk_path(disk), 1 << 20));
+    let outcome = read(&clear);
+    assert!(outcome.is_good() && outcome.data.chunks(PATTERN.len()).any(|bytes| bytes != PATTERN));
+
+    let site = Site::start(true);
+    forge(&site.node.disk_path(0), 2 << 20);
+    site.check();
+    (1..4).for_each(|disk| forge(&site.node.disk_path(disk), 2 << 20));
+    assert!(!read(&site).is_good());
+    site.wait_until("it is told", |site| site.has_event("block-lost"));
+}
+
+#[test]
+fn a_disk_whose_key_is_missing_is_refused_and_left_as_it_was() {
+    let mut site = Site::start(true);
+    site.node.stop();
+    let refused = |key_file: Option<&Path>, task: &[&str], reason: &str| {
+        site.set_key_file(key_file);
+        let refused = site.gemeld(task).unwrap_err();
+        assert!(refused.contains(reason), "{task:?}: {refused}");
+    };
+    refused(None, &[], "name the file that has it as pool.key_file");
+    let other = site.folder.path().join("other.key");
+    refused(Some(&other), &[], "gemeld key new");
+    gemeld(&["key", "new", &other.display().to_string()]).unwrap();
+    refused(Some(&other), &[], "put that key as a line into");
+    refused(Some(&site.key_file()), &["key", "new", &other.display().to_string()], "exists");
+    // Nor is it taken for a blank one, by a node that knows of no volumes.
+    let text = std::fs::read_to_string(site.configuration()).unwrap().replace("/state\"", "/new-state\"");
+    let new_node = site.folder.path().join("new.toml");
+    for key_file in ["other.key", "pool.key"] {
+        std::fs::write(&new_node, text.replace("pool.key", key_file)).unwrap();
+        let refused = gemeld(&["--config", &new_node.display().to_string(), "format"]).unwrap_err();
+        assert!(refused.contains("force"), "{refused}");
+    }
+    site.node.restart();
+    site.check();
+}
+
+#[test]
+fn the_key_is_changed_while_hosts_go_on() {
+    let mut site = Site::start(true);
+    let before = std::fs::read_to_string(site.key_file()).unwrap();
+    let new = site.gemeld(&["key", "change"]).unwrap();
+    assert!(new.contains("keep a copy"), "{new}");
+    site.wait_until("all disks are under the new key", |site| site.has_event("pool-key-changed"));
+    let forgotten = site.gemeld(&["key", "forget"]).unwrap();
+    assert!(forgotten.contains("alone now"), "{forgotten}");
+    site.check();
+    site.node.kill();
+    site.node.restart();
+    site.check();
+    // One that is changed while the node is down is taken at its start.
+    site.node.stop();
+    site.gemeld(&["key", "change"]).unwrap();
+    let early = site.gemeld(&["key", "forget"]).unwrap_err();
+    assert!(early.contains("is still under key"), "{early}");
+    site.node.restart();
+    site.wait_until("nothing needs the former key", |site| site.gemeld(&["key", "forget"]).is_ok());
+    site.node.stop();
+    let present = std::fs::read_to_string(site.key_file()).unwrap();
+    std::fs::write(site.key_file(), before).unwrap();
+    let refused = site.gemeld(&[]).unwrap_err();
+    assert!(refused.contains("which is not here"), "{refused}");
+    std::fs::write(site.key_file(), present).unwrap();
+    site.node.restart();
+    site.check();
+}
+
+#[test]
+fn a_pool_in_the_clear_becomes_an_encrypted_one_disk_by_disk() {
+    let mut site = Site::start(false);
+    site.node.stop();
+    assert!(
+        (0..4).any(|disk| shows_plaintext(&site.node.disk_path(disk))),
+        "the pattern is found where it is"
+    );
+    site.set_key_file(Some(&site.key_file()));
+    site.node.restart();
+    site.check();
+    assert_eq!(site.encrypted(), 0);
+    assert!(site.has_event("disk-not-encrypted"));
+    assert!(site.node.administer(&["status"]).contains("in the clear"));
+    let new = |name: &str| {
+        let path = site.folder.path().join(name);
+        create(&path, DISK_BYTES, Allocation::Sparse).unwrap();
+        path
+    };
+    let disks = [0, 1, 2, 3].map(|number| new(&format!("new-{number}.img")));
+    for (number, disk) in disks.iter().enumerate() {
+        let place = number.to_string();
+        site.node.administer(&["disk", "fail", &place]);
+        site.node.administer(&["disk", "replace", &place, &disk.display().to_string()]);
+        site.wait_until("it is rebuilt", |site| site.disks().iter().all(|disk| disk["state"] == "ok"));
+        assert_eq!(site.encrypted(), number + 1);
+    }
+    let spare = new("spare.img").display().to_string();
+    site.node.administer(&["disk", "spare", "add", &spare]);
+    assert_eq!(site.encrypted(), 5);
+    assert!(!site.node.administer(&["status"]).contains("in the clear"));
+    site.check();
+    site.node.kill();
+    site.node.restart();
+    site.check();
+    assert_eq!(site.encrypted(), 5);
+    site.node.stop();
+    assert!(disks.iter().all(|disk| !shows_plaintext(disk)));
+}
+
+#[test]
+fn an_erased_pool_is_gone() {
+    let mut site = Site::start(true);
+    let unsure = site.gemeld(&["erase"]).unwrap_err();
+    assert!(unsure.contains("--confirm test/a"), "{unsure}");
+    let erase = ["erase", "--confirm", "test/a"];
+    let in_use = site.gemeld(&erase).unwrap_err();
+    assert!(in_use.contains("in use"), "{in_use}");
+    site.check();
+    site.node.stop();
+    let erased = site.gemeld(&erase).unwrap();
+    assert!(erased.contains("4 disks"), "{erased}");
+    let refused = site.gemeld(&[]).unwrap_err();
+    assert!(refused.contains("none of the disks belongs to a pool"), "{refused}");
+}
+
+/// Bytes that are written.
+const BYTES: usize = 64 << 10;

@@ -1,0 +1,54 @@
+//! Tests of the three programs as real processes, with real initiators: one module for each feature.
+//!
+//! They start the programs on free loopback ports, keep their files in a temporary folder, and stop what they started.
+
+#![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod alerts;
+mod browser;
+mod clones;
+mod cluster_setup;
+mod conformance;
+mod conformance_pair;
+mod console;
+mod daemon_command_line;
+mod daemon_demo;
+mod daemon_start;
+mod deploy_files;
+mod directory;
+mod disk_healing;
+mod drill;
+mod encryption;
+mod failover;
+mod floating_address;
+mod guided_setup;
+mod images;
+mod install_guide;
+mod life_cycle;
+mod limits;
+mod mixed_versions;
+mod negative_login;
+mod negative_session;
+mod operation;
+mod pair_crashes;
+mod pair_disks;
+mod pair_links;
+#[cfg(target_arch = "x86_64")] // as the virtual machine is
+mod pair_linux_host;
+mod pair_many_volumes;
+mod pair_paths;
+mod pair_reservations;
+mod pair_soak;
+mod persistent_reservations;
+mod pool_space;
+mod power;
+mod quorum_processes;
+mod real_initiators;
+mod real_initiators_options;
+mod scale;
+mod sealed_secrets;
+mod snapshots;
+mod support_bundle;

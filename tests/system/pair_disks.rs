@@ -1,0 +1,673 @@
+//! A mirrored volume on real processes whose disks are damaged, lost and replaced, with hosts that have two paths and
+//! check every sector. The simulator has the same scenarios, under the same numbers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use gemel::array::superblock::{COPY_OFFSETS, SUPERBLOCK_BYTES, Superblock, Uuid};
+use gemel::base::buffer::AlignedBuf;
+use gemel::base::units::BLOCK_SIZE;
+use gemel::rpc::time::show_duration;
+use gemel::store::map::lsm::{TableId, TreeOptions, is_intact};
+
+use crate::support::cluster::{Cluster, ClusterSettings, NODES, holds_within, other};
+use crate::support::host::{Host, Load};
+
+const VOLUME: &str = "data";
+const DISKS: usize = 4;
+/// Blocks at each end of a disk that are left alone: its superblocks are there.
+const SUPERBLOCKS: u64 = 512;
+/// Who must not serve is watched for so long: longer than a lease, an election and the patience of everybody.
+const WATCHED: Duration = Duration::from_secs(6);
+/// Bytes a second at which there is time to look at a resync of [`FILLED_BLOCKS`].
+const RESYNC_LIMIT: u64 = 1 << 20;
+const FILLED_BLOCKS: u64 = 4096;
+
+/// A cluster with a mirrored volume.
+struct Site {
+    cluster: Cluster,
+    target: String,
+}
+
+impl Site {
+    fn start() -> Self {
+        Self::of_size("64M")
+    }
+
+    fn of_size(size: &str) -> Self {
+        Self::with(ClusterSettings::default(), size)
+    }
+
+    fn with(settings: ClusterSettings, size: &str) -> Self {
+        let cluster = Cluster::start(ClusterSettings { disks: DISKS, ..settings });
+        let target = cluster.create_volume(VOLUME, size, &["--primary", "a"]);
+        cluster.wait_in_sync("a", VOLUME);
+        Self { cluster, target }
+    }
+
+    /// A host for a part of the volume.
+    fn host(&self, number: u64, blocks: u64) -> Host {
+        let portals = NODES.map(|node| self.cluster.portal(node));
+        let first = number * 4096;
+        Host::new(&format!("host-{number}"), &self.target, portals, first..first + blocks)
+    }
+
+    fn load(&self, numbers: std::ops::Range<u64>) -> Load {
+        let load = Load::start(numbers.map(|number| self.host(number, 200)).collect(), || {});
+        load.settle();
+        load
+    }
+
+    fn wait_in_sync(&self, asked: &str) {
+        self.cluster.wait_in_sync(asked, VOLUME);
+    }
+
+    fn kill_both(&self) {
+        NODES.iter().for_each(|node| self.cluster.pause(node));
+        NODES.iter().for_each(|node| self.cluster.kill(node));
+    }
+
+    /// Every block, from both replicas.
+    fn check_on_both(&self, hosts: &mut [Host]) {
+        self.wait_in_sync("a");
+        for _ in 0..2 {
+            hosts.iter_mut().for_each(Host::check_all);
+            let serving = self.cluster.volume("a", VOLUME, "primary");
+            self.cluster.move_volume(VOLUME, other(&serving));
+        }
+    }
+
+    fn assert_not_served(&self, node: &str) {
+        let mut host = self.host(3, 1);
+        let began = Instant::now();
+        while began.elapsed() < WATCHED {
+            assert!(!host.is_answered(), "{node} serves without what the other one has");
+        }
+    }
+
+    /// Flips a bit in every block of a disk that holds anything, but for both ends, where its superblocks are.
+    fn rot(&self, node: &str, disk: usize) -> usize {
+        // Past the page cache, which must not get between the node and its disk.
+        let path = self.cluster.disk_path(node, disk);
+        let file = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
+        let end = file.metadata().unwrap().len() / BLOCK_SIZE as u64 - SUPERBLOCKS;
+        let (mut block, mut flipped) = (AlignedBuf::zeroed(BLOCK_SIZE), 0);
+        for number in SUPERBLOCKS..end {
+            let offset = number * BLOCK_SIZE as u64;
+            file.read_exact_at(&mut block, offset).unwrap();
+            if block.iter().any(|byte| *byte != 0) {
+                block[number as usize * 7 % BLOCK_SIZE] ^= 0x10;
+                file.write_all_at(&block, offset).unwrap();
+                flipped += 1;
+            }
+        }
+        flipped
+    }
+}
+
+#[test]
+fn scenario_19_a_disk_is_dead_and_power_is_lost_in_mid_batch() {
+    let site = Site::start();
+    let load = site.load(0..3);
+    for node in NODES {
+        let disk = site.cluster.disk_path(node, 1).display().to_string();
+        site.cluster.administer(node, &["disk", "fail", &disk]);
+        load.settle();
+    }
+    site.kill_both();
+    NODES.iter().for_each(|node| std::fs::remove_file(site.cluster.disk_path(node, 1)).unwrap());
+    NODES.iter().for_each(|node| site.cluster.spawn(node));
+    load.settle();
+    site.check_on_both(&mut load.finish());
+}
+
+impl Site {
+    /// Takes a disk of a node out, and flips bits in all blocks of the others that are named.
+    fn lose_disk_and_rot(&self, node: &str, lost: &[usize], rotten: &[usize]) -> usize {
+        for disk in lost {
+            let path = self.cluster.disk_path(node, *disk).display().to_string();
+            self.cluster.administer(node, &["disk", "fail", &path, "--node", node]);
+        }
+        rotten.iter().map(|disk| self.rot(node, *disk)).sum()
+    }
+
+    /// Scrubs a node, to the end; what it found.
+    fn scrub(&self, node: &str) -> serde_json::Value {
+        let ask =
+            |action: &str| self.cluster.try_ask(node, &["pool", "scrub", action, "--node", node]).unwrap();
+        ask("start");
+        // With much to heal on a slow machine that takes longer than other things do.
+        let has_ended = || ask("status")["running"] == false;
+        assert!(holds_within(Duration::from_secs(120), has_ended), "{}", ask("status"));
+        ask("status")
+    }
+
+    /// Scrubs a node until it finds nothing any more that parity can't give back: the peer has given it.
+    fn scrub_until_whole(&self, node: &str) -> serde_json::Value {
+        let first = self.scrub(node);
+        let mut last = first.clone();
+        for _ in 0..12 {
+            if last["unrecoverable"] == 0 {
+                return first;
+            }
+            std::thread::sleep(Duration::from_secs(1));
+            last = self.scrub(node);
+        }
+        panic!("{node} still lacks blocks: {last}");
+    }
+
+    fn has_event(&self, node: &str, kind: &str) -> bool {
+        let output = self.cluster.gemel(node, &["event", "list"]);
+        String::from_utf8_lossy(&output.stdout).contains(kind)
+    }
+}
+
+#[test]
+fn scenario_20_what_two_disks_of_a_node_have_lost_comes_from_the_other_one() {
+    let site = Site::start();
+    let mut filled = site.host(2, 4096);
+    filled.fill();
+    let load = site.load(0..2);
+    // The one that serves: its host reads on without an error.
+    let flipped = site.lose_disk_and_rot("a", &[1], &[2]);
+    println!("scenario 20: {flipped} blocks rot beside a dead disk of a");
+    filled.check_all();
+    load.wait_for_more();
+    assert_eq!(site.cluster.volume("a", VOLUME, "primary"), "a", "nobody had to take over");
+    site.cluster.wait_until("the event is there", || site.has_event("a", "block-from-peer"));
+    // And the other one, which finds out by its scrub.
+    site.lose_disk_and_rot("b", &[0], &[3]);
+    site.scrub_until_whole("b");
+    site.cluster.wait_until("the event is there", || site.has_event("a", "block-to-peer"));
+    // New disks, and everything is as it was.
+    for (node, disk) in [("a", "1"), ("b", "0")] {
+        site.scrub_until_whole(node);
+        let path = site.cluster.disk_path(node, disk.parse().unwrap()).display().to_string();
+        site.cluster.administer(node, &["disk", "replace", disk, &path, "--node", node]);
+        site.cluster.wait_until("it is rebuilt", || {
+            site.cluster.try_ask(node, &["pool", "show"]).is_some_and(|pool| pool["state"] == "ok")
+        });
+    }
+    let mut hosts = load.finish();
+    hosts.push(filled);
+    site.check_on_both(&mut hosts);
+    site.kill_both();
+    NODES.iter().for_each(|node| site.cluster.spawn(node));
+    site.check_on_both(&mut hosts);
+}
+
+/// Ten thousand blocks rot on two disks of one node, under load: parity gives none of them back. Some of them only a snapshot
+/// shows.
+#[test]
+fn ten_thousand_rotten_blocks_on_two_disks_of_a_node_come_from_the_other_one() {
+    let site = Site::of_size("128M");
+    let mut filled = site.host(2, 20_000);
+    filled.fill();
+    let load = site.load(0..2);
+    site.cluster.administer("a", &["snapshot", "create", "data@before"]);
+    let folder = tempfile::tempdir().unwrap();
+    let export = |node: &str| {
+        let file = folder.path().join(node);
+        site.cluster.administer(node, &["volume", "export", "data@before", file.to_str().unwrap()]);
+        std::fs::read(file).unwrap()
+    };
+    let before = export("a");
+    (0..6000).step_by(60).for_each(|first| filled.write(first, 60));
+    let flipped = site.lose_disk_and_rot("b", &[], &[0, 3]);
+    let found = site.scrub_until_whole("b");
+    println!("drill: {flipped} blocks flipped on two disks of b; scrub: {found}");
+    assert!(flipped >= 10_000, "the disks hold next to nothing: {flipped}");
+    assert!(found["unrecoverable"].as_u64().unwrap() > 5000, "{found}");
+    load.wait_for_more();
+    let mut hosts = load.finish();
+    hosts.push(filled);
+    // The node whose disks had rotted serves all of it, also after a restart; the snapshot without the other one's help.
+    site.check_on_both(&mut hosts);
+    site.cluster.kill("a");
+    site.cluster.wait_until("b serves alone", || site.cluster.volume("b", VOLUME, "state") == "solo");
+    assert!(export("b") == before, "the snapshot is not what it was");
+    site.cluster.spawn("a");
+    site.wait_in_sync("b");
+    site.kill_both();
+    NODES.iter().for_each(|node| site.cluster.spawn(node));
+    site.check_on_both(&mut hosts);
+}
+
+#[test]
+fn scenario_22_rot_on_a_disk_of_each_node_is_repaired() {
+    let site = Site::start();
+    let mut filled = site.host(2, 8192);
+    filled.fill();
+    let load = site.load(0..2);
+    for (node, disk) in [("a", 0), ("b", 2)] {
+        let flipped = site.rot(node, disk);
+        println!("scenario 22: {flipped} blocks of disk {disk} of {node}");
+        assert!(flipped > 2000, "the disk holds next to nothing");
+        load.wait_for_more();
+        filled.check_all();
+    }
+    let mut hosts = load.finish();
+    hosts.push(filled);
+    site.check_on_both(&mut hosts);
+    // What was repaired stays repaired, after a restart as well.
+    site.kill_both();
+    NODES.iter().for_each(|node| site.cluster.spawn(node));
+    site.check_on_both(&mut hosts);
+}
+
+impl Site {
+    /// All of a disk but for both ends, block by block, past the page cache; blocks of zeros are left out.
+    fn blocks_of(&self, node: &str, disk: usize) -> (File, BTreeMap<u64, AlignedBuf>) {
+        let path = self.cluster.disk_path(node, disk);
+        let file = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
+        let end = file.metadata().unwrap().len() / BLOCK_SIZE as u64 - SUPERBLOCKS;
+        let read = |number: u64| {
+            let mut block = AlignedBuf::zeroed(BLOCK_SIZE);
+            file.read_exact_at(&mut block, number * BLOCK_SIZE as u64).unwrap();
+            block.iter().any(|byte| *byte != 0).then_some((number, block))
+        };
+        let blocks = (SUPERBLOCKS..end).filter_map(read).collect();
+        (file, blocks)
+    }
+}
+
+/// A disk that says it has written what it has not, and one that writes to the wrong place: nothing but the checksum, which
+/// is bound to the address and the version, can tell.
+#[test]
+fn scenario_22_phantom_and_misdirected_writes_are_found_and_repaired() {
+    let site = Site::start();
+    let mut filled = site.host(2, 4096);
+    filled.fill();
+    for (node, disk) in [("a", 0), ("b", 2)] {
+        let (file, before) = site.blocks_of(node, disk);
+        // The same again, by other stamps: what is new on the disk since then is taken away, every other block of it.
+        filled.fill();
+        let (_, after) = site.blocks_of(node, disk);
+        let put = |number: u64, block: &AlignedBuf| {
+            file.write_all_at(block, number * BLOCK_SIZE as u64).unwrap();
+        };
+        let zeros = AlignedBuf::zeroed(BLOCK_SIZE);
+        let was = |number: &u64| before.get(number).unwrap_or(&zeros);
+        let changed = after.iter().filter(|(number, block)| block[..] != was(number)[..]);
+        let lost: BTreeSet<u64> = changed.step_by(2).map(|(number, _)| *number).collect();
+        lost.iter().for_each(|number| put(*number, was(number)));
+        // Of the others some have got what was meant for another one.
+        let left: Vec<u64> = after.keys().filter(|number| !lost.contains(number)).copied().collect();
+        let pairs = left.chunks_exact(2).step_by(3);
+        let misdirected = pairs.map(|pair| put(pair[0], &after[&pair[1]])).count();
+        println!(
+            "scenario 22: {} phantom and {misdirected} misdirected writes on disk {disk} of {node}",
+            lost.len()
+        );
+        assert!(lost.len() > 500 && misdirected > 100, "the disk holds next to nothing");
+        filled.check_all();
+        let found = site.scrub_until_whole(node);
+        println!("scenario 22: the scrub of {node}: {found}");
+        assert!(found["repaired"].as_u64().unwrap() > 100, "{found}");
+    }
+    let mut hosts = vec![filled];
+    site.check_on_both(&mut hosts);
+    site.kill_both();
+    NODES.iter().for_each(|node| site.cluster.spawn(node));
+    site.check_on_both(&mut hosts);
+}
+
+/// By a debugger that has one system call of the process fail: no file system here can be made to.
+#[test]
+fn scenario_23_a_flush_that_fails_once_costs_the_disk_and_nothing_else() {
+    if Command::new("strace").arg("--version").output().is_err() {
+        gemel_test_support::skip("there is no strace here");
+        return;
+    }
+    let pool = "engine = \"threads\"\n".to_owned();
+    let site = Site::with(ClusterSettings { pool, ..ClusterSettings::default() }, "64M");
+    let load = site.load(0..2);
+    let state = |node: &str, path: &str| {
+        let listed = site.cluster.gemel(node, &["disk", "list"]);
+        let text = String::from_utf8_lossy(&listed.stdout).into_owned();
+        let disks = text.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
+        let mut states = disks.filter(|disk| disk["path"] == path).map(|disk| disk["state"].to_string());
+        states.next().unwrap_or_default()
+    };
+    for (node, disk) in [("a", 1), ("b", 3)] {
+        let path = site.cluster.disk_path(node, disk).display().to_string();
+        let mut failing = Command::new("strace");
+        failing.args([
+            "-f",
+            "-qq",
+            "-o",
+            "/dev/null",
+            "-p",
+            &site.cluster.pid(node).to_string(),
+            "-P",
+            &path,
+        ]);
+        failing.args(["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=1"]);
+        let mut failing = failing.stderr(Stdio::piped()).spawn().unwrap();
+        let has_failed = || state(node, &path).contains("failed");
+        let is_over =
+            holds_within(Duration::from_secs(20), || has_failed() || failing.try_wait().unwrap().is_some());
+        let ended = failing.try_wait().unwrap();
+        // It lets go of the process when it is told to end.
+        let _ = Command::new("/bin/kill").args(["-INT", &failing.id().to_string()]).status();
+        let output = failing.wait_with_output().unwrap();
+        if ended.is_some() && !has_failed() {
+            gemel_test_support::skip(&format!("{}", String::from_utf8_lossy(&output.stderr)));
+            return;
+        }
+        assert!(is_over, "the disk is still in use");
+        assert!(site.has_event(node, "disk-failed"));
+        load.wait_for_more();
+        assert_eq!(site.cluster.volume(node, VOLUME, "state"), "in-sync", "the pool goes on without it");
+    }
+    // It stays out of use, whatever it says now.
+    site.kill_both();
+    NODES.iter().for_each(|node| site.cluster.spawn(node));
+    load.wait_for_more();
+    for (node, disk) in [("a", 1), ("b", 3)] {
+        let path = site.cluster.disk_path(node, disk).display().to_string();
+        assert!(!state(node, &path).contains("ok"), "disk {disk} of {node} is in use again");
+    }
+    site.check_on_both(&mut load.finish());
+}
+
+impl Site {
+    fn limit_resync(&self, asked: &str, bytes_per_second: u64) {
+        let limit = bytes_per_second.to_string();
+        self.cluster.administer(asked, &["cluster", "set", "--resync-limit", &limit]);
+    }
+
+    /// Waits until `source` copies at no more than [`RESYNC_LIMIT`], and says how far it is and how long the rest takes.
+    fn wait_for_estimate(&self, source: &str) {
+        let mut status = serde_json::Value::Null;
+        self.cluster.wait_until("the resync keeps to its limit", || {
+            status = self.cluster.try_ask(source, &["status"]).unwrap_or_default();
+            let volume = &status["volumes"][0];
+            let speed = volume["resync"]["bytes_per_second"].as_u64().unwrap_or_default();
+            // The first copy waits for nothing, so at first the mean is above the limit.
+            volume["state"] == "resyncing" && (1..=2 * RESYNC_LIMIT).contains(&speed)
+        });
+        let resync = &status["volumes"][0]["resync"];
+        let number = |name: &str| resync[name].as_u64().unwrap_or_else(|| panic!("no {name} in {resync}"));
+        let (to_copy, copied) = (number("to_copy_bytes"), number("copied_bytes"));
+        assert!(to_copy >= FILLED_BLOCKS * BLOCK_SIZE as u64 && (1..to_copy).contains(&copied), "{resync}");
+        let remaining = number("remaining_seconds");
+        assert_eq!(remaining, (to_copy - copied) / number("bytes_per_second"), "{resync}");
+        let said = status["attention"].to_string();
+        assert!(said.contains(&format!("about {} left", show_duration(remaining))), "{resync}: {said}");
+    }
+}
+
+#[test]
+fn a_node_whose_disks_are_all_new_is_filled_from_its_peer() {
+    let site = Site::start();
+    let mut filled = site.host(2, FILLED_BLOCKS);
+    filled.fill();
+    let load = site.load(0..2);
+    for node in ["b", "a"] {
+        site.cluster.kill(node);
+        load.settle();
+        site.cluster.replace_all_disks(node);
+        site.limit_resync(other(node), RESYNC_LIMIT);
+        site.cluster.spawn(node);
+        site.wait_for_estimate(other(node));
+        site.limit_resync(other(node), 0);
+        site.wait_in_sync(other(node));
+    }
+    let mut hosts = load.finish();
+    hosts.push(filled);
+    site.check_on_both(&mut hosts);
+}
+
+#[test]
+fn what_a_node_cannot_serve_is_said_by_the_other_one_too() {
+    let site = Site::start();
+    let create = ["volume", "create", "alone", "--size", "64M", "--local", "--primary", "b"];
+    site.cluster.administer("b", &create);
+    let disk = |number: usize| site.cluster.disk_path("b", number).display().to_string();
+    site.cluster.administer("b", &["disk", "fail", &disk(0), "--node", "b"]);
+    site.cluster.administer("b", &["disk", "fail", &disk(1), "--node", "b", "--confirm", &disk(1)]);
+    site.cluster.wait_until("both say so", || {
+        NODES.iter().all(|asked| {
+            let status = site.cluster.try_ask(asked, &["status"]).unwrap_or_default();
+            let mut matters = status["attention"].as_array().into_iter().flatten();
+            let is_it = |item: &serde_json::Value| item["kind"] == "not-served" && item["node"] == "b";
+            status["health"] == "down" && matters.any(is_it)
+        })
+    });
+    let events = site.cluster.gemel("a", &["event", "list", "--node", "b"]);
+    assert!(String::from_utf8_lossy(&events.stdout).contains("node b of cluster test is ready"));
+}
+
+/// What the status says is all that has to be done.
+#[test]
+fn a_node_that_loses_two_disks_hands_over_and_is_filled_again() {
+    let site = Site::start();
+    let mut filled = site.host(2, 2048);
+    filled.fill();
+    let load = site.load(0..2);
+    let disk = |number: usize| site.cluster.disk_path("a", number).display().to_string();
+    let ambiguous = site.cluster.gemel("a", &["disk", "fail", "0"]);
+    assert!(!ambiguous.status.success(), "both nodes have a disk 0");
+    assert!(String::from_utf8_lossy(&ambiguous.stderr).contains("say which with --node"), "{ambiguous:?}");
+    site.cluster.administer("a", &["disk", "fail", &disk(0), "--node", "a"]);
+    let refused = site.cluster.gemel("a", &["disk", "fail", &disk(1), "--node", "a"]);
+    assert!(!refused.status.success(), "the pool can do without one disk only");
+    site.cluster.administer("a", &["disk", "fail", &disk(1), "--node", "a", "--confirm", &disk(1)]);
+    load.settle();
+    site.cluster.wait_until("b serves", || site.cluster.volume("b", VOLUME, "primary") == "b");
+    let status = site.cluster.gemel("b", &["status"]);
+    let said = String::from_utf8_lossy(&status.stdout);
+    assert!(said.contains("put new, blank ones in their places, and start it"), "{said}");
+    for asked in NODES {
+        let is_degraded = || site.cluster.gemel(asked, &["status"]).status.code() == Some(1);
+        site.cluster.wait_until("all is served, with less redundancy", is_degraded);
+    }
+    site.cluster.kill("a");
+    for number in 0..2 {
+        std::fs::remove_file(site.cluster.disk_path("a", number)).unwrap();
+        site.cluster.create_disk("a", number);
+    }
+    site.cluster.spawn("a");
+    site.wait_in_sync("b");
+    assert!(site.has_event("a", "pool-made-anew"));
+    let mut hosts = load.finish();
+    hosts.push(filled);
+    site.check_on_both(&mut hosts);
+}
+
+impl Site {
+    /// Ruins on all disks of a node that does not run the rows in which tables of its map end: parity can't give them back.
+    fn ruin_map(&self, node: &str) -> usize {
+        let disks: Vec<_> = (0..DISKS).map(|disk| self.blocks_of(node, disk)).collect();
+        let ends_table = |block: &[u8]| {
+            let table = TableId(u64::from_le_bytes(block[8..16].try_into().unwrap()));
+            is_intact(table, u32::from_le_bytes(block[16..20].try_into().unwrap()), block)
+        };
+        let ends = disks.iter().flat_map(|(_, blocks)| blocks.iter().filter(|(_, block)| ends_table(block)));
+        let rows: BTreeSet<u64> = ends.map(|(number, _)| *number).collect();
+        let mut ruin = AlignedBuf::zeroed(BLOCK_SIZE);
+        ruin.fill(0x5a);
+        for (file, _) in &disks {
+            rows.iter().for_each(|row| file.write_all_at(&ruin, row * BLOCK_SIZE as u64).unwrap());
+        }
+        rows.len()
+    }
+}
+
+/// Nobody types anything.
+#[test]
+fn a_node_whose_map_is_damaged_beyond_parity_is_filled_again_by_itself() {
+    let site = Site::start();
+    let mut filled = site.host(2, 2048);
+    filled.fill();
+    // Each stop leaves a table of what is new; so many are merged at the next start.
+    for _ in 1..TreeOptions::default().tier_runs {
+        filled.write(0, 64);
+        site.cluster.stop("b");
+        site.cluster.spawn("b");
+        site.wait_in_sync("a");
+    }
+    filled.write(0, 64);
+    site.cluster.stop("b");
+    assert!(site.ruin_map("b") > 0);
+    site.cluster.spawn("b");
+    let load = site.load(0..2);
+    assert!(
+        holds_within(Duration::from_secs(120), || site.has_event("b", "pool-made-anew")),
+        "{}",
+        site.cluster.log("b")
+    );
+    site.wait_in_sync("a");
+    load.wait_for_more();
+    let mut hosts = load.finish();
+    hosts.push(filled);
+    site.check_on_both(&mut hosts);
+    // The new pool is one like any other, and its node ends as it should.
+    site.cluster.stop("b");
+    site.cluster.spawn("b");
+    site.check_on_both(&mut hosts);
+}
+
+#[test]
+fn a_new_pool_that_a_power_cut_left_half_made_is_finished() {
+    let site = Site::start();
+    let mut hosts = site.load(0..2).finish();
+    site.cluster.kill("b");
+    site.cluster.wait_until("a is alone", || site.cluster.volume("a", VOLUME, "state") == "solo");
+    // One disk is blank, one in the new pool already, and the others are in the old one.
+    let mut bytes = vec![0; SUPERBLOCK_BYTES];
+    let disks = [0, 1]
+        .map(|disk| File::options().read(true).write(true).open(site.cluster.disk_path("b", disk)).unwrap());
+    disks[1].read_exact_at(&mut bytes, COPY_OFFSETS[1]).unwrap();
+    let mut superblock = Superblock::decode(&bytes).unwrap();
+    let old = std::mem::replace(&mut superblock.record.pool, Uuid([7; 16]));
+    for (disk, copy) in disks.iter().zip([&AlignedBuf::zeroed(SUPERBLOCK_BYTES), &superblock.encode()]) {
+        COPY_OFFSETS.into_iter().for_each(|offset| disk.write_all_at(copy, offset).unwrap());
+    }
+    let book = site.cluster.state_directory("b").join("disks.json");
+    let mut pages: serde_json::Value = serde_json::from_slice(&std::fs::read(&book).unwrap()).unwrap();
+    pages["being_made"] = serde_json::json!([old.to_string(), superblock.record.pool.to_string()]);
+    std::fs::write(&book, pages.to_string()).unwrap();
+    site.cluster.spawn("b");
+    site.wait_in_sync("a");
+    assert!(site.has_event("b", "pool-made-anew"));
+    site.check_on_both(&mut hosts);
+}
+
+impl Site {
+    /// Starts node a, which does not run, without its first two disks and with what `put` puts in their places. Gives why it
+    /// refuses to make a new pool; then it has its old disks again, and runs.
+    fn refusal(&self, put: impl Fn()) -> String {
+        let places = [0, 1].map(|number| self.cluster.disk_path("a", number));
+        for place in &places {
+            std::fs::rename(place, place.with_extension("aside")).unwrap();
+        }
+        put();
+        self.cluster.spawn("a");
+        let log = self.cluster.wait_ended("a");
+        for place in &places {
+            std::fs::rename(place.with_extension("aside"), place).unwrap();
+        }
+        self.cluster.spawn("a");
+        assert!(!log.contains("pool-made-anew"), "{log}");
+        let said = log.lines().rfind(|line| line.starts_with("gemeld: ")).unwrap_or_default();
+        said.split_once("It has not done so: ").unwrap_or_else(|| panic!("{said}")).1.to_owned()
+    }
+
+    fn put_blank_disks(&self) {
+        (0..2).for_each(|number| self.cluster.create_disk("a", number));
+    }
+}
+
+#[test]
+fn no_pool_is_made_anew_while_its_disks_may_come_back() {
+    let site = Site::start();
+    let mut hosts = site.load(0..2).finish();
+    let kill = || {
+        site.cluster.kill("a");
+        site.cluster.wait_until("b is alone", || site.cluster.volume("b", VOLUME, "state") == "solo");
+    };
+    kill();
+    let said = site.refusal(|| site.cluster.create_disk("a", 0));
+    assert!(said.contains("disk-1.img: no such disk"), "{said}");
+    site.wait_in_sync("b");
+    kill();
+    let said = site.refusal(|| {
+        site.put_blank_disks();
+        // Where btrfs has its own.
+        let disk = File::options().write(true).open(site.cluster.disk_path("a", 1)).unwrap();
+        disk.write_all_at(b"_BHRfS_M", (64 << 10) + 64).unwrap();
+    });
+    assert!(said.contains("disk-1.img: the disk holds something that is not gemel's"), "{said}");
+    site.check_on_both(&mut hosts);
+}
+
+#[test]
+fn no_pool_is_made_anew_that_has_what_the_other_node_lacks() {
+    let site = Site::start();
+    let load = site.load(0..2);
+    site.cluster.kill("b");
+    site.cluster.wait_until("a is alone", || site.cluster.volume("a", VOLUME, "state") == "solo");
+    load.wait_for_more();
+    let mut hosts = load.finish();
+    site.cluster.kill("a");
+    site.cluster.spawn("b");
+    let said = site.refusal(|| site.put_blank_disks());
+    assert!(said.starts_with("node a alone has all data of volume data."), "{said}");
+    hosts.iter_mut().for_each(Host::check_all);
+    site.wait_in_sync("a");
+    // And a volume that is to be on this node alone.
+    site.cluster
+        .administer("a", &["volume", "create", "alone", "--size", "64M", "--local", "--primary", "a"]);
+    site.cluster.kill("a");
+    let said = site.refusal(|| site.put_blank_disks());
+    assert!(said.starts_with("node a alone has all data of volume alone."), "{said}");
+    site.check_on_both(&mut hosts);
+    assert_eq!(site.cluster.volume("a", "alone", "state"), "in-sync");
+}
+
+/// A slip of the node, or of the moment, costs nothing.
+#[test]
+fn a_pool_is_made_anew_only_for_who_says_what_goes_with_it() {
+    let site = Site::start();
+    let mut hosts = site.load(0..2).finish();
+    site.cluster.kill("b");
+    site.cluster.wait_until("a is alone", || site.cluster.volume("a", VOLUME, "state") == "solo");
+    site.cluster.kill("a");
+    let refused = |node: &str, more: &[&str]| {
+        let output = site.cluster.try_format(node, more);
+        assert!(!output.status.success(), "{node} {more:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    for confirm in [&[][..], &["--confirm", "test/a"]] {
+        let said = refused("a", confirm);
+        assert!(said.contains("alone has all data of volume data"), "{said}");
+        assert!(said.contains("--confirm test/a/only-copy"), "{said}");
+    }
+    let said = refused("b", &["--confirm", "test/a"]);
+    assert!(said.trim_end().ends_with("--confirm test/b"), "{said}");
+    assert!(site.cluster.try_format("b", &["--confirm", "test/b"]).status.success());
+    NODES.iter().for_each(|node| site.cluster.spawn(node));
+    site.check_on_both(&mut hosts);
+}
+
+/// Whoever lost his disks was in sync, by the record, with an epoch that has never changed.
+#[test]
+fn a_node_with_new_disks_never_serves_what_only_its_peer_has() {
+    for lost in ["b", "a"] {
+        let site = Site::start();
+        let mut hosts = site.load(0..2).finish();
+        assert_eq!(site.cluster.try_ask("a", &["volume", "show", VOLUME]).unwrap()["epoch"], 1);
+        site.kill_both();
+        site.cluster.replace_all_disks(lost);
+        site.cluster.spawn(lost);
+        site.assert_not_served(lost);
+        site.cluster.spawn(other(lost));
+        hosts.iter_mut().for_each(Host::check_all);
+        site.check_on_both(&mut hosts);
+    }
+}

@@ -1,0 +1,194 @@
+//! What most sites have: a Linux host with open-iscsi, dm-multipath and ext4, set up as docs/install.md says. It is a
+//! virtual machine with Debian's kernel (`scripts/linux-host.sh`). Space comes back by `fstrim`, a larger volume is seen,
+//! and killing the node that serves loses nothing that `fsync` has promised.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
+
+use crate::support::cluster::{Cluster, ClusterSettings, NODES, other};
+
+const VOLUME: &str = "vm";
+/// Without hardware that virtualizes, and with processors that others want, everything takes its time.
+const PATIENCE: Duration = Duration::from_secs(240);
+
+/// The host: a shell that is given scripts.
+struct LinuxHost {
+    machine: Child,
+    input: ChildStdin,
+    lines: Receiver<String>,
+    place: tempfile::TempDir,
+    started: Instant,
+}
+
+impl LinuxHost {
+    fn start() -> Self {
+        let sources = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let is_made = sources.join("target/tools/linux-host/initrd").exists();
+        assert!(is_made, "the Linux host is missing: scripts/prerequisites.sh test");
+        let place = tempfile::tempdir().unwrap();
+        let mut machine = Command::new("setpriv")
+            .args(["--pdeathsig", "KILL"])
+            .arg(sources.join("scripts/linux-host.sh"))
+            .env("CONSOLE", place.path().join("console"))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (input, output) = (machine.stdin.take().unwrap(), machine.stdout.take().unwrap());
+        let (sender, lines) = channel();
+        std::thread::spawn(move || {
+            let lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
+            lines.for_each(|line| drop(sender.send(String::from_utf8_lossy(&line).into_owned())));
+        });
+        Self { machine, input, lines, place, started: Instant::now() }
+    }
+
+    /// What it says until a line that begins like this, and the rest of that line.
+    fn read_until(&self, end: &str) -> (String, String) {
+        let mut text = String::new();
+        loop {
+            let Ok(line) = self.lines.recv_timeout(PATIENCE) else {
+                let console = std::fs::read(self.place.path().join("console")).unwrap_or_default();
+                panic!("the host is silent: {text}\n{}", String::from_utf8_lossy(&console));
+            };
+            if let Some(rest) = line.strip_prefix(end) {
+                return (text, rest.trim().to_owned());
+            }
+            text += &format!("{line}\n");
+        }
+    }
+
+    /// Runs a script, of which each command has to succeed, and gives what it prints.
+    fn run(&mut self, script: &str) -> String {
+        println!("{:?}: {script}", self.started.elapsed());
+        write!(self.input, "(set -e\n{script}\n) </dev/null\necho \"ended $?\"\n").unwrap();
+        let (text, status) = self.read_until("ended ");
+        assert_eq!(status, "0", "{script}\n{text}\n{}", self.kernel_log());
+        text
+    }
+
+    fn put(&mut self, path: &str, text: &str) {
+        self.run(&format!("cat >>{path} <<'END'\n{text}\nEND"));
+    }
+
+    fn kernel_log(&mut self) -> String {
+        self.input.write_all(b"dmesg | tail -n 60; echo 'log ended'\n").unwrap();
+        self.read_until("log ended").0
+    }
+
+    /// By the commands of docs/install.md, and the files that it shows.
+    fn log_in(&mut self, cluster: &Cluster) {
+        let deploy = |file| std::fs::read_to_string(Path::new("deploy/hosts").join(file)).unwrap();
+        self.put("/etc/multipath/conf.d/gemel.conf", &deploy("multipath-gemel.conf"));
+        self.put("/etc/multipath/conf.d/clusters.conf", "defaults {\nreservation_key file\n}");
+        self.put("/etc/iscsi/iscsid.conf", &deploy("iscsid-gemel.conf"));
+        self.put("/etc/iscsi/initiatorname.iscsi", "InitiatorName=iqn.1993-08.org.debian:01:host1");
+        let guide = include_str!("../../docs/install.md");
+        let (_, commands) =
+            guide.split_once("```sh\nsystemctl enable --now open-iscsi multipathd\n").unwrap();
+        // What systemd would start.
+        self.run("iscsid\nmultipathd");
+        let [asked, named] = NODES.map(|node| cluster.portal(node).to_string());
+        for command in commands.lines().take_while(|line| *line != "```") {
+            match command.replace("192.0.2.1", &asked) {
+                // One node names the other one, too, as soon as that has said where it is.
+                asking if asking != command => {
+                    self.run(&format!("until {asking} | grep {named}; do sleep 1; done"))
+                }
+                command => self.run(&command),
+            };
+        }
+        self.run("until multipath -ll | grep -c 'active ready running' | grep -q 2; do sleep 1; done");
+    }
+
+    /// How many files are written for good.
+    fn written(&mut self) -> usize {
+        self.run("wc -l </tmp/written").trim().parse().unwrap()
+    }
+
+    fn write_more(&mut self) {
+        let enough = self.written() + 10;
+        self.run(&format!("until [ $(wc -l </tmp/written) -ge {enough} ]; do sleep 1; done"));
+    }
+}
+
+impl Drop for LinuxHost {
+    fn drop(&mut self) {
+        let _ = self.machine.kill();
+        let _ = self.machine.wait();
+    }
+}
+
+fn used_bytes(cluster: &Cluster) -> u64 {
+    cluster.try_ask("a", &["volume", "show", VOLUME]).unwrap()["used_bytes"].as_u64().unwrap()
+}
+
+#[test]
+fn a_linux_host_uses_both_paths_and_loses_nothing() {
+    let mut host = LinuxHost::start();
+    let cluster = Cluster::start(ClusterSettings::default());
+    cluster.create_volume(VOLUME, "128M", &["--primary", "a"]);
+    cluster.wait_in_sync("a", VOLUME);
+    host.read_until("ready");
+    host.log_in(&cluster);
+
+    let paths = host.run("multipath -ll");
+    for part in ["GEMEL,VOLUME", "hwhandler='1 alua'", "prio=50", "prio=10"] {
+        assert_eq!(paths.matches(part).count(), 1, "{part}: {paths}");
+    }
+    host.run("ln -s /dev/mapper/3* /volume");
+    let limits =
+        host.run("cd /sys/block/dm-0/queue; cat logical_block_size physical_block_size discard_granularity");
+    assert_eq!(limits, "512\n4096\n4096\n");
+    assert_eq!(host.run("cat /sys/class/iscsi_session/*/recovery_tmo"), "2\n2\n");
+
+    // A copy inside the array, from one path to the other.
+    host.run(
+        "yes copied | head -c 4m >/tmp/data; dd if=/tmp/data of=/volume bs=1M oflag=direct 2>&1
+         sg_xcopy if=/dev/sda of=/dev/sdb bs=512 count=8192 seek=65536 2>&1
+         dd if=/volume bs=1M skip=32 count=4 iflag=direct 2>/dev/null | cmp - /tmp/data",
+    );
+
+    host.run("mkfs.ext4 -q /volume; mount /volume /mnt");
+    let empty = used_bytes(&cluster);
+    host.run("yes | head -c 8m >/mnt/large; sync");
+    assert!(used_bytes(&cluster) >= empty + (8 << 20));
+    host.run("rm /mnt/large; sync; fstrim /mnt");
+    cluster.wait_until("the space is given back", || used_bytes(&cluster) < empty + (2 << 20));
+
+    cluster.administer("a", &["volume", "resize", VOLUME, "--size", "256M"]);
+    host.run("iscsiadm -m session -R; multipathd resize map $(basename $(readlink /volume)); resize2fs /volume 2>&1");
+    assert_eq!(host.run("blockdev --getsize64 /volume"), "268435456\n");
+
+    // Reserved as clusters do it, by both paths.
+    host.run("mpathpersist --out --register --param-sark=0x11 /volume");
+    host.run("mpathpersist --out --reserve --param-rk=0x11 --prout-type=5 /volume");
+    host.run(
+        "touch /tmp/written
+         (while [ ! -e /tmp/enough ]; do
+             n=$((n + 1)); yes $n | head -c 8192 | dd of=/mnt/$n conv=fsync 2>/tmp/said || break; echo $n >>/tmp/written
+         done; touch /tmp/ended) >/dev/null 2>&1 &",
+    );
+    for victim in ["a", "b"] {
+        host.write_more();
+        cluster.kill(victim);
+        host.write_more();
+        cluster.spawn(victim);
+        cluster.wait_in_sync(other(victim), VOLUME);
+        host.run("until multipath -ll | grep -c 'active ready running' | grep -q 2; do sleep 1; done");
+    }
+    assert_eq!(host.run("mpathpersist --in -k /volume").matches("0x11").count(), 2);
+
+    host.run(
+        "touch /tmp/enough; until [ -e /tmp/ended ]; do sleep 1; done; umount /mnt; e2fsck -fn /volume 2>&1",
+    );
+    host.run(
+        "mount /volume /mnt
+         for n in $(cat /tmp/written); do yes $n | head -c 8192 | cmp - /mnt/$n; done
+         ! dmesg | grep -e 'dev dm-' -e 'EXT4-fs error'",
+    );
+    println!("{} files were written and are there", host.written());
+}

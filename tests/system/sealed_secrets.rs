@@ -1,0 +1,171 @@
+//! Secrets in a pair: hosts log in with them at either node, alerts are sent with them, and no file of any member holds them in clear
+//! text, the witness's least of all; also after an upgrade from a release that kept them so. Who can't open them lets nobody in.
+
+use std::path::Path;
+use std::process::{Command, Output};
+
+use gemel::peer::authority::Authority;
+
+use crate::support::cluster::{Cluster, ClusterSettings, MEMBERS, NODES, Release};
+
+const HOST: &str = "iqn.2026-11.io.gemel:host-1";
+const USER: &str = "host-1";
+const SECRET: &str = "open-sesame-0123";
+const ARRAY_SECRET: &str = "sesame-closes-99";
+const TOKEN: &str = "a-token-of-the-pager";
+const PAGER: &str = "http://127.0.0.1:9";
+/// By which the pager's service knows its user.
+const PATH: &str = "path-of-the-pager";
+const SECRETS: [&str; 4] = [SECRET, ARRAY_SECRET, TOKEN, PATH];
+
+struct Site {
+    cluster: Cluster,
+    target: String,
+    folder: tempfile::TempDir,
+}
+
+impl Site {
+    /// With a volume that everybody may use, and no secrets.
+    fn start(settings: ClusterSettings) -> Self {
+        let cluster = Cluster::start(settings);
+        let target = cluster.create_volume("data", "16M", &["--primary", "a"]);
+        cluster.wait_in_sync("a", "data");
+        Self { cluster, target, folder: tempfile::tempdir().unwrap() }
+    }
+
+    fn secret_file(&self, name: &str, secret: &str) -> String {
+        let path = self.folder.path().join(name);
+        std::fs::write(&path, secret).unwrap();
+        path.to_str().unwrap().to_owned()
+    }
+
+    fn set_secrets(&self, node: &str) {
+        let [incoming, mutual, token] = [("host", SECRET), ("array", ARRAY_SECRET), ("token", TOKEN)]
+            .map(|(n, s)| self.secret_file(n, s));
+        let set = ["access", "chap", "set", HOST, "--user", USER, "--secret-file", &incoming];
+        let mutual = ["--mutual-user", "array", "--mutual-secret-file", &mutual];
+        self.cluster.administer(node, &[&set[..], &mutual].concat());
+        let url = format!("{PAGER}/{PATH}");
+        self.cluster.administer(node, &["alert", "add", "webhook", "--url", &url, "--token-file", &token]);
+    }
+
+    /// Nobody listens there; who could not open the URL and the token would not say that.
+    fn assert_pages(&self, node: &str) {
+        let tested = self.cluster.gemel(node, &["alert", "test"]);
+        let text = String::from_utf8_lossy(&tested.stdout).into_owned();
+        assert!(text.contains(PAGER), "{text}");
+        let listed = self.cluster.gemel(node, &["alert", "list"]);
+        let text = String::from_utf8_lossy(&listed.stdout).into_owned();
+        assert!(text.contains(PAGER) && !text.contains(PATH), "{text}");
+    }
+
+    /// Both sides prove that they know their secret.
+    fn log_in(&self, node: &str, secret: &str) -> Output {
+        let portal = self.cluster.portal(node);
+        let array = format!("target_user=array&target_password={ARRAY_SECRET}");
+        let url = format!("iscsi://{USER}%{secret}@{portal}/{}/0?{array}", self.target);
+        Command::new("timeout").args(["20", "iscsi-inq", "-i", HOST, &url]).output().unwrap()
+    }
+
+    fn assert_logs_in(&self, node: &str) {
+        self.cluster.wait_until("the host is let in", || self.log_in(node, SECRET).status.success());
+        assert!(!self.log_in(node, "open-sesame-0124").status.success(), "a wrong secret at {node}");
+        let nobody = format!("iscsi://{}/{}/0", self.cluster.portal(node), self.target);
+        let nobody = Command::new("timeout").args(["20", "iscsi-inq", "-i", HOST, &nobody]).output();
+        assert!(!nobody.unwrap().status.success(), "no secret at {node}");
+    }
+
+    /// Whether a member has this text in any of its records.
+    fn is_kept(&self, member: &str, text: &str) -> bool {
+        holds(&self.cluster.state_directory(member), text.as_bytes())
+    }
+
+    fn restart(&self, member: &str, release: Release) {
+        self.cluster.stop(member);
+        self.cluster.install(member, release);
+        self.cluster.spawn(member);
+        self.cluster.wait_until("all are there", || {
+            NODES.iter().all(|node| {
+                self.cluster.volume(node, "data", "state") == "in-sync"
+                    && self.cluster.try_ask(node, &["status"]).is_some_and(|status| status["health"] == "ok")
+            })
+        });
+    }
+}
+
+fn holds(place: &Path, text: &[u8]) -> bool {
+    if place.is_dir() {
+        return std::fs::read_dir(place).unwrap().any(|entry| holds(&entry.unwrap().path(), text));
+    }
+    // A socket, or a file that has just been replaced by another one, has nothing to read.
+    std::fs::read(place).is_ok_and(|bytes| bytes.windows(text.len()).any(|window| window == text))
+}
+
+#[test]
+fn hosts_log_in_at_either_node_by_secrets_that_the_witness_cannot_read() {
+    let site = Site::start(ClusterSettings::default());
+    site.set_secrets("b");
+    NODES.iter().for_each(|node| site.assert_logs_in(node));
+    NODES.iter().for_each(|node| site.assert_pages(node));
+    for member in MEMBERS {
+        site.cluster.wait_until("it has been told", || site.is_kept(member, HOST));
+        for secret in SECRETS {
+            assert!(!site.is_kept(member, secret), "{member} keeps {secret}");
+        }
+    }
+    // Though they are sealed, one does not serve in both directions.
+    let (other, host) = (site.secret_file("other", "another-secret-1"), site.secret_file("again", SECRET));
+    let reused =
+        ["access", "chap", "set", "iqn.2026-11.io.gemel:host-2", "--user", "x", "--secret-file", &other];
+    let mutual = ["--mutual-user", "y", "--mutual-secret-file", &host];
+    let refused = site.cluster.gemel("a", &[&reused[..], &mutual].concat());
+    let text = String::from_utf8_lossy(&refused.stderr).into_owned();
+    assert!(!refused.status.success() && text.contains("choose two different secrets"), "{text}");
+
+    // A node with another cluster's key lets nobody in who has a secret, and says what to do.
+    let tls = site.cluster.state_directory("b").parent().unwrap().join("tls");
+    let key = std::fs::read(tls.join("ca.key")).unwrap();
+    let foreign = Authority::create(gemel::cluster::state::ClusterUuid([9; 16])).unwrap();
+    std::fs::write(tls.join("ca.key"), foreign.key_pem()).unwrap();
+    site.restart("b", Release::Present);
+    site.cluster.wait_until("it is an event", || {
+        site.cluster.has_event("b", "chap-unreadable", "copy it from the other node")
+    });
+    assert!(site.cluster.has_event("b", "authority-key-missing", "ca.key"));
+    assert!(!site.log_in("b", SECRET).status.success());
+    let nobody = format!("iscsi://{}/{}/0", site.cluster.portal("b"), site.target);
+    let nobody = Command::new("timeout").args(["20", "iscsi-inq", "-i", HOST, &nobody]).output().unwrap();
+    assert!(!nobody.status.success(), "it was let in without a secret");
+    let file = site.secret_file("new", "another-secret-1");
+    let set = ["access", "chap", "set", HOST, "--user", USER, "--secret-file", &file];
+    let refused = site.cluster.gemel("b", &set);
+    assert!(!refused.status.success(), "it has sealed a secret by the wrong key");
+    site.assert_logs_in("a");
+    std::fs::write(tls.join("ca.key"), key).unwrap();
+    site.restart("b", Release::Present);
+    site.assert_logs_in("b");
+}
+
+#[test]
+fn secrets_of_an_older_release_are_sealed_when_all_members_have_the_new_one() {
+    let older = || Release::Claiming(vec!["control=1..2"]);
+    let site = Site::start(ClusterSettings { format: 9, release: older(), ..ClusterSettings::default() });
+    site.set_secrets("a");
+    NODES.iter().for_each(|node| site.assert_logs_in(node));
+    site.cluster
+        .wait_until("the witness has them", || SECRETS.iter().all(|secret| site.is_kept("w", secret)));
+    for member in ["w", "b", "a"] {
+        assert!(site.is_kept("w", SECRET), "too early");
+        site.restart(member, Release::Present);
+    }
+    site.cluster.wait_until("they are sealed", || {
+        NODES.iter().any(|node| site.cluster.has_event(node, "secrets-sealed", "change them"))
+    });
+    for member in MEMBERS {
+        site.cluster
+            .wait_until("its log is cut", || SECRETS.iter().all(|secret| !site.is_kept(member, secret)));
+        assert!(site.is_kept(member, HOST));
+    }
+    NODES.iter().for_each(|node| site.assert_logs_in(node));
+    NODES.iter().for_each(|node| site.assert_pages(node));
+}
