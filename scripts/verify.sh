@@ -15,8 +15,8 @@ if [ -n "${installing:-}" ]; then
 fi
 
 # Each commit tries simulator seeds of its own, and the same ones on every run. They stay below the seeds' flag bits.
-commit=$(git rev-parse HEAD 2>/dev/null || echo 0)
-SEED_OFFSET=${SEED_OFFSET:-$((0x$(echo "$commit" | cut -c 1-7)))}
+tree=$(git rev-parse --verify --quiet 'HEAD^{tree}' 2>/dev/null || echo 0)
+SEED_OFFSET=${SEED_OFFSET:-$((0x$(echo "$tree" | cut -c 1-7)))}
 export SEED_OFFSET
 echo "simulator seeds: SEED_OFFSET=$SEED_OFFSET"
 

@@ -1,4 +1,4 @@
-//! A mirrored volume's logical unit on a node, as `daemon::data::mirrored` presents it: it gets its device when the
+//! A mirrored volume's logical unit on a node, as the data plane presents it: it gets its device when the
 //! node serves, and loses it when it does no more.
 //!
 //! The device tells the oracle which command uses it, and in which turn of service.

@@ -1,11 +1,10 @@
 //! The edge between the members of a cluster: both nodes and the witness.
 //!
 //! Carries what [`gemel_cluster`] decides: its log on a file ([`log_file`]), its messages over mutual TLS
-//! ([`tls`], [`hello`], [`link`]), its clock and thread ([`quorum`]);
-//! mirrored writes have connections of their own, in `gemel-mirror-stream`. [`authority`] makes the certificates,
+//! ([`tls`], [`hello`], [`link`]), its clock and thread ([`quorum`]). [`authority`] makes the certificates,
 //! [`console_authority`] those of the consoles, [`joining`] brings them to new members, [`sealing`] keeps secrets from the witness,
 //! [`settings`] is the part of the configuration that nodes and witness have in common, `probe` notices lost links. The rules are not
-//! here.
+//! here, and neither are the connections for mirrored writes (`gemel-mirror-stream`).
 
 pub mod authority;
 pub mod backup;

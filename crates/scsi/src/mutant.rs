@@ -1,6 +1,6 @@
 //! Seeded bugs of this layer, for proof that its tests find such bugs. In no product: outside the crate's own tests
 //! [`is`] is the constant `false`. Some are found by random lives of one unit on two nodes (`forward/world`), some by
-//! those of the whole cluster (`sim/cluster_world`), the others by the tests that are named below.
+//! those of the whole cluster (`gemel-cluster-sim`), the others by the tests that are named below.
 
 use gemel_base::mutant::seeded_bugs;
 

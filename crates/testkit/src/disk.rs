@@ -4,7 +4,7 @@
 //! world's runtime: when the world crashes they vanish, whether or not somebody awaits them. A write
 //! becomes visible at some moment before it completes. A handle from before the medium's crash is
 //! dead: its operations fail as gone, those in flight never complete.
-//! Left to `sim::medium`: what is stable, cached, damaged. Left to `sim::fault`: what goes wrong.
+//! Left to `medium`: what is stable, cached, damaged. Left to `fault`: what goes wrong.
 
 use std::ops::Range;
 use std::rc::Rc;

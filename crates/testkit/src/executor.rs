@@ -4,7 +4,7 @@
 //! Invariants: time moves only when no task is ready, and then to the next timer; every decision
 //! goes into a trace hash, so two runs of one seed can be compared; a task belongs to one [`World`]
 //! (a node of the cluster) and dies with it when it crashes.
-//! Left to others: what a crash does to disks (`sim::medium`) and to networks.
+//! Left to others: what a crash does to disks (`medium`) and to networks.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@
 //! completed when it was asked for (and what they overwrote is gone for good); at a crash each
 //! 512-byte sector of each other write, completed or in flight, is kept or dropped independently,
 //! never in an order that undoes a flushed write; a page that was being written may be
-//! unreadable until it is written again. Left to `sim::disk`: time and operations.
+//! unreadable until it is written again. Left to `disk`: time and operations.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,7 +2,7 @@
 //!
 //! One key a line, as 64 hexadecimal digits; `#` begins a comment. The first one is the present key, the others are
 //! former ones, which still open disks. The file is its owner's alone, and a change leaves the old contents or the new
-//! ones. What is done with it by command is in `commands`, which disks are under which key in `daemon::data::encryption`.
+//! ones. What is done with it by command is in `commands`, which disks are under which key in `data::encryption`.
 
 pub mod commands;
 
