@@ -23,7 +23,8 @@ step mutants $make mutants
 step model $make model
 # What no other step runs. The last test is the child process of another one.
 step long-tests ignored 'not (binary(system) | package(gemel-protocol-model) | test(/every_.*_is_found/) | test(holds_a_disk_for_another_test))'
-step sanitize ignored 'binary(system) & test(/^conformance/)'
+# With libiscsi's Sanitize suite. The steps `soak` and `upgrade` run the two that are left out.
+step long-system-tests ignored 'binary(system) & not test(/^(disk_healing|mixed_versions)::/)'
 step failovers $make failovers FAILOVERS=30
 step soak $make soak MINUTES="${SOAK_MINUTES:-2}"
 step upgrade $make upgrade

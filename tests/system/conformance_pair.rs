@@ -28,17 +28,18 @@ const TEST_BY_TEST: [&str; 2] = ["Sanitize", "GetLBAStatus"];
 const RESERVATIONS: [&str; 4] = ["Prin", "Prout", "Reserve", "MultipathIO"];
 
 #[test]
-fn every_test_passes_on_either_path_and_over_both_without_sanitize() {
-    run_on_a_pair(|suite| suite != "Sanitize");
+fn every_test_passes_over_both_paths_without_sanitize() {
+    // The tool sends most commands by its first path, so these two runs cover the serving and the forwarding node.
+    run_on_a_pair(&RUNS[2..], |suite| suite != "Sanitize");
 }
 
 #[test]
 #[ignore = "the Sanitize suite sleeps for minutes; make test-full runs it"]
 fn every_test_passes_on_either_path_and_over_both() {
-    run_on_a_pair(|_| true);
+    run_on_a_pair(&RUNS, |_| true);
 }
 
-fn run_on_a_pair(is_wanted: fn(&str) -> bool) {
+fn run_on_a_pair(runs: &[(&str, &[&str])], is_wanted: fn(&str) -> bool) {
     // SANITIZE fills all volumes at the same time: no host is to be warned of a pool that fills. Nor is the machine's
     // disk to be full, which is under all eight of the nodes' disks: then writes wait until the tool's time is over.
     let pair = Pair::start_with(&["--disk-size", "128M"]);
@@ -61,7 +62,7 @@ fn run_on_a_pair(is_wanted: fn(&str) -> bool) {
     std::fs::write(&family, selection(|suite| RESERVATIONS.iter().any(|name| suite.starts_with(name))))
         .unwrap();
     let (names, family) = (names.to_str().unwrap(), family.to_str().unwrap());
-    let mut problems = run_at_once(&pair, "", names, &RUNS);
+    let mut problems = run_at_once(&pair, "", names, runs);
     // Across a failover.
     pair.kill("a");
     let is_on_b = |volume: &str| pair.ask("b", &["volume", "show", volume])["primary"] == "b";

@@ -202,6 +202,7 @@ fn scenario_20_what_two_disks_of_a_node_have_lost_comes_from_the_other_one() {
 /// Ten thousand blocks rot on two disks of one node, under load: parity gives none of them back. Some of them only a snapshot
 /// shows.
 #[test]
+#[ignore = "takes minutes; make test-full runs it"]
 fn ten_thousand_rotten_blocks_on_two_disks_of_a_node_come_from_the_other_one() {
     let site = Site::of_size("128M");
     let mut filled = site.host(2, 20_000);

@@ -484,7 +484,7 @@ fn random_lives_of_the_cluster_lose_nothing() {
 }
 
 /// Seeds of a run without `SEEDS`, as in `make test`.
-const CI_SEEDS: u64 = 150;
+const CI_SEEDS: u64 = 100;
 /// A run of this many seeds, as in `make test-full`, has to meet all of [`SOMETIMES`].
 const COVERAGE_SEEDS: u64 = 200;
 

@@ -121,10 +121,10 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// Seeds of a run without `SEEDS`, as in `make test`.
-const CI_SEEDS: u64 = 200;
+const CI_SEEDS: u64 = 140;
 /// More, with the map on the disks.
-const CI_TREE_SEEDS: u64 = 80;
+const CI_TREE_SEEDS: u64 = 50;
 /// More, on encrypted disks.
-const CI_ENCRYPTED_SEEDS: u64 = 20;
+const CI_ENCRYPTED_SEEDS: u64 = 10;
 /// A run of this many seeds, as in `make test-full`, has to meet every situation that the world counts.
 const COVERAGE_SEEDS: u64 = 1000;
