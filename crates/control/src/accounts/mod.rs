@@ -1,7 +1,7 @@
 //! Who may use the console and the REST API of this node: signing in, sessions, tokens of scripts.
 //!
 //! Users, their hashes and tokens are a part of the control state, so both nodes know them; sessions are this node's and
-//! end with its process. Who is no user here may be one of the site's directory ([`directory`]). Guarantees: a session ends when its user is removed or gets another password, and what he may do
+//! end with its process. Who is no user here may be one of the site's directory ([`gemel_node::ldap`]). Guarantees: a session ends when its user is removed or gets another password, and what he may do
 //! is what he may now; who guesses passwords is slowed down, whomever he guesses, and others are not; no secret reaches a log.
 
 pub mod key;
