@@ -14,8 +14,8 @@ if [ -n "${installing:-}" ]; then
     note prerequisites "$installing" ok
 fi
 
-# Each commit tries simulator seeds of its own, and the same ones on every run. They stay below the seeds' flag bits.
-tree=$(git rev-parse --verify --quiet 'HEAD^{tree}' 2>/dev/null || echo 0)
+# Each change under crates/ tries new simulator seeds, and the same ones on every run. They stay below the seeds' flag bits.
+tree=$(git rev-parse --verify --quiet HEAD:crates 2>/dev/null || echo 0)
 SEED_OFFSET=${SEED_OFFSET:-$((0x$(echo "$tree" | cut -c 1-7)))}
 export SEED_OFFSET
 echo "simulator seeds: SEED_OFFSET=$SEED_OFFSET"

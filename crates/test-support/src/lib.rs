@@ -11,7 +11,7 @@ pub mod sources;
 
 pub use skip::skip;
 
-/// What the random runs add to their seeds. `make test` sets `SEED_OFFSET` from the commit, so each commit tries new seeds.
+/// What the random runs add to their seeds. `make test` derives `SEED_OFFSET` from the committed code.
 #[must_use]
 pub fn seed_offset() -> u64 {
     std::env::var("SEED_OFFSET").map_or(0, |offset| offset.parse().unwrap())
