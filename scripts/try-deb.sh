@@ -234,10 +234,13 @@ until_true "the volume is not mirrored" is_mirrored
 on a gemel status
 # By either path, and only who was allowed.
 target=$(on a gemel --json volume show vmstore | grep -o '"target":"[^"]*"' | cut -d '"' -f 4)
-reads() { iscsi-inq -i "iqn.1993-08.org.debian:01:$1" "iscsi://$2/$target/0" 2>&1 | grep -q 'Vendor:GEMEL'; }
+reads() {
+    answer=$(iscsi-inq -i "iqn.1993-08.org.debian:01:$1" "iscsi://$2/$target/0" 2>&1) || true
+    case $answer in *Vendor:GEMEL*) ;; *) echo "$answer" && return 1 ;; esac
+}
 for address in 192.0.2.1 192.0.2.2; do
     until_true "the host does not find its volume at $address" reads host1 "$address"
-    ! reads host2 "$address" || fail "a host that was not allowed finds the volume"
+    ! reads host2 "$address" >/dev/null || fail "a host that was not allowed finds the volume"
     # A browser that trusts the consoles' authority.
     page=$(curl -sSL --cacert "$place/a/var/lib/gemel/console-ca.crt" -b '' -d name=anne --data-urlencode "password=$password" \
         "https://$address:3262/login") || true
