@@ -13,8 +13,10 @@ ignored() {
 }
 
 step deny cargo deny --log-level error --workspace check licenses bans sources
+# Two crates are empty outside their tests.
 step rustdoc env RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" \
-    cargo doc --locked --workspace --lib --no-deps --document-private-items
+    cargo doc --locked --workspace --lib --no-deps --document-private-items --keep-going \
+    --exclude gemel-cluster-sim --exclude gemel-protocol-model
 step compat scripts/compat.sh
 step sim $make sim
 step sim-parts env SEEDS=500 cargo nextest run --locked --workspace --profile full --no-fail-fast \
