@@ -29,7 +29,8 @@ impl Control {
     pub async fn fail_disk(&self, request: messages::FailDiskRequest) -> Result<messages::Disk, Refusal> {
         let _turn = self.turn().await;
         let before = self.report().await?;
-        let id = find(&before, &request.disk)?.id.clone();
+        let disk = find(&before, &request.disk)?;
+        let id = &disk.id;
         let change = DiskChange::Fail { disk: id.clone(), force: request.force };
         self.engine.ask(|reply| Request::ChangeDisks(change, reply)).await?;
         self.events.warning(
@@ -37,8 +38,10 @@ impl Control {
             format!("disk {id} was taken out of service"),
             &[],
         );
-        let report = self.report().await?;
-        Ok(self.disk_message(find(&report, &id)?))
+        // A spare may already have taken the slot, and the pool no longer lists the failed disk.
+        let failed = DiskReport { state: DiskState::Failed, rebuild: None, ..disk.clone() };
+        let after = self.report().await?;
+        Ok(self.disk_message(find(&after, id).unwrap_or(&failed)))
     }
 
     /// Takes a disk that is not to be trusted out of service, for a spare to take its place; where that one has not
