@@ -316,7 +316,8 @@ impl Oracle {
         let origin = known.origin.map(|(origin, _)| origin).filter(|_| block.origin != 0);
         let own = (written.volume, written.address) == (volume, address);
         let copied = block.copied.get(&written).copied();
-        copied.or_else(|| self.number(origin?, address, written)).or_else(|| own.then_some(written.sequence))
+        // The block's own data first: a clone's data may since have been copied to the same address of its origin.
+        own.then_some(written.sequence).or(copied).or_else(|| self.number(origin?, address, written))
     }
 
     /// What was written where, of data that is known by a number.
@@ -501,6 +502,23 @@ mod tests {
         oracle.check(0, 0, first, &data(first)).unwrap();
         oracle.settle_for_good(0, 0);
         assert!(oracle.check(0, 0, first, &data(second)).is_err());
+    }
+
+    #[test]
+    fn data_of_a_clone_keeps_its_number_when_it_is_copied_to_the_origin() {
+        let mut oracle = oracle();
+        let first = oracle.submit(ONE, false);
+        oracle.acknowledge(ONE, first);
+        let snapshot = oracle.take(0, 1);
+        oracle.past_mut(0).set_state(snapshot, crate::past::SnapshotState::Exists);
+        assert!(oracle.create_clone(1, 1, (0, snapshot)));
+        let in_clone = Extent { volume: 1, ..ONE };
+        let second = oracle.submit(in_clone, false);
+        oracle.acknowledge(in_clone, second);
+        oracle.share(ONE, 1, 0).unwrap();
+        let mut data = vec![0; BLOCK_SIZE];
+        Oracle::stamp(&mut data, 1, 0, second);
+        oracle.check(1, 0, second, &data).unwrap();
     }
 
     #[test]
