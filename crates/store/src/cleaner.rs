@@ -39,6 +39,9 @@ use super::shared::{CLEANER_SEGMENTS, Contents, Shared, add};
 use super::sharing;
 use gemel_store_api::StoreError;
 
+/// After a checkpoint has failed.
+const CHECKPOINT_RETRY: Duration = Duration::from_millis(100);
+
 /// Starts the task.
 pub(super) fn start(shared: &Rc<Shared>) {
     shared.runtime.spawn(Box::pin(run(shared.clone())));
@@ -50,12 +53,18 @@ async fn run(shared: Rc<Shared>) {
         if shared.stopped.get() {
             return;
         }
-        let did_something = match next_task(&shared) {
+        let task = next_task(&shared);
+        let is_checkpoint = matches!(task, Some((Task::Checkpoint, _)));
+        let did_something = match task {
             Some((task, None)) => task.run(&shared).await,
             Some((task, Some(gain))) => pacing::paced(&shared, gain, task.run(&shared)).await,
             None => false,
         };
         if !did_something {
+            if is_checkpoint {
+                // Writes that wait for room would have it tried again at once, without end.
+                shared.runtime.sleep(CHECKPOINT_RETRY).await;
+            }
             report_if_stuck(&shared, FOREGROUND);
             rest(&shared).await;
             progress.await;
