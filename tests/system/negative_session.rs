@@ -46,6 +46,19 @@ fn data_outside_of_what_was_asked_for_is_never_written() {
 }
 
 #[test]
+fn a_write_without_the_w_bit_is_not_good() {
+    let (_folder, mut node) = start();
+    let mut session = open(&node, |_| {});
+    for (opcode, data_in_length) in [(0x8a, 0), (0x8a, 4096), (0x8e, 0), (0x8b, 0)] {
+        let mut cdb = [0; 16];
+        (cdb[0], cdb[9], cdb[13]) = (opcode, ADDRESS as u8, 8);
+        let outcome = session.execute(Command { data_in_length, ..Command::new(&cdb) }).expect("answered");
+        assert_eq!(outcome.sense_codes(), Some((0x05, 0x0e, 0x03)), "{opcode:02x}");
+    }
+    assert_serves(&mut node);
+}
+
+#[test]
 fn a_burst_of_a_wrong_length_is_never_written() {
     let (_folder, mut node) = start();
     let mut session = open(&node, |_| {});

@@ -7,6 +7,7 @@ pub mod clocks;
 pub mod codec;
 pub mod event;
 pub mod histogram;
+pub mod iscsi_name;
 pub mod mutant;
 pub mod runtime;
 pub mod signal;

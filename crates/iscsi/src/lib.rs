@@ -10,7 +10,6 @@ pub mod connection;
 pub mod fuzzing;
 pub mod initiator;
 pub mod login;
-pub mod names;
 pub mod pdu;
 pub mod policy;
 pub mod sessions;
@@ -19,6 +18,7 @@ pub mod text;
 
 pub use budget::DataBudget;
 pub use connection::{Connection, ConnectionContext, Event};
+pub use gemel_base::iscsi_name as names;
 pub use names::IscsiName;
 pub use policy::LoginPolicy;
 pub use sessions::Sessions;

@@ -165,7 +165,7 @@ pub fn parse_number(value: &str) -> Option<u32> {
 }
 
 /// A binary value in hexadecimal (`0x`) or base64 (`0b`) of 1 to `maximum` bytes; an odd number of
-/// hexadecimal digits is refused.
+/// hexadecimal digits has a zero in front (RFC 7143 section 6.1).
 #[must_use]
 pub fn parse_binary(value: &str, maximum: usize) -> Option<Vec<u8>> {
     let (encoding, digits) = value.split_at_checked(2)?;
@@ -196,8 +196,9 @@ pub fn binary_text(bytes: &[u8]) -> String {
 
 fn parse_hexadecimal(digits: &str) -> Option<Vec<u8>> {
     let nibble = |digit: u8| char::from(digit).to_digit(16).map(|value| value as u8);
-    let (pairs, []) = digits.as_bytes().as_chunks::<2>() else { return None };
-    pairs.iter().map(|[high, low]| Some(nibble(*high)? << 4 | nibble(*low)?)).collect()
+    let (odd, pairs) = digits.as_bytes().as_rchunks::<2>();
+    let first = odd.iter().map(|low| nibble(*low));
+    first.chain(pairs.iter().map(|[high, low]| Some(nibble(*high)? << 4 | nibble(*low)?))).collect()
 }
 
 fn is_key_byte(byte: u8) -> bool {
@@ -257,9 +258,9 @@ mod tests {
             assert_eq!(parse_number(bad), None, "{bad}");
         }
         assert_eq!(parse_binary("0x00fF", 2), Some(vec![0, 255]));
+        assert_eq!(parse_binary("0x123", 2), Some(vec![1, 0x23]));
         assert_eq!(parse_binary("0bAP8=", 2), Some(vec![0, 255]));
-        for bad in ["", "0", "0x", "0b", "0x0", "0x123", "0xzz", "0b====", "0bA", "255", "0x010203", "0bAAAA"]
-        {
+        for bad in ["", "0", "0x", "0b", "0x12345", "0xzz", "0b====", "0bA", "255", "0x010203", "0bAAAA"] {
             assert_eq!(parse_binary(bad, 2), None, "{bad}");
         }
         assert_eq!(parse_binary(&binary_text(&[1, 171]), 2), Some(vec![1, 171]));

@@ -45,9 +45,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 pub(super) fn report_luns(cdb: &Cdb) -> Outcome {
     let allocation_length = usize::try_from(cdb.u32(6)).unwrap_or(usize::MAX);
     let luns: &[u64] = match cdb.byte(2) {
-        0x00 | 0x02 => &[0],
-        0x01 => &[],        // well-known logical units: none
-        0x10..=0x12 => &[], // administrative and subsidiary logical units: none
+        // 11h includes the logical units that belong to no conglomerate (SPC-5 section 6.30).
+        0x00 | 0x02 | 0x11 => &[0],
+        // There are no well-known, administrative or subsidiary logical units.
+        0x01 | 0x10 | 0x12 => &[],
         _ => return Err(Sense::invalid_cdb_field(2).into()),
     };
     let length = u32::try_from(luns.len() * 8).expect("one entry");

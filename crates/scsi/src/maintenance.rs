@@ -35,12 +35,12 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// REPORT SUPPORTED TASK MANAGEMENT FUNCTIONS.
     pub(super) fn report_supported_task_management(&self, cdb: &Cdb) -> Outcome {
-        // ATS, ATSS, CTSS, LURS, QTS; TRS (target reset); QTSS.
-        let data = if cdb.bit(2, 7) {
-            vec![0xda, 0x01, 0, 12, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]
-        } else {
-            vec![0xda, 0x01, 0, 0]
-        };
+        // ATS, ATSS, CTSS, LURS and TRS (target reset).
+        let mut data = vec![0xda, 0, 0, 0];
+        if cdb.bit(2, 7) {
+            data[3] = 12; // REPD: the extended form, without timeouts
+            data.resize(16, 0);
+        }
         Ok(Reply::parameters(data, allocation_length(cdb)))
     }
 }

@@ -71,6 +71,9 @@ impl ModePages {
         control: PageControl,
         threshold: u32,
     ) -> Option<Vec<u8>> {
+        if code == ALL_PAGES && !matches!(subpage, 0 | ALL_SUBPAGES) {
+            return None; // reserved
+        }
         let mut data = Vec::new();
         for page in &self.pages {
             let (page_code, page_subpage) = page.layout.identity();

@@ -234,3 +234,36 @@ fn a_missing_unit_answers_what_it_has_to() {
     assert_eq!(good(&answer(&[0x03, 0, 0, 0, 18, 0]))[12..14], [0x25, 0]);
     assert_eq!(good(&answer(&[0xa0, 0, 0, 0, 0, 0, 0, 0, 0, 16, 0, 0]))[..4], [0, 0, 0, 8]);
 }
+
+#[test]
+fn exactly_the_listed_pages_and_subpages_are_answered() {
+    let bench = Bench::new();
+    let log = |page, subpage| bench.send(&[0x4d, 0, 0x40 | page, subpage, 0, 0, 0, 1, 0, 0]);
+    let listed = good(&log(0, 0xff));
+    for (page, subpage) in (0..0x40).flat_map(|page| (0..=0xff).map(move |subpage| (page, subpage))) {
+        let answer = log(page, subpage);
+        assert_eq!(answer.status == Status::Good, listed[4..].as_chunks().0.contains(&[page, subpage]));
+        if answer.status == Status::Good {
+            let data = good(&answer);
+            assert_eq!(data[..2], [page | u8::from(subpage != 0) << 6, subpage]);
+            assert_eq!(usize::from(data[3]) + 4, data.len());
+        }
+    }
+    let vital = |page| bench.send(&[0x12, 1, page, 4, 0, 0]);
+    let listed = good(&vital(0));
+    for page in 0..=0xff {
+        assert_eq!(vital(page).status == Status::Good, listed[4..].contains(&page), "{page:02x}");
+    }
+}
+
+#[test]
+fn select_report_11h_lists_the_disk() {
+    let luns = |select| good(&Bench::new().send(&[0xa0, 0, select, 0, 0, 0, 0, 0, 1, 0, 0, 0]));
+    assert_eq!(luns(0x11), luns(0));
+    assert_eq!((luns(0x11).len(), luns(0x10).len()), (16, 8));
+}
+
+#[test]
+fn no_query_function_and_no_nexus_reset_is_claimed() {
+    assert_eq!(good(&Bench::new().send(&[0xa3, 0x0d, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0])), [0xda, 0, 0, 0]);
+}

@@ -59,16 +59,17 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::good())
     }
 
-    /// LOG SENSE: the list of log pages, which names itself only. The array reports its health and
-    /// its space by other means.
+    /// LOG SENSE: the lists of pages and subpages, and logical block provisioning. The array reports its health by
+    /// other means.
     pub(super) fn log_sense(&self, cdb: &Cdb) -> Outcome {
         if cdb.bit(1, 0) {
             return Err(Sense::invalid_cdb_bit(1, 0).into()); // SP
         }
         let data = match (cdb.byte(2) & 0x3f, cdb.byte(3)) {
             (0x00, 0x00) => vec![0x00, 0, 0, 2, 0x00, 0x0c],
-            (0x00, 0xff) => vec![0x40, 0xff, 0, 6, 0x00, 0x00, 0x00, 0xff, 0x0c, 0x00],
-            (0x0c, 0x00 | 0xff) => self.provisioning_log_page(),
+            (0x00, 0xff) => vec![0x40, 0xff, 0, 8, 0x00, 0x00, 0x00, 0xff, 0x0c, 0x00, 0x0c, 0xff],
+            (0x0c, 0x00) => self.provisioning_log_page(),
+            (0x0c, 0xff) => vec![0x4c, 0xff, 0, 4, 0x0c, 0x00, 0x0c, 0xff],
             (0x00 | 0x0c, _) => return Err(Sense::invalid_cdb_field(3).into()),
             _ => return Err(Sense::invalid_cdb_bit(2, 5).into()),
         };

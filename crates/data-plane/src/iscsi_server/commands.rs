@@ -10,9 +10,10 @@ use crate::data::volumes::{ServedVolume, Unit};
 use gemel_iscsi::connection::{Command as ReceivedCommand, ManagementId, ScsiResult, TaskId, TaskManagement};
 use gemel_iscsi::pdu::{TaskAttribute as WireAttribute, TaskManagementFunction, TaskManagementResult};
 use gemel_scsi::cdb::Cdb;
-use gemel_scsi::command::{Command, Response};
+use gemel_scsi::command::{Command, Response, Status};
 use gemel_scsi::forward::Management;
 use gemel_scsi::identity::NexusId;
+use gemel_scsi::sense::{AdditionalSense, Sense};
 use gemel_scsi::target::{Route, answer_missing, route};
 use gemel_scsi::task_set::TaskAttribute;
 
@@ -58,6 +59,11 @@ fn attribute_of(attribute: WireAttribute) -> TaskAttribute {
 }
 
 fn result_of(response: Response, writes: bool) -> ScsiResult {
+    // A write without the W bit has brought no data, and no residual count could tell that.
+    let response = match response.status == Status::Good && response.data_out_length > 0 && !writes {
+        true => Response::check(&Sense::illegal(AdditionalSense::INVALID_FIELD_IN_INFORMATION_UNIT), false),
+        false => response,
+    };
     let Response { status, sense, data_in, data_in_length, data_out_length } = response;
     let transfer_length = if writes { data_out_length } else { data_in_length };
     ScsiResult { status: status as u8, sense, data_in, transfer_length }

@@ -197,9 +197,11 @@ impl FullFeature {
         let request = match pdu {
             InitiatorPdu::Login(_) => return refused(header, RejectReason::ProtocolError),
             InitiatorPdu::Snack(_) => return refused(header, RejectReason::SnackReject),
-            // In a discovery session only text and logout have a meaning (section 4.3); a ping is
-            // let pass.
-            InitiatorPdu::ScsiCommand(_) | InitiatorPdu::TaskManagement(_) | InitiatorPdu::DataOut(_)
+            // In a discovery session only text and logout have a meaning (section 4.3).
+            InitiatorPdu::ScsiCommand(_)
+            | InitiatorPdu::TaskManagement(_)
+            | InitiatorPdu::DataOut(_)
+            | InitiatorPdu::NopOut(_)
                 if self.is_discovery() =>
             {
                 return refused(header, RejectReason::ProtocolError);
@@ -377,7 +379,8 @@ impl FullFeature {
         if self.is_stalled(channel, patience) {
             return channel.close(CloseReason::Stalled);
         }
-        if now.since(channel.last_received) >= settings.ping_interval && self.ping.is_none() {
+        let is_silent = now.since(channel.last_received) >= settings.ping_interval;
+        if is_silent && self.ping.is_none() && !self.is_discovery() {
             self.send_ping(channel);
         }
         if self.tasks.len() == 0 {

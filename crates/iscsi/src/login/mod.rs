@@ -74,6 +74,21 @@ pub struct LoginClaim {
     pub kind: SessionKind,
 }
 
+impl LoginClaim {
+    /// Whether a key declares again what is known. libiscsi does that when it has offered CHAP and none was wanted.
+    fn is_repeated_by(&self, pair: &KeyValue<'_>) -> bool {
+        let names = |name: &IscsiName| IscsiName::new(pair.value).is_ok_and(|again| again == *name);
+        match (pair.key, &self.kind) {
+            ("InitiatorName", _) => names(&self.initiator),
+            ("TargetName", SessionKind::Normal { target }) => names(target),
+            ("TargetName", SessionKind::Discovery) => true,
+            ("SessionType", SessionKind::Normal { .. }) => pair.value == "Normal",
+            ("SessionType", SessionKind::Discovery) => pair.value == "Discovery",
+            _ => false,
+        }
+    }
+}
+
 /// An authenticated, authorized login that waits to become a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionRequest {
@@ -232,6 +247,13 @@ impl Login {
         let mut keys = parse_keys(&text)?;
         if matches!(self.phase, Phase::Opening) {
             self.phase = self.open(request, &mut keys)?;
+        }
+        if let (Some(claim), Phase::Security(identity, _) | Phase::Operational(identity)) =
+            (&self.claim, &self.phase)
+        {
+            let is_known_alias =
+                |pair: &KeyValue<'_>| (pair.key, pair.value) == ("InitiatorAlias", &identity.initiator_alias);
+            keys.retain(|pair| !claim.is_repeated_by(pair) && !is_known_alias(pair));
         }
         let mut reply = TextWriter::default();
         self.declare_group_tag(&mut reply);

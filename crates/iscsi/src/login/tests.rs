@@ -266,7 +266,7 @@ fn wrong_answers_are_refused() {
     assert_eq!(wrong(&|a, c| response(a, c, "wrong")), LoginFault::WrongResponse);
     assert_eq!(wrong(&|a, c| right(a, c).replace("host", "hosT")), LoginFault::WrongResponse);
     assert_eq!(wrong(&|a, c| right(a, c).replace("\0CHAP_R=0x", "\0CHAP_R=0x00")), LoginFault::ValueInvalid);
-    assert_eq!(wrong(&|_, _| "CHAP_N=host\0CHAP_R=0x123\0".to_owned()), LoginFault::ValueInvalid);
+    assert_eq!(wrong(&|_, _| "CHAP_N=host\0CHAP_R=0x123\0".to_owned()), LoginFault::WrongResponse);
     assert_eq!(wrong(&|_, _| "CHAP_N=host\0CHAP_R=0x\0".to_owned()), LoginFault::ValueInvalid);
     assert_eq!(wrong(&|_, _| "CHAP_N=host\0CHAP_R=0b!\0".to_owned()), LoginFault::ValueInvalid);
     assert_eq!(wrong(&|_, _| "CHAP_N=host\0CHAP_R=\0".to_owned()), LoginFault::ValueInvalid);
@@ -386,9 +386,15 @@ fn fields_and_keys_must_not_change_their_minds() {
     assert_eq!(change(|request| request.tsih += 1), LoginFault::FieldsChanged);
     assert_eq!(change(|request| request.command_sn.0 += 1), LoginFault::FieldsChanged);
     assert_eq!(change(|request| request.version_minimum = 1), LoginFault::Version);
-    let mut renamed = login(Authentication::None);
-    say(&mut renamed, OPERATIONAL, None, &names());
-    assert_eq!(refused(&mut renamed, OPERATIONAL, None, &names()), LoginFault::KeyRepeated);
+    for changed in [
+        format!("InitiatorName={HOST}2\0"),
+        format!("TargetName={HOST}\0"),
+        "SessionType=Discovery\0".to_owned(),
+    ] {
+        let mut renamed = login(Authentication::None);
+        say(&mut renamed, OPERATIONAL, None, &names());
+        assert_eq!(refused(&mut renamed, OPERATIONAL, None, &changed), LoginFault::KeyRepeated);
+    }
     let mut repeated = login(Authentication::None);
     say(&mut repeated, OPERATIONAL, None, &(names() + "InitialR2T=No\0"));
     assert_eq!(refused(&mut repeated, OPERATIONAL, None, "InitialR2T=Yes\0"), LoginFault::KeyRepeated);
@@ -434,4 +440,17 @@ fn who_is_sent_elsewhere_is_told_where_and_no_portal_group() {
     assert_eq!(failure.fault, LoginFault::Moved);
     assert_eq!(reply.response.status, LoginStatus { class: 1, detail: 1 });
     assert_eq!(reply.text, b"TargetAddress=[2001:db8::2]:3260\0");
+}
+
+#[test]
+fn names_may_be_declared_again_unchanged() {
+    for names in [names(), format!("InitiatorName={HOST}\0SessionType=Discovery\0")] {
+        let mut login = login(Authentication::None);
+        let names = names + "InitiatorAlias=host\0";
+        say(&mut login, SECURITY, Some(OPERATIONAL), &format!("{names}AuthMethod=CHAP,None\0"));
+        say(&mut login, OPERATIONAL, None, &names);
+        let last = login
+            .handle_request(&request(OPERATIONAL, Some(FULL)), names.replace(":host", ":HOST").as_bytes());
+        assert!(matches!(last, LoginStep::Complete(_)), "{last:?}");
+    }
 }

@@ -6,6 +6,7 @@ use crate::cdb::Cdb;
 use crate::identity::InitiatorPort;
 use crate::limits;
 use crate::sense::{AdditionalSense, Sense};
+use gemel_base::iscsi_name::IscsiName;
 
 /// A parsed PERSISTENT RESERVE OUT command.
 pub(super) struct Request {
@@ -31,7 +32,7 @@ pub(super) fn parse(cdb: &Cdb, list: &[u8], surroundings: &Surroundings<'_>) -> 
     }
     let service_action = cdb.service_action();
     if service_action == REGISTER_AND_MOVE {
-        return Ok(Request { action: parse_move(list)?, aborts: false });
+        return Ok(Request { action: parse_move(list, surroundings)?, aborts: false });
     }
     let key = u64_at(list, 0);
     let action_key = u64_at(list, 8);
@@ -81,7 +82,7 @@ fn reservation_type(cdb: &Cdb) -> Result<ReservationType, Sense> {
 }
 
 /// SPC-4 section 6.16.4.
-fn parse_move(list: &[u8]) -> Result<Action, Sense> {
+fn parse_move(list: &[u8], surroundings: &Surroundings<'_>) -> Result<Action, Sense> {
     let length = usize::try_from(u32_at(list, 20)).unwrap_or(usize::MAX);
     if list.len() - BASIC_BYTES != length {
         return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH));
@@ -91,10 +92,14 @@ fn parse_move(list: &[u8]) -> Result<Action, Sense> {
     let (Some(initiator), true) = (transport_id.port(), used == length) else {
         return Err(Sense::invalid_parameter(BASIC_BYTES));
     };
+    let relative_target_port = u16::from_be_bytes([list[18], list[19]]);
+    if !surroundings.all_ports.contains(&relative_target_port) {
+        return Err(Sense::invalid_parameter(18));
+    }
     Ok(Action::Move {
         key: u64_at(list, 0),
         new_key: u64_at(list, 8),
-        destination: Registrant { initiator, relative_target_port: u16::from_be_bytes([list[18], list[19]]) },
+        destination: Registrant { initiator, relative_target_port },
         unregister: list[17] & 0x02 != 0,
         aptpl: list[17] & 0x01 != 0,
     })
@@ -152,22 +157,23 @@ impl TransportId {
         let Some(name) = bytes.get(4..length) else {
             return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH));
         };
+        if !length.is_multiple_of(4) {
+            return Err(Sense::invalid_parameter(position + 2));
+        }
         let invalid = Sense::invalid_parameter(position + 4);
         let end = name.iter().position(|byte| *byte == 0).ok_or(invalid)?;
-        let name = std::str::from_utf8(&name[..end]).map_err(|_| invalid)?;
-        let transport_id = match first >> 6 {
-            0 => Self { name: name.to_owned(), isid: None },
+        let text = std::str::from_utf8(&name[..end]).map_err(|_| invalid)?.to_ascii_lowercase();
+        let (name, isid) = match first >> 6 {
+            0 => (text.as_str(), None),
             1 => {
-                let (name, isid) = name.split_once(ISID_SEPARATOR).ok_or(invalid)?;
-                let isid = parse_isid(isid).ok_or(invalid)?;
-                Self { name: name.to_owned(), isid: Some(isid) }
+                let (name, isid) = text.split_once(ISID_SEPARATOR).ok_or(invalid)?;
+                (name, Some(parse_isid(isid).ok_or(invalid)?))
             }
             _ => return Err(Sense::invalid_parameter(position)),
         };
-        if transport_id.name.is_empty() || transport_id.name.len() > NAME_BYTES {
-            return Err(invalid);
-        }
-        Ok((transport_id, length))
+        // In the form that a login gives it: no host could hold a reservation under another one.
+        let name = IscsiName::new(name).map_err(|_| invalid)?.to_string();
+        Ok((Self { name, isid }, length))
     }
 
     fn port(&self) -> Option<InitiatorPort> {
@@ -208,8 +214,6 @@ fn u32_at(list: &[u8], at: usize) -> u32 {
 const BASIC_BYTES: usize = 24;
 const PROTOCOL_ISCSI: u8 = 5;
 const ISID_SEPARATOR: &str = ",i,0x";
-/// Longest iSCSI name (RFC 7143 section 4.2.7).
-const NAME_BYTES: usize = 223;
 
 const REGISTER: u8 = 0;
 const RESERVE: u8 = 1;

@@ -440,7 +440,7 @@ impl Change {
         if new_key == 0 {
             return Err(Refusal::InvalidParameter(8));
         }
-        if destination == actor {
+        if destination.initiator == actor.initiator {
             return Err(Refusal::InvalidParameter(24));
         }
         self.state.generation = self.state.generation.wrapping_add(1);

@@ -232,6 +232,40 @@ fn register_and_move_hands_the_reservation_over() {
 }
 
 #[test]
+fn register_and_move_normalises_and_validates_its_destination() {
+    let bench = Bench::new();
+    let second = bench.attach(2);
+    out(&bench, bench.nexus, REGISTER, 0, 0, 1);
+    out(&bench, bench.nexus, RESERVE, 1, 1, 0);
+    let move_to = |name: &str, target_port: u8| {
+        let mut name = name.as_bytes().to_vec();
+        name.resize((name.len() + 1).next_multiple_of(4), 0);
+        let mut list = out_list(1, 2, 0);
+        (list[19], list[23]) = (target_port, name.len() as u8 + 4);
+        list.extend([0x45, 0, 0, name.len() as u8]);
+        list.extend(name);
+        bench.send_data(&out_cdb(7, 0, list.len() as u8), &list)
+    };
+    let right = "IQN.2007-10.test:Initiator-2,I,0X800000000002";
+    for (name, target_port) in [
+        (right, 0),
+        (right, 9),
+        ("no name at all,i,0x800000000002", 1),
+        ("iqn.2007-10.test:initiator-2,i,0x8002", 1),
+        ("iqn.2007-10.test:INITIATOR-1,i,0x800000000001", 1),
+    ] {
+        assert_eq!(
+            crate::testing::sense_of(&move_to(name, target_port)),
+            (5, 0x2600),
+            "{name} {target_port}"
+        );
+        assert_eq!(keys(&bench), [1]);
+    }
+    assert_eq!(move_to(right, 1).status, Status::Good);
+    assert_eq!(write(&bench, second), Status::Good);
+}
+
+#[test]
 fn other_initiators_can_be_registered_by_name_and_are_listed_in_full() {
     let bench = Bench::new();
     let id = parameters::transport_id(&nexus(9).initiator);

@@ -501,6 +501,18 @@ fn who_was_refused_is_known_as_far_as_he_has_said_it() {
 }
 
 #[test]
+fn a_discovery_session_gets_no_nop_in() {
+    let mut wire = Wire::session(Setup::default(), "Discovery");
+    for _ in 0..3 {
+        wire.pass(Duration::from_secs(15));
+        assert!(wire.answers().is_empty() && wire.event().is_none());
+    }
+    let ping = nop(&mut wire, 5, u32::MAX);
+    wire.send(&ping.emit(), &[], &[]);
+    assert!(matches!(wire.answer().pdu, TargetPdu::Reject(_)));
+}
+
+#[test]
 fn a_discovery_session_ends_after_a_minute_whatever_it_says() {
     let mut wire = Wire::session(Setup::default(), "Discovery");
     for _ in 0..4 {
