@@ -252,6 +252,8 @@ known = LoginPassword(b"gemel", password.encode())
 class Printer:
     async def handle_DATA(self, server, session, envelope):
         mail = message_from_bytes(envelope.content, policy=policy.default)
+        if not mail["message-id"] or session.host_name.startswith("["):
+            return "550 no Message-ID, or no name in EHLO"
         text = f"Subject: {mail['subject']}\nTo: {mail['to']}\n\n{mail.get_content()}"
         print(text.replace("\r", ""))
         return "250 OK"

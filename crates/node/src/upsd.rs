@@ -71,9 +71,11 @@ impl Reading {
 
     fn of_status(status: &str) -> Self {
         let has = |word: &str| status.split_whitespace().any(|part| part == word);
+        // A calibration drains the battery on purpose, with mains power there.
+        let is_calibrating = has("CAL");
         Self {
-            is_on_line: has("OL"),
-            is_on_battery: has("OB"),
+            is_on_line: has("OL") || is_calibrating,
+            is_on_battery: has("OB") && !is_calibrating,
             is_low: has("LB"),
             is_forced: has("FSD"),
             ..Self::default()
@@ -192,6 +194,8 @@ mod tests {
             (false, true, true, false)
         );
         assert!(Reading::of_status("FSD OB LB").is_forced);
+        let calibrating = Reading::of_status("OB DISCHRG CAL LB");
+        assert!(calibrating.is_on_line && !calibrating.is_on_battery);
         assert_eq!(Reading::of_status("OLB"), Reading::default(), "another word");
     }
 

@@ -12,7 +12,9 @@ use lettre::address::AddressError;
 use lettre::message::{Mailbox, header};
 use lettre::transport::smtp::authentication::Credentials;
 use lettre::transport::smtp::client::{Tls, TlsParameters};
+use lettre::transport::smtp::extension::ClientId;
 use lettre::{SmtpTransport, Transport};
+use serde_json::json;
 
 use super::message::Message;
 use gemel_cluster::state::alert::{Channel, MailSecurity, without_credentials};
@@ -22,6 +24,14 @@ use gemel_cluster::state::secret::Secret;
 const LONGEST: Duration = Duration::from_secs(20);
 /// Most of an answer that is looked at, in bytes.
 const LONGEST_ANSWER: usize = 64 << 10;
+/// What the URLs of Teams have in them: those of Workflows, and of the older connectors.
+const TEAMS_URLS: [&str; 5] = [
+    "/triggers/manual/paths/invoke",
+    ".logic.azure.com",
+    ".powerplatform.com",
+    ".webhook.office.com",
+    "/webhookb2/",
+];
 
 /// Why a message was not delivered. The text says what to look at.
 #[derive(Debug, thiserror::Error)]
@@ -96,7 +106,14 @@ fn mail(channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
         parsed.map_err(|source| DeliveryError::Address { address: address.clone(), source })
     };
     let builder = lettre::Message::builder().from(mailbox(from)?).subject(&message.subject);
-    let builder = builder.header(header::ContentType::TEXT_PLAIN);
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = full_name(&host, &message.node, mailbox(from)?.email.domain());
+    let unique = getrandom::u64().unwrap_or_default();
+    let id = format!(
+        "<{}.{unique:016x}@{host}>",
+        message.time.replace(|letter: char| !letter.is_ascii_digit(), "")
+    );
+    let builder = builder.message_id(Some(id)).header(header::ContentType::TEXT_PLAIN);
     let builder =
         to.iter().try_fold(builder, |builder, address| Ok::<_, DeliveryError>(builder.to(mailbox(address)?)));
     let mail = builder?.body(message.text.clone())?;
@@ -114,13 +131,56 @@ fn mail(channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
         MailSecurity::StartTls => Tls::Required(TlsParameters::new(server.clone()).map_err(failed)?),
         MailSecurity::Tls => Tls::Wrapper(TlsParameters::new(server.clone()).map_err(failed)?),
     };
-    let mut transport =
-        SmtpTransport::builder_dangerous(server).port(*port).tls(tls).timeout(Some(LONGEST / 2));
+    let mut transport = SmtpTransport::builder_dangerous(server)
+        .port(*port)
+        .tls(tls)
+        .hello_name(ClientId::Domain(host))
+        .timeout(Some(LONGEST / 2));
     if let Some((user, password)) = credentials {
         let password = password.clear().ok_or(DeliveryError::Sealed)?.to_owned();
         transport = transport.credentials(Credentials::new(user.clone(), password));
     }
     transport.build().send(&mail).map(drop).map_err(failed)
+}
+
+/// The fully qualified name that mail servers want in EHLO: the machine's, if need be within the sender's domain.
+fn full_name(host: &str, node: &str, domain: &str) -> String {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+    };
+    let host = if is_name(host) && !host.starts_with("localhost") { host } else { node };
+    if host.contains('.') || !is_name(domain) { host.to_owned() } else { format!("{host}.{domain}") }
+}
+
+/// What is posted to `url`. Teams shows only an Adaptive Card; other services refuse one.
+fn body(url: &str, message: &Message) -> Vec<u8> {
+    // Plain strings and numbers always have a JSON form.
+    if !TEAMS_URLS.iter().any(|part| url.contains(part)) {
+        return serde_json::to_vec(message).unwrap_or_default();
+    }
+    let color = match message.severity.as_str() {
+        "error" => "Attention",
+        "warning" => "Warning",
+        _ => "Default",
+    };
+    let title = json!({ "type": "TextBlock", "text": message.subject, "wrap": true, "weight": "Bolder", "color": color });
+    // A post may have 28 kB.
+    let text: String = message.text.chars().take(6000).collect();
+    // Text runs are not read as Markdown.
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    let lines = lines
+        .map(|line| json!({ "type": "RichTextBlock", "inlines": [{ "type": "TextRun", "text": line }] }));
+    let card = json!({
+        "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+        "type": "AdaptiveCard",
+        "version": "1.2",
+        "body": std::iter::once(title).chain(lines).collect::<Vec<_>>(),
+    });
+    let mut body = json!(message);
+    body["type"] = json!("message");
+    body["attachments"] =
+        json!([{ "contentType": "application/vnd.microsoft.card.adaptive", "content": card }]);
+    body.to_string().into_bytes()
 }
 
 async fn post(url: &Secret, token: Option<&Secret>, message: &Message) -> Result<(), DeliveryError> {
@@ -133,8 +193,7 @@ async fn post(url: &Secret, token: Option<&Secret>, message: &Message) -> Result
         .enable_http1()
         .build();
     let client: Client<_, Full<Bytes>> = Client::builder(TokioExecutor::new()).build(connector);
-    // Plain strings and numbers always have a JSON form.
-    let body = serde_json::to_vec(message).unwrap_or_default();
+    let body = body(url, message);
     let mut request = axum::http::Request::post(url).header("content-type", "application/json");
     if let Some(token) = token {
         let token = token.clear().ok_or(DeliveryError::Sealed)?;
@@ -153,4 +212,30 @@ async fn post(url: &Secret, token: Option<&Secret>, message: &Message) -> Result
         return Ok(());
     }
     Err(DeliveryError::Refused { host: without_credentials(url), status: status.as_u16() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::message::Sender;
+    use super::*;
+
+    #[test]
+    fn mail_servers_are_greeted_with_a_full_name() {
+        assert_eq!(full_name("san1.example.org", "a", "example.com"), "san1.example.org");
+        assert_eq!(full_name("san1", "a", "example.com"), "san1.example.com");
+        assert_eq!(full_name("localhost.localdomain", "a", "example.com"), "a.example.com");
+    }
+
+    #[test]
+    fn teams_gets_an_adaptive_card_beside_the_usual_fields() {
+        let message =
+            Sender { cluster: "main".to_owned(), node: "a".to_owned(), console: None, now_ms: 0 }.test();
+        let posted = |url| serde_json::from_slice::<serde_json::Value>(&body(url, &message)).unwrap();
+        assert_eq!(posted("https://chat.example.org/hooks/1"), json!(message));
+        let teams = posted("https://flows.example.org/workflows/1/triggers/manual/paths/invoke?sig=x");
+        let card = &teams["attachments"][0]["content"];
+        assert_eq!((&teams["type"], &card["type"]), (&json!("message"), &json!("AdaptiveCard")));
+        assert_eq!(card["body"][0]["text"], teams["subject"]);
+        assert_eq!(card["body"][1]["inlines"][0]["text"], message.text.trim());
+    }
 }

@@ -62,6 +62,7 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
     let (mut devices, mut known, mut conduct) =
         (HealthByPath::new(), HealthByPath::new(), Conduct::default());
     let (mut asked, mut refused) = (None::<Instant>, BTreeSet::new());
+    let mut suspicions = BTreeMap::new();
     loop {
         if let Ok(report) = control.report().await {
             let disks: Vec<&DiskReport> = report.pool.disks.iter().filter(is_there).collect();
@@ -69,7 +70,8 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
                 asked = Some(Instant::now());
                 devices.clear();
                 for disk in &disks {
-                    devices.insert(disk.path.clone(), smart::look(Path::new(&disk.path)).await);
+                    let suspicions = suspicions.entry((disk.id.clone(), disk.path.clone())).or_default();
+                    devices.insert(disk.path.clone(), smart::look(Path::new(&disk.path), suspicions).await);
                 }
             }
             let mut now = devices.clone();

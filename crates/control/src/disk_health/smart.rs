@@ -7,8 +7,8 @@ use serde::Deserialize;
 
 use super::Health;
 
-/// Asks the device under `path`.
-pub(super) async fn look(path: &Path) -> Health {
+/// Asks the device under `path`. `suspicions` counts the answers in a row that had bad sectors.
+pub(super) async fn look(path: &Path, suspicions: &mut u32) -> Health {
     let device = match device_under(path) {
         Ok(Some(device)) => device,
         Ok(None) => return Health::File,
@@ -19,7 +19,7 @@ pub(super) async fn look(path: &Path) -> Health {
     command.stdin(std::process::Stdio::null()).stderr(std::process::Stdio::null());
     match tokio::time::timeout(LIMIT, command.output()).await {
         // What its status says is in the answer too.
-        Ok(Ok(output)) => understand(&output.stdout),
+        Ok(Ok(output)) => understand(&output.stdout, suspicions),
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
             Health::Unknown("smartctl is missing: Debian's package smartmontools".to_owned())
         }
@@ -98,7 +98,8 @@ struct Attributes {
 
 #[derive(Debug, Deserialize)]
 struct Attribute {
-    id: u8,
+    #[serde(default)]
+    name: String,
     raw: Raw,
 }
 
@@ -116,12 +117,16 @@ struct NvmeHealth {
     media_errors: u64,
 }
 
-fn understand(text: &[u8]) -> Health {
+fn understand(text: &[u8], suspicions: &mut u32) -> Health {
     let answer: Answer = match serde_json::from_slice(text) {
         Ok(answer) => answer,
         Err(error) => return Health::Unknown(format!("smartctl's answer is not understood: {error}")),
     };
-    let failing = answer.failing();
+    let (mut failing, bad_sectors) = (answer.failing(), answer.bad_sectors());
+    *suspicions = if bad_sectors.is_empty() { 0 } else { suspicions.saturating_add(1) };
+    if *suspicions >= ANSWERS_IN_A_ROW {
+        failing.extend(bad_sectors);
+    }
     if !failing.is_empty() {
         return Health::Failing(failing.join(", "));
     }
@@ -135,11 +140,24 @@ fn understand(text: &[u8]) -> Health {
 }
 
 impl Answer {
-    /// A count among an ATA device's attributes.
-    fn attribute(&self, id: u8) -> u64 {
-        let found = self.ata_smart_attributes.table.iter().find(|attribute| attribute.id == id);
+    /// A count among an ATA device's attributes, by the names in smartctl's database: makers use the numbers for other things too.
+    fn attribute(&self, names: &[&str]) -> u64 {
+        let found =
+            self.ata_smart_attributes.table.iter().find(|attribute| names.contains(&attribute.name.as_str()));
         // The upper bytes are the maker's own.
         found.map_or(0, |attribute| attribute.raw.value & 0xffff_ffff)
+    }
+
+    fn bad_sectors(&self) -> Vec<String> {
+        let counts = [
+            (self.attribute(PENDING), "cannot be read"),
+            (self.attribute(UNCORRECTABLE), "are beyond correction"),
+        ];
+        counts
+            .iter()
+            .filter(|(sectors, _)| *sectors > 0)
+            .map(|(sectors, what)| format!("{sectors} sectors {what}"))
+            .collect()
     }
 
     /// Why it is not to be trusted.
@@ -147,12 +165,6 @@ impl Answer {
         let mut why = Vec::new();
         if self.smart_status.as_ref().is_some_and(|status| !status.passed) {
             why.push("by its own judgement it is about to fail".to_owned());
-        }
-        for (id, what) in [(PENDING, "cannot be read"), (UNCORRECTABLE, "are beyond correction")] {
-            let sectors = self.attribute(id);
-            if sectors > 0 {
-                why.push(format!("{sectors} sectors {what}"));
-            }
         }
         if let Some(nvme) = &self.nvme_smart_health_information_log {
             let said = NVME_WARNINGS.iter().enumerate();
@@ -185,9 +197,12 @@ const PROGRAM: &str = "smartctl";
 /// How long a device may take to answer.
 const LIMIT: Duration = Duration::from_secs(30);
 /// Attributes of ATA devices: sectors that were replaced, wait to be, and could not be read off line.
-const REALLOCATED: u8 = 5;
-const PENDING: u8 = 197;
-const UNCORRECTABLE: u8 = 198;
+const REALLOCATED: &[&str] = &["Reallocated_Sector_Ct"];
+const PENDING: &[&str] = &["Current_Pending_Sector", "Pending_Sector_Count"];
+const UNCORRECTABLE: &[&str] =
+    &["Offline_Uncorrectable", "Uncorrectable_Sector_Ct", "Offline_Scan_UNC_SectCt"];
+/// Healthy SSDs of some makes report a pending sector for minutes at a time.
+const ANSWERS_IN_A_ROW: u32 = 3;
 /// Bits of the critical warning.
 const NVME_WARNINGS: [&str; 6] = [
     "its spare space runs out",
@@ -210,12 +225,12 @@ mod tests {
         for (answer, health) in [
             (
                 r#"{"smart_status":{"passed":true},"temperature":{"current":34},"power_on_time":{"hours":812},
-                    "ata_smart_attributes":{"table":[{"id":5,"raw":{"value":2}},{"id":197,"raw":{"value":0}}]}}"#,
+                    "ata_smart_attributes":{"table":[{"name":"Reallocated_Sector_Ct","raw":{"value":2}},{"id":197,"raw":{"value":0}}]}}"#,
                 good("34 °C, 812 h, 2 sectors replaced"),
             ),
             (
-                r#"{"smart_status":{"passed":true},"ata_smart_attributes":{"table":[{"id":197,"raw":{"value":8}}]}}"#,
-                failing("8 sectors cannot be read"),
+                r#"{"smart_status":{"passed":true},"ata_smart_attributes":{"table":[{"id":198,"name":"Host_Reads_GiB","raw":{"value":8}}]}}"#,
+                good(""),
             ),
             (r#"{"smart_status":{"passed":false}}"#, failing("by its own judgement it is about to fail")),
             (
@@ -239,9 +254,21 @@ mod tests {
             ),
             ("{}", unknown("the device has no SMART")),
         ] {
-            assert_eq!(understand(answer.as_bytes()), health, "{answer}");
+            assert_eq!(understand(answer.as_bytes(), &mut 9), health, "{answer}");
         }
-        assert!(matches!(understand(b"no"), Health::Unknown(why) if why.contains("not understood")));
+        assert!(matches!(understand(b"no", &mut 0), Health::Unknown(why) if why.contains("not understood")));
+    }
+
+    #[test]
+    fn pending_sectors_count_once_they_persist() {
+        let mut suspicions = 0;
+        let names = [1, 0, 1, 1, 0, 1, 1, 8, 8, 0].map(|sectors| {
+            let table = serde_json::json!([{ "id": 197, "name": "Current_Pending_Sector", "raw": { "value": sectors } }]);
+            let answer = serde_json::json!({ "smart_status": { "passed": true }, "ata_smart_attributes": { "table": table } });
+            understand(answer.to_string().as_bytes(), &mut suspicions).detail().to_owned()
+        });
+        let failing = "8 sectors cannot be read";
+        assert_eq!(names, ["", "", "", "", "", "", "", failing, failing, ""]);
     }
 
     #[tokio::test]
@@ -249,8 +276,8 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join("disk");
         std::fs::write(&file, "").unwrap();
-        assert_eq!(look(&file).await, Health::File);
-        let gone = look(&place.path().join("gone")).await;
+        assert_eq!(look(&file, &mut 0).await, Health::File);
+        let gone = look(&place.path().join("gone"), &mut 0).await;
         assert!(matches!(gone, Health::Unknown(why) if why.contains("gone cannot be looked at")));
     }
 }

@@ -67,6 +67,16 @@ impl Supply {
         }
     }
 
+    /// What to assume when the UPS said this last, and has been silent since. A battery that can't be watched counts as low.
+    #[must_use]
+    pub fn after_silence(self, silent_for: Duration) -> Self {
+        match self {
+            Self::OnBattery if silent_for < SILENCE_ON_BATTERY => Self::OnBattery,
+            Self::OnBattery | Self::Low => Self::Low,
+            Self::Online | Self::Unknown => Self::Unknown,
+        }
+    }
+
     /// Its name.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -104,6 +114,8 @@ pub fn decide(own: Supply, since: Duration, other: Other, is_first: bool) -> Ste
 
 /// A battery is low when it is so for a second look too.
 const SURE: Duration = Duration::from_secs(1);
+/// As `DEADTIME` of NUT's upsmon.
+const SILENCE_ON_BATTERY: Duration = Duration::from_secs(15);
 /// How long the second node waits for the first one.
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -131,6 +143,15 @@ mod tests {
         for supply in [Supply::Online, Supply::OnBattery, Supply::Low, Supply::Unknown] {
             assert_eq!(Supply::named(supply.name()), supply);
         }
+    }
+
+    #[test]
+    fn a_ups_that_goes_silent_on_battery_counts_as_low() {
+        let second = Duration::from_secs(1);
+        assert_eq!(Supply::OnBattery.after_silence(second), Supply::OnBattery);
+        assert_eq!(Supply::OnBattery.after_silence(SILENCE_ON_BATTERY), Supply::Low);
+        assert_eq!(Supply::Low.after_silence(second), Supply::Low);
+        assert_eq!(Supply::Online.after_silence(3600 * second), Supply::Unknown);
     }
 
     #[test]

@@ -138,14 +138,18 @@ impl Power {
     /// Watches until the node is told to end.
     pub async fn run(mut self) {
         let mut known: Option<(Supply, Instant)> = None;
-        let mut answered = Instant::now();
+        let (mut answered, mut last_said) = (Instant::now(), (Supply::Unknown, Instant::now()));
         loop {
             let taken = Reading::take(&self.config.name).await;
             let now = Instant::now();
             if taken.is_ok() {
                 answered = now;
             }
-            let report = self.report(taken, now - answered);
+            let mut report = self.report(taken, now - answered);
+            match report.supply {
+                Supply::Unknown => report.supply = last_said.0.after_silence(now - last_said.1),
+                supply => last_said = (supply, now),
+            }
             if known.is_none_or(|(supply, _)| supply != report.supply) {
                 self.tell(known.map(|(supply, _)| supply), &report);
                 known = Some((report.supply, now));
@@ -189,6 +193,13 @@ impl Power {
         match report.supply {
             Supply::OnBattery => {
                 self.events.warning("power-lost", format!("node {node} is on battery{left}"), &[])
+            }
+            Supply::Low if !report.trouble.is_empty() => {
+                let message = format!(
+                    "the UPS of node {node} went silent on battery, which counts as empty: {}",
+                    report.trouble
+                );
+                self.events.error("power-low", message, &[]);
             }
             Supply::Low => {
                 self.events.error(
@@ -316,8 +327,9 @@ impl Power {
             }
             // The other node decides by what this one says of its power.
             let taken = Reading::take(&self.config.name).await;
-            if taken.is_ok() {
-                self.control.set_power(self.report(taken, Duration::ZERO));
+            let report = self.report(taken, Duration::ZERO);
+            if report.supply != Supply::Unknown {
+                self.control.set_power(report);
             }
         };
         let how = match ended {
