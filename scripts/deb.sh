@@ -73,6 +73,7 @@ Maintainer: gemel maintainers <maintainers@gemel.invalid>
 Section: admin
 Priority: optional
 Depends: libc6 (>= $libc), libgcc-s1$1
+Recommends: qemu-utils, xz-utils, zstd
 Suggests: smartmontools
 Installed-Size: $(du -sk --exclude=DEBIAN "$root" | cut -f 1)
 Description: $2

@@ -46,6 +46,8 @@ elif [ "$1" != demo ]; then
     [ -x /bin/kill ] || missing="$missing procps"
     need iscsi-test-cu libiscsi-bin
     need qemu-img qemu-utils
+    need xz xz-utils
+    need zstd zstd
     # Namespaces whose links are cut.
     need ip iproute2
     # Has a system call of a process fail.

@@ -350,6 +350,53 @@ fn a_cluster_that_is_lost_is_made_again_from_its_backup() {
 }
 
 #[test]
+fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
+    let mut site = Site::whole();
+    let fill = |site: &Site, volume: &str, byte: u8| {
+        let file = site.folder.path().join("contents");
+        std::fs::write(&file, vec![byte; 2 << 20]).unwrap();
+        succeed(site.gemel("a", &["volume", "import", file.to_str().unwrap(), volume, "--confirm", volume]));
+    };
+    let is_in = |site: &Site, volume: &str, state: &str| {
+        String::from_utf8_lossy(&site.gemel("a", &["volume", "show", volume, "--json"]).stdout)
+            .contains(state)
+    };
+    fill(&site, "data", 1);
+    let file = site.folder.path().join("backup").display().to_string();
+    succeed(site.administer("a", &["cluster", "backup", &file]));
+    fill(&site, "later", 2);
+    wait_until("both have it", || is_in(&site, "data", "in-sync") && is_in(&site, "later", "in-sync"));
+    // The node that is restored first is the one that is behind.
+    site.kill("b");
+    wait_until("a is alone", || is_in(&site, "data", "solo"));
+    fill(&site, "data", 3);
+    ["a", "w"].iter().for_each(|machine| site.kill(machine));
+    ["a", "b", "w"].iter().for_each(|machine| std::fs::remove_dir_all(site.dir(machine)).unwrap());
+
+    let mut arguments = vec!["cluster", "restore", &file, "--name", "b", "--json"];
+    let local = site.local_options("b");
+    arguments.extend(local.iter().map(String::as_str));
+    let made: Value = serde_json::from_str(&succeed(gemel(&arguments))).unwrap();
+    assert!(!made["next"].to_string().contains("format"), "{made}");
+    site.start("b");
+    site.wait_for("b");
+    for machine in ["a", "w"] {
+        let advice = succeed(site.join(machine, &token_of(&made, machine), machine == "w"));
+        assert!(!advice.contains("format"), "{advice}");
+        site.start(machine);
+    }
+    site.wait_until_all_vote();
+    wait_until("it is found", || site.gemel("a", &["volume", "adopt"]).status.success());
+    for (volume, byte) in [("data", 3), ("later", 2)] {
+        wait_until("both have it again", || is_in(&site, volume, "in-sync"));
+        assert!(
+            site.gemel("b", &["volume", "export", volume, "-"]).stdout == vec![byte; 2 << 20],
+            "{volume}"
+        );
+    }
+}
+
+#[test]
 fn a_machine_that_is_lost_is_replaced_by_a_new_one() {
     let mut site = Site::whole();
     succeed(site.administer("a", &["volume", "create", "data", "--size", "16M", "--primary", "b"]));

@@ -333,7 +333,7 @@ fn a_script_is_told_what_is_wrong_with_its_request() {
     let mut script = web(&service).script(token["token"].as_str().unwrap());
     let none = json!({});
     for (method, path, body, status, reason) in [
-        ("POST", "volumes", json!({ "name": "x", "size_bytes": "1G" }), 400, "size_bytes: "),
+        ("POST", "volumes", json!({ "name": "x", "size_bytes": "large" }), 400, "size_bytes: "),
         ("POST", "volumes", json!({ "name": "x".repeat(64 << 10) }), 413, "length limit"),
         ("PUT", "volumes", none.clone(), 405, "takes only GET, POST"),
         ("PUT", "alerts", json!({ "alert": { "severity": "bad" } }), 400, "alert.severity: "),

@@ -142,11 +142,9 @@ fn snapshots_become_images_and_volumes_again() {
     qemu(&["compare", "-f", "raw", "-F", "qcow2", text(&next), text(&newest)]);
 
     // And back, by both kinds of increments.
-    refused(
-        &cluster.gemel("a", &["volume", "import", text(&overlay), "new", "--format", "qcow2"]),
-        64,
-        "on top of another image",
-    );
+    good(&cluster.gemel("a", &["volume", "import", text(&overlay), "merged"]), "with its backing file");
+    good(&cluster.gemel("b", &["volume", "export", "merged", text(&at("merged.raw"))]), "merged");
+    same(&at("merged.raw"), &next);
     let changes = at("two.changes");
     good(&cluster.gemel("a", &["volume", "export", "data@two", text(&changes), "--since", "one"]), "changes");
     assert!(std::fs::metadata(&changes).unwrap().len() < 3 * MIB);
@@ -183,15 +181,6 @@ fn snapshots_become_images_and_volumes_again() {
     let path = at("foreign.raw");
     good(&cluster.gemel("a", &["volume", "export", "new", text(&path)]), "foreign");
     same(&path, &next);
-    qemu(&["convert", "-f", "raw", "-O", "qcow2", "-c", text(&next), text(&at("small.qcow2"))]);
-    refused(
-        &cluster.gemel(
-            "b",
-            &["volume", "import", text(&at("small.qcow2")), "new", "--format", "qcow2", "--confirm", "new"],
-        ),
-        74,
-        "has compressed data",
-    );
 
     // Every ten seconds it is told how far an export is: here at the first data behind the hole.
     std::thread::sleep(Duration::from_secs(10).saturating_sub(stands_since.elapsed()));

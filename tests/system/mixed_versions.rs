@@ -19,11 +19,11 @@ const WATCHED: Duration = Duration::from_secs(6);
 
 /// A release that still speaks what the present one does, and one that does not.
 fn newer() -> Release {
-    Release::Claiming(vec!["control=1..9", "mirror=2..5", "forward=1..4"])
+    Release::Claiming(vec!["control=1..20", "mirror=2..5", "forward=1..4"])
 }
 
 fn foreign() -> Release {
-    Release::Claiming(vec!["control=9..10", "mirror=8..9"])
+    Release::Claiming(vec!["control=20..21", "mirror=8..9"])
 }
 
 struct Site {

@@ -23,13 +23,7 @@ struct Site {
 
 impl Site {
     fn start() -> Option<Self> {
-        let rooms = match Rooms::build() {
-            Ok(rooms) => rooms,
-            Err(reason) => {
-                gemel_test_support::skip(&format!("no network namespaces here: {reason}"));
-                return None;
-            }
-        };
+        let rooms = Rooms::build_or_skip()?;
         let enter = rooms.host_entrance();
         let cluster = Cluster::start_on(Network::Rooms(rooms), ClusterSettings::default());
         let target = cluster.create_volume(VOLUME, "64M", &["--primary", "a"]);
@@ -41,10 +35,7 @@ impl Site {
     }
 
     fn rooms(&self) -> &Rooms {
-        match &self.cluster.network {
-            Network::Rooms(rooms) => rooms,
-            Network::Loopback(_) => unreachable!("it was started in rooms"),
-        }
+        self.cluster.rooms()
     }
 
     fn serving(&self) -> String {

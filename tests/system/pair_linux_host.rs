@@ -1,6 +1,6 @@
 //! What most sites have: a Linux host with open-iscsi, dm-multipath and ext4, set up as docs/install.md says. It is a
 //! virtual machine with Debian's kernel (`scripts/linux-host.sh`). Space comes back by `fstrim`, a larger volume is seen,
-//! and killing the node that serves loses nothing that `fsync` has promised.
+//! and killing the node that serves, or cutting it off from the others, loses nothing that `fsync` has promised.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -8,7 +8,8 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{Cluster, ClusterSettings, NODES, other};
+use crate::support::cluster::rooms::Rooms;
+use crate::support::cluster::{Cluster, ClusterSettings, NODES, Network, other};
 
 const VOLUME: &str = "vm";
 /// Without hardware that virtualizes, and with processors that others want, everything takes its time.
@@ -128,11 +129,14 @@ fn used_bytes(cluster: &Cluster) -> u64 {
 
 #[test]
 fn a_linux_host_uses_both_paths_and_loses_nothing() {
+    let Some(rooms) = Rooms::build_or_skip() else { return };
+    rooms.host_entrance()();
     let mut host = LinuxHost::start();
-    let cluster = Cluster::start(ClusterSettings::default());
+    let cluster = Cluster::start_on(Network::Rooms(rooms), ClusterSettings::default());
     cluster.create_volume(VOLUME, "128M", &["--primary", "a"]);
     cluster.wait_in_sync("a", VOLUME);
     host.read_until("ready");
+    host.run("ip route add 10.77.0.0/16 via 10.0.2.2");
     host.log_in(&cluster);
 
     let paths = host.run("multipath -ll");
@@ -170,8 +174,24 @@ fn a_linux_host_uses_both_paths_and_loses_nothing() {
         "touch /tmp/written
          (while [ ! -e /tmp/enough ]; do
              n=$((n + 1)); yes $n | head -c 8192 | dd of=/mnt/$n conv=fsync 2>/tmp/said || break; echo $n >>/tmp/written
+             cat /proc/uptime >>/tmp/times
          done; touch /tmp/ended) >/dev/null 2>&1 &",
     );
+    // The host still reaches the node that is cut off.
+    host.write_more();
+    host.run(": >/tmp/times");
+    host.write_more();
+    ["b", "w"].iter().for_each(|member| cluster.rooms().cut("a", member));
+    host.write_more();
+    let times: Vec<f64> =
+        host.run("cut -d ' ' -f 1 /tmp/times").lines().map(|line| line.parse().unwrap()).collect();
+    let stall = times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max);
+    println!("the host waited {stall:.1} s for the other node");
+    assert!(stall < 8.0, "the host waited {stall} s");
+    ["b", "w"].iter().for_each(|member| cluster.rooms().mend("a", member));
+    cluster.wait_in_sync("b", VOLUME);
+    cluster.move_volume(VOLUME, "a");
+    host.run("until multipath -ll | grep -c 'active ready running' | grep -q 2; do sleep 1; done");
     for victim in ["a", "b"] {
         host.write_more();
         cluster.kill(victim);

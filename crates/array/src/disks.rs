@@ -21,7 +21,7 @@ use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot, StripeLayout};
 use super::membership::{Membership, OpenDisk};
 use super::parity;
 use super::replacement::Replacement;
-use super::superblock::{LogKey, PoolRecord, Uuid};
+use super::superblock::{Cause, LogKey, PoolRecord, Uuid};
 
 /// An open array. Cheap to clone; all clones are one array.
 #[derive(Clone)]
@@ -36,6 +36,7 @@ struct Shared {
     buffers: BufferPool,
     counters: Counters,
     replacement: Replacement,
+    stall_limit: Cell<Duration>,
 }
 
 /// Operations that the array has asked of its disks.
@@ -113,7 +114,8 @@ impl Array {
         let geometry = record.geometry;
         let membership = Membership::new(record, disks, runtime.clone(), events);
         let (counters, replacement) = Default::default();
-        let shared = Shared { geometry, membership, runtime, buffers, counters, replacement };
+        let stall_limit = Cell::new(STALL_LIMIT);
+        let shared = Shared { geometry, membership, runtime, buffers, counters, replacement, stall_limit };
         let array = Self { shared: Rc::new(shared) };
         let watchdog = Rc::downgrade(&array.shared);
         let runtime = array.shared.runtime.clone();
@@ -121,7 +123,7 @@ impl Array {
             loop {
                 runtime.sleep(WATCHDOG_PERIOD).await;
                 let Some(shared) = watchdog.upgrade() else { return };
-                Array { shared }.fail_stalled_disks();
+                Array { shared }.watch_disks();
             }
         }));
         let keeper = Rc::downgrade(&array.shared);
@@ -148,6 +150,15 @@ impl Array {
 
     pub(super) fn replacement(&self) -> &Replacement {
         &self.shared.replacement
+    }
+
+    pub(super) fn stall_limit(&self) -> Duration {
+        self.shared.stall_limit.get()
+    }
+
+    /// Sets how long writes wait for a silent disk before it is failed. The default is [`STALL_LIMIT`].
+    pub fn set_stall_limit(&self, limit: Duration) {
+        self.shared.stall_limit.set(limit);
     }
 
     pub(super) async fn write_rows(&self, slot: Slot, segment: SegmentIndex, row: u32, data: Bytes) {
@@ -230,7 +241,9 @@ impl Array {
             let disk = membership.any_disk(slot);
             let watch = membership.watch(slot);
             let is_rebuilding = membership.rebuild().is_some_and(|rebuild| rebuild.slot == slot);
-            let state = match (live.contains(slot), disk.is_some()) {
+            let (cause, reason) = membership.reason(slot).unzip();
+            let has_failed = disk.is_some() || cause.is_some_and(|cause| cause != Cause::Absent);
+            let state = match (live.contains(slot), has_failed) {
                 (true, _) if is_rebuilding => DiskState::Rebuilding,
                 (true, _) => DiskState::Ok,
                 (false, true) => DiskState::Failed,
@@ -243,7 +256,7 @@ impl Array {
                 is_encrypted: disk.as_ref().is_some_and(|disk| disk.properties().is_encrypted),
                 path: disk.map(|disk| disk.properties().path.clone()),
                 state,
-                reason: membership.reason(slot),
+                reason,
                 read_errors: watch.read_errors.get(),
                 repairs: watch.repairs.get(),
                 operations: (watch.operations.get(), watch.busy.get()),
@@ -254,7 +267,7 @@ impl Array {
 
     /// Makes a new superblock generation with `root` durable on every live member.
     pub async fn commit(&self, root: Vec<u8>) -> Result<(), ArrayError> {
-        self.shared.membership.commit(Some(root)).await
+        self.shared.membership.commit_confirmed(|record| record.root.clone_from(&root)).await
     }
 
     /// Returns when the superblocks keep releases away that do not know `format`; to be awaited before anything of it is written.
@@ -268,7 +281,7 @@ impl Array {
         if !self.can_do_without(slot) {
             return Err(ArrayError::Offline);
         }
-        self.membership().disk_failed(slot, reason);
+        self.membership().disk_failed(slot, Cause::Failed, reason);
         self.shared.membership.settled().await
     }
 
@@ -281,7 +294,7 @@ impl Array {
 
     /// Stops using a disk although the array may have to stop for that.
     pub async fn fail_regardless(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
-        self.membership().disk_failed(slot, reason);
+        self.membership().disk_failed(slot, Cause::Failed, reason);
         self.shared.membership.settled().await
     }
 
@@ -334,7 +347,7 @@ impl Array {
                         return;
                     }
                 }
-                Some(Err(error)) => return self.membership().disk_failed(slot, &error.to_string()),
+                Some(Err(error)) => return self.membership().disk_error(slot, &error),
                 Some(Ok(())) | None => return,
             }
         }
@@ -369,7 +382,7 @@ impl Array {
         }
         // When it left meanwhile, the commit that excludes it flushes the others.
         if let Some(Err(error)) = flushed {
-            slots.iter().for_each(|slot| self.membership().disk_failed(*slot, &error.to_string()));
+            slots.iter().for_each(|slot| self.membership().disk_error(*slot, &error));
         }
     }
 
@@ -395,7 +408,7 @@ impl Array {
             Some(Err(error)) => {
                 self.note_read_error(slot);
                 if matches!(error.kind, DiskErrorKind::Gone | DiskErrorKind::Short) {
-                    self.membership().disk_failed(slot, &error.to_string());
+                    self.membership().disk_error(slot, &error);
                 }
                 Err(ArrayError::Unreadable)
             }
@@ -489,55 +502,15 @@ impl Array {
     pub fn buffers(&self) -> &BufferPool {
         &self.shared.buffers
     }
-
-    /// A disk that has been silent for [`STALL_LIMIT`] has failed, whatever it says later; but only when another disk
-    /// shows that it can be done better. Disks that stall together share a cause (a controller, a host under load) that
-    /// excluding one would not mend.
-    fn fail_stalled_disks(&self) {
-        let now = self.shared.runtime.now();
-        let watch = |slot: Slot| self.membership().watch(slot);
-        for slot in self.live().iter() {
-            if watch(slot).silence(now) < STALL_LIMIT {
-                if watch(slot).longest_wait(now) >= STALL_LIMIT {
-                    // Whether it is slow or hangs: does it do this first?
-                    self.probe(slot);
-                }
-                continue;
-            }
-            let others = || self.live().without(slot).iter();
-            if others().any(|other| watch(other).works(now, STALL_LIMIT)) {
-                let reason = format!("an operation on it hung for more than {} s", STALL_LIMIT.as_secs());
-                self.membership().disk_failed(slot, &reason);
-                return;
-            }
-            others().filter(|other| watch(*other).is_idle()).for_each(|other| self.probe(other));
-        }
-    }
-
-    /// For how long the disk has been silent that has been so longest.
-    #[must_use]
-    pub fn stalled_for(&self) -> Duration {
-        let now = self.shared.runtime.now();
-        let silences = self.live().iter().map(|slot| self.membership().watch(slot).silence(now));
-        silences.max().unwrap_or_default()
-    }
-
-    /// Reads a block of a disk, so that what it does can be compared with what is left undone.
-    fn probe(&self, slot: Slot) {
-        let array = self.clone();
-        self.shared.runtime.spawn(Box::pin(async move {
-            // Only that it completes matters: the watch notes it.
-            let _ = array.read_rows(SegmentIndex(0), slot, 0, 1).await;
-        }));
-    }
 }
 
 fn add(counter: &Cell<u64>, amount: u64) {
     counter.set(counter.get() + amount);
 }
 
-/// Longest silence before a disk counts as failed.
-pub const STALL_LIMIT: Duration = Duration::from_secs(6);
-const WATCHDOG_PERIOD: Duration = Duration::from_millis(500);
+/// How long writes wait for a silent disk before it is failed. Longer than a hard disk's error recovery (7 s or more), and
+/// shorter than the 30 s after which hosts abort a command.
+pub const STALL_LIMIT: Duration = Duration::from_secs(20);
+const WATCHDOG_PERIOD: Duration = Duration::from_millis(250);
 /// So many places of a disk tell whether it gives anything.
 const PROBES: u32 = 8;

@@ -15,7 +15,7 @@ use super::disks::Array;
 use super::geometry::{Geometry, MAX_DISKS, MemberSet, Slot};
 use super::membership::OpenDisk;
 use super::superblock::{
-    COPY_OFFSETS, DiskRecord, LEAST_FORMAT, LogKey, PoolRecord, SUPERBLOCK_BYTES, Superblock,
+    COPY_OFFSETS, Cause, DiskRecord, LEAST_FORMAT, LogKey, PoolRecord, SUPERBLOCK_BYTES, Superblock,
     SuperblockError, Uuid, copy_offset,
 };
 
@@ -37,6 +37,8 @@ pub struct OpenReport {
     pub missing: Vec<Slot>,
     /// Disks that were given but are not used, and why.
     pub unused: Vec<(String, String)>,
+    /// Members of which only an older copy was found, and its path. They are also in `missing` and `unused`.
+    pub stale: Vec<(Slot, String)>,
 }
 
 /// Why disks could not be formatted or opened as an array. Nothing was written in any of these
@@ -104,6 +106,13 @@ pub enum OpenError {
         /// Members that were not found.
         slots: Vec<Slot>,
     },
+    /// Too few members are left without those of which only an older copy is there.
+    #[error(
+        "{} an older copy of a disk of the pool, and parity does not cover that here. Put the current disks back and \
+         start again",
+        .0.iter().map(|path| format!("disk {path} is")).collect::<Vec<_>>().join(" and ")
+    )]
+    Stale(Vec<String>),
     /// With two disks, one alone cannot know whether the other has gone on without it.
     #[error(
         "only one disk of a pool of two was found, and nothing on it says that the other one was given up: its data \
@@ -117,14 +126,11 @@ fn describe(disks: &[(String, String)]) -> String {
 }
 
 impl Array {
-    /// Makes a pool of blank `disks`, slot by slot in their order, with an empty root. `log_key` is
-    /// random and secret.
-    pub async fn format(
-        disks: &[Rc<dyn Disk>],
-        options: &FormatOptions,
-        pool: Uuid,
-        log_key: LogKey,
-    ) -> Result<(), OpenError> {
+    /// The geometry that [`Array::format`] would give `disks`.
+    ///
+    /// # Errors
+    /// [`OpenError::DiskCount`], [`OpenError::TooSmall`].
+    pub fn plan(disks: &[Rc<dyn Disk>], options: &FormatOptions) -> Result<Geometry, OpenError> {
         if disks.is_empty() || disks.len() > MAX_DISKS {
             return Err(OpenError::DiskCount(disks.len()));
         }
@@ -140,6 +146,18 @@ impl Array {
             let DiskProperties { path, size_bytes: bytes, .. } = smallest.properties().clone();
             return Err(OpenError::TooSmall { path, bytes, needed });
         };
+        Ok(geometry)
+    }
+
+    /// Makes a pool of blank `disks`, slot by slot in their order, with an empty root. `log_key` is
+    /// random and secret.
+    pub async fn format(
+        disks: &[Rc<dyn Disk>],
+        options: &FormatOptions,
+        pool: Uuid,
+        log_key: LogKey,
+    ) -> Result<(), OpenError> {
+        let geometry = Self::plan(disks, options)?;
         if !options.overwrite_foreign {
             for disk in disks {
                 refuse_unless_blank(disk).await?;
@@ -159,6 +177,9 @@ impl Array {
             disks: (0..disks.len() as u8).map(record).collect(),
             rebuild: None,
             root: Vec::new(),
+            confirmed_generation: 1,
+            exclusion: None,
+            owner: None,
         };
         for (slot, disk) in (0u8..).map(Slot).zip(disks) {
             let blank = AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze();
@@ -184,7 +205,19 @@ impl Array {
         let mut report = OpenReport::default();
         let (record, by_slot) = elect(disks, &mut report).await?;
         check_enough(&record, &by_slot, &mut report)?;
-        Ok((Self::new(record, by_slot, runtime, buffers, events), report))
+        let array = Self::new(record, by_slot, runtime, buffers, events);
+        for (slot, path) in report.stale.iter().filter(|(slot, _)| report.missing.contains(slot)) {
+            array.membership().explain(*slot, Cause::Failed, format!("{path} is {OLDER_COPY}"));
+        }
+        Ok((array, report))
+    }
+}
+
+/// Whether `disks` hold every member of a pool, or something that more disks would not change. Nothing is written.
+pub async fn is_complete(disks: &[Rc<dyn Disk>]) -> bool {
+    match elect(disks.to_vec(), &mut OpenReport::default()).await {
+        Ok((record, by_slot)) => record.members().iter().all(|slot| by_slot[slot.index()].is_some()),
+        Err(error) => !matches!(error, OpenError::NoPool(_)),
     }
 }
 
@@ -286,6 +319,10 @@ fn assign_slots(
         }
         let own = superblock.record.disks[slot.index()].uuid;
         match record.disks.get(slot.index()) {
+            Some(known) if known.uuid == own && known.member && is_older_copy(&superblock, record) => {
+                report.unused.push((path.clone(), format!("it is {OLDER_COPY}")));
+                report.stale.push((slot, path));
+            }
             Some(known) if known.uuid == own && known.member => {
                 if let Some(other) = &by_slot[slot.index()] {
                     let reason = format!("it is a copy of {}", other.disk.properties().path);
@@ -305,6 +342,20 @@ fn assign_slots(
     Ok(by_slot)
 }
 
+/// Whether a member's superblock is older than the ruling record knows that member to be.
+fn is_older_copy(found: &Superblock, ruling: &PoolRecord) -> bool {
+    // A disk that has just joined gets its first generation after the others.
+    let is_joining = ruling
+        .rebuild
+        .is_some_and(|rebuild| rebuild.slot == found.slot && rebuild.before_generation == u64::MAX);
+    let confirmed = match ruling.confirmed_generation {
+        // The writer did not record it. Each crash in a commit leaves a member one generation further behind.
+        0 if ruling.members() == ruling.geometry.all_slots() => ruling.generation.saturating_sub(2),
+        confirmed => confirmed,
+    };
+    found.record.generation < confirmed && !is_joining && !mutant::is(Mutant::OlderCopyUsed)
+}
+
 /// Refuses to open an array whose data parity could not give back.
 fn check_enough(
     record: &PoolRecord,
@@ -317,6 +368,10 @@ fn check_enough(
     let present = whole.iter().filter(|slot| by_slot[slot.index()].is_some()).count();
     report.missing = members.iter().filter(|slot| by_slot[slot.index()].is_none()).collect();
     let (missing, tolerated) = (by_slot.len() - present, usize::from(by_slot.len() > 1));
+    let is_short = missing > tolerated || (by_slot.len() == 2 && !report.missing.is_empty());
+    if is_short && !report.stale.is_empty() {
+        return Err(OpenError::Stale(report.stale.iter().map(|(_, path)| path.clone()).collect()));
+    }
     if missing > tolerated {
         return Err(OpenError::TooFew { missing, tolerated, slots: report.missing.clone() });
     }
@@ -383,7 +438,12 @@ pub(super) async fn read_superblock(
 pub async fn refuse_unless_blank(disk: &Rc<dyn Disk>) -> Result<(), OpenError> {
     let path = disk.properties().path.clone();
     let reason = match read_superblock(disk).await? {
-        Ok((superblock, _)) => format!("it belongs to pool {}", superblock.record.pool),
+        Ok((Superblock { record: PoolRecord { pool, owner, .. }, .. }, _)) => match owner {
+            Some(owner) => {
+                format!("it belongs to pool {pool} of node {} of cluster {}", owner.node, owner.cluster)
+            }
+            None => format!("it belongs to pool {pool}"),
+        },
         Err(SuperblockError::Blank) => {
             let end = usize::try_from(disk.properties().size_bytes).unwrap_or(usize::MAX);
             let head = disk.read(0, AlignedBuf::zeroed(end.min(BLANK_BYTES))).await?;
@@ -396,6 +456,8 @@ pub async fn refuse_unless_blank(disk: &Rc<dyn Disk>) -> Result<(), OpenError> {
     };
     Err(OpenError::NotBlank { path, reason })
 }
+
+const OLDER_COPY: &str = "an older copy of the disk, and lacks later writes";
 
 /// Bytes at the start of a disk that must be zero for it to count as blank: partition tables and the
 /// signatures of the usual file systems and volume managers lie there.

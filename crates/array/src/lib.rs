@@ -10,15 +10,19 @@ pub mod disks;
 pub mod fuzzing;
 pub mod geometry;
 pub mod mutant;
+pub mod owner;
 pub mod parity;
 pub mod replacement;
 pub mod superblock;
 
 mod election;
 mod membership;
+mod slow;
 mod watch;
 
 pub use disks::{Array, ArrayError, DiskState, DiskStatus};
-pub use election::{FormatOptions, OpenError, OpenReport, find_lost, pool_of, refuse_unless_blank};
+pub use election::{
+    FormatOptions, OpenError, OpenReport, find_lost, is_complete, pool_of, refuse_unless_blank,
+};
 pub use geometry::{Geometry, MemberSet, Place, SegmentIndex, Slot};
 pub use replacement::ReplaceError;

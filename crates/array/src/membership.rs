@@ -22,7 +22,9 @@ use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, Operation};
 
 use super::disks::ArrayError;
 use super::geometry::{MemberSet, Slot};
-use super::superblock::{DiskRecord, PoolRecord, RebuildRecord, Superblock, Uuid, copy_offset};
+use super::superblock::{
+    Cause, DiskRecord, Exclusion, PoolRecord, RebuildRecord, Superblock, Uuid, copy_offset,
+};
 use super::watch::Watch;
 
 /// The state of membership; shared by the array's operations.
@@ -61,7 +63,10 @@ struct State {
     /// Highest generation ever tried; a failed attempt's number is not used again.
     attempted: u64,
     failing: MemberSet,
-    reasons: Vec<Option<String>>,
+    /// The newest generation that every member has on stable media.
+    confirmed: u64,
+    /// By slot: why the disk left.
+    reasons: Vec<Option<(Cause, String)>>,
 }
 
 impl Membership {
@@ -79,13 +84,19 @@ impl Membership {
         for slot in record.geometry.all_slots().iter() {
             if record.disks[slot.index()].member && disks[slot.index()].is_none() {
                 failing = failing.with(slot);
-                reasons[slot.index()] = Some("it was missing when the pool was opened".to_owned());
+                reasons[slot.index()] =
+                    Some((Cause::Absent, "it was missing when the pool was opened".to_owned()));
+            } else if let Some(exclusion) =
+                record.exclusion.as_ref().filter(|exclusion| exclusion.slot == slot)
+            {
+                reasons[slot.index()] = Some((exclusion.cause, exclusion.reason.clone()));
             }
         }
         // A disk that is not there may have a generation of which the others never heard. Its number must not be
         // given to another one.
         let attempted = record.generation + if failing == MemberSet::EMPTY { 0 } else { GENERATIONS_UNHEARD };
-        let state = RefCell::new(State { record, attempted, failing, reasons });
+        let confirmed = record.confirmed_generation;
+        let state = RefCell::new(State { record, attempted, failing, confirmed, reasons });
         let (committing, offline, changed) = Default::default();
         let starving = vec![Cell::new(0); slots];
         let watches = (0..slots).map(|_| Watch::default()).collect();
@@ -131,9 +142,14 @@ impl Membership {
         self.state.borrow().record.clone()
     }
 
-    /// Why the disk in `slot` left, if it did in this run.
-    pub(super) fn reason(&self, slot: Slot) -> Option<String> {
+    /// Why the disk in `slot` left.
+    pub(super) fn reason(&self, slot: Slot) -> Option<(Cause, String)> {
         self.state.borrow().reasons[slot.index()].clone()
+    }
+
+    /// Replaces the reason why a member was not found.
+    pub(super) fn explain(&self, slot: Slot, cause: Cause, reason: String) {
+        self.state.borrow_mut().reasons[slot.index()] = Some((cause, reason));
     }
 
     /// The disk in `slot` while it may be used.
@@ -188,7 +204,7 @@ impl Membership {
         match self.watched(slot, Operation::Read, reading).await {
             Some(Ok(_)) => true,
             Some(Err(error)) if matches!(error.kind, DiskErrorKind::Gone | DiskErrorKind::Short) => {
-                self.disk_failed(slot, &error.to_string());
+                self.disk_error(slot, &error);
                 false
             }
             Some(Err(_)) | None => false,
@@ -219,7 +235,8 @@ impl Membership {
     }
 
     /// Puts a disk that carries `uuid` into an empty slot: a generation that says so is made durable on all members,
-    /// then the disk is in use, as one of which no older segment is proven. `joined` is called at that moment.
+    /// then the disk is in use, as one of which no segment is proven that was written after batch `has_through_batch`.
+    /// `joined` is called at that moment.
     ///
     /// The members come first, so that the new disk never has a generation that the others do not: then it would
     /// outvote them if it was taken away and brought back.
@@ -227,7 +244,7 @@ impl Membership {
         &self,
         slot: Slot,
         disk: OpenDisk,
-        uuid: Uuid,
+        (uuid, has_through_batch): (Uuid, u64),
         joined: impl FnOnce(),
     ) -> Result<(), ArrayError> {
         self.settled().await?;
@@ -239,7 +256,9 @@ impl Membership {
                 return Err(ArrayError::Offline);
             }
             record.disks[slot.index()] = DiskRecord { uuid, member: true };
-            record.rebuild = Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0 });
+            record.rebuild =
+                Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0, has_through_batch });
+            record.exclusion = None;
             self.write_superblocks(self.live(), &record).await;
             if self.is_offline() {
                 return Err(ArrayError::Offline);
@@ -252,7 +271,7 @@ impl Membership {
             }
             joined();
             if let Err(error) = self.write_superblock(slot, &record).await {
-                self.disk_failed(slot, &error.to_string());
+                self.disk_error(slot, &error);
             }
         }
         self.changed.notify();
@@ -267,7 +286,7 @@ impl Membership {
         (slot, disk): (Slot, Uuid),
         rebuild: Option<RebuildRecord>,
     ) -> Result<(), ArrayError> {
-        self.commit_change(|record| {
+        self.commit_confirmed(|record| {
             let is_it = record.disks[slot.index()].uuid == disk;
             if is_it && record.rebuild.is_some_and(|known| known.slot == slot) {
                 record.rebuild = rebuild;
@@ -276,15 +295,21 @@ impl Membership {
         .await
     }
 
+    /// Stops using the disk in `slot` because of an error that it has returned.
+    pub(super) fn disk_error(&self, slot: Slot, error: &DiskError) {
+        let cause = if error.kind == DiskErrorKind::Gone { Cause::Absent } else { Cause::Failed };
+        self.disk_failed(slot, cause, &error.to_string());
+    }
+
     /// Stops using the disk in `slot`. Beyond what parity covers, the array goes offline instead.
-    pub(super) fn disk_failed(&self, slot: Slot, reason: &str) {
+    pub(super) fn disk_failed(&self, slot: Slot, cause: Cause, reason: &str) {
         let lost = {
             let mut state = self.state.borrow_mut();
             if !state.members().contains(slot) || state.failing.contains(slot) {
                 return;
             }
             state.failing = state.failing.with(slot);
-            state.reasons[slot.index()] = Some(reason.to_owned());
+            state.reasons[slot.index()] = Some((cause, reason.to_owned()));
             let mut whole = state.members().difference(state.failing);
             if !mutant::is(Mutant::RebuildingCountsAsWhole) {
                 whole = whole.difference(state.record.rebuilding());
@@ -364,20 +389,16 @@ impl Membership {
         while !mutant::is(Mutant::AcknowledgeBeforeExclusion)
             && !self.failing().difference(MemberSet::EMPTY).eq(&MemberSet::EMPTY)
         {
-            self.commit(None).await?;
+            self.commit_change(|_| {}).await?;
         }
         if self.is_offline() { Err(ArrayError::Offline) } else { Ok(()) }
     }
 
-    /// Makes a new generation durable on every live member, with the store's new `root` if there is
-    /// one and without the members that are failing by then.
-    pub(super) async fn commit(&self, root: Option<Vec<u8>>) -> Result<(), ArrayError> {
-        self.commit_change(|record| {
-            if let Some(root) = &root {
-                record.root.clone_from(root);
-            }
-        })
-        .await
+    /// Commits a change, and then a generation which records that every member has it. From then on a copy of a member
+    /// from before the change is recognized as stale.
+    pub(super) async fn commit_confirmed(&self, change: impl Fn(&mut PoolRecord)) -> Result<(), ArrayError> {
+        self.commit_change(change).await?;
+        self.commit_change(|_| {}).await
     }
 
     pub(super) async fn require_format(&self, format: u32) -> Result<(), ArrayError> {
@@ -399,6 +420,7 @@ impl Membership {
             let complete = self.write_superblocks(record.members(), &record).await;
             if complete && !self.is_offline() {
                 let mut state = self.state.borrow_mut();
+                state.confirmed = record.generation;
                 state.record = record;
                 state.failing = state.failing.difference(excluded);
                 drop(state);
@@ -415,7 +437,13 @@ impl Membership {
         let excluded = state.failing;
         let mut record = state.record.clone();
         record.generation = state.attempted;
+        record.confirmed_generation = state.confirmed;
         for slot in excluded.iter() {
+            let (cause, reason) =
+                state.reasons[slot.index()].clone().unwrap_or((Cause::Failed, String::new()));
+            // A disk that was still being rebuilt lacks more than what comes after this.
+            let cause = if record.rebuilding().contains(slot) { Cause::Failed } else { cause };
+            record.exclusion = Some(Exclusion { slot, cause, generation: state.confirmed, reason });
             record.disks[slot.index()].member = false;
             record.rebuild = record.rebuild.filter(|rebuild| rebuild.slot != slot);
         }
@@ -432,7 +460,7 @@ impl Membership {
             // At once, not when the other disks are done: a flush that fails may have dropped what the log has written,
             // and the log's own next one succeeds.
             written.unwrap_or_else(|error| {
-                self.disk_failed(slot, &error.to_string());
+                self.disk_error(slot, &error);
                 false
             })
         };

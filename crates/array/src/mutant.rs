@@ -93,6 +93,11 @@ seeded_bugs! {
         HostsNotPaced,
         WrittenOverOneDisk,
         RestoredGivenUp,
+        OwnerIgnored,
+        RollbackIgnored,
+        OlderCopyUsed,
+        ReplayNotVerified,
+        MissedWritesSkipped,
     }
 }
 
@@ -120,4 +125,13 @@ pub const FOUND_BY_UNIT_TESTS: &[Mutant] = &[
     Mutant::JoinedRowsNotParted,
     Mutant::ExtentBetweenRows,
     Mutant::ExtentsCountedInCheckpoint,
+];
+
+/// Those that the simulator's scenarios of swapped and copied disks find.
+pub const FOUND_BY_SCENARIOS: &[Mutant] = &[
+    Mutant::OwnerIgnored,
+    Mutant::RollbackIgnored,
+    Mutant::OlderCopyUsed,
+    Mutant::ReplayNotVerified,
+    Mutant::MissedWritesSkipped,
 ];

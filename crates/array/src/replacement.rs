@@ -26,7 +26,7 @@ use super::disks::{Array, ArrayError};
 use super::election::{OpenError, read_superblock, refuse_unless_blank};
 use super::geometry::{SegmentIndex, Slot};
 use super::membership::{Membership, OpenDisk};
-use super::superblock::{PoolRecord, RebuildRecord, SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset};
+use super::superblock::{Cause, PoolRecord, RebuildRecord, SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset};
 
 /// What is not proven on the disk that is being rebuilt, and the disks that wait to take a place.
 #[derive(Default)]
@@ -121,12 +121,8 @@ impl Array {
         }
         self.refuse_unfit(&disk, overwrite_foreign).await?;
         prepare(&disk, slot, uuid, membership.record()).await?;
-        let (array, path) = (self.clone(), disk.properties().path.clone());
-        let joined = || {
-            *array.replacement().unproven.borrow_mut() = vec![true; array.geometry().segment_count as usize];
-            array.membership().watch(slot).reset_counts();
-        };
-        membership.join(slot, OpenDisk::new(disk, 0), uuid, joined).await.map_err(|_| ReplaceError::Array)?;
+        let path = disk.properties().path.clone();
+        self.join(slot, OpenDisk::new(disk, 0), (uuid, 0)).await?;
         membership.tell(
             Severity::Info,
             "disk-joined",
@@ -139,8 +135,56 @@ impl Array {
         Ok(())
     }
 
+    /// The empty slot whose disk was only absent or timed out, and which of the two it was.
+    #[must_use]
+    pub fn awaited_slot(&self) -> Option<(Slot, Cause)> {
+        let exclusion = self.membership().record().exclusion?;
+        (exclusion.cause != Cause::Failed).then_some((exclusion.slot, exclusion.cause))
+    }
+
+    /// Takes back the disk of [`Array::awaited_slot`] with what it has: the store rebuilds only what it missed.
+    /// `has_through_batch` reads, from the root on that disk, through which batch it has the log. False, with nothing
+    /// written, for any other disk, older copies of that one included.
+    pub async fn readmit(
+        &self,
+        disk: Rc<dyn Disk>,
+        has_through_batch: impl FnOnce(&[u8]) -> u64,
+    ) -> Result<bool, ReplaceError> {
+        let Ok((found, copy)) = read_superblock(&disk).await? else { return Ok(false) };
+        let (record, slot) = (self.membership().record(), found.slot);
+        let Some(exclusion) = record.exclusion.filter(|exclusion| exclusion.slot == slot) else {
+            return Ok(false);
+        };
+        let uuid = found.record.disks[slot.index()].uuid;
+        let is_same_disk = found.record.pool == record.pool
+            && record.disks.get(slot.index()).is_some_and(|known| known.uuid == uuid)
+            && found.record.generation >= exclusion.generation
+            && disk.properties().size_bytes >= found.needed_bytes();
+        if !is_same_disk || exclusion.cause == Cause::Failed || found.record.rebuilding().contains(slot) {
+            return Ok(false);
+        }
+        let path = disk.properties().path.clone();
+        self.join(slot, OpenDisk::new(disk, copy), (uuid, has_through_batch(&found.record.root))).await?;
+        let message =
+            format!("disk {path} is back in place {} of the pool. What it missed is being rebuilt", slot.0);
+        self.membership().tell(Severity::Info, "disk-joined", message);
+        Ok(true)
+    }
+
+    async fn join(&self, slot: Slot, disk: OpenDisk, contents: (Uuid, u64)) -> Result<(), ReplaceError> {
+        let joined = || {
+            *self.replacement().unproven.borrow_mut() = vec![true; self.geometry().segment_count as usize];
+            self.membership().watch(slot).reset_counts();
+        };
+        self.membership().join(slot, disk, contents, joined).await.map_err(|_| ReplaceError::Array)
+    }
+
     /// Refuses a disk that is too small, or holds what must not be destroyed.
-    async fn refuse_unfit(&self, disk: &Rc<dyn Disk>, overwrite_foreign: bool) -> Result<(), ReplaceError> {
+    pub async fn refuse_unfit(
+        &self,
+        disk: &Rc<dyn Disk>,
+        overwrite_foreign: bool,
+    ) -> Result<(), ReplaceError> {
         let (path, bytes) = (disk.properties().path.clone(), disk.properties().size_bytes);
         let record = self.membership().record();
         let needed = Superblock { slot: Slot(0), record: record.clone() }.needed_bytes();
@@ -416,7 +460,8 @@ async fn prepare(
     record.generation = 0;
     record.disks[slot.index()].uuid = uuid;
     record.disks[slot.index()].member = true;
-    record.rebuild = Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0 });
+    record.rebuild =
+        Some(RebuildRecord { slot, before_generation: u64::MAX, cursor: 0, has_through_batch: 0 });
     let blank = AlignedBuf::zeroed(SUPERBLOCK_BYTES).freeze();
     disk.write(copy_offset(1), vec![blank]).await?;
     disk.write(copy_offset(0), vec![Superblock { slot, record }.encode().freeze()]).await?;

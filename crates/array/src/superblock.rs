@@ -9,6 +9,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 
 use super::geometry::{Geometry, MAX_DISKS, MAX_ROWS, Slot};
+use super::owner::Owner;
 
 /// Bytes of one copy.
 pub const SUPERBLOCK_BYTES: usize = 8192;
@@ -86,7 +87,41 @@ pub struct PoolRecord {
     pub rebuild: Option<RebuildRecord>,
     /// What the store keeps here, opaque to the array.
     pub root: Vec<u8>,
+    /// A generation that every member had on stable media before this one was written. A member with an older one is
+    /// stale. Zero where the writer did not record it.
+    pub confirmed_generation: u64,
+    /// Why the disk of the empty slot left, if there is one.
+    pub exclusion: Option<Exclusion>,
+    /// The node that uses the pool. None until a node has opened it.
+    pub owner: Option<Owner>,
 }
+
+/// A disk that was excluded. Parity covers one, so there is at most one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Exclusion {
+    /// Its slot.
+    pub slot: Slot,
+    /// The kind of failure.
+    pub cause: Cause,
+    /// A generation that the disk had on stable media when it left.
+    pub generation: u64,
+    /// For people; at most [`MAX_REASON_BYTES`] are stored.
+    pub reason: String,
+}
+
+/// How a disk left. It decides what the disk needs when it comes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// Its contents are not to be trusted: it needs a full rebuild.
+    Failed = 1,
+    /// It timed out. It needs only what it missed, when an administrator adds it again.
+    Stalled = 2,
+    /// It was disconnected. It needs only what it missed, and rejoins by itself.
+    Absent = 3,
+}
+
+/// Bytes of an [`Exclusion::reason`] that are stored.
+pub const MAX_REASON_BYTES: usize = 255;
 
 /// A disk that took the place of one that left, and how far it has got what that one had. There is at most one:
 /// while it is incomplete, no other disk may be missing.
@@ -101,6 +136,8 @@ pub struct RebuildRecord {
     pub before_generation: u64,
     /// Segments with a lower number have their column.
     pub cursor: u32,
+    /// The disk was a member before and has every log segment whose last batch is at most this one. Zero for a new disk.
+    pub has_through_batch: u64,
 }
 
 /// One slot of a [`PoolRecord`].
@@ -168,12 +205,10 @@ impl Superblock {
         bytes.put_u32(record.root.len() as u32);
         bytes.put(&record.root);
         bytes.put(&record.log_key.0);
-        if let Some(rebuild) = &record.rebuild {
-            bytes.put_u8(1);
-            bytes.put_u8(rebuild.slot.0);
-            bytes.put_u64(rebuild.before_generation);
-            bytes.put_u32(rebuild.cursor);
-        }
+        put_rebuild(&mut bytes, record.rebuild);
+        bytes.put_u64(record.confirmed_generation);
+        put_exclusion(&mut bytes, record.exclusion.as_ref());
+        put_owner(&mut bytes, record.owner.as_ref());
         bytes.resize(SUPERBLOCK_BYTES, 0);
         sign(&mut bytes);
         AlignedBuf::copy_of(&bytes)
@@ -233,7 +268,22 @@ impl Superblock {
         }
         let geometry = Geometry { disk_count, rows, segment_count };
         let format = version.max(LEAST_FORMAT);
-        let record = PoolRecord { pool, log_key, format, generation, geometry, disks, rebuild, root };
+        // Writers that do not know these fields leave zeros, which mean "none".
+        let (confirmed_generation, exclusion, owner) =
+            (reader.u64()?, read_exclusion(reader)?, read_owner(reader)?);
+        let record = PoolRecord {
+            pool,
+            log_key,
+            format,
+            generation,
+            geometry,
+            disks,
+            rebuild,
+            root,
+            confirmed_generation,
+            exclusion,
+            owner,
+        };
         Ok(Some(Self { slot, record }))
     }
 
@@ -247,11 +297,82 @@ impl Superblock {
     }
 }
 
+fn put_rebuild(bytes: &mut Vec<u8>, rebuild: Option<RebuildRecord>) {
+    bytes.put_u8(u8::from(rebuild.is_some()));
+    let RebuildRecord { slot, before_generation, cursor, has_through_batch } = rebuild
+        .unwrap_or(RebuildRecord { slot: Slot(0), before_generation: 0, cursor: 0, has_through_batch: 0 });
+    bytes.put_u8(slot.0);
+    bytes.put_u64(before_generation);
+    bytes.put_u32(cursor);
+    bytes.put_u64(has_through_batch);
+}
+
 fn read_rebuild(reader: &mut Reader<'_>) -> Result<Option<RebuildRecord>, CutShort> {
     let is_rebuilding = reader.u8()? == 1;
-    let rebuild =
-        RebuildRecord { slot: Slot(reader.u8()?), before_generation: reader.u64()?, cursor: reader.u32()? };
+    let rebuild = RebuildRecord {
+        slot: Slot(reader.u8()?),
+        before_generation: reader.u64()?,
+        cursor: reader.u32()?,
+        has_through_batch: reader.u64()?,
+    };
     Ok(is_rebuilding.then_some(rebuild))
+}
+
+fn put_exclusion(bytes: &mut Vec<u8>, exclusion: Option<&Exclusion>) {
+    let Some(exclusion) = exclusion else { return bytes.put_u8(0) };
+    bytes.put_u8(exclusion.cause as u8);
+    bytes.put_u8(exclusion.slot.0);
+    bytes.put_u64(exclusion.generation);
+    put_text(bytes, &exclusion.reason);
+}
+
+fn read_exclusion(reader: &mut Reader<'_>) -> Result<Option<Exclusion>, CutShort> {
+    let cause = match reader.u8()? {
+        0 => return Ok(None),
+        2 => Cause::Stalled,
+        3 => Cause::Absent,
+        _ => Cause::Failed,
+    };
+    Ok(Some(Exclusion {
+        cause,
+        slot: Slot(reader.u8()?),
+        generation: reader.u64()?,
+        reason: read_text(reader)?,
+    }))
+}
+
+fn put_owner(bytes: &mut Vec<u8>, owner: Option<&Owner>) {
+    bytes.put_u8(u8::from(owner.is_some()));
+    if let Some(owner) = owner {
+        bytes.put(&owner.cluster_uuid.0);
+        put_text(bytes, &owner.cluster);
+        put_text(bytes, &owner.node);
+        bytes.put_u32(owner.last_volume_id);
+    }
+}
+
+fn read_owner(reader: &mut Reader<'_>) -> Result<Option<Owner>, CutShort> {
+    if reader.u8()? == 0 {
+        return Ok(None);
+    }
+    Ok(Some(Owner {
+        cluster_uuid: Uuid(reader.array()?),
+        cluster: read_text(reader)?,
+        node: read_text(reader)?,
+        last_volume_id: reader.u32()?,
+    }))
+}
+
+/// A length byte, then the text, cut to what that can count.
+fn put_text(bytes: &mut Vec<u8>, text: &str) {
+    let length = (0..=MAX_REASON_BYTES).rfind(|length| text.is_char_boundary(*length)).unwrap_or(0);
+    bytes.put_u8(length as u8);
+    bytes.put(&text.as_bytes()[..length]);
+}
+
+fn read_text(reader: &mut Reader<'_>) -> Result<String, CutShort> {
+    let length = usize::from(reader.u8()?);
+    Ok(String::from_utf8_lossy(reader.bytes(length)?).into_owned())
 }
 
 /// Puts the checksum of a whole copy into it.
@@ -268,7 +389,22 @@ fn damaged(_: CutShort) -> SuperblockError {
 const MAGIC: &[u8; 8] = b"gemelSB\n";
 const CHECKSUM_AT: usize = 12;
 const _: () = assert!(
-    MAGIC.len() + 4 + 4 + 16 + 8 + 4 + 4 + 2 + MAX_DISKS * 17 + 4 + MAX_ROOT_BYTES + 16 + 14
+    MAGIC.len()
+        + 4
+        + 4
+        + 16
+        + 8
+        + 4
+        + 4
+        + 2
+        + MAX_DISKS * 17
+        + 4
+        + MAX_ROOT_BYTES
+        + 16
+        + 22
+        + 8
+        + (10 + 256)
+        + (21 + 2 * 256)
         <= SUPERBLOCK_BYTES
 );
 const _: () = assert!(COPY_OFFSETS[1] + SUPERBLOCK_BYTES as u64 <= Geometry::RESERVED_BYTES);
@@ -281,10 +417,29 @@ mod tests {
         let disks = (0..4u8).map(|n| DiskRecord { uuid: Uuid([n; 16]), member: n != 2 }).collect();
         let geometry = Geometry { disk_count: 4, rows: 256, segment_count: 63 };
         let (pool, log_key) = (Uuid([9; 16]), LogKey([7; 16]));
-        let rebuild = Some(RebuildRecord { slot: Slot(1), before_generation: 1 << 40, cursor: 6 });
-        let root = vec![1, 2, 3];
-        let (format, generation) = (FORMAT_VERSION, 17);
-        let record = PoolRecord { pool, log_key, format, generation, geometry, disks, rebuild, root };
+        let rebuild =
+            RebuildRecord { slot: Slot(1), before_generation: 1 << 40, cursor: 6, has_through_batch: 5 };
+        let exclusion =
+            Exclusion { slot: Slot(2), cause: Cause::Stalled, generation: 9, reason: "timeout".into() };
+        let owner = Owner {
+            cluster_uuid: Uuid([4; 16]),
+            cluster: "main".into(),
+            node: "a".into(),
+            last_volume_id: 8,
+        };
+        let record = PoolRecord {
+            pool,
+            log_key,
+            format: FORMAT_VERSION,
+            generation: 17,
+            geometry,
+            disks,
+            rebuild: Some(rebuild),
+            root: vec![1, 2, 3],
+            confirmed_generation: 16,
+            exclusion: Some(exclusion),
+            owner: Some(owner),
+        };
         Superblock { slot: Slot(3), record }
     }
 
@@ -326,6 +481,8 @@ mod tests {
             sign(&mut older);
             let mut expected = sample();
             (expected.record.rebuild, expected.record.format) = (None, LEAST_FORMAT);
+            (expected.record.confirmed_generation, expected.record.exclusion, expected.record.owner) =
+                (0, None, None);
             if version == 1 {
                 expected.record.log_key = LogKey([0; 16]);
             }
@@ -337,10 +494,21 @@ mod tests {
     fn a_disk_that_is_rebuilt_is_a_member() {
         for slot in [2, 4] {
             let mut superblock = sample();
-            let rebuild = RebuildRecord { slot: Slot(slot), before_generation: 0, cursor: 0 };
+            let rebuild =
+                RebuildRecord { slot: Slot(slot), before_generation: 0, cursor: 0, has_through_batch: 0 };
             superblock.record.rebuild = Some(rebuild);
             assert_eq!(Superblock::decode(&superblock.encode()), Err(SuperblockError::Damaged));
         }
+    }
+
+    #[test]
+    fn a_long_reason_is_cut_between_characters() {
+        let mut superblock = sample();
+        superblock.record.root = vec![1; MAX_ROOT_BYTES];
+        superblock.record.exclusion.as_mut().unwrap().reason = "é".repeat(1000);
+        let decoded = Superblock::decode(&superblock.encode()).unwrap().record;
+        assert_eq!(decoded.exclusion.unwrap().reason, "é".repeat(127));
+        assert_eq!(decoded.owner, superblock.record.owner);
     }
 
     #[test]

@@ -28,6 +28,14 @@ pub(super) struct Watch {
     pub(super) busy: Cell<Duration>,
     /// Notified when a disk, this one or another, left.
     pub(super) left: Signal,
+    /// Writes and flushes that are outstanding.
+    writing: Cell<u32>,
+    /// Whether the disk is far behind the others, so that reads go to parity.
+    pub(super) is_lagging: Cell<bool>,
+    /// Notified when it begins to lag.
+    pub(super) lags: Signal,
+    /// Whether its present stall was reported.
+    pub(super) is_stall_reported: Cell<bool>,
 }
 
 /// An operation that is outstanding for as long as this lives: who gives up waiting for it blames nobody.
@@ -35,6 +43,7 @@ pub(super) struct Outstanding<'a> {
     watch: &'a Watch,
     number: u64,
     began: Instant,
+    is_writing: bool,
 }
 
 impl Watch {
@@ -46,7 +55,14 @@ impl Watch {
         let number = self.begun.get();
         self.begun.set(number + 1);
         outstanding.insert(number, (operation != Operation::Discard).then_some(now));
-        Outstanding { watch: self, number, began: now }
+        let is_writing = matches!(operation, Operation::Write | Operation::Flush);
+        self.writing.set(self.writing.get() + u32::from(is_writing));
+        Outstanding { watch: self, number, began: now, is_writing }
+    }
+
+    /// Whether a write or a flush waits for the disk.
+    pub(super) fn is_writing(&self) -> bool {
+        self.writing.get() > 0
     }
 
     /// Whether nothing is awaited of the disk, discards apart.
@@ -100,6 +116,7 @@ impl Outstanding<'_> {
 impl Drop for Outstanding<'_> {
     fn drop(&mut self) {
         self.watch.outstanding.borrow_mut().remove(&self.number);
+        self.watch.writing.set(self.watch.writing.get() - u32::from(self.is_writing));
     }
 }
 

@@ -29,6 +29,7 @@ pub struct Arguments {
         global = true,
         value_name = "ENDPOINT,…",
         value_delimiter = ',',
+        value_parser = |text: &str| Ok::<_, std::convert::Infallible>(text.trim().to_owned()),
         env = "GEMEL_CLUSTER",
         default_value = "127.0.0.1:3261"
     )]
@@ -243,10 +244,24 @@ pub enum VolumeVerb {
         #[arg(long, group = "what", value_parser = size)]
         reserve: Option<u64>,
     },
-    /// Write what a snapshot of a volume holds to a file: raw, or as an image of QEMU; all, or what changed.
+    /// Write a volume or a snapshot to an image file: all of it, or what changed.
     Export(ExportArguments),
-    /// Fill a volume, new or not, with what a file holds.
+    /// Fill a new or existing volume from an image: raw, qcow2, VMDK, VHD, VHDX, VDI or OVA. If that fails, nothing changes.
     Import(ImportArguments),
+    /// Get back volumes that a pool holds and the cluster's records lack, as after the loss of a state directory.
+    Adopt {
+        /// The name under which `gemel status` lists it; all such volumes when not given.
+        name: Option<String>,
+        /// Another name, where the old one is taken.
+        #[arg(long = "as", value_name = "NAME", requires = "name")]
+        new_name: Option<String>,
+        /// Its size, where the pool does not know it.
+        #[arg(long, value_parser = size, requires = "name")]
+        size: Option<u64>,
+        /// The node whose pool holds them; the one that is asked when not given.
+        #[arg(long)]
+        node: Option<String>,
+    },
     /// Delete a volume and everything on it.
     Delete {
         /// Its name.

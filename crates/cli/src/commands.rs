@@ -18,15 +18,16 @@ use super::{RunSetup, alert, client, cluster, demo, drill, image, locate, manual
 use gemel_rpc::HEEDS_NODE;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
-    AllowAccessRequest, ChangeHostGroupRequest, ChangeSettingsRequest, ChangeSpareRequest, ChapCredential,
-    ClearChapRequest, ControlScrubRequest, CreateAdministratorRequest, CreateJoinTokenRequest,
-    CreateVolumeRequest, DeleteVolumeRequest, DenyAccessRequest, FailDiskRequest, ForcePrimaryRequest,
-    GetBackupRequest, GetClusterRequest, GetPoolRequest, GetStatusRequest, GetVolumeRequest, Health,
-    ListAccessRequest, ListAlertsRequest, ListDisksRequest, ListHostGroupsRequest, ListVolumesRequest,
-    MoveVolumeRequest, RemoveAlertRequest, RemoveHostGroupRequest, RemoveMemberRequest, ReplaceDiskRequest,
-    ReplaceMemberRequest, ResizeVolumeRequest, RevokeAdministratorRequest, SetAlertRequest, SetChapRequest,
-    SetMaintenanceRequest, SetRebuildPriorityRequest, SetRoomRequest, SetVolumeHomeRequest, SetVolumeRequest,
-    ShutdownClusterRequest, ShutdownNodeRequest, StreamEventsRequest, TestAlertsRequest,
+    AdoptVolumesRequest, AllowAccessRequest, ChangeHostGroupRequest, ChangeSettingsRequest,
+    ChangeSpareRequest, ChapCredential, ClearChapRequest, ControlScrubRequest, CreateAdministratorRequest,
+    CreateJoinTokenRequest, CreateVolumeRequest, DeleteVolumeRequest, DenyAccessRequest, FailDiskRequest,
+    ForcePrimaryRequest, GetBackupRequest, GetClusterRequest, GetPoolRequest, GetStatusRequest,
+    GetVolumeRequest, Health, ListAccessRequest, ListAlertsRequest, ListDisksRequest, ListHostGroupsRequest,
+    ListVolumesRequest, MoveVolumeRequest, RemoveAlertRequest, RemoveHostGroupRequest, RemoveMemberRequest,
+    ReplaceDiskRequest, ReplaceMemberRequest, ResizeVolumeRequest, RevokeAdministratorRequest,
+    SetAlertRequest, SetChapRequest, SetMaintenanceRequest, SetRebuildPriorityRequest, SetRoomRequest,
+    SetVolumeHomeRequest, SetVolumeRequest, ShutdownClusterRequest, ShutdownNodeRequest, StreamEventsRequest,
+    TestAlertsRequest,
 };
 
 /// A connected command.
@@ -220,6 +221,12 @@ impl Session {
                 let response = self.client.list_volumes(ListVolumesRequest {}).await?.into_inner();
                 return self.output.list(&response.volumes, show::volumes);
             }
+            VolumeVerb::Adopt { name, new_name, size, node } => {
+                let [name, new_name, node] = [name, new_name, node].map(Option::unwrap_or_default);
+                let request = AdoptVolumesRequest { name, new_name, size_bytes: size.unwrap_or(0), node };
+                let response = self.client.adopt_volumes(request).await?.into_inner();
+                return self.output.list(&response.volumes, show::volumes);
+            }
             VolumeVerb::Export(arguments) => {
                 return image::export(&mut self.client, self.output, arguments).await;
             }
@@ -351,7 +358,10 @@ impl Session {
                 self.output.list(&listed.groups, show::host_groups)
             }
             AccessVerb::Group(GroupVerb::Change { name, add, remove }) => {
-                let request = ChangeHostGroupRequest { name, added: add, removed: remove };
+                let items = |typed: Vec<String>| {
+                    gemel_rpc::schema::list(&typed.join(",")).map(str::to_owned).collect()
+                };
+                let request = ChangeHostGroupRequest { name, added: items(add), removed: items(remove) };
                 let group = self.client.change_host_group(request).await?.into_inner();
                 self.output.one(&group, |group| show::host_groups(std::slice::from_ref(group)))
             }

@@ -27,7 +27,7 @@ pub enum SnapshotVerb {
         /// one node; their snapshots have the name that is given with the last one.
         #[arg(value_name = "VOLUME[@NAME]", required = true)]
         snapshots: Vec<String>,
-        /// Nobody can delete it before that day (2027-01-31) or time (2027-01-31T12:00:00Z), in UTC.
+        /// Nobody can delete it before that day (2027-01-31) or time ('2027-01-31 12:00'), in UTC unless an offset follows (+01:00).
         #[arg(long, value_name = "DATE", value_parser = date)]
         protect_until: Option<SystemTime>,
         /// Without the commands before and after snapshots that the node's configuration has: as after a power failure.
@@ -77,13 +77,13 @@ pub enum SnapshotVerb {
         /// The volume.
         volume: String,
         /// How often, such as 15min, 1h or 1day. A schedule of the same interval is changed.
-        #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, required_unless_present = "off")]
+        #[arg(long, value_name = "TIME", value_parser = gemel_rpc::time::parse_duration, required_unless_present = "off")]
         every: Option<Duration>,
         /// How many are kept.
         #[arg(long, value_name = "COUNT", required_unless_present = "off")]
         keep: Option<u32>,
         /// Nobody can delete one for so long after it was taken, such as 7days, also when more are kept by that; 90 days at most.
-        #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "TIME", value_parser = gemel_rpc::time::parse_duration)]
         protect_for: Option<Duration>,
         /// No more: by the schedule of --every, or by all of them. The snapshots that there are stay.
         #[arg(long, conflicts_with_all = ["keep", "protect_for"])]
@@ -241,7 +241,7 @@ fn since_epoch_ms(time: SystemTime) -> u64 {
 
 /// A time, or how long ago it was.
 fn moment(text: &str) -> Result<SystemTime, String> {
-    if let Ok(ago) = humantime::parse_duration(text) {
+    if let Ok(ago) = gemel_rpc::time::parse_duration(text.trim().trim_end_matches(" ago")) {
         return SystemTime::now().checked_sub(ago).ok_or_else(|| "that is too long ago".to_owned());
     }
     date(text).map_err(|_| {
@@ -252,14 +252,12 @@ fn moment(text: &str) -> Result<SystemTime, String> {
 fn window(text: &str) -> Result<Duration, String> {
     match text {
         "off" => Ok(Duration::ZERO),
-        text => humantime::parse_duration(text).map_err(|error| error.to_string()),
+        text => gemel_rpc::time::parse_duration(text),
     }
 }
 
 fn date(text: &str) -> Result<SystemTime, String> {
-    let is_day = text.len() == "2027-01-31".len();
-    let text = if is_day { format!("{text}T00:00:00Z") } else { text.to_owned() };
-    humantime::parse_rfc3339_weak(&text).map_err(|error| error.to_string())
+    gemel_rpc::time::parse(text, gemel_rpc::time::DayMeans::Start)
 }
 
 #[cfg(test)]

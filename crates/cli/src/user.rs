@@ -71,7 +71,7 @@ pub enum TokenVerb {
         #[arg(long)]
         role: Option<UserRole>,
         /// How long it is good, such as 90days; for ever when not given.
-        #[arg(long, value_parser = humantime::parse_duration)]
+        #[arg(long, value_parser = gemel_rpc::time::parse_duration)]
         valid: Option<Duration>,
     },
     /// List a user's tokens, without what is secret of them.

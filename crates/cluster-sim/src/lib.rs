@@ -16,6 +16,7 @@
 
 mod command;
 mod hosts;
+mod identity;
 mod member;
 mod mutants;
 

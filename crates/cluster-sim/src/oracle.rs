@@ -284,6 +284,14 @@ impl Cluster {
         }
     }
 
+    /// All records were rolled back. Epochs in which nothing was written leave no trace, and may come again.
+    pub(super) fn forget_epochs(&self) {
+        self.records.take();
+        self.newest_state.replace(gemel_cluster::state::ControlState::new());
+        self.oracle.promised.take();
+        self.oracle.served.take();
+    }
+
     /// A life lets hosts in, or begins a stream, in an epoch: no other one ever does in the same (I8).
     pub(super) fn check_epoch(&self, life: &Life, volume: VolumeId, epoch: u32) {
         let mut served = self.oracle.served.borrow_mut();

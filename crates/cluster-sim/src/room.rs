@@ -43,7 +43,9 @@ pub(super) struct Room {
     is_formatted: Cell<bool>,
     has_disks: Cell<bool>,
     stalled_until: Cell<Instant>,
-    promised: RefCell<BTreeMap<VolumeId, u32>>,
+    pub promised: RefCell<BTreeMap<VolumeId, u32>>,
+    /// The pool that it used last, and a generation that this had reached.
+    pub pool_seen: Cell<Option<(Uuid, u64)>>,
     life: RefCell<Option<Rc<Life>>>,
 }
 
@@ -99,6 +101,7 @@ impl Room {
             has_disks: Cell::new(true),
             stalled_until: Cell::default(),
             promised: RefCell::default(),
+            pool_seen: Cell::default(),
             life: RefCell::default(),
         }
     }
@@ -168,7 +171,8 @@ impl Room {
         self.is_formatted.set(false);
     }
 
-    async fn open_store(&self, world: &Rc<World>, index: usize) -> Result<Store, String> {
+    async fn open_store(&self, life: &Life) -> Result<Store, String> {
+        let (world, index) = (&life.world, life.index);
         let disks = || -> Vec<Rc<dyn Disk>> {
             let open = |medium| -> Rc<dyn Disk> { SimulatedDisk::open(medium, world.clone()) };
             self.media.iter().map(open).collect()
@@ -187,9 +191,11 @@ impl Room {
         let sink = Rc::new(|_| {});
         let opened = Array::open(disks(), world.clone(), BufferPool::new(1 << 20), sink.clone()).await;
         let (array, _) = opened.map_err(|error| format!("open: {error}"))?;
+        let is_stale = life.verify_pool(&array)?;
         let opened = Store::open(array, world.clone(), self.options.clone(), sink).await;
         let (store, _) = opened.map_err(|error| format!("open: {error}"))?;
         self.is_formatted.set(true);
+        life.claim_pool(&store, is_stale).await?;
         Ok(store)
     }
 }
@@ -253,7 +259,7 @@ impl Life {
 impl Data {
     async fn start(life: &Rc<Life>) -> Result<(), String> {
         let (cluster, index) = (life.cluster.clone(), life.index);
-        let store = Rc::new(cluster.rooms[index].open_store(&life.world, index).await?);
+        let store = Rc::new(cluster.rooms[index].open_store(life).await?);
         let seen_index = Rc::new(Cell::new(0));
         let faces: Rc<RefCell<BTreeMap<VolumeId, Face>>> = Rc::default();
         let newest = {
@@ -287,6 +293,7 @@ impl Data {
         });
         *life.data.borrow_mut() = Some(data.clone());
         life.world.spawn(Box::pin(network::call(data.clone())));
+        life.world.spawn(Box::pin(data.clone().report_pool()));
         life.world.spawn(Box::pin(data.follow()));
         Ok(())
     }
@@ -471,7 +478,7 @@ struct Kept {
     life: Weak<Life>,
 }
 
-fn recorded_coverage(store: &Store, volume: VolumeId) -> Coverage {
+pub(super) fn recorded_coverage(store: &Store, volume: VolumeId) -> Coverage {
     let record = store.volume_record(volume);
     let coverage = record.and_then(|(record, _)| Coverage::decode(&record));
     coverage.unwrap_or_else(|| Coverage::through(Version::default()))

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 
 use super::hosts::{HOSTS, Host, Hosts, USED};
-use super::{Cluster, NAMES, VOLUMES, WITNESS, micros, name, network, planned, snapshots, upgrade};
+use super::{Cluster, NAMES, VOLUMES, WITNESS, identity, micros, name, network, planned, snapshots, upgrade};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_disk::{DiskErrorKind, Operation};
@@ -107,7 +107,7 @@ async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), Str
     let random = &cluster.random;
     let (node, member) = (random.index(2), random.index(3));
     upgrade::ask_for_what_is_new(cluster);
-    match random.below(29) {
+    match random.below(30) {
         0..2 => cluster.set_link(0, 1, false),
         2 => cluster.set_passes(node, 1 - node, false),
         3..5 => cluster.crash(node),
@@ -191,6 +191,7 @@ async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), Str
             cluster.meet("logs that take nothing");
             cluster.rooms[member].file.set_broken(true);
         }
+        29 if failing.is_none() => identity::mix_up_pool(cluster, node).await?,
         _ => {}
     }
     Ok(())
@@ -384,7 +385,9 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// What a full run has to meet.
-const SOMETIMES: [&str; 51] = [
+const SOMETIMES: [&str; 53] = [
+    "foreign pools refused",
+    "pools that were rolled back",
     "logs that take nothing",
     "members upgraded",
     "clones read",

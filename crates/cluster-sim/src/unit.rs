@@ -52,7 +52,9 @@ impl Data {
     pub(super) async fn take_state(self: &Rc<Self>, state: &ControlState) {
         let own = self.life().index;
         self.is_awaiting.set(false);
-        for record in state.volumes().filter(|record| record.redundancy == Redundancy::Mirrored) {
+        let is_served =
+            |record: &&VolumeRecord| record.redundancy == Redundancy::Mirrored && record.recovery.is_none();
+        for record in state.volumes().filter(is_served) {
             let is_known = self.faces.borrow().contains_key(&record.id);
             if !is_known {
                 if let Err(error) = self.create_replica(state, record).await {

@@ -98,7 +98,7 @@ pub struct Spoken {
 }
 
 /// They differ in the newest format of the control state ([`crate::state::format`]).
-const CONTROL: Versions = Versions { oldest: 1, newest: 8 };
+const CONTROL: Versions = Versions { oldest: 1, newest: 9 };
 
 /// From version 3 on a mirror is told which blocks are what others are, and which can't be read any more. From version 4 on both
 /// ends ask each other for what only snapshots show.

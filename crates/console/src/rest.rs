@@ -48,6 +48,7 @@ pub const ROUTES: &[Route] = &[
     route("POST", "/nodes/{node}/shutdown", "shutdown_node"),
     route("GET", "/volumes", "list_volumes"),
     route("POST", "/volumes", "create_volume"),
+    route("POST", "/pool/adopt-volumes", "adopt_volumes"),
     route("GET", "/volumes/{name}", "get_volume"),
     route("PATCH", "/volumes/{name}", "set_volume"),
     route("DELETE", "/volumes/{name}", "delete_volume"),
@@ -240,6 +241,7 @@ fn request(call: &str, fields: &[(String, String)], body: &Bytes) -> Result<Map<
             serde_json::from_slice(body).map_err(|error| format!("the body is no JSON object: {error}"))?
         }
     };
+    schema::read_strings(name, &mut request).map_err(|error| error.to_string())?;
     let given = fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let given = schema::read(name, given).map_err(|error| error.to_string())?;
     for (field, value) in given {

@@ -246,7 +246,8 @@ macro_rules! calls {
             ) -> Answer<Self::ReadVolumeStream> {
                 let (actor, message) = (actor_of(&mut request)?, request.get_ref());
                 let (least, act) = if message.ranges_only {
-                    (Role::Viewer, None)
+                    // Digests of single blocks tell of their contents.
+                    (if message.digests { Role::Operator } else { Role::Viewer }, None)
                 } else {
                     (Role::Operator, say(format!("volume export {}@{}", message.volume, message.snapshot)))
                 };
@@ -343,6 +344,8 @@ calls! {
         };
         delete_volume(DeleteVolumeRequest) -> DeleteVolumeResponse, administer,
             |m| say(format!("volume delete {}{}", m.name, forced(m.force)));
+        adopt_volumes(AdoptVolumesRequest) -> ListVolumesResponse, administer,
+            |m| say(format!("volume adopt {}", m.name).trim_end().to_owned());
         force_primary(ForcePrimaryRequest) -> Volume, administer,
             |m| say(format!("force primary {} --on {}", m.name, m.node));
 

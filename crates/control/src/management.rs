@@ -5,6 +5,7 @@
 //!
 //! A long file, as the trait of all calls is implemented in one place: a list, where each call is a few lines.
 
+mod events;
 #[macro_use]
 mod passing;
 
@@ -15,9 +16,9 @@ use std::time::Duration;
 use futures::Stream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status, Streaming};
 
+use self::events::{heeding_node, send_events};
 pub use self::passing::PEER_QUERY_TIMEOUT;
 use self::passing::{BETWEEN_TRIES, MOST_TRIES, merge};
 use super::alerts::Alerts;
@@ -32,7 +33,6 @@ use gemel_node::others::{Others, is_passed_on, passed_on};
 use gemel_peer::backup::Backup;
 use gemel_peer::joining::book::DEFAULT_VALIDITY;
 use gemel_peer::joining::desk::{Desk, DeskError};
-use gemel_rpc::HEEDS_NODE;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_server::Management;
 
@@ -198,6 +198,16 @@ impl Management for ManagementService {
         where_it_belongs!(self, request, force_primary, |message| node.clone(), |message| self
             .control
             .force_primary(message))
+    }
+
+    async fn adopt_volumes(
+        &self,
+        request: Request<messages::AdoptVolumesRequest>,
+    ) -> Answer<messages::ListVolumesResponse> {
+        match self.named(&request, &request.get_ref().node).await? {
+            Some(mut other) => other.adopt_volumes(passed_on(request.into_inner())).await,
+            None => answer(self.control.adopt_volumes(request.into_inner()).await),
+        }
     }
 
     async fn list_volumes(
@@ -717,40 +727,6 @@ impl Management for ManagementService {
         let activity = serde_json::to_vec(&self.own_activity());
         let activity = activity.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(messages::GetActivityResponse { activity }))
-    }
-}
-
-/// Events of the node whose are asked for.
-fn heeding_node(events: Events) -> Response<Events> {
-    let mut response = Response::new(events);
-    response.metadata_mut().insert(HEEDS_NODE, MetadataValue::from_static("1"));
-    response
-}
-
-/// Sends the newest `limit` events, and later ones for as long as the receiver wants them. One who
-/// takes them more slowly than they come misses those that the log has dropped in the meantime.
-async fn send_events(
-    events: EventLog,
-    limit: usize,
-    follow: bool,
-    sender: mpsc::Sender<Result<messages::Event, Status>>,
-) {
-    let mut newest = events.newest();
-    let mut sent = *newest.borrow_and_update();
-    let mut batch = events.after(0, limit);
-    loop {
-        for event in batch {
-            sent = sent.max(event.sequence);
-            if sender.send(Ok(event.into())).await.is_err() {
-                return;
-            }
-        }
-        let changed = async { follow && newest.changed().await.is_ok() };
-        tokio::select! {
-            changed = changed => if !changed { return },
-            () = sender.closed() => return,
-        }
-        batch = events.after(sent, usize::MAX);
     }
 }
 

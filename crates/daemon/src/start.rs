@@ -85,6 +85,12 @@ enum Task {
         #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
         confirm: String,
     },
+    /// Go on with an older copy of this node's pool, such as disks restored from a snapshot. Later writes are lost.
+    AcceptPool {
+        /// CLUSTER/NODE, as the configuration names them.
+        #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
+        confirm: String,
+    },
     /// The key of an encrypted pool.
     #[command(subcommand)]
     Key(KeyTask),
@@ -139,6 +145,7 @@ pub fn run() -> ExitCode {
         Some(Task::Format { force, confirm }) => {
             formatting::format(&arguments.config, *force, confirm).map(told)
         }
+        Some(Task::AcceptPool { confirm }) => formatting::accept_pool(&arguments.config, confirm).map(told),
         Some(Task::Key(task)) => commands::run(task, &arguments.config).map(told),
         Some(Task::Erase { confirm }) => commands::erase(&arguments.config, confirm).map(told),
         Some(Task::AfterStop { status }) => after_stop(status, &arguments.config),
@@ -218,6 +225,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let renewal = std::env::var(RENEWAL).ok();
     let setup = Setup {
         renewal,
+        state: control.look(Clone::clone),
         volumes: if is_single { control.volume_specs() } else { Vec::new() },
         purge: if is_single { control.volumes_to_purge() } else { Vec::new() },
         portal_group_tag: control.portal_group_tag(),
@@ -232,11 +240,20 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     };
     let (started, starting) = oneshot::channel();
     let data_thread = data::spawn(setup, started)?;
-    starting.await.map_err(|_| "the data thread ended while it started")??;
+    // It may wait for disks. Until it has started, ending the process is a crash at worst, which loses nothing.
+    let stop_signal = async {
+        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
+    };
+    tokio::select! {
+        biased;
+        started = starting => started.map_err(|_| "the data thread ended while it started")??,
+        () = stop_signal => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
+    }
 
     let following = tokio::task::spawn_local(control.clone().follow(OwnPortals::new(&config)));
     let scheduling = tokio::task::spawn_local(control.clone().keep_schedules());
     let retaining = tokio::task::spawn_local(control.clone().keep_windows());
+    let undoing = tokio::task::spawn_local(control.clone().finish_abandoned_imports());
     let services = Services::start(&config, &control, log, &events, &late)?;
     announce(&config, &events);
     notify::notify(notify::READY);
@@ -248,12 +265,14 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
             None => std::future::pending().await,
         }
     };
+    // Set when the process is to begin anew: with the pool that it is to make anew, if any.
     let renewal = tokio::select! {
         _ = terminate.recv() => None,
         _ = interrupt.recv() => None,
         () = control.stop_wanted() => None,
         () = ended => return Err("the data thread has ended; the log says why".into()),
-        pool = renewal => Some(pool),
+        pool = renewal => Some(Some(pool)),
+        () = control.clone().watch() => Some(None),
     };
     if renewal.is_none() {
         notify::notify(notify::STOPPING);
@@ -261,6 +280,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     following.abort();
     scheduling.abort();
     retaining.abort();
+    undoing.abort();
     control.begin_stop();
     let stopped = engine.ask(gemel_node::engine::Request::Stop).await;
     events.info("node-stopped", format!("node {} stops", config.node.as_str()), &[]);
@@ -289,15 +309,16 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         _ = terminate.recv() => Ok(ExitCode::SUCCESS),
         _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
         // Until signals that came meanwhile are seen.
-        () = tokio::time::sleep(Duration::from_millis(1)) => Err(start_again(&pool).into()),
+        () = tokio::time::sleep(Duration::from_millis(1)) => Err(start_again(pool.as_deref()).into()),
     }
 }
 
-/// Has the process begin anew, to make this pool anew: for whoever watches over it, it goes on. Returns why that can't be.
-fn start_again(pool: &str) -> std::io::Error {
+/// Has the process begin anew, and make `pool` anew if there is one: for whoever watches over it, it goes on. Returns why that can't be.
+fn start_again(pool: Option<&str>) -> std::io::Error {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
-    std::process::Command::new(program).args(arguments).env(RENEWAL, pool).exec()
+    let mut command = std::process::Command::new(program);
+    command.args(arguments).env_remove(RENEWAL).envs(pool.map(|pool| (RENEWAL, pool))).exec()
 }
 
 /// Decides what the data thread asks for. In a pair that takes a round to the others, so one does not wait for
@@ -350,7 +371,8 @@ fn pair_setup(
     let (quorum, _) = quorum?;
     let (own, quorum, records) = (config.node.clone(), quorum.clone(), records.clone());
     let spec = gemel_control::control::volume_spec;
-    Some(PairSetup { own, peer, quorum, records, clock, spec, explicit_alua: config.iscsi.explicit_alua })
+    let (explicit_alua, patience) = (config.iscsi.explicit_alua, config.timeouts.patience());
+    Some(PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience })
 }
 
 /// Ends the part in the quorum, after the last volume.

@@ -1,4 +1,4 @@
-//! `gemeld format`: makes a new, empty pool on a node's disks.
+//! `gemeld format`, which makes a new, empty pool on a node's disks, and `gemeld accept-pool`.
 //!
 //! Guarantees: what the disks hold is destroyed by force only. In a pair, where the other node has most of it too and nobody
 //! thinks of the rest, a pool is destroyed only for who has typed whose it is; and volumes of which no other node has all
@@ -51,6 +51,21 @@ pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure
     }
     data::format(&config, force)?;
     Ok(format!("formatted {} disks; gemeld can be started", config.pool.disks.len()))
+}
+
+/// Lets the next start use an older copy of the node's pool.
+pub fn accept_pool(path: &Path, confirm: &str) -> Result<String, Failure> {
+    let config = Config::load(path)?;
+    let name = format!("{}/{}", config.cluster, config.node);
+    if confirm != name {
+        return Err(format!(
+            "this gives up all writes that the disks lack. If that is what you want: gemeld accept-pool --confirm {name}"
+        )
+        .into());
+    }
+    let _locked = StateDirectory::open(&config.state_dir)?;
+    data::disk_book::DiskBook::accept_older_pool(&config.state_dir)?;
+    Ok("the next start accepts an older copy of this node's pool".to_owned())
 }
 
 /// Whether `confirm` says that the pool of `node` may be destroyed, which is called `name`. `only_here` is what may be

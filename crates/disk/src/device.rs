@@ -6,7 +6,8 @@
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
 
 /// Flags for opening a block device, besides those common to all disks.
 pub(super) const OPEN_FLAGS: i32 = libc::O_EXCL;
@@ -39,10 +40,22 @@ pub(super) fn flush_group(device: &File) -> std::io::Result<u64> {
     Ok(parent_of(own).unwrap_or(own))
 }
 
+/// Whether the kernel says that the block device at `path` has rotating media. False for a file.
+#[must_use]
+pub fn is_rotational(path: &Path) -> bool {
+    let Some(device) = std::fs::metadata(path).ok().filter(|found| found.file_type().is_block_device())
+    else {
+        return false;
+    };
+    let whole = parent_of(device.rdev()).unwrap_or(device.rdev());
+    let entry = format!("/sys/dev/block/{}:{}/queue/rotational", libc::major(whole), libc::minor(whole));
+    std::fs::read_to_string(entry).is_ok_and(|flag| flag.trim() == "1")
+}
+
 /// The whole disk of a partition, as the system describes it; none for a whole disk.
 fn parent_of(device: u64) -> Option<u64> {
     let entry = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
-    if !std::path::Path::new(&entry).join("partition").exists() {
+    if !Path::new(&entry).join("partition").exists() {
         return None;
     }
     // The entry is a link to .../block/DISK/PARTITION.

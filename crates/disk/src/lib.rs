@@ -14,9 +14,11 @@ pub mod file;
 mod lock;
 pub mod open;
 mod request;
+pub mod signature;
 pub mod threads;
 pub mod uring;
 
+pub use device::is_rotational;
 pub use engine::{Engine, EnginePreference};
 pub use open::{OpenError, OpenOptions, Opened, open};
 

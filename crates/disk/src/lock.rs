@@ -2,8 +2,10 @@
 //!
 //! A BSD lock (flock) on the very opening that carries the input and output: it is free again only
 //! when the last reference to that opening has left the kernel, so whoever gets it next also waits
-//! out what a killed process had in flight. Block devices are claimed with `O_EXCL` besides (see
-//! `device`), because one device can have several names. Advisory: it stops those who ask.
+//! out what a killed process had in flight. Advisory: it stops those who ask.
+//!
+//! Only for files. A block device is claimed with `O_EXCL` (see `device`), which lasts as long. udev takes a BSD lock on a
+//! device as a request to leave it alone, and would not maintain its `/dev/disk/by-id` links.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;

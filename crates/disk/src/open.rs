@@ -134,14 +134,14 @@ impl Opened {
         if Kind::of(&metadata)? != kind {
             return Err(OpenRefusal::NotADisk { what: "path that changes while it is opened" });
         }
+        if kind == Kind::BlockDevice {
+            return Self::block_device(path, file);
+        }
         lock(&file, options.lock_patience).map_err(|error| match error {
             LockError::Held { holder } => OpenRefusal::InUse { holder },
             LockError::System(source) => OpenRefusal::System { action: "locking", source },
         })?;
-        match kind {
-            Kind::BlockDevice => Self::block_device(path, file),
-            Kind::File => Self::file(path, file, direct, metadata.size()),
-        }
+        Self::file(path, file, direct, metadata.size())
     }
 
     fn block_device(path: &Path, file: File) -> Result<Self, OpenRefusal> {

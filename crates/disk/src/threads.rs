@@ -164,14 +164,36 @@ struct Shared {
 #[derive(Default)]
 struct Jobs {
     waiting: VecDeque<Job>,
+    /// The descriptor of each job that a thread is at.
+    running: Vec<RawFd>,
     /// No more jobs will come; threads end when none is left.
     closed: bool,
+}
+
+impl Jobs {
+    /// The oldest job of a disk that does not have its share of the threads yet.
+    fn take(&mut self) -> Option<Job> {
+        let has_room = |job: &Job| {
+            self.running.iter().filter(|running| **running == job.file.descriptor()).count()
+                < MAX_THREADS_PER_DISK
+        };
+        let job = self.waiting.remove(self.waiting.iter().position(has_room)?)?;
+        self.running.push(job.file.descriptor());
+        Some(job)
+    }
+
+    fn end(&mut self, descriptor: RawFd) {
+        if let Some(place) = self.running.iter().position(|running| *running == descriptor) {
+            self.running.swap_remove(place);
+        }
+    }
 }
 
 impl Shared {
     fn work(&self, event: &OwnedFd) {
         while let Some(mut job) = self.next_job() {
             job.outcome = carry_out(&job.file, &mut job.work);
+            lock(&self.jobs).end(job.file.descriptor());
             let mut finished = lock(&self.finished);
             let first = finished.is_empty();
             finished.push(job);
@@ -188,7 +210,7 @@ impl Shared {
     fn next_job(&self) -> Option<Job> {
         let mut jobs = lock(&self.jobs);
         loop {
-            if let Some(job) = jobs.waiting.pop_front() {
+            if let Some(job) = jobs.take() {
                 return Some(job);
             }
             if jobs.closed {
@@ -254,3 +276,25 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Enough to keep a few disks busy; more threads cost more than they give on a small machine.
 const ENGINE_THREADS: usize = 16;
+/// Leaves threads to the other disks when one or two hang.
+const MAX_THREADS_PER_DISK: usize = 6;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_hangs_leaves_threads_to_the_others() {
+        let open =
+            || Arc::new(OpenFile { file: tempfile::tempfile().unwrap(), discard: DiscardMethod::None });
+        let (hung, other) = (open(), open());
+        let mut jobs = Jobs::default();
+        for (number, file) in std::iter::repeat_n(&hung, ENGINE_THREADS).chain([&other]).enumerate() {
+            jobs.waiting.push_back(Job { number, file: file.clone(), work: Work::Flush, outcome: Ok(()) });
+        }
+        let taken: Vec<_> = std::iter::from_fn(|| jobs.take()).map(|job| job.number).collect();
+        assert_eq!(taken, Vec::from_iter((0..MAX_THREADS_PER_DISK).chain([ENGINE_THREADS])));
+        jobs.end(hung.descriptor());
+        assert_eq!(jobs.take().map(|job| job.number), Some(MAX_THREADS_PER_DISK));
+    }
+}

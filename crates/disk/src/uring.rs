@@ -48,9 +48,8 @@ impl UringEngine {
         // A table of empty places: without it (it needs locked memory) plain descriptors do.
         let has_table = ring.submitter().register_files(&[-1; FILE_PLACES as usize]).is_ok();
         let free_places = if has_table { (0..FILE_PLACES).rev().collect() } else { Vec::new() };
-        // Each flush blocks a worker, and by default there are four a processor; a slow disk must not
-        // hold up the others'. Where this fails the default does.
-        let _ = ring.submitter().register_iowq_max_workers(&mut [FLUSH_WORKERS, 0]);
+        // The default is four a processor. Where this fails the default does.
+        let _ = ring.submitter().register_iowq_max_workers(&mut [WORKERS, 0]);
         let descriptor = ring.as_raw_fd();
         let inner = Inner {
             most_in_kernel: ring.params().cq_entries() as usize,
@@ -108,7 +107,8 @@ impl UringEngine {
             let registered = inner.ring.submitter().register_files_update(place, &[file.descriptor()]);
             registered.is_ok_and(|count| count == 1)
         });
-        let file = Rc::new(RegisteredFile { file, place, engine: Rc::downgrade(self) });
+        let file =
+            Rc::new(RegisteredFile { file, place, engine: Rc::downgrade(self), share: RefCell::default() });
         Box::new(UringChannel { engine: self.clone(), file })
     }
 
@@ -171,6 +171,35 @@ struct RegisteredFile {
     /// Its place in the table; none when the table is full or missing.
     place: Option<u32>,
     engine: Weak<UringEngine>,
+    share: RefCell<Share>,
+}
+
+/// A disk's part of the ring. It is limited, so that a disk that hangs leaves entries and kernel workers to the others.
+#[derive(Default)]
+struct Share {
+    running: u32,
+    /// Slots that wait for one of the running operations to end.
+    waiting: VecDeque<usize>,
+}
+
+impl Share {
+    /// Whether the operation in slot `number` may start now. Otherwise it is queued.
+    fn admit(&mut self, number: usize) -> bool {
+        let has_room = self.running < MAX_RUNNING_PER_DISK;
+        if has_room {
+            self.running += 1;
+        } else {
+            self.waiting.push_back(number);
+        }
+        has_room
+    }
+
+    /// An operation has ended. Gives the slot that starts in its place.
+    fn release(&mut self) -> Option<usize> {
+        let next = self.waiting.pop_front();
+        self.running -= u32::from(next.is_none());
+        next
+    }
 }
 
 impl Drop for RegisteredFile {
@@ -276,7 +305,9 @@ impl Inner {
             self.start_on_helper(number);
             return;
         }
-        self.backlog.push_back(number);
+        if self.slots[number].file.share.borrow_mut().admit(number) {
+            self.backlog.push_back(number);
+        }
         if self.backlog.len() >= SUBMISSION_ENTRIES as usize {
             self.submit();
         }
@@ -388,6 +419,7 @@ impl Inner {
             Progress::Done(outcome) => {
                 let slot = self.slots.remove(number);
                 self.blocking -= usize::from(slot.blocks());
+                self.backlog.extend(slot.file.share.borrow_mut().release());
                 Some((slot, outcome))
             }
         }
@@ -434,8 +466,24 @@ const COMPLETION_ENTRIES: u32 = 4096;
 /// Disks whose descriptors the ring keeps.
 const FILE_PLACES: u32 = 64;
 
-/// Threads that the kernel may start for what blocks: more than a node has disks.
-const FLUSH_WORKERS: u32 = 32;
+/// Operations of one disk in the kernel at a time. Each may block a kernel worker.
+const MAX_RUNNING_PER_DISK: u32 = 256;
+
+/// Threads that the kernel may start, on demand, for what blocks: some are left when three disks hang.
+const WORKERS: u32 = 4 * MAX_RUNNING_PER_DISK;
 
 /// The entry that watches the helper's event, among the numbers of slots.
 const HELPER: usize = usize::MAX;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_takes_no_more_than_its_share_and_the_rest_follows_in_order() {
+        let (mut share, limit) = (Share::default(), MAX_RUNNING_PER_DISK as usize);
+        assert_eq!((0..limit + 2).filter(|number| share.admit(*number)).count(), limit);
+        assert_eq!([share.release(), share.release(), share.release()], [Some(limit), Some(limit + 1), None]);
+        assert_eq!([share.admit(0), share.admit(1)], [true, false]);
+    }
+}

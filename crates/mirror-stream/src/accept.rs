@@ -1,12 +1,14 @@
 //! Takes the peer's calls, and hands on what they carry.
 
 use std::cell::RefCell;
-use std::net::TcpListener;
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use futures::Stream;
+use futures::{Stream, TryStreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -15,20 +17,35 @@ use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::frame::{Outbox, queue};
+use super::liveness::until_silent;
 use super::{
     CONNECTION_WINDOW_BYTES, Carried, CarryHandler, Greeting, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
-    MOST_FRAME_BYTES, MirrorSetupError, MirrorStatus, STREAM_WINDOW_BYTES, Sender, Service,
-    TRANSPORT_FRAME_BYTES, Users, unreadable,
+    MAX_TIMEOUT_DOUBLINGS, MOST_FRAME_BYTES, MirrorSetupError, MirrorStatus, STREAM_WINDOW_BYTES, Sender,
+    Service, TRANSPORT_FRAME_BYTES, Users, unreadable,
 };
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, root_cause};
 use gemel_peer::messages::MirrorFrame;
 use gemel_peer::messages::mirror_server::{Mirror, MirrorServer};
+use gemel_peer::metered::Meter;
 
 /// The service. It greets the caller and hands the streams to the thread that owns the data, once a call.
 struct MirrorService {
     greeting: Arc<Greeting>,
     mirrors: mpsc::Sender<Accepted>,
     forwards: Option<mpsc::Sender<Accepted>>,
+    meters: Meters,
+}
+
+/// The meter of each connection of a listener, by the caller's address. A lock because the transport's types have to be `Send`.
+#[derive(Clone, Default)]
+struct Meters(Arc<Mutex<BTreeMap<Option<SocketAddr>, Meter>>>);
+
+impl Meters {
+    fn of(&self, caller: Option<SocketAddr>) -> Meter {
+        let mut meters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        meters.retain(|_, meter| !meter.is_detached());
+        meters.entry(caller).or_default().clone()
+    }
 }
 
 /// A call of the peer, with both hellos said.
@@ -38,6 +55,9 @@ struct Accepted {
     outbox: Outbox,
     /// Of the protocol, that both ends speak.
     version: u32,
+    meter: Meter,
+    /// Silence after which it is dead.
+    silence: Duration,
 }
 
 /// Begins to listen.
@@ -66,7 +86,9 @@ pub(super) fn start(
             .max_frame_size(TRANSPORT_FRAME_BYTES)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT));
+        let meters = Meters::default();
         let service = MirrorService {
+            meters: meters.clone(),
             greeting: greeting.clone(),
             mirrors: mirrors.clone(),
             forwards: forwards.clone(),
@@ -74,6 +96,7 @@ pub(super) fn start(
         let service = MirrorServer::new(service).max_decoding_message_size(MOST_FRAME_BYTES);
         // Else answers wait for the acknowledgement of those before them; the server's own setting is for its own listeners.
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+        let incoming = incoming.map_ok(move |stream| meters.of(stream.peer_addr().ok()).attach(stream));
         let serving = server.add_service(service).serve_with_incoming(incoming);
         let task = tokio::spawn(async move {
             if let Err(error) = serving.await {
@@ -116,9 +139,10 @@ impl MirrorService {
         service: Service,
         taken: &mpsc::Sender<Accepted>,
     ) -> Result<Response<Answers>, Status> {
-        let Greeting { introduction, keys, peer } = &*self.greeting;
+        let Greeting { introduction, keys, peer, .. } = &*self.greeting;
         let certificates = request.peer_certs();
         let address = request.remote_addr().map(|address| address.to_string()).unwrap_or_default();
+        let meter = self.meters.of(request.remote_addr());
         let mut incoming = request.into_inner();
         let first = timeout(HANDSHAKE_TIMEOUT, incoming.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no hello"))??;
@@ -129,7 +153,12 @@ impl MirrorService {
         keys.check_caller(certificates, &greeted.name, greeted.kind)
             .map_err(|error| Status::permission_denied(format!("{error}: {}", greeted.name)))?;
         let (outbox, frames) = queue(introduction.hello(service.protocol()));
-        let accepted = Accepted { address, incoming, outbox, version: greeted.version };
+        let silence = match service {
+            // The caller decides: nobody here waits for this connection.
+            Service::Mirrors => self.greeting.timeout * (1 << MAX_TIMEOUT_DOUBLINGS),
+            Service::Forwards => self.greeting.timeout,
+        };
+        let accepted = Accepted { address, incoming, outbox, version: greeted.version, meter, silence };
         let handed = taken.send(accepted).await;
         handed.map_err(|_| Status::unavailable("this node is stopping"))?;
         Ok(Response::new(Box::pin(frames)))
@@ -163,10 +192,20 @@ async fn take_calls(
 impl Accepted {
     /// Reads the call to its end; the reason.
     async fn read(self, handler: &dyn CarryHandler, over: oneshot::Receiver<()>) -> String {
-        let Self { mut incoming, outbox, version, .. } = self;
+        let Self { mut incoming, outbox, version, meter, silence, .. } = self;
         let outbox = Rc::new(outbox);
         let receiver = handler.accept(Sender { outbox: outbox.clone(), version });
-        let status = read(&mut incoming, &*receiver, &outbox, over).await;
+        let (is_dead, dead) = oneshot::channel();
+        let watching = async {
+            until_silent(&meter, &outbox, silence).await;
+            drop(is_dead);
+            std::future::pending().await
+        };
+        // A message that is being taken is never cut short.
+        let status = tokio::select! {
+            status = read(&mut incoming, &*receiver, &outbox, over, dead) => status,
+            never = watching => never,
+        };
         let reason = status.message().to_owned();
         outbox.end(Some(status));
         reason
@@ -178,11 +217,13 @@ async fn read(
     receiver: &dyn Carried,
     outbox: &Outbox,
     mut over: oneshot::Receiver<()>,
+    mut dead: oneshot::Receiver<()>,
 ) -> Status {
     loop {
         let frame = tokio::select! {
             biased;
             _ = &mut over => return Status::aborted(REPLACED),
+            _ = &mut dead => return Status::unavailable("nothing arrives any more"),
             frame = incoming.message() => frame,
         };
         let frame = match frame {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -14,15 +14,18 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Streaming};
 
 use super::frame::{Outbox, queue};
+use super::liveness::until_silent;
 use super::unreadable;
 use super::{
-    CONNECTION_WINDOW_BYTES, CarryHandler, Greeting, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, MOST_FRAME_BYTES,
-    MirrorStatus, STREAM_WINDOW_BYTES, Sender, Service, TRANSPORT_FRAME_BYTES, TellRefused,
+    CONNECTION_WINDOW_BYTES, CarryHandler, Greeting, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
+    MAX_TIMEOUT_DOUBLINGS, MOST_FRAME_BYTES, MirrorStatus, STREAM_WINDOW_BYTES, Sender, Service,
+    TRANSPORT_FRAME_BYTES, TellRefused,
 };
-use gemel_peer::dial::dial;
+use gemel_peer::dial::dial_metered;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY, Trouble};
 use gemel_peer::messages::MirrorFrame;
 use gemel_peer::messages::mirror_client::MirrorClient;
+use gemel_peer::metered::Meter;
 
 /// Calls the peer again and again.
 pub(super) struct Caller {
@@ -45,9 +48,19 @@ impl Caller {
         let mut wait = MIN_REDIAL_DELAY;
         // What is wrong is said once, until there has been a connection.
         let mut said = BTreeSet::new();
+        // Connections in a row that timed out soon. When that happens at every address, the peer is slow rather than a link dead.
+        let mut timeouts = 0;
         for address in addresses.iter().cycle() {
             let began = Instant::now();
-            let Err(trouble) = self.call(address).await;
+            let doublings = (timeouts / addresses.len() as u32).min(MAX_TIMEOUT_DOUBLINGS);
+            let silence = self.greeting.timeout * (1 << doublings);
+            let trouble = self.call(address, silence).await.err().unwrap_or_else(|| {
+                timeouts += 1;
+                Trouble::unreachable(format!("nothing arrived for {:.1} s", silence.as_secs_f64()))
+            });
+            if began.elapsed() >= STABLE {
+                timeouts = 0;
+            }
             let Trouble { reason, is_refusal } = trouble.at(address);
             let was_connected = {
                 let to_peer = &mut self.status.borrow_mut().to_peer;
@@ -74,10 +87,11 @@ impl Caller {
         }
     }
 
-    /// One call, to its end; the reason.
-    async fn call(&self, address: &str) -> Result<Infallible, Trouble> {
+    /// One call, until nothing has arrived for `silence`, or to another end.
+    async fn call(&self, address: &str, silence: Duration) -> Result<(), Trouble> {
         let Greeting { introduction, peer, .. } = &*self.greeting;
-        let channel = self.connect(address).await.map_err(Trouble::unreachable)?;
+        let meter = Meter::default();
+        let channel = self.connect(address, meter.clone()).await.map_err(Trouble::unreachable)?;
         let mut client = MirrorClient::new(channel).max_decoding_message_size(MOST_FRAME_BYTES);
         let (outbox, frames) = queue(introduction.hello(self.service.protocol()));
         // A refusal comes as an error of the call; an error of our own never goes into the stream.
@@ -99,10 +113,13 @@ impl Caller {
             (to_peer.address, to_peer.is_refused) = (Some(address.to_owned()), false);
         }
         let connected = Connected::begin(self, outbox, greeted.version);
-        connected.read(incoming).await
+        tokio::select! {
+            Err(trouble) = connected.read(incoming) => Err(trouble),
+            () = until_silent(&meter, &connected.outbox, silence) => Ok(()),
+        }
     }
 
-    async fn connect(&self, address: &str) -> Result<Channel, String> {
+    async fn connect(&self, address: &str, meter: Meter) -> Result<Channel, String> {
         let Greeting { keys, peer, .. } = &*self.greeting;
         let set = |endpoint: Endpoint| {
             endpoint
@@ -113,7 +130,7 @@ impl Caller {
                 .keep_alive_timeout(KEEPALIVE_TIMEOUT)
                 .keep_alive_while_idle(true)
         };
-        dial(keys, (&peer.name, peer.kind()), address, set).await
+        dial_metered(keys, (&peer.name, peer.kind()), address, meter, set).await
     }
 }
 
@@ -131,6 +148,9 @@ impl<'a> Connected<'a> {
             if frame.hello.is_some() {
                 return Err(Trouble::refused("a second hello"));
             }
+            if frame.messages.is_empty() {
+                self.caller.handler.heartbeat();
+            }
             for message in frame.messages {
                 let answer: Bytes = message.into_bytes();
                 let received = self.caller.handler.received(answer);
@@ -147,3 +167,6 @@ impl Drop for Connected<'_> {
         self.caller.handler.disconnected();
     }
 }
+
+/// A connection that lasted so long did not end because the timeout is too short.
+const STABLE: Duration = Duration::from_secs(30);

@@ -31,6 +31,7 @@ pub(super) struct Frames {
 
 enum Queued {
     Message(MirrorMessage),
+    Heartbeat,
     End(Status),
 }
 
@@ -56,6 +57,15 @@ impl Outbox {
         if let Some(queue) = &*self.queue.borrow() {
             self.backlog.bytes.fetch_add(message.byte_count(), Ordering::Relaxed);
             let _ = queue.send(Queued::Message(message));
+        }
+    }
+
+    /// Queues a frame without messages ([`super::liveness`]).
+    pub(super) fn heartbeat(&self) {
+        // What waits to be sent says as much.
+        let is_idle = self.backlog.bytes.load(Ordering::Relaxed) == 0;
+        if let Some(queue) = self.queue.borrow().as_ref().filter(|_| is_idle) {
+            let _ = queue.send(Queued::Heartbeat);
         }
     }
 
@@ -113,10 +123,11 @@ impl Stream for Frames {
                         next = frames.queue.try_recv().ok();
                     }
                 }
+                Queued::Heartbeat => {}
                 Queued::End(status) => frames.end = Some(status),
             }
         }
-        if messages.is_empty() {
+        if messages.is_empty() && frames.end.is_some() {
             return Poll::Ready(frames.end.take().map(Err));
         }
         frames.taken(bytes);

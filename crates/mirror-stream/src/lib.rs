@@ -6,8 +6,8 @@
 //! in: between the transport and whoever sends or receives there is no other thread and, for what arrives, no queue.
 //!
 //! Guarantees: nothing enters or leaves before both hellos have been checked; messages come in order, the next one of
-//! a connection only when [`Incoming::receive`] has completed; a link that is dead is noticed within about a second,
-//! and the other address is called. Of two calls of the peer only the newer one is listened to.
+//! a connection only when [`Incoming::receive`] has completed; a link on which nothing arrives is given up
+//! (`liveness`), and the other address is called. Of two calls of the peer only the newer one is listened to.
 //!
 //! Memory: what waits to be sent to the replica shares its data with the mirror's chain, and is bounded by its
 //! windows. What arrives is not read before the last message has been taken, so it is bounded by the windows of
@@ -23,6 +23,7 @@ mod accept;
 mod call;
 mod forwards;
 mod frame;
+mod liveness;
 #[cfg(test)]
 mod tests;
 
@@ -56,6 +57,8 @@ pub trait MirrorHandler {
     fn disconnected(&self);
     /// Takes an answer that came over it.
     fn received(&self, answer: FromReplica);
+    /// The peer says that data keeps arriving over it.
+    fn heartbeat(&self) {}
     /// A connection that carries the peer's mirrors to this node; `answer` queues what is sent back, and says whether the peer's
     /// release knows that.
     fn accept(&self, answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming>;
@@ -80,6 +83,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> MirrorHandler for Node<S> {
         Node::received(self, answer);
     }
 
+    fn heartbeat(&self) {
+        Node::heartbeat(self);
+    }
+
     fn accept(&self, answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming> {
         Rc::new(Node::accept(self, answer))
     }
@@ -99,6 +106,8 @@ trait CarryHandler {
     fn disconnected(&self);
     /// Takes an answer that came over it, or says why it can't be read.
     fn received(&self, answer: Bytes) -> Result<(), String>;
+    /// The peer says that data keeps arriving over it.
+    fn heartbeat(&self) {}
     /// A connection of the peer, with the way back.
     fn accept(&self, sender: Sender) -> Rc<dyn Carried>;
 }
@@ -157,6 +166,10 @@ impl CarryHandler for Mirrors {
     fn received(&self, answer: Bytes) -> Result<(), String> {
         self.0.received(FromReplica::decode(&answer).map_err(|error| error.to_string())?);
         Ok(())
+    }
+
+    fn heartbeat(&self) {
+        self.0.heartbeat();
     }
 
     fn accept(&self, sender: Sender) -> Rc<dyn Carried> {
@@ -286,8 +299,21 @@ impl MirrorConnections {
         mirrors: Rc<dyn MirrorHandler>,
         forwards: Option<Rc<dyn ForwardHandler>>,
     ) -> Result<Self, MirrorSetupError> {
+        Self::with_timeout(setup, mirrors, forwards, gemel_pair::Patience::LAN.replica)
+    }
+
+    /// [`Self::start`], where a connection is dead after `timeout` of silence.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn with_timeout(
+        setup: MirrorSetup,
+        mirrors: Rc<dyn MirrorHandler>,
+        forwards: Option<Rc<dyn ForwardHandler>>,
+        timeout: Duration,
+    ) -> Result<Self, MirrorSetupError> {
         let MirrorSetup { introduction, keys, peer, listeners, tell_refused } = setup;
-        let greeting = Arc::new(Greeting { introduction, keys, peer });
+        let greeting = Arc::new(Greeting { introduction, keys, peer, timeout });
         let user = |handler| User { handler, status: Rc::default() };
         let users = Users {
             mirrors: user(Rc::new(Mirrors(mirrors))),
@@ -331,12 +357,16 @@ struct Greeting {
     introduction: Introduction,
     keys: Keys,
     peer: PeerAddress,
+    /// Silence after which a connection is dead.
+    timeout: Duration,
 }
 
 /// A peer that says nothing is asked after this time whether it is there.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(400);
-/// How long it has to answer.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(600);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
+/// A ping may wait behind a whole window of data, so its answer is not what decides (`liveness`).
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The timeout of mirror connections doubles so often at most while they keep timing out.
+const MAX_TIMEOUT_DOUBLINGS: u32 = 4;
 /// Bytes that may be on their way, or wait to be taken, in each direction.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;

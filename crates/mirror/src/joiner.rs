@@ -213,7 +213,7 @@ pub(super) struct Joining {
 struct Copying {
     bytes: u64,
     /// Given back with the answer.
-    _place: Place,
+    place: Place,
     since: Instant,
     done: oneshot::Sender<()>,
 }
@@ -244,14 +244,15 @@ impl Joining {
         place.shrink_to(bytes);
         self.last_number += 1;
         self.bytes += bytes;
-        self.copies.insert(self.last_number, Copying { bytes, _place: place, since, done });
+        self.copies.insert(self.last_number, Copying { bytes, place, since, done });
         (self.last_number, receiver)
     }
 
     /// Whether there was such a copy.
-    pub(super) fn copied(&mut self, number: u64) -> bool {
+    pub(super) fn copied(&mut self, number: u64, now: Instant) -> bool {
         let Some(copy) = self.copies.remove(&number) else { return false };
         self.bytes -= copy.bytes;
+        copy.place.answered(now.since(copy.since));
         // Nobody may be waiting any more.
         let _ = copy.done.send(());
         true

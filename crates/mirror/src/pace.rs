@@ -2,15 +2,18 @@
 //! together keep to it as well as one.
 //!
 //! All copies of a node go through one queue, and so do the answers that other volumes wait for. With a window for each
-//! volume alone that queue would grow with their number, until over a slow link every replica counts as silent.
+//! volume alone that queue would grow with their number. The window follows the link: it grows while copies are answered
+//! within [`TARGET_DELAY`], and shrinks when they take longer.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::resync::CHUNK_BLOCKS;
 use super::window::COPY_BYTES;
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
+use gemel_base::units::BLOCK_SIZE;
 
 /// A limit, and what has been let out under it. Without one at first: redundancy comes before speed.
 #[derive(Default)]
@@ -20,6 +23,8 @@ pub struct Pace {
     next_copy: Cell<Instant>,
     /// Bytes of copies that are on their way, or about to be.
     taken_bytes: Cell<u64>,
+    /// What the window has beyond [`MIN_WINDOW_BYTES`].
+    grown_bytes: Cell<u64>,
     given_back: Signal,
 }
 
@@ -36,9 +41,15 @@ impl Pace {
         self.limit_bytes_per_second.set(bytes_per_second.map(|limit| limit.max(1)));
     }
 
+    /// One whose window has grown to its largest.
+    #[cfg(test)]
+    pub(crate) fn wide_open() -> Self {
+        Self { grown_bytes: Cell::new(COPY_BYTES - MIN_WINDOW_BYTES), ..Self::default() }
+    }
+
     /// Waits until a copy of up to so many bytes has a place in the window; one always fits an empty window.
     pub async fn place(self: &Rc<Self>, bytes: u64) -> Place {
-        let has_room = |taken: u64| taken == 0 || taken + bytes <= COPY_BYTES;
+        let has_room = |taken: u64| taken == 0 || taken + bytes <= MIN_WINDOW_BYTES + self.grown_bytes.get();
         self.given_back.until(|| has_room(self.taken_bytes.get())).await;
         self.taken_bytes.set(self.taken_bytes.get() + bytes);
         Place { pace: self.clone(), bytes }
@@ -59,6 +70,15 @@ impl Pace {
 }
 
 impl Place {
+    /// The copy was answered `delay` after it was sent.
+    pub(super) fn answered(self, delay: Duration) {
+        let grown = self.pace.grown_bytes.get();
+        self.pace.grown_bytes.set(match delay <= TARGET_DELAY {
+            true => (grown + self.bytes).min(COPY_BYTES - MIN_WINDOW_BYTES),
+            false => grown.saturating_sub(self.bytes / 2),
+        });
+    }
+
     /// Gives back what the copy does not need.
     pub(super) fn shrink_to(&mut self, bytes: u64) {
         let surplus = self.bytes.saturating_sub(bytes);
@@ -75,6 +95,10 @@ impl Drop for Place {
         self.shrink_to(0);
     }
 }
+
+/// How long copies may hold up what is queued behind them.
+const TARGET_DELAY: Duration = Duration::from_millis(500);
+const MIN_WINDOW_BYTES: u64 = CHUNK_BLOCKS * BLOCK_SIZE as u64;
 
 #[cfg(test)]
 mod tests {
@@ -110,8 +134,19 @@ mod tests {
     }
 
     #[test]
-    fn all_who_share_a_window_have_no_more_on_its_way_than_one() {
+    fn the_window_follows_the_delay_of_answers() {
         let pace = Rc::new(Pace::default());
+        let round = |delay: Duration| {
+            let places: Vec<_> = std::iter::from_fn(|| pace.place(MIN_WINDOW_BYTES).now_or_never()).collect();
+            places.into_iter().map(|place| place.answered(delay)).count()
+        };
+        assert_eq!([(); 6].map(|()| round(TARGET_DELAY)), [1, 2, 4, 8, 16, 16]);
+        assert_eq!([(); 6].map(|()| round(TARGET_DELAY * 2)), [16, 8, 4, 2, 1, 1]);
+    }
+
+    #[test]
+    fn all_who_share_a_window_have_no_more_on_its_way_than_one() {
+        let pace = Rc::new(Pace::wide_open());
         let place = |bytes| pace.place(bytes).now_or_never();
         let mut first = place(COPY_BYTES / 2).unwrap();
         let second = place(COPY_BYTES / 2).unwrap();

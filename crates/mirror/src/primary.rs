@@ -165,6 +165,16 @@ impl<S: BlockStore + 'static> Mirror<S> {
         [begun, sent, waiting, copying, healing].into_iter().flatten().min()
     }
 
+    /// Whether an append waits for the replica: for its answer, or for room in the window.
+    #[must_use]
+    pub fn holds_up_appends(&self) -> bool {
+        let chain = self.shared.chain.borrow();
+        match self.shared.requirement() {
+            Requirement::Both => chain.unconfirmed_since().is_some(),
+            Requirement::Local => chain.sent().is_some_and(|sent| sent < chain.last()),
+        }
+    }
+
     /// Whether the replica has everything but what is in flight, over the stream that there is now. If so,
     /// the in-sync set may be enlarged, with [`Requirement::Both`] set in the same turn.
     #[must_use]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::healing::damaged;
 use super::message::{StreamId, ToReplica};
 use super::primary::{Mirror, ReplicaLink, Shared};
+use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockRun, BlockWrite, Changes, SnapshotEntry, SnapshotStore, StoreError};
 
@@ -44,6 +45,17 @@ impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
         let data = read?;
         self.shared.until_settled_through(at).await?;
         Ok(data)
+    }
+
+    async fn checksums(
+        &self,
+        volume: VolumeId,
+        at: Option<Version>,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
+        self.shared.check_open()?;
+        self.shared.local.checksums(volume, at, address, count).await
     }
 
     async fn allocation_at(

@@ -181,7 +181,9 @@ impl<S> Shared<S> {
             FromReplica::Reconciled { coverage, .. } => {
                 self.to_joining(|joining| joining.reconciled(coverage))
             }
-            FromReplica::Copied { number, .. } => self.to_joining(|joining| joining.copied(number)),
+            FromReplica::Copied { number, .. } => {
+                self.to_joining(|joining| joining.copied(number, self.runtime.now()))
+            }
             FromReplica::Reported { from, changes, .. } => {
                 self.to_joining(|joining| joining.reported(from, changes))
             }

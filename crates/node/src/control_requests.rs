@@ -2,7 +2,9 @@
 
 use tokio::sync::{mpsc, oneshot};
 
+use crate::engine::VolumeSpec;
 use gemel_base::units::VolumeId;
+use gemel_cluster::state::recovery::Inventory;
 
 /// Requests that may wait for the control thread; as many volumes may change reservations at once.
 const QUEUE: usize = 256;
@@ -12,6 +14,8 @@ pub type Decision<T> = oneshot::Sender<Result<T, String>>;
 
 /// What can be asked.
 pub enum ControlRequest {
+    /// A single node has opened its pool, which holds this. Gives the volumes to serve.
+    PoolOpened(Inventory, Decision<Vec<VolumeSpec>>),
     /// Begins a new epoch of each volume: number and first sequence number of its writes. Gives the
     /// epochs in the same order.
     BeginEpochs(Vec<(VolumeId, u64)>, Decision<Vec<u32>>),

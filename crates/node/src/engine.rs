@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 pub use crate::disks::DiskChange;
 use crate::disks::{Priority, ScrubPages};
 use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_mirror_stream::DirectionStatus;
 use gemel_pair::PartReport;
 use gemel_scsi::rate_limit::RateLimits;
@@ -57,6 +58,8 @@ pub struct VolumeSpec {
     pub space: SpaceRule,
     /// Persistent reservations, as they were last saved.
     pub reservations: Option<Vec<u8>>,
+    /// What the pool is to store about it. None while a member runs a release that could not read that.
+    pub label: Option<VolumeLabel>,
 }
 
 /// Who may log in to what. The data thread gets it whole after each change.
@@ -150,11 +153,17 @@ pub enum Request {
     IsCutOff(VolumeId, Version, u64, Reply<bool>),
     /// Read so many blocks from one on, of a volume that this node serves, as they are at a snapshot.
     ReadSnapshot(VolumeId, Version, Range<u64>, Reply<Vec<Bytes>>),
+    /// The digest of blocks of a volume that this node serves, at a snapshot or now.
+    Digest(VolumeId, Option<Version>, Range<u64>, Reply<u64>),
     /// Write whole blocks to a volume that this node serves, from this one on.
     Fill(VolumeId, u64, Filling, Reply<()>),
     /// Stop the mirrored volumes that this node serves on purpose, and begin none for so long; the control state shows how
     /// far that is. Zero ends it.
     StopVolumes(Duration, Reply<()>),
+    /// Store these labels, each with its volume if the pool has that.
+    SetLabels(Vec<(VolumeId, VolumeLabel)>, Reply<()>),
+    /// Say what the pool holds; nothing for a pool that does not outlast the process.
+    Inventory(Reply<Option<Inventory>>),
     /// Say how things are.
     Report(Reply<Box<EngineReport>>),
     /// Stop: log initiators out, drain, leave the pool cleanly closed.
@@ -385,6 +394,8 @@ pub struct DiskReport {
     pub slot: Option<u8>,
     /// How far it is rebuilt, while it is.
     pub rebuild: Option<RebuildReport>,
+    /// For how long it has not answered, from some seconds on.
+    pub silence: Option<Duration>,
 }
 
 /// How far a disk is rebuilt.

@@ -2,11 +2,13 @@
 //! event log, in an embedded database.
 //!
 //! Guarantees: what was saved is on stable media when the call returns; a crash leaves the old record
-//! or the new one. Left to others: what the records mean.
+//! or the new one; after a failure, as on a full disk, the next call opens the database again. Left to others: what the records mean.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Seek, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
@@ -22,6 +24,11 @@ const NUMBERS: TableDefinition<'_, &str, u64> = TableDefinition::new("numbers");
 /// The greatest number of a volume that there was before this directory.
 const OLDER_VOLUMES: &str = "older-volumes";
 const CONTROL_KEY: &str = "state";
+/// A number that is saved only to see whether that works.
+const WRITE_TEST: &str = "write-test";
+const FULL: &str = "its file system is full";
+/// With less free space than this the next write may fail.
+const MIN_FREE_BYTES: u64 = 1 << 20;
 /// How long a killed predecessor may take to let go of the directory.
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
@@ -29,7 +36,13 @@ const LOCK_RETRY: Duration = Duration::from_millis(20);
 /// The open, locked state directory.
 pub struct StateDirectory {
     path: PathBuf,
-    database: Database,
+    // Locks because calls come from several threads; each is held for a copy, or for opening the database.
+    /// None after a failure: the database refuses everything until it is opened again.
+    database: Mutex<Option<Arc<Database>>>,
+    /// The saved promises, which have to be known while the database fails.
+    promises: Mutex<BTreeMap<u32, u32>>,
+    /// Why the last access failed, if it did.
+    failure: Mutex<Option<String>>,
     /// Holds the lock for as long as it is open.
     _lock: File,
 }
@@ -54,7 +67,7 @@ pub enum StateError {
         pid: Option<u32>,
     },
     /// The database in it fails.
-    #[error("the records in {path} fail: {source}")]
+    #[error("the state directory {path} cannot be used: {}", cause(.path, .source))]
     Records {
         /// The directory.
         path: PathBuf,
@@ -78,45 +91,68 @@ impl StateDirectory {
             return Err(StateError::Locked { path: path.to_owned(), pid: read_pid(&mut lock) });
         }
         write_pid(&mut lock).map_err(directory_error(&lock_path))?;
-        let records =
-            |source: redb::Error| StateError::Records { path: path.to_owned(), source: Box::new(source) };
-        let database = Database::create(path.join("gemel.redb")).map_err(|error| records(error.into()))?;
-        let created = || -> Result<(), redb::Error> {
+        let (database, promises, failure) = Default::default();
+        let directory = Self { path: path.to_owned(), database, promises, failure, _lock: lock };
+        let saved = directory.access(|database| {
             let transaction = database.begin_write()?;
             transaction.open_table(CONTROL)?;
             transaction.open_table(EVENTS)?;
+            let mut saved = BTreeMap::new();
+            for entry in transaction.open_table(PROMISES)?.iter()? {
+                let (volume, epoch) = entry?;
+                saved.insert(volume.value(), epoch.value());
+            }
             transaction.commit()?;
-            Ok(())
-        };
-        created().map_err(records)?;
-        Ok(Self { path: path.to_owned(), database, _lock: lock })
+            Ok(saved)
+        })?;
+        *locked(&directory.promises) = saved;
+        Ok(directory)
+    }
+
+    /// Why the directory can't be written, if that is so. After a failure it tries a write, so the answer follows the disk.
+    #[must_use]
+    pub fn trouble(&self) -> Option<String> {
+        if let Some(trouble) = file_system_trouble(&self.path) {
+            return Some(trouble.to_owned());
+        }
+        if locked(&self.failure).is_some() {
+            // The outcome is kept in `failure`.
+            let _ = self.save_numbers(&[(WRITE_TEST, 0)]);
+        }
+        locked(&self.failure).clone()
+    }
+
+    /// Where it is.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.path
     }
 
     /// The saved control state; none in a new directory.
     pub fn control(&self) -> Result<Option<Vec<u8>>, StateError> {
-        let read = || -> Result<Option<Vec<u8>>, redb::Error> {
-            let table = self.database.begin_read()?.open_table(CONTROL)?;
+        let read = |database: &Database| -> Result<Option<Vec<u8>>, redb::Error> {
+            let table = database.begin_read()?.open_table(CONTROL)?;
             Ok(table.get(CONTROL_KEY)?.map(|value| value.value().to_vec()))
         };
-        read().map_err(|error| self.records_error(error))
+        self.access(read)
     }
 
     /// Replaces the saved control state.
     pub fn save_control(&self, state: &[u8]) -> Result<(), StateError> {
-        let write = || -> Result<(), redb::Error> {
-            let transaction = self.database.begin_write()?;
+        let write = |database: &Database| -> Result<(), redb::Error> {
+            let transaction = database.begin_write()?;
             transaction.open_table(CONTROL)?.insert(CONTROL_KEY, state)?;
             transaction.commit()?;
             Ok(())
         };
-        write().map_err(|error| self.records_error(error))
+        self.access(write)
     }
 
     /// The greatest number of the volumes that there were before this directory was: `present` the first time, and the
     /// same ever since.
     pub fn older_volumes(&self, present: u32) -> Result<u32, StateError> {
-        let write = || -> Result<u64, redb::Error> {
-            let transaction = self.database.begin_write()?;
+        let write = |database: &Database| -> Result<u64, redb::Error> {
+            let transaction = database.begin_write()?;
             let saved = {
                 let mut table = transaction.open_table(NUMBERS)?;
                 let known = table.get(OLDER_VOLUMES)?.map(|known| known.value());
@@ -131,26 +167,26 @@ impl StateDirectory {
             transaction.commit()?;
             Ok(saved)
         };
-        let saved = write().map_err(|error| self.records_error(error))?;
+        let saved = self.access(write)?;
         Ok(u32::try_from(saved).unwrap_or(u32::MAX))
     }
 
     /// A number that was saved.
     pub fn number(&self, name: &str) -> Result<Option<u64>, StateError> {
-        let read = || -> Result<Option<u64>, redb::Error> {
-            let table = match self.database.begin_read()?.open_table(NUMBERS) {
+        let read = |database: &Database| -> Result<Option<u64>, redb::Error> {
+            let table = match database.begin_read()?.open_table(NUMBERS) {
                 Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
                 table => table?,
             };
             Ok(table.get(name)?.map(|number| number.value()))
         };
-        read().map_err(|error| self.records_error(error))
+        self.access(read)
     }
 
     /// Saves numbers by name, all of them or none.
     pub fn save_numbers(&self, numbers: &[(&str, u64)]) -> Result<(), StateError> {
-        let write = || -> Result<(), redb::Error> {
-            let transaction = self.database.begin_write()?;
+        let write = |database: &Database| -> Result<(), redb::Error> {
+            let transaction = database.begin_write()?;
             {
                 let mut table = transaction.open_table(NUMBERS)?;
                 for (name, number) in numbers {
@@ -160,25 +196,18 @@ impl StateDirectory {
             transaction.commit()?;
             Ok(())
         };
-        write().map_err(|error| self.records_error(error))
+        self.access(write)
     }
 
     /// The newest epoch promised for a volume; zero when there was none.
     pub fn promise(&self, volume: u32) -> Result<u32, StateError> {
-        let read = || -> Result<u32, redb::Error> {
-            let table = match self.database.begin_read()?.open_table(PROMISES) {
-                Err(redb::TableError::TableDoesNotExist(_)) => return Ok(0),
-                table => table?,
-            };
-            Ok(table.get(volume)?.map_or(0, |epoch| epoch.value()))
-        };
-        read().map_err(|error| self.records_error(error))
+        Ok(locked(&self.promises).get(&volume).copied().unwrap_or(0))
     }
 
     /// Saves promises, each a volume and an epoch, unless a newer one was saved.
     pub fn save_promises(&self, promises: &[(u32, u32)]) -> Result<(), StateError> {
-        let write = || -> Result<(), redb::Error> {
-            let transaction = self.database.begin_write()?;
+        let write = |database: &Database| -> Result<(), redb::Error> {
+            let transaction = database.begin_write()?;
             {
                 let mut table = transaction.open_table(PROMISES)?;
                 for (volume, epoch) in promises {
@@ -189,13 +218,19 @@ impl StateDirectory {
             transaction.commit()?;
             Ok(())
         };
-        write().map_err(|error| self.records_error(error))
+        self.access(write)?;
+        let mut saved = locked(&self.promises);
+        for (volume, epoch) in promises {
+            let known = saved.entry(*volume).or_default();
+            *known = (*known).max(*epoch);
+        }
+        Ok(())
     }
 
     /// All saved events, oldest first.
     pub fn events(&self) -> Result<Vec<(u64, Vec<u8>)>, StateError> {
-        let read = || -> Result<Vec<(u64, Vec<u8>)>, redb::Error> {
-            let table = self.database.begin_read()?.open_table(EVENTS)?;
+        let read = |database: &Database| -> Result<Vec<(u64, Vec<u8>)>, redb::Error> {
+            let table = database.begin_read()?.open_table(EVENTS)?;
             let mut events = Vec::new();
             for entry in table.iter()? {
                 let (sequence, event) = entry?;
@@ -203,13 +238,13 @@ impl StateDirectory {
             }
             Ok(events)
         };
-        read().map_err(|error| self.records_error(error))
+        self.access(read)
     }
 
     /// Adds events and removes those below the sequence number `oldest_kept`.
     pub fn append_events(&self, events: &[(u64, Vec<u8>)], oldest_kept: u64) -> Result<(), StateError> {
-        let write = || -> Result<(), redb::Error> {
-            let transaction = self.database.begin_write()?;
+        let write = |database: &Database| -> Result<(), redb::Error> {
+            let transaction = database.begin_write()?;
             {
                 let mut table = transaction.open_table(EVENTS)?;
                 for (sequence, event) in events {
@@ -220,11 +255,46 @@ impl StateDirectory {
             transaction.commit()?;
             Ok(())
         };
-        write().map_err(|error| self.records_error(error))
+        self.access(write)
     }
 
-    fn records_error(&self, source: redb::Error) -> StateError {
-        StateError::Records { path: self.path.clone(), source: Box::new(source) }
+    fn access<T>(&self, work: impl FnOnce(&Database) -> Result<T, redb::Error>) -> Result<T, StateError> {
+        let outcome = self.opened().and_then(|database| work(&database));
+        *locked(&self.failure) = outcome.as_ref().err().map(|error| cause(&self.path, error));
+        outcome.map_err(|source| {
+            locked(&self.database).take();
+            StateError::Records { path: self.path.clone(), source: Box::new(source) }
+        })
+    }
+
+    fn opened(&self) -> Result<Arc<Database>, redb::Error> {
+        let mut database = locked(&self.database);
+        if let Some(open) = &*database {
+            return Ok(open.clone());
+        }
+        Ok(database.insert(Arc::new(Database::create(self.path.join("gemel.redb"))?)).clone())
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The cause of a failure for people. The database's own error often names only an earlier failure.
+fn cause(path: &Path, error: &redb::Error) -> String {
+    match error {
+        redb::Error::Io(error) if error.kind() == std::io::ErrorKind::StorageFull => FULL.to_owned(),
+        _ => file_system_trouble(path).map_or_else(|| error.to_string(), str::to_owned),
+    }
+}
+
+fn file_system_trouble(path: &Path) -> Option<&'static str> {
+    let found = rustix::fs::statvfs(path).ok()?;
+    let lacks_space = found.f_blocks > 0 && found.f_bavail.saturating_mul(found.f_frsize) < MIN_FREE_BYTES;
+    let lacks_inodes = found.f_files > 0 && found.f_favail == 0;
+    match found.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY) {
+        true => Some("its file system is read-only"),
+        false => (lacks_space || lacks_inodes).then_some(FULL),
     }
 }
 

@@ -1,8 +1,11 @@
 //! A clock for promises that last until a date: it follows the machine's clock, but never goes faster than time passes.
 //!
-//! Guarantees: whoever sets the machine's clock forward, by hand or through a forged time server, brings no such date nearer. A
-//! clock that is put back is followed at once, so that a wrong one can be put right. Time in which the machine is off does
-//! not count, as nothing tells how long it was: a promise then lasts longer by that.
+//! Guarantees: whoever sets the machine's clock forward, by hand or through a forged time server, brings no such date nearer.
+//! Time in which the machine is off does not count, as nothing tells how long it was: a promise then lasts longer by that.
+//!
+//! When the machine's clock goes back, nothing tells whether it was wrong before or is now. So this clock runs on, and notes
+//! a [`Setback`]: only promises that are made during it are measured from the earlier time. No promise ends while the machine's
+//! clock is before its date.
 //!
 //! A new state directory has nothing to go on from but the machine's clock, which may be set to any time then. So a promise that
 //! is older than this clock begins anew with it: all of its time has to pass here.
@@ -18,8 +21,22 @@ use gemel_base::clocks::SteadyTime;
 pub struct SteadyClock {
     records: Arc<StateDirectory>,
     // A lock because calls may run on several threads; held for the reading only.
-    last: Mutex<SteadyTime>,
+    last: Mutex<Reading>,
     boot: u64,
+}
+
+#[derive(Clone)]
+struct Reading {
+    time: SteadyTime,
+    setbacks: Vec<Setback>,
+}
+
+/// A period in which the machine's clock was behind this one, by the machine's clock.
+#[derive(Clone, Copy)]
+struct Setback {
+    from_ms: u64,
+    until_ms: u64,
+    behind_ms: u64,
 }
 
 impl SteadyClock {
@@ -43,26 +60,49 @@ impl SteadyClock {
             (Some(unix_ms), ..) => SteadyTime { unix_ms, uptime_ms, began_ms },
             _ => SteadyTime { unix_ms: wall_ms, uptime_ms, began_ms: wall_ms },
         };
-        let clock = Self { records, last: Mutex::new(saved), boot };
+        let mut setbacks = Vec::new();
+        for index in 0..records.number(SETBACKS)?.unwrap_or(0) {
+            let [from, until, behind] =
+                setback_names(index).map(|name| records.number(&name).map(Option::unwrap_or_default));
+            setbacks.push(Setback { from_ms: from?, until_ms: until?, behind_ms: behind? });
+        }
+        let clock = Self { records, last: Mutex::new(Reading { time: saved, setbacks }), boot };
         clock.read(wall_ms, uptime_ms);
         clock.save()?;
         Ok(clock)
     }
 
-    /// The time in milliseconds since 1970, while the machine's clock says `wall_ms`, `uptime_ms` after its start.
+    /// A time in milliseconds since 1970 that has certainly come, whichever setting of the machine's clock was right. That says
+    /// `wall_ms` now, `uptime_ms` after the machine's start.
     pub fn read(&self, wall_ms: u64, uptime_ms: u64) -> u64 {
-        self.advance(wall_ms, uptime_ms).unix_ms
+        let Reading { time, setbacks } = self.advance(wall_ms, uptime_ms);
+        let behind_ms = setbacks.iter().map(|setback| setback.behind_ms).max().unwrap_or(0);
+        time.unix_ms.saturating_sub(behind_ms).min(wall_ms)
     }
 
-    /// The same for a promise that was made at `made_ms`: the time with which its end is compared.
+    /// The time with which the end of a promise is compared that was made at `made_ms`.
     pub fn read_for(&self, made_ms: u64, wall_ms: u64, uptime_ms: u64) -> u64 {
-        self.advance(wall_ms, uptime_ms).since(made_ms)
+        let Reading { time, setbacks } = self.advance(wall_ms, uptime_ms);
+        // The promise read the machine's clock a moment before or after this clock did.
+        let is_during = |setback: &&Setback| {
+            (setback.from_ms.saturating_sub(TOLERANCE_MS)..=setback.until_ms + 2 * TOLERANCE_MS)
+                .contains(&made_ms)
+        };
+        let during =
+            setbacks.iter().filter(is_during).map(|setback| time.unix_ms.saturating_sub(setback.behind_ms));
+        during.fold(time.since(made_ms).min(wall_ms), u64::min)
     }
 
-    fn advance(&self, wall_ms: u64, uptime_ms: u64) -> SteadyTime {
+    fn advance(&self, wall_ms: u64, uptime_ms: u64) -> Reading {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = last.advanced(wall_ms, uptime_ms);
-        *last
+        let run_on = last.time.advanced(u64::MAX, uptime_ms);
+        if run_on.unix_ms.saturating_sub(wall_ms) <= TOLERANCE_MS {
+            last.time = last.time.advanced(wall_ms, uptime_ms);
+        } else {
+            last.time = run_on;
+            last.note_setback(wall_ms, run_on.unix_ms - wall_ms);
+        }
+        last.clone()
     }
 
     /// Saves the last reading: what passes after it and before the machine is switched off does not count.
@@ -70,21 +110,57 @@ impl SteadyClock {
     /// # Errors
     /// [`StateError`] when the records fail.
     pub fn save(&self) -> Result<(), StateError> {
-        let last = *self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        self.records.save_numbers(&[
-            (CLOCK, last.unix_ms),
-            (UPTIME, last.uptime_ms),
+        let Reading { time, setbacks } = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let names: Vec<_> = (0..setbacks.len() as u64).flat_map(setback_names).collect();
+        let values =
+            setbacks.iter().flat_map(|setback| [setback.from_ms, setback.until_ms, setback.behind_ms]);
+        let mut numbers: Vec<_> = names.iter().map(String::as_str).zip(values).collect();
+        numbers.extend([
+            (CLOCK, time.unix_ms),
+            (UPTIME, time.uptime_ms),
             (BOOT, self.boot),
-            (BEGAN, last.began_ms),
-        ])
+            (BEGAN, time.began_ms),
+            (SETBACKS, setbacks.len() as u64),
+        ]);
+        self.records.save_numbers(&numbers)
     }
 }
+
+impl Reading {
+    fn note_setback(&mut self, wall_ms: u64, behind_ms: u64) {
+        // While the machine is off its clock gains on this one, so the same setback looks smaller afterwards.
+        let distance = |setback: &Setback| (setback.behind_ms + TOLERANCE_MS).checked_sub(behind_ms);
+        let is_full = self.setbacks.len() >= MAX_SETBACKS;
+        let nearest = self.setbacks.iter_mut().min_by_key(|setback| distance(setback).unwrap_or(u64::MAX));
+        match nearest
+            .filter(|setback| is_full || distance(setback).is_some_and(|gained| gained <= MAX_OFF_MS))
+        {
+            Some(setback) => {
+                (setback.from_ms, setback.until_ms) =
+                    (setback.from_ms.min(wall_ms), setback.until_ms.max(wall_ms));
+                setback.behind_ms = setback.behind_ms.max(behind_ms);
+            }
+            None => self.setbacks.push(Setback { from_ms: wall_ms, until_ms: wall_ms, behind_ms }),
+        }
+    }
+}
+
+fn setback_names(index: u64) -> [String; 3] {
+    ["from", "until", "behind"].map(|field| format!("steady-clock-setback-{index}-{field}-ms"))
+}
+
+/// A smaller step back is a correction, which this clock follows. The clock is also read once in this time.
+const TOLERANCE_MS: u64 = 60_000;
+/// Longest that a machine is taken to be off during one setback.
+const MAX_OFF_MS: u64 = 7 * 86_400_000;
+const MAX_SETBACKS: usize = 16;
 
 /// Names of what is saved.
 const CLOCK: &str = "steady-clock-unix-ms";
 const UPTIME: &str = "steady-clock-uptime-ms";
 const BOOT: &str = "steady-clock-boot";
 const BEGAN: &str = "steady-clock-began-unix-ms";
+const SETBACKS: &str = "steady-clock-setbacks";
 
 #[cfg(test)]
 mod tests {
@@ -124,8 +200,12 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let clock = open(place.path(), 1, BEGIN + 1000 * HOUR, 0);
         assert_eq!(clock.read(BEGIN, 10), BEGIN);
-        assert_eq!(clock.read(BEGIN + 1000 * HOUR, 20), BEGIN + 10);
-        assert_eq!(clock.read_for(BEGIN + 10, BEGIN + 1000 * HOUR, 30), BEGIN + 20, "a promise made since");
+        assert_eq!(clock.read(BEGIN + 1000 * HOUR + 20, 20), BEGIN + 10);
+        assert_eq!(
+            clock.read_for(BEGIN + 10, BEGIN + 1000 * HOUR + 30, 30),
+            BEGIN + 20,
+            "a promise made since"
+        );
     }
 
     #[test]
@@ -141,10 +221,28 @@ mod tests {
         // Nor does a restart, or a clock that is put right, or back before the promise, and then forward again.
         let clock = open(place.path(), 2, forged + 2 * HOUR, 0);
         assert_eq!(clock.read_for(made_ms, forged + 3 * HOUR, HOUR), made_ms + 2 * HOUR);
-        assert_eq!(clock.read_for(made_ms, BEGIN, HOUR), made_ms);
-        assert_eq!(clock.read_for(made_ms, forged, 2 * HOUR), made_ms + HOUR);
+        assert_eq!(clock.read_for(made_ms, BEGIN, HOUR), made_ms + 2 * HOUR);
+        assert_eq!(clock.read_for(made_ms, forged + 9 * HOUR, 2 * HOUR), made_ms + 3 * HOUR);
         assert_eq!(clock.read_for(made_ms, made_ms - HOUR, 2 * HOUR), made_ms - HOUR);
-        assert_eq!(clock.read_for(made_ms, forged, 4 * HOUR), made_ms + HOUR);
+        assert!(clock.read_for(made_ms, forged + 99 * HOUR, 4 * HOUR) <= made_ms + 5 * HOUR);
+    }
+
+    #[test]
+    fn a_start_with_the_clock_behind_makes_nothing_last_longer() {
+        for behind_ms in [2 * HOUR, 30 * 24 * HOUR, 3650 * 24 * HOUR] {
+            let place = tempfile::tempdir().unwrap();
+            drop(open(place.path(), 1, BEGIN, 0));
+            let clock = open(place.path(), 1, BEGIN + HOUR - behind_ms, HOUR);
+            let made_meanwhile = BEGIN + HOUR - behind_ms;
+            assert_eq!(clock.read_for(BEGIN, made_meanwhile, HOUR), made_meanwhile, "nothing ends meanwhile");
+            drop(clock);
+            let clock = open(place.path(), 1, BEGIN + 2 * HOUR, 2 * HOUR);
+            for made_ms in [BEGIN, BEGIN + 2 * HOUR] {
+                assert_eq!(clock.read_for(made_ms, BEGIN + 3 * HOUR, 3 * HOUR), BEGIN + 3 * HOUR);
+                assert_eq!(clock.read_for(made_ms, BEGIN + 999 * HOUR, 3 * HOUR), BEGIN + 3 * HOUR);
+            }
+            assert_eq!(clock.read_for(made_meanwhile, BEGIN + 3 * HOUR, 3 * HOUR), made_meanwhile + 2 * HOUR);
+        }
     }
 
     #[test]

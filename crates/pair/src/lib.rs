@@ -3,7 +3,9 @@
 //!
 //! One [`Part`](part) a volume follows the control state and does what `cluster::role` says: open the volume in
 //! a new epoch, go on into the next one, stop. What it proposes, and when, is here:
-//! - a primary without an answer of its replica for [`Patience::replica`] shrinks the in-sync set;
+//! - a primary that has heard nothing from its replica for [`Patience::replica`] shrinks the in-sync set; any answer counts, and
+//!   so does a heartbeat of a slow link;
+//! - a primary that has had no lease for [`Patience::isolation`] lets its hosts go, as the peer may serve by then;
 //! - a member whose primary is gone for [`Patience::primary`] promises the next epoch, so that what it has
 //!   does not change any more, and takes over;
 //! - a primary alone brings a returning replica up to date, and proposes the larger set once it has a lease; where the
@@ -31,6 +33,7 @@ pub mod mutant;
 mod node;
 mod part;
 mod proposals;
+mod stalls;
 mod store;
 
 use std::time::Duration;
@@ -117,4 +120,10 @@ impl Patience {
         failed_resync: Duration::from_secs(60),
         tick: Duration::from_millis(50),
     };
+
+    /// How long a primary holds its hosts' commands without a lease. Longer than an election takes.
+    #[must_use]
+    pub fn isolation(&self) -> Duration {
+        self.replica + self.primary
+    }
 }

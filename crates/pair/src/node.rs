@@ -1,12 +1,13 @@
 //! All parts of a node: who gets the control state, the streams and the answers.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::part::{ForceRefused, Part, PartReport};
+use super::stalls::PeerStalls;
 use super::{Hosts, Patience, Surroundings};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::{Instant, LocalBoxFuture, RuntimeHandle};
@@ -52,10 +53,15 @@ pub struct Node<S: SnapshotStore + 'static> {
 pub(super) struct Shared<S: SnapshotStore + 'static> {
     pub(super) services: NodeServices<S>,
     parts: RefCell<BTreeMap<VolumeId, Rc<Part<S>>>>,
+    /// Volumes whose number another volume has in the store.
+    excluded: RefCell<BTreeSet<VolumeId>>,
     pub(super) replicas: Replicas<S>,
     /// The connection that carries this node's mirrors, and since when there is none.
     link: RefCell<Option<Rc<dyn ReplicaLink>>>,
     unlinked_since: Cell<Instant>,
+    /// When the peer last said that data is arriving over it.
+    pub(super) heartbeat_at: Cell<Instant>,
+    pub(super) peer_stalls: PeerStalls,
     /// Whether this node, and the peer, are to be free of what they serve.
     pub(super) in_maintenance: Cell<(bool, bool)>,
     /// Until when volumes are stopped on purpose, and none begins.
@@ -97,9 +103,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             Shared {
                 services,
                 parts: RefCell::default(),
+                excluded: RefCell::default(),
                 replicas,
                 link: RefCell::default(),
                 unlinked_since,
+                heartbeat_at: Cell::default(),
+                peer_stalls: PeerStalls::default(),
                 in_maintenance: Cell::default(),
                 stopping_until: Cell::default(),
                 resync_pace: Rc::default(),
@@ -117,15 +126,23 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             |own: &NodeName| state.nodes().any(|(name, node)| name == own && node.is_in_maintenance);
         self.shared.in_maintenance.set((is_in_maintenance(&services.own), is_in_maintenance(&services.peer)));
         self.shared.resync_pace.limit(state.settings().resync_limit_bytes_per_second);
-        for record in state.shared_volumes().filter(|record| record.redundancy == Redundancy::Mirrored) {
+        let mirrored = state.shared_volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
+        for record in mirrored.filter(|record| self.shared.may_take_part(record)) {
             self.shared.part(record).take_record(record);
         }
         let known: Vec<VolumeId> = self.shared.parts.borrow().keys().copied().collect();
-        for id in known.into_iter().filter(|id| state.volume_by_id(*id).is_none()) {
+        let has_ended =
+            |id: &VolumeId| state.volume_by_id(*id).is_none_or(|record| record.recovery.is_some());
+        for id in known.into_iter().filter(has_ended) {
             let Some(part) = self.shared.parts.borrow_mut().remove(&id) else { continue };
             let services = &self.shared.services;
             services.runtime.spawn(Box::pin(async move { part.end().await }));
         }
+    }
+
+    /// Takes no part in a volume: what the store has under its number is neither served nor overwritten.
+    pub fn exclude(&self, volume: VolumeId) {
+        self.shared.excluded.borrow_mut().insert(volume);
     }
 
     /// A connection that carries this node's mirrors to the peer is there.
@@ -140,6 +157,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             self.shared.unlinked_since.set(self.shared.services.runtime.now());
         }
         self.shared.all_parts().iter().for_each(|part| part.disconnected());
+    }
+
+    /// The peer says that data keeps arriving over it: what has no answer yet may still be on its way.
+    pub fn heartbeat(&self) {
+        let services = &self.shared.services;
+        // What arrives at a stuck store gets no answer.
+        if services.surroundings.stores().1 == StoreHealth::Well {
+            self.shared.heartbeat_at.set(services.runtime.now());
+        }
     }
 
     /// Takes an answer that came over it.
@@ -160,6 +186,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     /// Lets everybody look again: the lease, or the reachability of the peer, may have changed. To be called each tick.
     pub fn look_again(&self) {
         let (shared, surroundings) = (&self.shared, &self.shared.services.surroundings);
+        let is_peer_stuck = surroundings.stores().1 == StoreHealth::Stuck;
+        shared.peer_stalls.observe(is_peer_stuck, shared.services.runtime.now(), &shared.services.patience);
         let seen = Some(Seen {
             has_lease: surroundings.has_lease(),
             may_learn: surroundings.may_learn(),
@@ -245,6 +273,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
+    /// A copy that is newer than the record is left alone, until the record has caught up or was recovered from it.
+    fn may_take_part(&self, record: &VolumeRecord) -> bool {
+        let is_current = || {
+            self.parts.borrow().contains_key(&record.id)
+                || (self.services.newest)(record.id).epoch <= record.epoch
+        };
+        record.recovery.is_none() && !self.excluded.borrow().contains(&record.id) && is_current()
+    }
+
     fn part(self: &Rc<Self>, record: &Arc<VolumeRecord>) -> Rc<Part<S>> {
         let known = self.parts.borrow().get(&record.id).cloned();
         known.unwrap_or_else(|| {

@@ -80,6 +80,14 @@ pub(super) struct Serving<S: SnapshotStore + 'static> {
     pub(super) catching_up: CatchingUp,
     /// Both may be in doubt about what was in flight when this epoch began.
     pub(super) is_unsettled: bool,
+    /// When the replica last answered anything.
+    pub(super) answered_at: Instant,
+    /// Streams that were given up for silence since the replica was last in the in-sync set.
+    pub(super) restarts: u32,
+    /// Since when the replica is complete and not in the in-sync set.
+    pub(super) complete_since: Option<Instant>,
+    /// Since when this node lacks the right to serve.
+    pub(super) unpermitted_since: Option<Instant>,
 }
 
 /// What a replica has said.
@@ -115,6 +123,8 @@ pub struct PartReport {
     pub problem: Option<String>,
     /// Whether that is for want of writes that its disks had confirmed: nothing that is mended here brings them back.
     pub has_lost_writes: bool,
+    /// Why the replica of a volume that this node serves alone does not take what it is sent, for people.
+    pub replica_trouble: Option<String>,
 }
 
 /// Why a node can't be made primary by force.
@@ -273,7 +283,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     pub(super) fn received(&self, answer: FromReplica) {
-        let mirror = self.serving.borrow().as_ref().map(|serving| serving.mirror.clone());
+        let mirror = self.serving.borrow_mut().as_mut().map(|serving| {
+            serving.answered_at = self.runtime.now();
+            serving.mirror.clone()
+        });
         let event = mirror.and_then(|mirror| mirror.received(answer));
         let Some(event) = event else { return };
         if let Some(serving) = &mut *self.serving.borrow_mut() {
@@ -352,6 +365,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             kept_state: self.node.upgrade().and_then(|node| node.replicas.kept_state(self.id)),
             problem: self.problem.borrow().clone(),
             has_lost_writes: self.has_lost_writes.get(),
+            replica_trouble: self
+                .node
+                .upgrade()
+                .filter(|_| record.in_sync.len() == 1)
+                .and_then(|node| self.replica_trouble(&node)),
         }
     }
 
@@ -504,6 +522,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             is_resyncing: Rc::default(),
             catching_up: CatchingUp::default(),
             is_unsettled: is_both && !is_settled,
+            answered_at: self.runtime.now(),
+            restarts: 0,
+            complete_since: None,
+            unpermitted_since: None,
         });
         self.changed.notify();
     }
@@ -527,6 +549,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             serving.mirror.next_epoch(epoch, requirement);
             serving.volume.begin_epoch(epoch);
             serving.is_unsettled &= is_both;
+            (serving.restarts, serving.complete_since) = (0, None);
             serving.refused = None;
             if let Some(link) = node.link().filter(|_| !serving.mirror.is_connected()) {
                 serving.mirror.connected(link);

@@ -31,6 +31,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             StoreHealth::Gone => return self.leave().await,
             // What it would begin could not be done, and what it would end might be the better half.
             StoreHealth::Stuck => return,
+            StoreHealth::Well if self.is_isolated(&record, now, patience.isolation()) => {
+                return self.leave().await;
+            }
             StoreHealth::Well if is_waiting || !record.in_sync.contains(own) => return,
             StoreHealth::Well => {}
         }
@@ -69,7 +72,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         is_same_pool && node.replicas.adopt(self.id).await
     }
 
-    /// Serves no more in this life of the node: the local store takes nothing any more.
+    /// Whether this node has lacked the right to serve for `limit`, while the peer may have taken over.
+    fn is_isolated(&self, record: &VolumeRecord, now: Instant, limit: Duration) -> bool {
+        let Some(serving) = &mut *self.serving.borrow_mut() else { return false };
+        let lacks_right = serving.is_attached && record.in_sync.len() == 2 && !serving.permit.is_given();
+        serving.unpermitted_since = lacks_right.then(|| serving.unpermitted_since.unwrap_or(now));
+        serving.unpermitted_since.is_some_and(|since| now.since(since) >= limit)
+    }
+
+    /// Serves no more in this epoch. Commands in progress end, so that hosts send them to the other node.
     async fn leave(&self) {
         if self.role.borrow().serving().is_none() && self.serving.borrow().is_none() {
             return;
@@ -123,10 +134,16 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             }
             return self.propose_as_primary(node, Transition::Shrink, Circumstances::default(), &reason);
         }
-        if let Some(serving) = self.serving.borrow_mut().as_mut().filter(|_| !is_both)
-            && let Some(requirement) = serving.catching_up.look(replica, now, patience.replica)
-        {
-            serving.mirror.require(requirement);
+        if let Some(serving) = self.serving.borrow_mut().as_mut().filter(|_| !is_both) {
+            let is_complete = matches!(replica, Replica::Trailing | Replica::Whole | Replica::Level);
+            serving.complete_since = is_complete.then(|| serving.complete_since.unwrap_or(now));
+            let probation = node.peer_stalls.probation(now, &patience);
+            if serving.complete_since.is_some_and(|since| now.since(since) < probation) {
+                return;
+            }
+            if let Some(requirement) = serving.catching_up.look(replica, now, patience.replica) {
+                serving.mirror.require(requirement);
+            }
         }
         match replica {
             Replica::Silent(_) if !is_both && self.is_shut_out(node, now) => {
@@ -136,7 +153,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
                     format!("node {peer} was to take over, which was refused, and waits for a newer epoch");
                 self.propose_as_primary(node, Transition::Restart, circumstances, &reason);
             }
-            Replica::Silent(since) if since >= patience.replica => self.begin_anew(node, now),
+            Replica::Silent(since) if since >= patience.replica => self.begin_anew(node, now, since),
             Replica::Behind if !is_both => self.bring_up_to_date(node, record),
             Replica::Lost | Replica::Silent(_) => self.try_again(node, now),
             // This node serves only while it has proposed nothing, or knows what came of it.
@@ -163,6 +180,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         let serving = self.serving.borrow();
         let serving = serving.as_ref()?;
         let since = |since: Instant| now.since(since.max(serving.since));
+        // A long queue is no silence.
+        let heard_at = serving.answered_at.max(node.heartbeat_at.get());
+        let silent_since = serving.mirror.silent_since().map(|owed| owed.max(heard_at));
         Some(if node.services.surroundings.stores().1 == StoreHealth::Gone {
             Replica::Lost
         } else if let Some(refused) = &serving.refused {
@@ -173,13 +193,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             Replica::Behind
         } else if serving.mirror.is_replica_whole() {
             // Under load there is always something that the replica has not answered yet.
-            match serving.mirror.silent_since().map(since) {
+            match silent_since.map(since) {
                 Some(silent) if silent >= node.services.patience.replica => Replica::Silent(silent),
                 _ if serving.mirror.is_level() => Replica::Level,
                 _ => Replica::Whole,
             }
         } else {
-            let silent = serving.mirror.silent_since().map_or_else(Default::default, since);
+            let silent = silent_since.map_or_else(Default::default, since);
             let is_trailing = serving.mirror.is_replica_trailing() && silent < node.services.patience.replica;
             if is_trailing { Replica::Trailing } else { Replica::Silent(silent) }
         })
@@ -215,14 +235,31 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         on_both_for: Duration,
     ) -> Option<String> {
         let NodeServices { own, peer, patience, .. } = &node.services;
+        let is_peer_reliable = !node.peer_stalls.is_unreliable(self.runtime.now(), patience);
         match node.in_maintenance.get() {
             (true, false) if on_both_for >= patience.proposal => {
                 Some(format!("node {own} is in maintenance"))
             }
-            (false, false) if record.home.as_ref() == Some(peer) && on_both_for >= patience.home => {
+            (false, false)
+                if record.home.as_ref() == Some(peer) && on_both_for >= patience.home && is_peer_reliable =>
+            {
                 Some(format!("node {peer} is its home"))
             }
             _ => None,
+        }
+    }
+
+    /// Why the replica does not take what it is sent, for people; none while it does.
+    pub(super) fn replica_trouble(&self, node: &Rc<Shared<S>>) -> Option<String> {
+        let (now, patience) = (self.runtime.now(), &node.services.patience);
+        match self.replica(node, now)? {
+            Replica::Silent(since) if since < patience.replica && node.link().is_some() => None,
+            replica @ (Replica::Lost | Replica::Silent(_)) => Some(self.why_without(node, replica)),
+            Replica::Behind => None,
+            Replica::Trailing | Replica::Whole | Replica::Level => {
+                (!node.peer_stalls.probation(now, patience).is_zero())
+                    .then(|| format!("the disks of node {} keep stalling", node.services.peer))
+            }
         }
     }
 
@@ -300,7 +337,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         }
         let held = node.replicas.end(self.id).await.map_err(|_| ForceRefused::Store)?;
         let kept = records.coverage(self.id).least(held.whole_through);
-        let has_lost = self.lost_tail(&record, held).is_some();
+        let has_lost =
+            self.lost_tail(&record, held).is_some() || records.coverage(self.id) != Coverage::Whole;
         if record.in_sync.contains(own) && !has_lost {
             return Err(ForceRefused::NotNeeded);
         }
@@ -442,13 +480,16 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         }
     }
 
-    /// Begins another stream to a replica that owes an answer in the present one.
-    fn begin_anew(&self, node: &Rc<Shared<S>>, now: Instant) {
-        if let Some(serving) = &*self.serving.borrow() {
-            let was_just_tried = now.since(serving.tried_at) < node.patience_to_begin();
-            if was_just_tried {
+    /// Begins another stream to a replica that has been silent for `silence` in the present one. While no host waits for it,
+    /// each stream gets twice the time of the one before, so that a slow replica gets through in the end.
+    fn begin_anew(&self, node: &Rc<Shared<S>>, now: Instant, silence: Duration) {
+        if let Some(serving) = &mut *self.serving.borrow_mut() {
+            let is_pressing = serving.mirror.holds_up_appends() || !serving.mirror.is_connected();
+            let allowed = node.services.patience.replica * (1 << serving.restarts.min(MAX_DOUBLINGS));
+            if now.since(serving.tried_at) < node.patience_to_begin() || (!is_pressing && silence < allowed) {
                 return;
             }
+            serving.restarts += u32::from(serving.mirror.is_connected());
             serving.mirror.disconnected();
         }
         self.try_again(node, now);
@@ -513,6 +554,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
 
 /// Resyncs at a time. Each begins and ends with records that the replica writes while the connection waits, and so do hosts' writes.
 const MOST_RESYNCS: usize = 16;
+
+/// How often the time doubles that a silent stream is given.
+const MAX_DOUBLINGS: u32 = 5;
 
 /// How the replica is, for the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::future::Either;
 
 use super::mutant::{self, Mutant};
+use gemel_base::checksum::Crc32;
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_mirror::Mirror;
@@ -180,6 +181,21 @@ impl<S: SnapshotStore + 'static> SnapshotStore for ServedStore<S> {
             Self::Local(store) => store.read_at(volume, at, address, count).await,
             Self::Mirrored(mirror, permit) => {
                 permit.counted(mirror.read_at(volume, at, address, count).await?).await
+            }
+        }
+    }
+
+    async fn checksums(
+        &self,
+        volume: VolumeId,
+        at: Option<Version>,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
+        match self {
+            Self::Local(store) => store.checksums(volume, at, address, count).await,
+            Self::Mirrored(mirror, permit) => {
+                permit.counted(mirror.checksums(volume, at, address, count).await?).await
             }
         }
     }

@@ -1,6 +1,6 @@
 //! What a cluster is, without its data: names, members, volumes' definitions, access lists, secrets, and the authority.
 //!
-//! Restored onto new machines, when both old nodes are gone, it gives hosts the same targets and the same logical units,
+//! A restore gives hosts the same targets and the same logical units: with their data where a pool has survived, otherwise
 //! empty. Volumes keep their numbers, as a logical unit's identity is made of them.
 
 use std::collections::BTreeSet;
@@ -14,6 +14,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::{ClusterName, NodeName, VolumeName};
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::node::{Description, KeyFingerprint};
+use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::secret::{SEALING_FORMAT, URL_SEALING_FORMAT};
 use gemel_cluster::state::volume::Redundancy;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
@@ -72,6 +73,7 @@ impl Backup {
             format: match state.format() {
                 ..SEALING_FORMAT => 1,
                 SEALING_FORMAT..URL_SEALING_FORMAT => 2,
+                URL_SEALING_FORMAT..IDENTITY_FORMAT => 3,
                 _ => FORMAT,
             },
             cluster: cluster.name.clone(),
@@ -108,7 +110,7 @@ impl Backup {
     /// # Errors
     /// [`BackupError::Contents`], [`BackupError::Authority`], [`BackupError::Random`].
     pub fn state(&self) -> Result<ControlState, BackupError> {
-        let state = ControlState::founded(self.commands.clone())?;
+        let state = ControlState::founded(self.commands.clone())?.restored();
         // Those of an older release came in clear text. The witness gets this state too.
         let key = self.authority()?.sealing_key()?;
         let mut sealed = Ok(());
@@ -152,19 +154,21 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
     commands.extend(state.revoked_administrators().map(revoke));
     let mut next_id = 1;
     for record in state.volumes() {
-        while VolumeId(next_id) < record.id {
-            commands.extend(number_passed_over(state, VolumeId(next_id)));
-            next_id += 1;
+        let primary = record.primary.clone();
+        if state.format() >= IDENTITY_FORMAT {
+            commands.push(Command::AdoptVolume { volume: record.id, label: state.label(record), primary });
+        } else {
+            commands.extend((next_id..record.id.0).flat_map(|id| number_passed_over(state, VolumeId(id))));
+            next_id = record.id.0 + 1;
+            commands.push(Command::CreateVolume {
+                name: record.name.clone(),
+                size_bytes: record.size_bytes,
+                sector: record.sector,
+                redundancy: record.redundancy,
+                primary,
+                created_unix_ms: record.created_unix_ms,
+            });
         }
-        next_id += 1;
-        commands.push(Command::CreateVolume {
-            name: record.name.clone(),
-            size_bytes: record.size_bytes,
-            sector: record.sector,
-            redundancy: record.redundancy,
-            primary: record.primary.clone(),
-            created_unix_ms: record.created_unix_ms,
-        });
         let allow = |initiator: &_| Command::AllowInitiator {
             volume: record.name.clone(),
             initiator: Clone::clone(initiator),
@@ -176,6 +180,9 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
         if record.limits != VolumeLimits::default() {
             commands.push(Command::SetVolumeLimits { volume: record.name.clone(), limits: record.limits });
         }
+    }
+    if state.format() >= IDENTITY_FORMAT {
+        commands.push(Command::ReserveVolumeIds { through: state.last_volume_id() });
     }
     commands.extend(state.chap_initiators().map(|(initiator, chap)| Command::SetChap {
         initiator: initiator.clone(),
@@ -234,7 +241,7 @@ struct Header {
 }
 
 /// Format that this program writes; it reads this one and older ones.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 
 #[cfg(test)]
 mod tests {
@@ -249,7 +256,7 @@ mod tests {
         ChapCredentials { user: "host".to_owned(), secret: Secret::new("open-sesame-0123".to_owned()) }
     }
 
-    fn state() -> ControlState {
+    fn state(format: u32) -> ControlState {
         let create = |name: &str, redundancy| Command::CreateVolume {
             name: name.parse().unwrap(),
             size_bytes: 1 << 30,
@@ -281,21 +288,42 @@ mod tests {
             // In clear text, as an older release had it.
             Command::SetChap { initiator: HOST.parse().unwrap(), incoming: credentials(), mutual: None },
         ];
-        ControlState::founded(commands).unwrap()
+        ControlState::in_format(format).beginning_with(commands).unwrap()
     }
 
     #[test]
     fn what_is_restored_is_what_hosts_knew() {
-        let before = state();
-        let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
-        let backup = Backup::new(&before, Vec::new(), &authority).unwrap().encode().unwrap();
-        let backup = Backup::decode(&backup).unwrap();
-        assert_eq!(backup.authority().unwrap().public_key().unwrap(), authority.public_key().unwrap());
+        for format in [15, IDENTITY_FORMAT] {
+            let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
+            let backup = Backup::new(&state(format), Vec::new(), &authority).unwrap().encode().unwrap();
+            let backup = Backup::decode(&backup).unwrap();
+            assert_eq!(backup.authority().unwrap().public_key().unwrap(), authority.public_key().unwrap());
+            check_restored(&backup);
+        }
+    }
+
+    #[test]
+    fn formats_3_and_4_are_still_read() {
+        for fixture in [include_str!("fixtures/backup-3.json"), include_str!("fixtures/backup-4.json")] {
+            // The fixtures hold no key.
+            let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
+            let (authority_certificate, authority_key) =
+                (authority.certificate_pem().to_owned(), authority.key_pem());
+            check_restored(&Backup {
+                authority_certificate,
+                authority_key,
+                ..Backup::decode(fixture).unwrap()
+            });
+        }
+    }
+
+    fn check_restored(backup: &Backup) {
+        let (before, authority) = (state(IDENTITY_FORMAT), backup.authority().unwrap());
         let after = backup.state().unwrap();
         let known = |state: &ControlState| -> Vec<_> {
             let facts = state.volumes().map(|record| {
                 let target = state.target_name(&record.name);
-                (record.id, record.size_bytes, record.access.clone(), record.redundancy, target)
+                (record.id, state.label(record), record.access.clone(), target)
             });
             facts.collect()
         };
@@ -303,6 +331,8 @@ mod tests {
         assert_eq!(known(&after).len(), 2);
         assert_eq!((after.cluster(), after.nodes().count()), (before.cluster(), 2));
         assert_eq!(after.tombstones().count(), 0, "nothing is left to purge");
+        assert!(after.volumes().all(|record| record.recovery.is_some()), "the pools may have survived");
+        assert!(after.last_volume_id() > before.last_volume_id() + 1000, "later volumes keep their numbers");
         assert_eq!(after.applied_index(), 1);
         assert!(ControlState::decode(&after.encode()).is_ok());
         // The witness gets this state.
@@ -315,7 +345,7 @@ mod tests {
 
     #[test]
     fn what_is_no_backup_is_refused() {
-        assert!(matches!(Backup::decode("{\"format\":4}"), Err(BackupError::Newer)));
+        assert!(matches!(Backup::decode("{\"format\":5}"), Err(BackupError::Newer)));
         for text in ["", "{}", "{\"format\":1}", "x"] {
             assert!(matches!(Backup::decode(text), Err(BackupError::NoBackup(_))), "{text}");
         }

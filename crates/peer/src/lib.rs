@@ -15,6 +15,7 @@ pub mod incoming;
 pub mod joining;
 pub mod link;
 pub mod log_file;
+pub mod metered;
 pub mod mirror_message;
 mod probe;
 pub mod quorum;

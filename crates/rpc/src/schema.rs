@@ -157,8 +157,31 @@ fn value(path: &str, field: &Field, text: &str) -> Result<Value, ReadError> {
     if !field.is_list {
         return one(text);
     }
-    let parts = text.split([',', ' ', '\n', '\r']).filter(|part| !part.is_empty());
-    Ok(Value::Array(parts.map(one).collect::<Result<_, _>>()?))
+    Ok(Value::Array(list(text).map(one).collect::<Result<_, _>>()?))
+}
+
+/// The items of a list that is written with commas, semicolons or spaces.
+pub fn list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|letter: char| matches!(letter, ',' | ';') || letter.is_whitespace())
+        .filter(|part| !part.is_empty())
+}
+
+/// In the JSON of the message `name`, replaces strings that stand for numbers or lists (`"1.5T"`, `"a@x, b@x"`) by these.
+///
+/// # Errors
+/// [`ReadError::Value`].
+pub fn read_strings(name: &str, object: &mut Map<String, Value>) -> Result<(), ReadError> {
+    for field in message(name).iter().flat_map(|message| message.fields) {
+        let Some(given) = object.get_mut(field.name) else { continue };
+        match (field.kind, &mut *given) {
+            (Kind::Message(inner), Value::Object(object)) => read_strings(inner, object)?,
+            (kind, Value::String(text)) if field.is_list || matches!(kind, Kind::Number(_)) => {
+                *given = value(field.name, field, text.trim())?;
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// A number, whose field's name says what it counts.
@@ -167,20 +190,10 @@ fn number(name: &str, text: &str) -> Result<u64, String> {
         return super::size::parse(text).map_err(|error| error.to_string());
     }
     if (name == "seconds" || name.ends_with("_seconds")) && !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        let duration = humantime::parse_duration(text)
-            .map_err(|_| format!("{text:?} is no length of time, as 1h or 30d"))?;
-        return Ok(duration.as_secs());
+        return Ok(super::time::parse_duration(text)?.as_secs());
     }
-    if name.ends_with("_ms") && text.contains('-') {
-        let text = match text.len() {
-            // A date is meant as its end.
-            10 => format!("{text}T23:59:59Z"),
-            // Browsers leave full minutes' seconds out.
-            16 => format!("{text}:00Z"),
-            _ => text.to_owned(),
-        };
-        let time = humantime::parse_rfc3339_weak(&text)
-            .map_err(|_| format!("{text:?} is no date, as 2030-12-31"))?;
+    if name.ends_with("_ms") && !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        let time = super::time::parse(text, super::time::DayMeans::End)?;
         let since = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         return u64::try_from(since.as_millis()).map_err(|error| error.to_string());
     }
@@ -225,6 +238,19 @@ mod tests {
         }
         let window = json("SetRetentionWindowRequest", &[("volume", "v"), ("seconds", "8h")]);
         assert_eq!(window.unwrap(), r#"{"seconds":28800,"volume":"v"}"#);
+    }
+
+    #[test]
+    fn strings_in_json_are_read_like_typed_values() {
+        let read = |name, text| {
+            let mut object = serde_json::from_str(text).unwrap();
+            read_strings(name, &mut object).map(|()| Value::Object(object).to_string())
+        };
+        let volume = read("CreateVolumeRequest", r#"{"name":"1","size_bytes":"1.5 GiB"}"#);
+        assert_eq!(volume.unwrap(), r#"{"name":"1","size_bytes":1610612736}"#);
+        let alert = read("SetAlertRequest", r#"{"alert":{"mail":{"to":"a@x; b@x"}}}"#);
+        assert_eq!(alert.unwrap(), r#"{"alert":{"mail":{"to":["a@x","b@x"]}}}"#);
+        assert!(read("CreateVolumeRequest", r#"{"size_bytes":"ten"}"#).is_err());
     }
 
     #[test]

@@ -2,26 +2,37 @@
 
 /// Why a text is no size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{0:?} is not a size: write a whole number of bytes, or one with K, M, G, T or P such as 512M or 10G"
-)]
+#[error("{0:?} is not a size: write one such as 512M, 10G or 1.5 TiB")]
 pub struct SizeError(String);
 
 const UNITS: [(char, u32); 5] = [('K', 10), ('M', 20), ('G', 30), ('T', 40), ('P', 50)];
 
-/// Bytes that `text` stands for. `K` to `P` are powers of 1024; `B` or `iB` may follow them.
+/// Bytes that `text` stands for. `K` to `P` are powers of 1024, also with `B` or `iB` (in French `o` or `io`) after them. A
+/// fraction is rounded up to whole 4 KiB blocks. `1,500G` is refused: the comma may mean a fraction or thousands.
 pub fn parse(text: &str) -> Result<u64, SizeError> {
-    let refuse = || SizeError(text.to_owned());
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let number: u64 = text[..digits].parse().map_err(|_| refuse())?;
-    let unit = text[digits..].to_ascii_uppercase();
-    let unit = unit.strip_suffix("IB").filter(|unit| !unit.is_empty()).unwrap_or(&unit);
-    let unit = unit.strip_suffix('B').unwrap_or(unit);
-    let shift = match unit {
-        "" => 0,
-        _ => UNITS.iter().find(|(name, _)| unit.chars().eq([*name])).ok_or_else(refuse)?.1,
+    bytes_of(text.trim()).ok_or_else(|| SizeError(text.to_owned()))
+}
+
+fn bytes_of(text: &str) -> Option<u64> {
+    let end = text.find(|letter: char| !matches!(letter, '0'..='9' | '.' | ',')).unwrap_or(text.len());
+    let (number, unit) = (&text[..end], text[end..].trim_start().to_ascii_uppercase());
+    let shift = match unit.as_str() {
+        "" | "B" | "O" | "BYTES" => 0,
+        _ => UNITS.iter().find_map(|(name, shift)| {
+            matches!(unit.strip_prefix(*name)?, "" | "B" | "I" | "IB" | "O" | "IO").then_some(*shift)
+        })?,
     };
-    number.checked_mul(1 << shift).ok_or_else(refuse)
+    let Some((whole, fraction)) = number.split_once(['.', ',']) else {
+        return number.parse::<u64>().ok()?.checked_mul(1 << shift);
+    };
+    let may_be_thousands = number.contains(',') && fraction.len() == 3;
+    if shift == 0 || may_be_thousands || !(1..=9).contains(&fraction.len()) {
+        return None;
+    }
+    let scaled: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let bytes = scaled.checked_mul(1 << shift)?.div_ceil(10u128.pow(fraction.len() as u32));
+    let grain = if shift > 10 { 4096 } else { 1 };
+    u64::try_from(bytes).ok()?.checked_next_multiple_of(grain)
 }
 
 /// `bytes` for people: exact where it is a round number of a unit, else with one decimal.
@@ -51,6 +62,12 @@ mod tests {
             ("10g", 10 << 30),
             ("2TiB", 2 << 40),
             ("1KB", 1024),
+            ("1.5T", 3 << 39),
+            ("1,5 To", 3 << 39),
+            ("10 GiB", 10 << 30),
+            (" 2\u{a0}GB ", 2 << 30),
+            ("10Gi", 10 << 30),
+            ("0.1G", 26_215 * 4096),
         ];
         for (text, bytes) in cases {
             assert_eq!(parse(text), Ok(bytes), "{text}");
@@ -59,9 +76,22 @@ mod tests {
 
     #[test]
     fn what_is_no_size_is_refused() {
-        for text in
-            ["", "G", "-1", "1.5G", "10X", "10 G", "iB", "1iB", "99999999999999999999", "20000000T", "1Gé"]
-        {
+        for text in [
+            "",
+            "G",
+            "-1",
+            "1.5",
+            "1,500G",
+            "1.2.3G",
+            "1.G",
+            "10X",
+            "1 0G",
+            "iB",
+            "1iB",
+            "99999999999999999999",
+            "20000000T",
+            "1Gé",
+        ] {
             assert!(parse(text).is_err(), "{text}");
         }
     }

@@ -31,8 +31,87 @@ pub fn show_duration(seconds: u64) -> String {
     }
 }
 
+/// Which moment of a day is meant when no time is given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DayMeans {
+    /// 00:00:00.
+    Start,
+    /// 23:59:59.
+    End,
+}
+
+/// A date as `2027-03-31`, with a time or without; in UTC unless an offset such as `+01:00` follows.
+///
+/// # Errors
+/// A message with an example.
+pub fn parse(text: &str, day: DayMeans) -> Result<SystemTime, String> {
+    moment_of(&text.trim().to_ascii_uppercase(), day).ok_or_else(|| {
+        format!("{text:?} is not a date: write 2030-12-31, 2030-12-31 12:00 (UTC) or 2030-12-31 12:00+01:00")
+    })
+}
+
+fn moment_of(text: &str, day: DayMeans) -> Option<SystemTime> {
+    let text = text.strip_suffix("UTC").or_else(|| text.strip_suffix('Z')).unwrap_or(text).trim_end();
+    let whole_day = if day == DayMeans::Start { "00:00:00" } else { "23:59:59" };
+    let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, whole_day));
+    let (time, offset) = time.split_at(time.find(['+', '-']).unwrap_or(time.len()));
+    let two_digits = |parts: &str, separators: &[char]| -> Vec<String> {
+        parts.trim().split(separators).map(|part| format!("{part:0>2}")).collect()
+    };
+    let (date, mut time) = (two_digits(date, &['-', '/']), two_digits(time, &[':']));
+    if time.len() == 2 {
+        time.push("00".to_owned());
+    }
+    let local = humantime::parse_rfc3339(&format!("{}T{}Z", date.join("-"), time.join(":"))).ok()?;
+    let Some((sign, digits)) = offset.split_at_checked(1) else { return Some(local) };
+    let digits = digits.replace(':', "");
+    let number: u64 = format!("{digits:0<4}").parse().ok().filter(|_| matches!(digits.len(), 2 | 4))?;
+    let (hours, minutes) = (number / 100, number % 100);
+    let offset = (hours < 24 && minutes < 60).then(|| Duration::from_secs(hours * 3600 + minutes * 60))?;
+    if sign == "+" { local.checked_sub(offset) } else { local.checked_add(offset) }
+}
+
+/// A length of time such as `15min`, `1h 30m` or `7 days`.
+///
+/// # Errors
+/// A message with an example.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    humantime::parse_duration(text.trim())
+        .or_else(|_| humantime::parse_duration(&text.trim().to_lowercase()))
+        .map_err(|_| format!("{text:?} is not a duration: write one such as 15min, 1h or 30d"))
+}
+
 #[cfg(test)]
 mod tests {
+    use super::{DayMeans, parse, parse_duration};
+
+    #[test]
+    fn dates_are_read_as_people_type_them() {
+        let noon = humantime::parse_rfc3339("2027-03-01T12:00:00Z").unwrap();
+        for text in [
+            "2027-03-01 12:00",
+            " 2027-03-01T12:00:00Z ",
+            "2027/3/1 12:00 utc",
+            "2027-03-01 13:00+01:00",
+            "2027-03-01 7:00 -0500",
+            "2027-03-01T14:00:00+02",
+        ] {
+            assert_eq!(parse(text, DayMeans::Start), Ok(noon), "{text}");
+        }
+        assert_eq!(parse("2027-03-01", DayMeans::End), parse("2027-03-01 23:59:59", DayMeans::Start));
+    }
+
+    #[test]
+    fn what_is_ambiguous_or_impossible_is_refused_with_an_example() {
+        for text in
+            ["", "01/03/2027", "2027-02-30", "2027-03-01 12", "2027-03-01 12:00 CET", "2027-03-01 12:00+1"]
+        {
+            assert!(parse(text, DayMeans::Start).unwrap_err().contains("2030-12-31 12:00"), "{text}");
+        }
+        assert!(parse_duration("5").unwrap_err().contains("15min"));
+        assert_eq!(parse_duration("7 Days"), parse_duration("7d"));
+    }
+
     #[test]
     fn every_number_can_be_shown() {
         assert_eq!(super::show(1_500), "1970-01-01T00:00:01.500Z");

@@ -21,6 +21,11 @@ pub fn watchdog_period() -> Option<Duration> {
     (limit_us > 0).then(|| Duration::from_micros(limit_us) / 4)
 }
 
+/// Says what the start is waiting for, and asks for `longer` more time.
+pub fn extend_start(reason: &str, longer: Duration) {
+    notify(&format!("STATUS={reason}\nEXTEND_TIMEOUT_USEC={}", longer.as_micros()));
+}
+
 /// Sends `state`. A service manager that does not take it does not stop the service.
 pub fn notify(state: &str) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")

@@ -190,6 +190,30 @@ pub trait SnapshotStore: BlockStore {
         from: BlockAddress,
         limit: usize,
     ) -> Result<Changes, StoreError>;
+    /// `Crc32::of` each block of a range, at a snapshot or now. Holes may be left out. A store that keeps checksums reads no
+    /// data for this.
+    ///
+    /// # Errors
+    /// As [`SnapshotStore::read_at`].
+    async fn checksums(
+        &self,
+        volume: VolumeId,
+        at: Option<Version>,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
+        let mut all = Vec::new();
+        for first in (address.0..address.0 + count).step_by(256) {
+            let part = (address.0 + count - first).min(256);
+            let pieces = match at {
+                Some(at) => self.read_at(volume, at, BlockAddress(first), part).await?,
+                None => self.read(volume, BlockAddress(first), part).await?,
+            };
+            let blocks = pieces.iter().flat_map(|piece| piece.chunks(gemel_base::units::BLOCK_SIZE));
+            all.extend((first..).map(BlockAddress).zip(blocks.map(Crc32::of)));
+        }
+        Ok(all)
+    }
     /// `Crc32::of` what a block holds, in the view at a snapshot or now, though the disks may not give it back; none for a
     /// hole, and where that is not known any more.
     ///

@@ -142,6 +142,12 @@ impl PoolUnderTest {
                 }
                 Ok(())
             }
+            None if random.coin() => {
+                // A cable is pulled. The commit has the pool notice that.
+                medium.disappear(random.coin());
+                let _ = array.commit(array.root()).await;
+                Ok(())
+            }
             None => {
                 medium.inject(Fault::always(Operation::Write, EIO));
                 Ok(())
@@ -189,6 +195,15 @@ impl PoolUnderTest {
         place: Slot,
     ) -> Result<(), String> {
         let old = self.media()[place.index()].clone();
+        old.reappear();
+        let may_return = !self.workshop.stale.borrow().contains(old.name()) && !old.has_faults();
+        if may_return && store.array().awaited_slot().is_some() && random.below(4) > 0 {
+            store.array().let_go(place);
+            if store.readmit_disk(self.open_on(&old, world).await).await.is_ok_and(|is_back| is_back) {
+                self.note(|report| report.readmissions += 1);
+                return self.find_places(store);
+            }
+        }
         let medium = if random.below(3) == 0 {
             old.clear_faults();
             self.workshop.stale.borrow_mut().remove(old.name());

@@ -46,7 +46,7 @@ use gemel_store::segments::SegmentState;
 use gemel_store::{PoolError, Quiet, RecoveryError, Store, StoreOptions};
 use gemel_store_api::{BlockStore, StoreError};
 use gemel_testkit::executor::{Executor, World};
-use gemel_testkit::medium::SimulatedMedium;
+use gemel_testkit::medium::{MediumCopy, SimulatedMedium};
 use gemel_testkit::random::Random;
 
 /// As in `gemeld`: simulated worlds allocate all the time.
@@ -135,7 +135,9 @@ impl PoolUnderTest {
 
     async fn live_and_die(&self, executor: &Executor, random: &Random) -> Result<Report, String> {
         self.format(executor, random).await?;
+        let mut older_copy = None;
         for life in 1..=self.plan.lives {
+            self.copy_or_put_back(&mut older_copy);
             self.phase.set("opening the pool");
             let Opened::Store(store, world) = self.open(executor, random, life).await? else { break };
             self.phase.set("checking every block");
@@ -224,6 +226,22 @@ impl PoolUnderTest {
             self.cut_power(&world);
         }
         Ok(Opened::Refused)
+    }
+
+    /// At times the disk that faults strike is copied between two lives, and put back between two later ones.
+    fn copy_or_put_back(&self, older: &mut Option<MediumCopy>) {
+        let may_be = self.plan.theme == Theme::OneFault && self.plan.disks > 2;
+        let Some(victim) = self.plan.victims.first().filter(|_| may_be && self.endings.below(4) == 0) else {
+            return;
+        };
+        let medium = &self.media()[*victim];
+        match older.take() {
+            None => *older = Some(medium.copy()),
+            Some(copy) => {
+                medium.put_back(&copy);
+                self.note(|report| report.older_copies += 1);
+            }
+        }
     }
 
     /// At times the disk that faults strike is not there at a start.

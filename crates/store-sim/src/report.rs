@@ -50,6 +50,8 @@ pub struct Report {
     pub replacements: u64,
     pub rebuilt_segments: u64,
     pub retirements: u64,
+    pub readmissions: u64,
+    pub older_copies: u64,
     pub new_disks_lost: u64,
     pub losses_while_rebuilding: u64,
     pub scrub_repairs: u64,
@@ -59,7 +61,7 @@ pub struct Report {
 impl Report {
     /// Every count with its name, the trace's hash apart.
     #[must_use]
-    pub fn counts(&self) -> [(&'static str, u64); 47] {
+    pub fn counts(&self) -> [(&'static str, u64); 49] {
         [
             ("writes", self.writes),
             ("reads", self.reads),
@@ -105,6 +107,8 @@ impl Report {
             ("replaced disks", self.replacements),
             ("segments rebuilt onto new disks", self.rebuilt_segments),
             ("disks retired", self.retirements),
+            ("disks that came back and took what they had missed", self.readmissions),
+            ("disks replaced by an older copy of themselves", self.older_copies),
             ("new disks that died too", self.new_disks_lost),
             ("disks that vanished while another was rebuilt", self.losses_while_rebuilding),
             ("blocks that scrubbing repaired", self.scrub_repairs),

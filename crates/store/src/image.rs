@@ -89,6 +89,15 @@ impl SegmentImage {
         sum.map(AlignedBuf::freeze)
     }
 
+    /// Whether a row of a batch has all its columns and wrong parity.
+    pub(super) fn has_wrong_parity(&self, header: &BatchHeader) -> bool {
+        let Some(parity) = header.layout().parity_slot() else { return false };
+        (header.first_row..header.first_row + header.height).any(|row| {
+            let both = self.raw(parity, row, 1).zip(self.rebuilt(header.members, parity, row, 1));
+            both.is_some_and(|(stored, computed)| stored != computed)
+        })
+    }
+
     /// A block whose checksum is `checksum`: as read, else rebuilt.
     pub(super) fn verified(
         &self,

@@ -57,6 +57,25 @@ pub(super) async fn checksum(
     }))
 }
 
+/// The same for the blocks of a range that hold data.
+pub(super) async fn checksums(
+    shared: &Shared,
+    volume: VolumeId,
+    at: Option<Version>,
+    address: BlockAddress,
+    count: u64,
+) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
+    let mut all = Vec::new();
+    for run in plan(shared, volume, at, address, count).await? {
+        match run.source {
+            Source::Zeros => {}
+            Source::Lost => return Err(StoreError::Medium { volume, address: run.first }),
+            Source::Rows { checksums, .. } => all.extend((run.first.0..).map(BlockAddress).zip(checksums)),
+        }
+    }
+    Ok(all)
+}
+
 /// Looks the blocks up and joins neighbours.
 async fn plan(
     shared: &Shared,
@@ -79,21 +98,22 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
         Source::Rows { place, checksums } => (*place, checksums),
     };
     let array = &shared.array;
-    if let Ok(buffer) = array.read_rows(place.segment(), place.slot(), place.row(), run.count).await {
-        let good = |(block, checksum): (&[u8], &Crc32)| {
-            Crc32::of(block) == *checksum || mutant::is(Mutant::ReadUnverified)
-        };
-        if buffer.chunks(BLOCK_SIZE).zip(checksums).all(good) {
-            return Ok(vec![buffer.freeze()]);
-        }
+    let members = || shared.contents.borrow().segments.get(place.segment()).members;
+    let is_good = |rows: &[u8]| {
+        rows.chunks(BLOCK_SIZE).zip(checksums).all(|(block, checksum)| Crc32::of(block) == *checksum)
+    };
+    let column = (place.segment(), place.slot());
+    if let Some(rows) = array.read_rows_hedged(column, (place.row(), run.count), members, is_good).await
+        && (is_good(&rows) || mutant::is(Mutant::ReadUnverified))
+    {
+        return Ok(vec![rows.freeze()]);
     }
     // Something is wrong with some of the blocks: take them one by one.
     let mut blocks = Vec::with_capacity(checksums.len());
     for (offset, checksum) in (0u32..).zip(checksums) {
         let place = place.down(offset);
-        let members = shared.contents.borrow().segments.get(place.segment()).members;
         let address = run.first.offset(u64::from(offset));
-        match read_verified(array, members, place, *checksum).await {
+        match read_verified(array, members(), place, *checksum).await {
             Some(block) => blocks.push(block),
             None if array.is_offline() => return Err(StoreError::Offline),
             None => return Err(report_lost(shared, volume, address, place)),

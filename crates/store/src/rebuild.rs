@@ -29,12 +29,13 @@ use futures::future::select;
 
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{RebuildRecord, Uuid};
-use gemel_array::{ArrayError, MemberSet, SegmentIndex, Slot, parity};
+use gemel_array::{ArrayError, MemberSet, ReplaceError, SegmentIndex, Slot, parity};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, Severity};
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_disk::Disk;
 use gemel_store_api::pool::RebuildPriority;
 
 use super::batch::{BatchHeader, Content, Entry, HEADS};
@@ -44,6 +45,7 @@ use super::image::SegmentImage;
 use super::log::{Pending, Tracker};
 use super::map::{Map, MapEntry, MapValue};
 use super::pool::Store;
+use super::root::Root;
 use super::scrub::scrub_segment;
 use super::segments::{Segment, SegmentState};
 use super::shared::{Shared, add};
@@ -130,6 +132,16 @@ impl Store {
             contents.segments.iter().map(has).collect()
         };
         shared.array.retire(slot, reason, |segment| has[segment.index()]).await
+    }
+
+    /// Takes back a disk that was only absent or timed out, and rebuilds what it missed. False for any other disk.
+    ///
+    /// # Errors
+    /// When the disk can't be read, or fails while it joins.
+    pub async fn readmit_disk(&self, disk: Rc<dyn Disk>) -> Result<bool, ReplaceError> {
+        // A root is committed only when the log before its replay position is on every member.
+        let replay = |root: &[u8]| Root::decode(root).and_then(|root| root.replay);
+        self.array().readmit(disk, |root| replay(root).map_or(0, |position| position.last_number)).await
     }
 
     /// How far rebuilding is, while there is any.
@@ -246,7 +258,11 @@ fn mark_unproven(shared: &Shared, rebuild: &RebuildRecord) {
     };
     shared.array.set_unproven(|index| {
         let segment = contents.segments.get(index);
+        let is_on_disk = segment.state == SegmentState::Sealed
+            && ((1..=rebuild.has_through_batch).contains(&segment.last_batch)
+                || (rebuild.has_through_batch > 0 && mutant::is(Mutant::MissedWritesSkipped)));
         segment.state != SegmentState::Free
+            && !is_on_disk
             && segment.generation < before
             && index.0 >= rebuild.cursor
             && !next.contains(&Some(index))

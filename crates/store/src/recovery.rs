@@ -6,6 +6,9 @@
 //! can be verified or rebuilt; then they are repaired and flushed. A joint in the superblock, durable
 //! before the pool serves, ends the old incarnation there: what was discarded stays discarded.
 //!
+//! Acknowledged batches are repaired too where their parity is wrong. A copy of a disk from after the last checkpoint has the
+//! current superblock, and only the log shows what it lacks.
+//!
 //! What a disk does not give when it is read is not taken for what is not there: it is read again, and while disks give
 //! nothing at all, more than parity covers, the pool is not opened.
 
@@ -212,6 +215,8 @@ struct Walk<'a> {
     /// Batches in the chain, and the position before the first and behind each.
     headers: Vec<BatchHeader>,
     positions: Vec<LogPosition>,
+    /// Indexes of the headers whose batches have wrong parity.
+    damaged: Vec<usize>,
     images: Vec<(u32, SegmentImage)>,
     /// How often they were read again since the last header was found.
     rereads: u32,
@@ -228,6 +233,7 @@ impl<'a> Walk<'a> {
             joints,
             headers: Vec::new(),
             positions: vec![start],
+            damaged: Vec::new(),
             images: Vec::new(),
             rereads: 0,
             // Recovery kept and flushed everything up to its joint.
@@ -310,6 +316,9 @@ impl<'a> Walk<'a> {
                     && header.previous == position.last_checksum
             };
             if let Some(found) = image.header_at(row, &memberships, accept) {
+                if image.has_wrong_parity(&found.0) && !mutant::is(Mutant::ReplayNotVerified) {
+                    self.damaged.push(self.headers.len());
+                }
                 self.forget_images(&position);
                 return Ok(Some(found));
             }
@@ -398,6 +407,10 @@ impl<'a> Walk<'a> {
     async fn keep_whole(&mut self) -> Result<(usize, RecoveryReport), RecoveryError> {
         let mut report = RecoveryReport::default();
         let mut kept = self.headers.iter().take_while(|header| header.number <= self.proven).count();
+        for index in self.damaged.iter().filter(|index| **index < kept) {
+            // Blocks that can't be rebuilt are reported when they are read.
+            make_whole(self.array, &self.headers[*index]).await?;
+        }
         while let Some(header) = self.headers.get(kept) {
             if !is_made_whole(self.array, header).await? && !mutant::is(Mutant::ReplayPastBrokenBatch) {
                 break;

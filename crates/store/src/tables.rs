@@ -312,13 +312,18 @@ impl PoolTables {
         };
         let mut data = AlignedBuf::zeroed(blocks.len() * BLOCK_SIZE);
         let mut done = 0;
-        while let Some((place, _)) = places.get(done) {
+        while let Some((place, members)) = places.get(done) {
             let (segment, slot, row) = (place.segment(), place.slot(), place.row());
             let follows =
                 |(n, (next, _)): &(u32, &(Place, MemberSet))| *next == Place::of_row(segment, slot, row + n);
             let count = (0u32..).zip(&places[done..]).take_while(follows).count();
             let target = &mut data[done * BLOCK_SIZE..(done + count) * BLOCK_SIZE];
-            if let Ok(rows) = array.read_rows(segment, slot, row, count as u32).await {
+            let are_good = |rows: &[u8]| {
+                let mut numbered = (blocks.start + done as u32..).zip(rows.chunks(BLOCK_SIZE));
+                numbered.all(|(number, block)| is_intact(table, number, block))
+            };
+            let reading = array.read_rows_hedged((segment, slot), (row, count as u32), || *members, are_good);
+            if let Some(rows) = reading.await {
                 target.copy_from_slice(&rows);
             }
             for (offset, block) in target.chunks_mut(BLOCK_SIZE).enumerate() {

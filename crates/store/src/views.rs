@@ -68,6 +68,16 @@ impl SnapshotStore for Store {
         self.changes(volume, since, at, from, limit).await
     }
 
+    async fn checksums(
+        &self,
+        volume: VolumeId,
+        at: Option<Version>,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
+        super::read::checksums(self.shared(), volume, at, address, count).await
+    }
+
     async fn checksum(
         &self,
         volume: VolumeId,

@@ -30,6 +30,10 @@ pub struct SimulatedMedium {
     pub(super) counters: Cell<Counters>,
 }
 
+/// What a medium held at one time, as `dd` or a hypervisor's snapshot would have saved it.
+#[derive(Clone)]
+pub struct MediumCopy(BTreeMap<u64, Rc<Page>>);
+
 impl SimulatedMedium {
     /// An empty medium of `size_bytes` (rounded down to pages), alone in its flush group.
     #[must_use]
@@ -137,6 +141,28 @@ impl SimulatedMedium {
         state.cache.split_off(&end);
         state.allocated.split_off(&end);
         state.end_page = Some(end);
+    }
+
+    /// What reads would see now.
+    #[must_use]
+    pub fn copy(&self) -> MediumCopy {
+        let state = self.state.borrow();
+        let cached = state
+            .cache
+            .iter()
+            .filter_map(|(number, versions)| Some((*number, versions.last()?.page.clone())));
+        let mut pages = state.stable.pages.clone();
+        pages.extend(cached);
+        MediumCopy(pages)
+    }
+
+    /// Replaces all contents by a copy, of this medium or of another one. Nobody may be using it.
+    pub fn put_back(&self, copy: &MediumCopy) {
+        let state = &mut *self.state.borrow_mut();
+        state.stable.pages = copy.0.clone();
+        state.allocated = copy.0.keys().copied().collect();
+        state.cache.clear();
+        state.end_page = None;
     }
 
     /// The power fails: operations in flight vanish, unflushed sectors are kept or dropped at random,

@@ -18,6 +18,7 @@
 mod blocks;
 mod copying;
 pub mod device;
+pub mod digest;
 mod gate;
 mod group;
 mod history;

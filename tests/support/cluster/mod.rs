@@ -4,6 +4,7 @@
 #![allow(dead_code)] // each user of this module takes a part of it
 
 pub mod rooms;
+pub mod slow_link;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -264,8 +265,14 @@ impl Cluster {
                 // One node has its map in memory, the other one on its disks, unless something else is wanted.
                 let is_free = !self.settings.pool.contains("map_memory");
                 let map = if member == "b" && is_free { "map_memory = \"1M\"" } else { "" };
+                // Older releases do not know the key.
+                let wait = if matches!(self.settings.release, Release::Programs(_)) {
+                    ""
+                } else {
+                    "wait_for_disks_s = 0"
+                };
                 format!(
-                    "node = \"{member}\"\ncluster = \"test\"\nstate_dir = {state:?}\n[pool]\ndisks = {disks:?}\n{map}\n{}\n\
+                    "node = \"{member}\"\ncluster = \"test\"\nstate_dir = {state:?}\n[pool]\ndisks = {disks:?}\n{map}\n{wait}\n{}\n\
                      [iscsi]\nportals = [\"{}\"]\n[management]\nsocket = {:?}\n[console]\nlisten = []\n{}",
                     self.settings.pool,
                     self.settings.portal.unwrap_or_else(|| self.network.portal(member)),
@@ -295,6 +302,26 @@ impl Cluster {
 
     fn configuration(&self, member: &str) -> PathBuf {
         self.folder.join(member).join(if member == "w" { "witness.toml" } else { "gemeld.toml" })
+    }
+
+    /// Replaces text in a member's configuration.
+    pub fn reconfigure(&self, member: &str, text: &str, instead: &str) {
+        let before = std::fs::read_to_string(self.configuration(member)).expect("it is there");
+        assert!(before.contains(text), "{text} is not in {before}");
+        std::fs::write(self.configuration(member), before.replace(text, instead)).expect("written");
+    }
+
+    /// The namespaces that it was started in.
+    pub fn rooms(&self) -> &Rooms {
+        match &self.network {
+            Network::Rooms(rooms) => rooms,
+            Network::Loopback(_) => panic!("it was not started in rooms"),
+        }
+    }
+
+    /// The alerts in a node's status, as text.
+    pub fn alerts(&self, node: &str) -> String {
+        self.try_ask(node, &["status"]).unwrap_or_default()["attention"].to_string()
     }
 
     /// A file of a node's pool.

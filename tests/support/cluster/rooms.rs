@@ -65,6 +65,13 @@ impl Rooms {
         Ok(rooms)
     }
 
+    /// Makes them, or reports the test as skipped.
+    pub fn build_or_skip() -> Option<Self> {
+        Self::build()
+            .map_err(|reason| gemel_test_support::skip(&format!("no network namespaces here: {reason}")))
+            .ok()
+    }
+
     /// Connects both nodes and the host by one more network, on interfaces called [`LAN`].
     pub fn build_lan(&self) -> Result<(), String> {
         let host = self.name("h");
@@ -127,7 +134,12 @@ impl Rooms {
 
     /// What takes the calling thread to the host's namespace: sockets that it opens from then on are there.
     pub fn host_entrance(&self) -> impl Fn() + Clone + Send + 'static {
-        let path = format!("/run/netns/{}", self.name("h"));
+        self.entrance("h")
+    }
+
+    /// The same for a member's namespace.
+    pub fn entrance(&self, member: &str) -> impl Fn() + Clone + Send + use<> {
+        let path = format!("/run/netns/{}", self.name(member));
         move || {
             let namespace = std::fs::File::open(&path).expect("the namespace is there");
             // SAFETY: the descriptor is open, and the call changes the calling thread's namespace alone.
@@ -191,7 +203,7 @@ fn mac(member: &str, link: u8) -> String {
     format!("02:00:00:00:{link:02x}:{:02x}", seat(member))
 }
 
-fn ip(arguments: &[&str]) -> Result<(), String> {
+pub(super) fn ip(arguments: &[&str]) -> Result<(), String> {
     let output = Command::new("ip").args(arguments).output().map_err(|error| format!("ip: {error}"))?;
     match output.status.success() {
         true => Ok(()),

@@ -17,6 +17,8 @@ pub struct Service {
     pub folder: tempfile::TempDir,
     pub iscsi: u16,
     pub console: u16,
+    /// Lines of its `[pool]` section.
+    pub pool: String,
     /// Lines at the end of the configuration.
     pub extra: String,
     pub disks: Vec<PathBuf>,
@@ -36,6 +38,7 @@ impl Service {
             folder,
             iscsi,
             console,
+            pool: "wait_for_disks_s = 0".to_owned(),
             extra: String::new(),
             disks,
             environment: Vec::new(),
@@ -58,11 +61,12 @@ impl Service {
         let disks: Vec<_> =
             self.disks.iter().map(|disk| format!("{:?}", disk.display().to_string())).collect();
         let text = format!(
-            "node = \"a\"\ncluster = \"test\"\nstate_dir = {:?}\n[pool]\ndisks = [{}]\n[iscsi]\n\
+            "node = \"a\"\ncluster = \"test\"\nstate_dir = {:?}\n[pool]\ndisks = [{}]\n{}\n[iscsi]\n\
              portals = [\"127.0.0.1:{}\"]\n[management]\nsocket = {:?}\n\
              [console]\nlisten = [\"127.0.0.1:{}\"]\n{}",
             self.state_dir().display().to_string(),
             disks.join(", "),
+            self.pool,
             self.iscsi,
             self.socket().display().to_string(),
             self.console,
@@ -97,6 +101,12 @@ impl Service {
 
     /// Starts the daemon and waits until it serves.
     pub fn start(&mut self) {
+        self.spawn();
+        self.wait_until_serving();
+    }
+
+    /// Starts the daemon.
+    pub fn spawn(&mut self) {
         let log = std::fs::File::options().create(true).append(true).open(self.log_path()).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_gemeld"))
             .arg("--config")
@@ -108,6 +118,9 @@ impl Service {
             .spawn()
             .unwrap();
         self.process = Some(child);
+    }
+
+    pub fn wait_until_serving(&mut self) {
         wait_until("the daemon serves", || {
             let child = self.process.as_mut().unwrap();
             assert!(child.try_wait().unwrap().is_none(), "the daemon ended:\n{}", self.log());
@@ -172,6 +185,25 @@ impl Service {
         (output.status.code().unwrap(), errors(&output))
     }
 
+    /// Replaces the contents of a volume, which is created if need be.
+    pub fn fill(&self, volume: &str, data: &[u8]) {
+        let file = self.folder.path().join("contents");
+        std::fs::write(&file, data).unwrap();
+        self.succeed(&["volume", "import", file.to_str().unwrap(), volume, "--confirm", volume]);
+    }
+
+    /// The contents of a volume or a snapshot.
+    pub fn contents(&self, source: &str) -> Vec<u8> {
+        let output = self.gemel(&["volume", "export", source, "-"]);
+        assert!(output.status.success(), "{}", errors(&output));
+        output.stdout
+    }
+
+    /// What `gemel status --json` says, whatever its exit code.
+    pub fn status(&self) -> serde_json::Value {
+        serde_json::from_slice(&self.gemel(&["--json", "status"]).stdout).unwrap()
+    }
+
     /// A page of the console: status line and body.
     pub fn page(&self, path: &str) -> (String, String) {
         let mut stream = TcpStream::connect(("127.0.0.1", self.console)).unwrap();
@@ -198,6 +230,12 @@ impl Drop for Service {
 
 pub fn create_disk(path: &Path, bytes: u64) {
     std::fs::File::create(path).unwrap().set_len(bytes).unwrap();
+}
+
+/// Copies a file or a folder, with its holes, over what is at `to`.
+pub fn copy(from: &Path, to: &Path) {
+    let _ = std::fs::remove_dir_all(to);
+    assert!(Command::new("cp").args(["-a", "--sparse=always"]).args([from, to]).status().unwrap().success());
 }
 
 /// What a process wrote to standard error.

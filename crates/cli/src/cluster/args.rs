@@ -23,7 +23,7 @@ pub enum ClusterVerb {
         /// Its name.
         name: NodeName,
         /// How long the token is good for, such as 30min or 2h.
-        #[arg(long, default_value = "24h", value_parser = humantime::parse_duration)]
+        #[arg(long, default_value = "24h", value_parser = gemel_rpc::time::parse_duration)]
         valid: Duration,
     },
     /// Identities by which administrators manage the cluster from other machines.
@@ -34,7 +34,8 @@ pub enum ClusterVerb {
         /// A new file. Keep it as secret as a key.
         file: PathBuf,
     },
-    /// Make the cluster of a backup anew, on a new machine, when both of its nodes are gone for good. Volumes begin empty.
+    /// Recreate a cluster from a backup, when the records of both nodes are lost. Volumes keep their data where a pool has
+    /// survived, and otherwise begin empty.
     Restore(RestoreArguments),
     /// Remove a node or witness that is gone for good: it has no vote any more, and its certificate is refused. Another
     /// machine may take its place later, with a token.
@@ -197,8 +198,8 @@ impl FromStr for SeatArgument {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, addresses) = text.split_once('=').ok_or("write NAME=IP, or NAME=IP,IP with two links")?;
-        let name = name.parse::<NodeName>().map_err(|error| error.to_string())?;
-        let addresses = addresses.split(',').map(str::parse).collect::<Result<Vec<_>, _>>()?;
+        let name = name.trim().parse::<NodeName>().map_err(|error| error.to_string())?;
+        let addresses = addresses.split(',').map(str::trim).map(str::parse).collect::<Result<Vec<_>, _>>()?;
         Ok(Self { name, addresses })
     }
 }

@@ -48,5 +48,10 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Made, CliError> {
     let state = backup.state().map_err(|error| unusable(&error))?;
     let authority = backup.authority().map_err(|error| unusable(&error))?;
     let found = Found { cluster: &backup.cluster, uuid: backup.uuid, authority, state, own, peers };
-    init::found(&places, local, found)
+    let mut made = init::found(&places, local, found)?;
+    if disks::hold_pool(&local.disk) {
+        // The pool has survived, and its volumes come back with their data.
+        made.next = vec![places.start_command()];
+    }
+    Ok(made)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::PathBuf;
 
 use super::places::failed;
@@ -36,6 +36,16 @@ pub fn check(disks: &[PathBuf]) -> Result<(), CliError> {
         }
     }
     Ok(())
+}
+
+/// Whether any of the disks is one of a pool, in the clear or encrypted (docs/on-disk-format.md).
+pub fn hold_pool(disks: &[PathBuf]) -> bool {
+    let has_magic = |disk: &PathBuf, offset: u64| {
+        let mut head = [0; 16];
+        let read = fs::File::open(disk).and_then(|file| file.read_exact_at(&mut head, offset));
+        read.is_ok() && (head.starts_with(b"gemelSB\n") || head == *b"gemel encrypted\0")
+    };
+    disks.iter().any(|disk| has_magic(disk, 0) || has_magic(disk, 512 << 10))
 }
 
 /// The disks by names that hold from everywhere. Links stay links: their names are the ones that do not change.

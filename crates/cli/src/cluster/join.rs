@@ -80,8 +80,10 @@ pub async fn run(arguments: &JoinArguments) -> Result<Became, CliError> {
     };
     setting_up.finish(&configuration)?;
     let next = match kind {
-        SeatKind::Node => vec![places.format_command(), places.start_command()],
-        SeatKind::Witness => vec![places.start_command()],
+        SeatKind::Node if !disks::hold_pool(&local.disk) => {
+            vec![places.format_command(), places.start_command()]
+        }
+        _ => vec![places.start_command()],
     };
     Ok(Became {
         cluster: joined.cluster.to_string(),

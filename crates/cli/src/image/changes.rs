@@ -1,7 +1,8 @@
 //! What changed between two snapshots, as a stream that can go through a pipe and be put on a volume which has the
 //! older one's contents.
 //!
-//! Format 1, little-endian: the 8 bytes `gemelchg`; format, and zero, as u32; the size of the volume in bytes as u64. Then
+//! Format 2, little-endian: the 8 bytes `gemelchg`; format, and zero, as u32; the size of the volume in bytes as u64; the
+//! digest of the older contents ([`gemel_volume::digest`]) as u64, which format 1 lacks. Then
 //! records in ascending order: offset in bytes as u64; length in bytes as u32, a multiple of 4096 but at the end, 1 MiB at
 //! most when there is data; and as u32 zero for a range that reads as zeros, or one for data, which follows. A range of
 //! zeros that is longer has several records. At the end a record with the offset 2^64 - 1, whose length is the CRC-32 of
@@ -16,16 +17,19 @@ pub struct ChangeWriter<W> {
 }
 
 impl<W: Write> ChangeWriter<W> {
-    /// Begins one for a volume of this size.
+    /// Begins one for a volume of this size; of format 1 without the digest of its base.
     ///
     /// # Errors
     /// Those of the output.
-    pub fn new(output: W, size_bytes: u64) -> io::Result<Self> {
+    pub fn new(output: W, size_bytes: u64, base: Option<u64>) -> io::Result<Self> {
         let mut writer = Self { output, checksum: crc32fast::Hasher::new() };
         writer.put(MAGIC)?;
-        writer.put(&FORMAT.to_le_bytes())?;
+        writer.put(&(1 + u32::from(base.is_some())).to_le_bytes())?;
         writer.put(&0u32.to_le_bytes())?;
         writer.put(&size_bytes.to_le_bytes())?;
+        if let Some(base) = base {
+            writer.put(&base.to_le_bytes())?;
+        }
         Ok(writer)
     }
 
@@ -72,6 +76,7 @@ pub struct ChangeReader<R> {
     input: R,
     checksum: crc32fast::Hasher,
     size_bytes: u64,
+    base: Option<u64>,
     through: u64,
 }
 
@@ -90,16 +95,23 @@ impl<R: Read> ChangeReader<R> {
     /// # Errors
     /// When it is none, or can't be read.
     pub fn new(input: R) -> io::Result<Self> {
-        let mut reader = Self { input, checksum: crc32fast::Hasher::new(), size_bytes: 0, through: 0 };
+        let mut reader =
+            Self { input, checksum: crc32fast::Hasher::new(), size_bytes: 0, base: None, through: 0 };
         let head = reader.take::<24>()?;
         if head[..8] != *MAGIC {
             return Err(io::Error::other(
                 "it is no stream of changes as `gemel volume export --since` makes them",
             ));
         }
-        if head[8..12] != FORMAT.to_le_bytes() {
-            return Err(io::Error::other("it is of a format that this gemel does not know: use a newer one"));
-        }
+        reader.base = match u64_of(&head[8..12]) {
+            1 => None,
+            2 => Some(u64_of(&reader.take::<8>()?)),
+            _ => {
+                return Err(io::Error::other(
+                    "it is of a format that this gemel does not know: use a newer one",
+                ));
+            }
+        };
         reader.size_bytes = u64_of(&head[16..]);
         Ok(reader)
     }
@@ -107,6 +119,11 @@ impl<R: Read> ChangeReader<R> {
     /// The size of the volume.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
+    }
+
+    /// The digest of the contents that it changes.
+    pub fn base(&self) -> Option<u64> {
+        self.base
     }
 
     /// The next change; none at the end, if everything was as it was written.
@@ -128,14 +145,14 @@ impl<R: Read> ChangeReader<R> {
             return Ok(Some(Change::Zeros(offset, u64::from(length))));
         }
         let mut data = vec![0; length as usize];
-        self.input.read_exact(&mut data)?;
+        self.input.read_exact(&mut data).map_err(cut_short)?;
         self.checksum.update(&data);
         Ok(Some(Change::Data(offset, data)))
     }
 
     fn take<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
-        self.input.read_exact(&mut bytes)?;
+        self.input.read_exact(&mut bytes).map_err(cut_short)?;
         self.checksum.update(&bytes);
         Ok(bytes)
     }
@@ -153,12 +170,15 @@ fn u64_of(bytes: &[u8]) -> u64 {
     bytes.iter().take(8).rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
+fn cut_short(error: io::Error) -> io::Error {
+    if error.kind() == io::ErrorKind::UnexpectedEof { super::file::truncated() } else { error }
+}
+
 fn damaged() -> io::Error {
     io::Error::other("the stream of changes is damaged")
 }
 
 const MAGIC: &[u8; 8] = b"gemelchg";
-const FORMAT: u32 = 1;
 const LONGEST_DATA: u32 = 1 << 20;
 const LONGEST_ZEROS: u64 = 1 << 30;
 
@@ -168,7 +188,7 @@ mod tests {
 
     fn stream() -> Vec<u8> {
         let mut bytes = Vec::new();
-        let mut writer = ChangeWriter::new(&mut bytes, 8 << 30).unwrap();
+        let mut writer = ChangeWriter::new(&mut bytes, 8 << 30, Some(5)).unwrap();
         writer.data(4096, &[7; 8192]).unwrap();
         writer.zeros(1 << 20, (2 << 30) + 4096).unwrap();
         writer.data((8 << 30) - 4096, &[9; 4096]).unwrap();
@@ -196,6 +216,18 @@ mod tests {
             Change::Data((8 << 30) - 4096, vec![9; 4096]),
         ];
         assert_eq!(read(&stream()).unwrap(), expected);
+    }
+
+    #[test]
+    fn released_formats_are_read() {
+        let base = gemel_volume::digest::of_data(0, &[1; 4096]);
+        for (fixture, base) in [
+            (&include_bytes!("fixtures/changes-1.bin")[..], None),
+            (&include_bytes!("fixtures/changes-2.bin")[..], Some(base)),
+        ] {
+            assert_eq!(ChangeReader::new(fixture).unwrap().base(), base);
+            assert_eq!(read(fixture).unwrap(), [Change::Zeros(0, 4096), Change::Data(8192, vec![7; 4096])]);
+        }
     }
 
     #[test]

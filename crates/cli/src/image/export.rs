@@ -1,18 +1,19 @@
 //! `gemel volume export` and `gemel snapshot diff`.
 
-use std::fs::{File, OpenOptions};
-use std::io::{BufWriter, Write};
-use std::os::unix::fs::FileExt;
+use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Channel;
 
 use super::changes::ChangeWriter;
-use super::pieces::Pieces;
+use super::format::{self, Compression, Signature};
+use super::pieces::{self, Pieces};
 use super::progress::Progress;
-use super::qcow2::{CLUSTER_BYTES, Clusters, Layout};
+use super::qcow2::{Backing, CLUSTER_BYTES, Clusters, Layout};
+use super::sink::Sink;
 use super::{DiffArguments, ImageFormat, Temporary, local};
 use crate::commands::Output;
 use crate::error::CliError;
@@ -26,11 +27,11 @@ pub struct ExportArguments {
     /// The volume, as it was at a snapshot; without one it is exported as it is now, by a snapshot for that time.
     #[arg(value_name = "VOLUME[@SNAPSHOT]")]
     source: String,
-    /// The file; '-' is standard output.
+    /// The file; '-' is standard output. With .gz, .xz, .zst or .bz2 at its end it is compressed.
     file: PathBuf,
-    /// What it becomes.
-    #[arg(long, default_value = "raw")]
-    format: ImageFormat,
+    /// What it becomes; by default what its extension says, or else raw. `raw` writes plain bytes, whatever the name.
+    #[arg(long)]
+    format: Option<ImageFormat>,
     /// Only what changed after this older snapshot of the volume: as qcow2 an image on top of another one, as raw a
     /// stream for `gemel volume import --incremental`.
     #[arg(long, value_name = "SNAPSHOT")]
@@ -41,6 +42,9 @@ pub struct ExportArguments {
     /// The image below is raw, and not qcow2.
     #[arg(long, requires = "backing")]
     backing_raw: bool,
+    /// Do not record which state the increment applies to. That takes a pass over the volume's map.
+    #[arg(long, requires = "since")]
+    no_base_check: bool,
     /// Replace a file that is there.
     #[arg(long)]
     force: bool,
@@ -71,7 +75,10 @@ pub async fn export(
     };
     let size_bytes =
         client.get_volume(GetVolumeRequest { name: volume.clone() }).await?.into_inner().size_bytes;
-    let sink = Sink::open(&arguments)?;
+    let (format, compression) = arguments.checked_format()?;
+    let device_bytes = if arguments.since.is_some() && format == ImageFormat::Raw { 0 } else { size_bytes };
+    let sink = Sink::open(&arguments.file, (format, compression), device_bytes);
+    let sink = sink.map_err(local("create", &arguments.file))?;
     let (temporary, snapshot) = match snapshot {
         Some(snapshot) => (None, snapshot),
         None => {
@@ -80,12 +87,14 @@ pub async fn export(
             (Some(temporary), name)
         }
     };
-    let source = Source { client: client.clone(), volume, snapshot, size_bytes };
-    let exported = source.write(sink, &arguments).await;
-    if exported.is_err() && arguments.file != Path::new("-") {
-        // Half an image must not pass for one.
-        let _ = std::fs::remove_file(&arguments.file);
-    }
+    let source =
+        Source { client: client.clone(), volume, snapshot, size_bytes, file: arguments.file.clone() };
+    let is_staged = sink.is_staged();
+    let exported = tokio::select! {
+        biased;
+        Some(()) = interrupted(), if is_staged => Err(CliError::Local("the export was interrupted".to_owned())),
+        exported = source.write(sink, format, &arguments) => exported,
+    };
     let dropped = match temporary {
         Some(temporary) => temporary.drop(client).await,
         None => Ok(()),
@@ -101,7 +110,7 @@ pub async fn export(
         snapshot,
         since: arguments.since,
         file: arguments.file.display().to_string(),
-        format: arguments.format.name(),
+        format: format.name(),
         size_bytes,
         data_bytes,
     };
@@ -114,6 +123,35 @@ pub async fn export(
             show_size(made.data_bytes)
         )
     })
+}
+
+impl ExportArguments {
+    fn checked_format(&self) -> Result<(ImageFormat, Option<Compression>), CliError> {
+        let (named, compression) = format::by_name(&self.file);
+        let format = self.format.or(named).unwrap_or(ImageFormat::Raw);
+        let refusal = if format == ImageFormat::Ova {
+            "an OVA describes a whole machine, and cannot be exported: use vmdk for its disk".to_owned()
+        } else if self.since.is_some() && !matches!(format, ImageFormat::Raw | ImageFormat::Qcow2) {
+            "an increment is exported as qcow2, or with --format raw as a stream of changes".to_owned()
+        } else if self.backing.as_ref().is_some_and(|name| name.is_empty() || name.len() > LONGEST_NAME) {
+            format!("the name of the image below has 1 to {LONGEST_NAME} bytes")
+        } else if !self.force && self.file != Path::new("-") && self.file.symlink_metadata().is_ok() {
+            format!("{} is there already: name another file, or replace it with --force", self.file.display())
+        } else {
+            return Ok((format, compression.filter(|_| self.format != Some(ImageFormat::Raw))));
+        };
+        Err(CliError::Usage(refusal))
+    }
+}
+
+/// Completes with Ctrl-C or SIGTERM, which then no longer end the process.
+async fn interrupted() -> Option<()> {
+    let (mut interrupt, mut terminate) =
+        (signal(SignalKind::interrupt()).ok()?, signal(SignalKind::terminate()).ok()?);
+    tokio::select! {
+        received = interrupt.recv() => received,
+        received = terminate.recv() => received,
+    }
 }
 
 /// Runs `gemel snapshot diff`.
@@ -148,56 +186,72 @@ struct Source {
     volume: String,
     snapshot: String,
     size_bytes: u64,
+    file: PathBuf,
 }
 
 impl Source {
     /// Bytes of data that were written.
-    async fn write(&self, sink: Sink, arguments: &ExportArguments) -> Result<u64, CliError> {
-        match (arguments.format, &arguments.since) {
-            (ImageFormat::Raw, None) => self.write_raw(sink).await,
-            (ImageFormat::Raw, Some(since)) => self.write_changes(sink, since).await,
-            (ImageFormat::Qcow2, since) => {
-                let since = since.as_deref().unwrap_or_default();
-                let backing = (!since.is_empty()).then(|| self.backing(since, arguments));
-                self.write_qcow2(sink, since, backing).await
+    async fn write(
+        &self,
+        mut sink: Sink,
+        format: ImageFormat,
+        arguments: &ExportArguments,
+    ) -> Result<u64, CliError> {
+        let since = arguments.since.as_deref().unwrap_or_default();
+        let base = match since.is_empty() || arguments.no_base_check {
+            true => None,
+            false => pieces::digest(&self.client, (&self.volume, since), self.size_bytes).await?,
+        };
+        let data_bytes = match format {
+            ImageFormat::Qcow2 => {
+                let backing = (!since.is_empty()).then(|| self.backing(since, base, arguments));
+                self.write_qcow2(&mut sink, since, backing).await?
             }
-        }
+            _ if since.is_empty() => self.write_disk(&mut sink, format).await?,
+            _ => self.write_changes(&mut sink, since, base).await?,
+        };
+        sink.finish().map_err(|error| self.failed(error))?;
+        Ok(data_bytes)
     }
 
-    async fn write_raw(&self, mut sink: Sink) -> Result<u64, CliError> {
+    async fn write_disk(&self, sink: &mut Sink, format: ImageFormat) -> Result<u64, CliError> {
         let mut progress = Progress::new("exporting:", self.size_bytes);
         let mut pieces = self.pieces("", 4096, false);
         while let Some(piece) = pieces.next().await? {
-            sink.put_at(piece.offset, &piece.data)?;
+            let is_raw_head = format == ImageFormat::Raw && piece.offset == 0;
+            if is_raw_head && format::signature(&piece.data) != Signature::Image(ImageFormat::Raw) {
+                eprintln!(
+                    "warning: the volume begins like an image or archive: import this file with --format raw"
+                );
+            }
+            sink.put_at(piece.offset, &piece.data).map_err(|error| self.failed(error))?;
             progress.at(piece.offset, piece.length);
         }
-        sink.end_at(self.size_bytes)?;
+        sink.end_at(self.size_bytes).map_err(|error| self.failed(error))?;
         Ok(progress.done())
     }
 
-    async fn write_changes(&self, sink: Sink, since: &str) -> Result<u64, CliError> {
-        let failed = |error| sink.failed(error);
+    async fn write_changes(&self, sink: &mut Sink, since: &str, base: Option<u64>) -> Result<u64, CliError> {
+        let failed = |error| self.failed(error);
         let mut progress = Progress::new("exporting:", self.size_bytes);
-        let mut writer =
-            ChangeWriter::new(BufWriter::new(sink.writer()?), self.size_bytes).map_err(failed)?;
+        let mut writer = ChangeWriter::new(BufWriter::new(sink), self.size_bytes, base).map_err(failed)?;
         let mut pieces = self.pieces(since, 4096, false);
-        while let Some(VolumePiece { offset, length, mapped, data }) = pieces.next().await? {
+        while let Some(VolumePiece { offset, length, mapped, data, .. }) = pieces.next().await? {
             let written = if mapped { writer.data(offset, &data) } else { writer.zeros(offset, length) };
             written.map_err(failed)?;
             progress.at(offset, data.len() as u64);
         }
         writer.finish().map_err(failed)?;
-        sink.sync()?;
         Ok(progress.done())
     }
 
     async fn write_qcow2(
         &self,
-        sink: Sink,
+        sink: &mut Sink,
         since: &str,
-        backing: Option<(String, &'static str)>,
+        backing: Option<Backing>,
     ) -> Result<u64, CliError> {
-        let failed = |error| sink.failed(error);
+        let failed = |error| self.failed(error);
         let (mut mapped, mut zeros) = (Clusters::none(self.size_bytes), Clusters::none(self.size_bytes));
         let mut ranges = self.pieces(since, CLUSTER_BYTES, true);
         while let Some(piece) = ranges.next().await? {
@@ -205,7 +259,7 @@ impl Source {
             set.add(piece.offset, piece.length);
         }
         let layout = Layout::new(self.size_bytes, mapped, zeros, backing);
-        let mut writer = BufWriter::with_capacity(1 << 20, sink.writer()?);
+        let mut writer = BufWriter::with_capacity(1 << 20, sink);
         layout.write_tables(&mut writer).map_err(failed)?;
         let mut progress = Progress::new("exporting:", self.size_bytes);
         let mut pieces = self.pieces(since, CLUSTER_BYTES, false);
@@ -240,8 +294,6 @@ impl Source {
             next = layout.mapped().next(missing + 1);
         }
         writer.flush().map_err(failed)?;
-        drop(writer);
-        sink.sync()?;
         Ok(progress.done())
     }
 
@@ -268,105 +320,19 @@ impl Source {
             end: 0,
             granularity: granularity as u32,
             ranges_only,
+            digests: false,
         }
     }
 
     /// Name and format of the image below. A name with a colon would be taken for a protocol.
-    fn backing(&self, since: &str, arguments: &ExportArguments) -> (String, &'static str) {
+    fn backing(&self, since: &str, digest: Option<u64>, arguments: &ExportArguments) -> Backing {
         let name = arguments.backing.clone().unwrap_or_else(|| format!("{}@{since}.qcow2", self.volume));
         let name = if name.contains(':') && !name.contains('/') { format!("./{name}") } else { name };
-        (name, if arguments.backing_raw { "raw" } else { "qcow2" })
-    }
-}
-
-/// Where an export goes.
-struct Sink {
-    path: PathBuf,
-    /// None for standard output.
-    file: Option<File>,
-    /// What standard output has got of a raw image.
-    written: u64,
-}
-
-impl Sink {
-    fn open(arguments: &ExportArguments) -> Result<Self, CliError> {
-        let path = arguments.file.clone();
-        if arguments.backing.as_ref().is_some_and(|name| name.is_empty() || name.len() > LONGEST_NAME) {
-            return Err(CliError::Usage(format!(
-                "the name of the image below has 1 to {LONGEST_NAME} bytes"
-            )));
-        }
-        if path == Path::new("-") {
-            return Ok(Self { path, file: None, written: 0 });
-        }
-        let mut options = OpenOptions::new();
-        options.write(true).create(true);
-        let opened = match arguments.force {
-            true => options.truncate(true).open(&path),
-            false => options.create_new(true).open(&path),
-        };
-        let file = opened.map_err(|error| match error.kind() {
-            std::io::ErrorKind::AlreadyExists => CliError::Usage(format!(
-                "{} is there already: name another file, or replace it with --force",
-                path.display()
-            )),
-            _ => local("create", &path)(error),
-        })?;
-        Ok(Self { path, file: Some(file), written: 0 })
+        Backing { name, format: if arguments.backing_raw { "raw" } else { "qcow2" }, digest }
     }
 
-    fn writer(&self) -> Result<Box<dyn Write>, CliError> {
-        Ok(match &self.file {
-            Some(file) => Box::new(file.try_clone().map_err(|error| self.failed(error))?),
-            None => Box::new(std::io::stdout()),
-        })
-    }
-
-    /// Data of a raw image.
-    fn put_at(&mut self, offset: u64, data: &[u8]) -> Result<(), CliError> {
-        let put = match &self.file {
-            Some(file) => file.write_all_at(data, offset),
-            None => {
-                self.fill_to(offset)?;
-                self.written = offset + data.len() as u64;
-                std::io::stdout().lock().write_all(data)
-            }
-        };
-        put.map_err(|error| self.failed(error))
-    }
-
-    /// The end of a raw image.
-    fn end_at(&mut self, size_bytes: u64) -> Result<(), CliError> {
-        match &self.file {
-            Some(file) => file.set_len(size_bytes).map_err(|error| self.failed(error))?,
-            None => self.fill_to(size_bytes)?,
-        }
-        self.sync()
-    }
-
-    fn fill_to(&mut self, offset: u64) -> Result<(), CliError> {
-        let zeros = vec![0; 1 << 16];
-        while self.written < offset {
-            let part = (offset - self.written).min(zeros.len() as u64);
-            std::io::stdout().lock().write_all(&zeros[..part as usize]).map_err(CliError::Output)?;
-            self.written += part;
-        }
-        Ok(())
-    }
-
-    fn sync(&self) -> Result<(), CliError> {
-        let synced = match &self.file {
-            Some(file) => file.sync_all(),
-            None => std::io::stdout().flush(),
-        };
-        synced.map_err(|error| self.failed(error))
-    }
-
-    fn failed(&self, error: std::io::Error) -> CliError {
-        match &self.file {
-            Some(_) => local("write", &self.path)(error),
-            None => CliError::Output(error),
-        }
+    fn failed(&self, error: io::Error) -> CliError {
+        if self.file == Path::new("-") { CliError::Output(error) } else { local("write", &self.file)(error) }
     }
 }
 

@@ -1,8 +1,7 @@
 //! `gemel volume import`.
 
-use std::fs::File;
-use std::io::{BufReader, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
@@ -11,30 +10,41 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use super::changes::{Change, ChangeReader};
+use super::changes::Change;
 use super::progress::Progress;
-use super::qcow2::{Image, ImageError, Part};
-use super::{ImageFormat, local};
+use super::source::{Source, Wanted};
+use super::{ImageFormat, local, pieces, refused};
 use crate::args::{Sector, sector};
 use crate::commands::Output;
 use crate::error::CliError;
+use gemel_cluster::state::volume::SMALLEST_VOLUME_BYTES;
 use gemel_rpc::management::management_client::ManagementClient;
-use gemel_rpc::management::{CreateVolumeRequest, GetVolumeRequest, WriteVolumeRequest};
+use gemel_rpc::management::{CreateVolumeRequest, DeleteVolumeRequest, GetVolumeRequest, WriteVolumeRequest};
 use gemel_rpc::size::show as show_size;
 
 /// `gemel volume import`
 #[derive(Debug, Args)]
 pub struct ImportArguments {
-    /// The file; '-' is standard input, for a volume that is there.
+    /// The file or device, also compressed with gzip, xz, zstd or bzip2; '-' is standard input.
     file: PathBuf,
     /// The volume. One that is not there is created, as large as what the file holds.
     volume: String,
-    /// What the file is.
-    #[arg(long, default_value = "raw")]
-    format: ImageFormat,
+    /// What the file has to be; by default its signature tells. `raw` stores its bytes, whatever they look like.
+    #[arg(long)]
+    format: Option<ImageFormat>,
+    /// Which disk of an OVA that has several.
+    #[arg(long, value_name = "NAME")]
+    disk: Option<String>,
     /// The file holds what changed after an older state, which the volume is at: made by `gemel volume export --since`.
     #[arg(long, requires = "confirm")]
     incremental: bool,
+    /// Apply an increment although the volume is not at the state that it was made from.
+    #[arg(long, requires = "incremental")]
+    no_base_check: bool,
+    /// Do not keep the old contents until the import is complete. This needs less space, but a failure leaves the volume
+    /// half written.
+    #[arg(long, requires = "confirm")]
+    in_place: bool,
     /// The volume's name once more: overwrite it, although it is there.
     #[arg(long, value_name = "VOLUME")]
     confirm: Option<String>,
@@ -65,330 +75,181 @@ pub async fn import(
     output: Output,
     arguments: ImportArguments,
 ) -> Result<(), CliError> {
-    let source = Source::open(&arguments)?;
-    let size_bytes = prepare(client, &arguments, source.size_bytes()).await?;
-    let data_bytes = send(client, &arguments, source, size_bytes).await?;
-    let done = Imported {
-        volume: arguments.volume,
-        file: arguments.file.display().to_string(),
-        format: arguments.format.name(),
-        size_bytes,
-        data_bytes,
+    let volume = &arguments.volume;
+    let existing_bytes = match client.get_volume(GetVolumeRequest { name: volume.clone() }).await {
+        Ok(_) if arguments.confirm.as_ref() != Some(volume) => {
+            return Err(CliError::Usage(format!(
+                "volume {volume} is there already, and would be overwritten: say --confirm {volume}"
+            )));
+        }
+        Ok(known) => Some(known.into_inner().size_bytes),
+        Err(status) if status.code() == Code::NotFound && !arguments.incremental => None,
+        Err(status) => return Err(status.into()),
     };
+    let source = arguments.open()?;
+    let size_bytes = match existing_bytes {
+        Some(size_bytes) => check_fit(client, &arguments, &source, size_bytes).await.map(|()| size_bytes)?,
+        None => create(client, &arguments, &source).await?,
+    };
+    let (format, is_new_volume) = (source.format.name(), existing_bytes.is_none());
+    let first = WriteVolumeRequest {
+        volume: volume.clone(),
+        clear: !source.is_increment && !is_new_volume,
+        atomic: is_new_volume || !arguments.in_place,
+        is_new_volume,
+        ..WriteVolumeRequest::default()
+    };
+    let sent = send(client, &arguments, first, source, size_bytes).await;
+    if sent.is_err() && is_new_volume {
+        // The node has done so, unless the import never began there.
+        let _ = client.delete_volume(DeleteVolumeRequest { name: volume.clone(), force: false }).await;
+    }
+    let file = arguments.file.display().to_string();
+    let done = Imported { volume: arguments.volume, file, format, size_bytes, data_bytes: sent? };
     output.one(&done, |done| {
         format!("imported {} to {}: {} of data\n", done.file, done.volume, show_size(done.data_bytes))
     })
 }
 
-/// Sees to it that the volume is there and may be written. Its size.
-async fn prepare(
-    client: &mut ManagementClient<Channel>,
-    arguments: &ImportArguments,
-    wanted_bytes: Option<u64>,
-) -> Result<u64, CliError> {
-    let ImportArguments { volume, confirm, incremental, .. } = arguments;
-    match client.get_volume(GetVolumeRequest { name: volume.clone() }).await {
-        Ok(known) => {
-            let size_bytes = known.into_inner().size_bytes;
-            if confirm.as_ref() != Some(volume) {
-                return Err(CliError::Usage(format!(
-                    "volume {volume} is there already, and would be overwritten: say --confirm {volume}"
-                )));
-            }
-            match wanted_bytes.filter(|wanted| *wanted > size_bytes) {
-                Some(wanted) => Err(CliError::Usage(format!(
-                    "the file holds {}, and volume {volume} has {}: resize it first (gemel volume resize {volume} --size \
-                     {wanted})",
-                    show_size(wanted),
-                    show_size(size_bytes)
-                ))),
-                None => Ok(size_bytes),
-            }
-        }
-        Err(status) if status.code() == Code::NotFound && !incremental => {
-            let Some(size_bytes) = wanted_bytes.filter(|wanted| *wanted > 0) else {
-                return Err(CliError::Usage(format!(
-                    "what has no size can't become a new volume: create it first (gemel volume create {volume} --size …)"
-                )));
-            };
-            let request = CreateVolumeRequest {
-                name: volume.clone(),
-                size_bytes,
-                sector_bytes: arguments.sector.bytes,
-                physical_sector_bytes: arguments.sector.physical_bytes,
-                local: arguments.local,
-                primary: arguments.primary.clone().unwrap_or_default(),
-            };
-            Ok(client.create_volume(request).await?.into_inner().size_bytes)
-        }
-        Err(status) => Err(status.into()),
+impl ImportArguments {
+    fn open(&self) -> Result<Source, CliError> {
+        let wanted =
+            Wanted { format: self.format, is_increment: self.incremental, disk: self.disk.as_deref() };
+        Source::open(&self.file, wanted).map_err(local("import", &self.file))
     }
 }
 
-/// Sends what the source has. Bytes of data.
+/// Refuses a file that is too large for the volume, and an increment of another state.
+async fn check_fit(
+    client: &ManagementClient<Channel>,
+    arguments: &ImportArguments,
+    source: &Source,
+    size_bytes: u64,
+) -> Result<(), CliError> {
+    let (volume, file) = (&arguments.volume, arguments.file.display());
+    let wanted = source.size_bytes().unwrap_or(0);
+    if wanted > size_bytes {
+        return Err(CliError::Usage(format!(
+            "the file holds {}, and volume {volume} has {}: resize it first (gemel volume resize {volume} --size {wanted})",
+            show_size(wanted),
+            show_size(size_bytes)
+        )));
+    }
+    if !source.is_increment || arguments.no_base_check {
+        return Ok(());
+    }
+    let base = source.base_digest().map_err(local("read the backing file of", &arguments.file))?;
+    let found = if base.is_some() { pieces::digest(client, (volume, ""), wanted).await? } else { None };
+    match found {
+        None => {
+            eprintln!("warning: cannot check that volume {volume} is at the state that {file} was made from")
+        }
+        Some(_) if found == base => {}
+        Some(_) => {
+            return Err(CliError::Refused(format!(
+                "volume {volume} is not at the state that {file} was made from: an increment was skipped or already \
+                 applied, or the volume was written to. Nothing was changed; apply the increments in their order"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Creates the volume. Its size.
+async fn create(
+    client: &mut ManagementClient<Channel>,
+    arguments: &ImportArguments,
+    source: &Source,
+) -> Result<u64, CliError> {
+    let volume = &arguments.volume;
+    let size_bytes = match source.size_bytes() {
+        _ if source.is_increment => {
+            return Err(CliError::Usage(format!(
+                "{} holds only changes: import the older state into {volume} first",
+                arguments.file.display()
+            )));
+        }
+        Some(size_bytes) => size_bytes,
+        None if arguments.file.is_file() => {
+            let measured = arguments.open()?.read(Progress::new("measuring:", 0), &mut |_| Ok(()));
+            measured.map_err(local("import", &arguments.file))?.0
+        }
+        None => {
+            return Err(CliError::Usage(format!(
+                "the size of a stream is not known: create the volume first (gemel volume create {volume} --size …)"
+            )));
+        }
+    };
+    let request = CreateVolumeRequest {
+        name: volume.clone(),
+        size_bytes: size_bytes.max(SMALLEST_VOLUME_BYTES),
+        sector_bytes: arguments.sector.bytes,
+        physical_sector_bytes: arguments.sector.physical_bytes,
+        local: arguments.local,
+        primary: arguments.primary.clone().unwrap_or_default(),
+    };
+    Ok(client.create_volume(request).await?.into_inner().size_bytes)
+}
+
+/// Sends what the source has, and commits if all of it could be read. Bytes of data.
 async fn send(
     client: &mut ManagementClient<Channel>,
     arguments: &ImportArguments,
-    mut source: Source,
+    first: WriteVolumeRequest,
+    source: Source,
     size_bytes: u64,
 ) -> Result<u64, CliError> {
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
-    let first = WriteVolumeRequest {
-        volume: arguments.volume.clone(),
-        clear: !arguments.incremental,
-        ..WriteVolumeRequest::default()
-    };
-    // A file is read by a thread of its own: nothing else waits for it.
-    let reading = std::thread::spawn(move || {
-        let mut put = |message| sender.blocking_send(message).map_err(|_| Ended::Unwanted);
-        put(first)?;
-        source.read(&mut put)
+    let (result_sender, mut result) = tokio::sync::oneshot::channel();
+    // Not joined: it may wait for a pipe for ever.
+    std::thread::spawn(move || {
+        let put =
+            |message| sender.blocking_send(message).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
+        // Before the stream ends, and so before the node answers to that.
+        let _ = result_sender.send(put(first).and_then(|()| read(source, size_bytes, &put)));
     });
-    let mut progress = Progress::new("importing:", size_bytes);
-    let (mut before, mut is_complete) = (0, false);
-    let outcome = async {
+    let answered = async {
         let mut answers = client.write_volume(ReceiverStream::new(receiver)).await?.into_inner();
+        let mut through = 0;
         while let Some(answer) = answers.message().await? {
-            is_complete = answer.through == size_bytes;
-            progress.at(answer.through, answer.through.saturating_sub(before));
-            before = answer.through;
+            through = answer.through;
         }
-        Ok::<_, CliError>(())
-    }
-    .await;
-    let read = reading
-        .join()
-        .unwrap_or_else(|_| Err(Ended::Failed(CliError::Local("reading has failed".to_owned()))));
-    progress.done();
-    match (outcome, read) {
-        (_, Err(Ended::Failed(error))) => Err(error),
-        (Err(error), _) => Err(error),
-        (Ok(()), Ok(data_bytes)) if is_complete => Ok(data_bytes),
-        (Ok(()), _) => Err(CliError::Unreachable(format!(
-            "the node has not confirmed the end: volume {} holds a part of the file; import it again",
-            arguments.volume
-        ))),
-    }
-}
-
-/// Why reading ended early.
-enum Ended {
-    /// Nobody takes any more: the node has said why.
-    Unwanted,
-    Failed(CliError),
-}
-
-impl From<ImageError> for Failure {
-    fn from(error: ImageError) -> Self {
-        Self::Image(error)
-    }
-}
-
-/// Why the parts of an image end early.
-enum Failure {
-    Image(ImageError),
-    Ended(Ended),
-}
-
-type Put<'a> = &'a mut dyn FnMut(WriteVolumeRequest) -> Result<(), Ended>;
-
-/// Where an import comes from.
-enum Source {
-    Raw(Box<dyn Read + Send>, Option<u64>, PathBuf),
-    /// A file whose holes are known.
-    Sparse(File, u64, PathBuf),
-    Image(Image, PathBuf),
-    Changes(ChangeReader<BufReader<Box<dyn Read + Send>>>, PathBuf),
-}
-
-impl Source {
-    fn open(arguments: &ImportArguments) -> Result<Self, CliError> {
-        let path = &arguments.file;
-        let is_stream = path == Path::new("-");
-        let failed = local("read", path);
-        let open = || File::open(path).map_err(&failed);
-        match (arguments.format, arguments.incremental) {
-            (ImageFormat::Qcow2, _) if is_stream => {
-                Err(CliError::Usage("a qcow2 image is read from a file, not from standard input".to_owned()))
-            }
-            (ImageFormat::Qcow2, incremental) => {
-                let no_image = |error: ImageError| CliError::Usage(format!("{}: {error}", path.display()));
-                let image = Image::open(open()?).map_err(no_image)?;
-                if image.has_backing() && !incremental {
-                    return Err(CliError::Usage(format!(
-                        "{} lies on top of another image: import that one first, then this one with --incremental; or make \
-                         one of both with `qemu-img convert -O qcow2`",
-                        path.display()
-                    )));
-                }
-                Ok(Self::Image(image, path.clone()))
-            }
-            (ImageFormat::Raw, true) => {
-                let input: Box<dyn Read + Send> =
-                    if is_stream { Box::new(std::io::stdin()) } else { Box::new(open()?) };
-                let reader = ChangeReader::new(BufReader::new(input)).map_err(&failed)?;
-                Ok(Self::Changes(reader, path.clone()))
-            }
-            (ImageFormat::Raw, false) if is_stream => {
-                Ok(Self::Raw(Box::new(std::io::stdin()), None, path.clone()))
-            }
-            (ImageFormat::Raw, false) => {
-                let mut file = open()?;
-                // The end of a block device too.
-                let length = file
-                    .seek(SeekFrom::End(0))
-                    .and_then(|length| file.seek(SeekFrom::Start(0)).map(|_| length));
-                Ok(Self::Sparse(file, length.map_err(&failed)?, path.clone()))
-            }
-        }
-    }
-
-    /// Bytes of the volume, whole blocks; none when that is not known before the end.
-    fn size_bytes(&self) -> Option<u64> {
-        let size_bytes = match self {
-            Self::Raw(_, length, _) => *length,
-            Self::Sparse(_, length, _) => Some(*length),
-            Self::Image(image, _) => Some(image.size_bytes()),
-            Self::Changes(reader, _) => Some(reader.size_bytes()),
-        };
-        size_bytes.map(|size| size.next_multiple_of(BLOCK_BYTES))
-    }
-
-    /// Gives everything to `put`. Bytes of data.
-    fn read(&mut self, put: Put<'_>) -> Result<u64, Ended> {
-        match self {
-            Self::Raw(input, _, path) => {
-                let (mut offset, mut sent) = (0, 0);
-                loop {
-                    let data = read_piece(input, PIECE_BYTES)
-                        .map_err(|error| Ended::Failed(local("read", path)(error)))?;
-                    if data.is_empty() {
-                        return Ok(sent);
-                    }
-                    let length = data.len() as u64;
-                    sent += put_data(offset, data, put)?;
-                    offset += length;
-                }
-            }
-            Self::Sparse(file, length, path) => {
-                read_sparse(file, *length, put, &|error| Ended::Failed(local("read", path)(error)))
-            }
-            Self::Image(image, path) => read_image(image, put).map_err(|failure| match failure {
-                Failure::Image(error) => {
-                    Ended::Failed(CliError::Local(format!("{}: {error}", path.display())))
-                }
-                Failure::Ended(ended) => ended,
-            }),
-            Self::Changes(reader, path) => {
-                let mut sent = 0;
-                loop {
-                    match reader.next().map_err(|error| Ended::Failed(local("read", path)(error)))? {
-                        None => return Ok(sent),
-                        Some(Change::Data(offset, data)) => sent += put_data(offset, data, put)?,
-                        Some(Change::Zeros(offset, zeros)) => put_zeros(offset, zeros, put)?,
-                    }
-                }
-            }
-        }
-    }
-}
-
-fn read_sparse(
-    file: &File,
-    length: u64,
-    put: Put<'_>,
-    failed: &dyn Fn(std::io::Error) -> Ended,
-) -> Result<u64, Ended> {
-    let (mut offset, mut sent) = (0, 0);
-    while offset < length {
-        // Where holes are not known, everything is data.
-        let data = match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
-            Ok(data) => data / BLOCK_BYTES * BLOCK_BYTES,
-            Err(rustix::io::Errno::NXIO) => return Ok(sent),
-            Err(_) => offset,
-        };
-        offset = data.max(offset);
-        let hole = rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(offset)).unwrap_or(length);
-        let end = hole.max(offset + 1).next_multiple_of(BLOCK_BYTES).min(length);
-        while offset < end {
-            let mut data = vec![0; (end - offset).min(PIECE_BYTES) as usize];
-            std::os::unix::fs::FileExt::read_exact_at(file, &mut data, offset).map_err(failed)?;
-            let read = data.len() as u64;
-            sent += put_data(offset, data, put)?;
-            offset += read;
-        }
-    }
-    Ok(sent)
-}
-
-fn read_image(image: &Image, put: Put<'_>) -> Result<u64, Failure> {
-    let (mut sent, mut buffer, mut begin) = (0, Vec::new(), 0);
-    // Neighbours go together: a cluster may be as small as 512 bytes, and blocks are written whole.
-    let mut flush = |buffer: &mut Vec<u8>, begin: u64, put: Put<'_>| {
-        if buffer.is_empty() {
-            return Ok(());
-        }
-        sent += put_data(begin, std::mem::take(buffer), put).map_err(Failure::Ended)?;
-        Ok::<_, Failure>(())
+        Ok::<_, CliError>(through)
     };
-    image.parts(|offset, part| {
-        let (Part::Data { length, .. } | Part::Zeros { length }) = part;
-        let is_next = offset == begin + buffer.len() as u64;
-        let is_full = buffer.len() as u64 + length > PIECE_BYTES
-            && (begin + buffer.len() as u64).is_multiple_of(BLOCK_BYTES);
-        if !is_next || is_full {
-            if !(buffer.len() as u64).is_multiple_of(BLOCK_BYTES) || !offset.is_multiple_of(BLOCK_BYTES) {
-                return Err(
-                    ImageError::Unknown("has clusters of less than 4 KiB, with gaps between them").into()
-                );
-            }
-            flush(&mut buffer, begin, put)?;
-            begin = offset;
+    match (answered.await, result.try_recv()) {
+        (_, Ok(Err(error))) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(local("import", &arguments.file)(error))
         }
-        match part {
-            Part::Zeros { length } if buffer.is_empty() && length.is_multiple_of(BLOCK_BYTES) => {
-                put_zeros(offset, length, put).map_err(Failure::Ended)?;
-                begin = offset + length;
-            }
-            Part::Zeros { length } => buffer.resize(buffer.len() + length as usize, 0),
-            Part::Data { at, length } => {
-                let start = buffer.len();
-                buffer.resize(start + length as usize, 0);
-                image.read(at, &mut buffer[start..])?;
-            }
+        (Err(error), _) => Err(error),
+        (Ok(through), Ok(Ok(data_bytes))) if through == size_bytes => Ok(data_bytes),
+        (Ok(_), _) => {
+            Err(CliError::Unreachable("the node has not confirmed the import: run it again".to_owned()))
         }
-        // A large cluster is more than a piece.
-        while buffer.len() as u64 > PIECE_BYTES {
-            let rest = buffer.split_off(PIECE_BYTES as usize);
-            flush(&mut buffer, begin, put)?;
-            (buffer, begin) = (rest, begin + PIECE_BYTES);
-        }
-        Ok::<_, Failure>(())
-    })?;
-    flush(&mut buffer, begin, put)?;
-    Ok(sent)
+    }
 }
 
-/// As many bytes as there are, up to `most`.
-fn read_piece(input: &mut dyn Read, most: u64) -> std::io::Result<Vec<u8>> {
-    let mut data = Vec::with_capacity(most as usize);
-    input.take(most).read_to_end(&mut data)?;
-    Ok(data)
+fn read(
+    source: Source,
+    size_bytes: u64,
+    put: &dyn Fn(WriteVolumeRequest) -> io::Result<()>,
+) -> io::Result<u64> {
+    let too_large =
+        || refused(format!("it is larger than the volume ({}): resize that first", show_size(size_bytes)));
+    let (end, data_bytes) =
+        source.read(Progress::new("importing:", size_bytes), &mut |change| match change {
+            Change::Data(offset, data) if offset + data.len() as u64 > size_bytes => Err(too_large()),
+            Change::Data(offset, data) => {
+                put(WriteVolumeRequest { offset, data, ..WriteVolumeRequest::default() })
+            }
+            Change::Zeros(offset, zeros) => {
+                put(WriteVolumeRequest { offset, zeros, ..WriteVolumeRequest::default() })
+            }
+        })?;
+    if end > size_bytes {
+        return Err(too_large());
+    }
+    put(WriteVolumeRequest { offset: size_bytes, commit: true, ..WriteVolumeRequest::default() })?;
+    Ok(data_bytes)
 }
 
-/// Only the end of a volume is no whole block.
-fn put_data(offset: u64, mut data: Vec<u8>, put: Put<'_>) -> Result<u64, Ended> {
-    data.resize(data.len().next_multiple_of(BLOCK_BYTES as usize), 0);
-    let length = data.len() as u64;
-    put(WriteVolumeRequest { offset, data, ..WriteVolumeRequest::default() })?;
-    Ok(length)
-}
-
-fn put_zeros(offset: u64, zeros: u64, put: Put<'_>) -> Result<(), Ended> {
-    let zeros = zeros.next_multiple_of(BLOCK_BYTES);
-    put(WriteVolumeRequest { offset, zeros, ..WriteVolumeRequest::default() })
-}
-
-const BLOCK_BYTES: u64 = 4096;
-const PIECE_BYTES: u64 = 1 << 20;
 const PIECES_AHEAD: usize = 4;

@@ -3,42 +3,34 @@
 //! A node sends ranges and their contents, as they are at a snapshot, and takes them; what becomes of them here, in which
 //! format, is decided here. Memory is bounded, whatever the size of the volume.
 
+mod blocks;
 mod changes;
 mod export;
+mod file;
+mod format;
 mod import;
+mod nbd;
 mod pieces;
+mod program;
 mod progress;
-pub mod qcow2;
+mod qcow2;
+mod qemu;
+mod sink;
+mod source;
 
+use std::io;
 use std::time::SystemTime;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use tonic::Code;
 use tonic::transport::Channel;
 
 use super::error::CliError;
 pub(super) use export::{ExportArguments, diff, export};
+use format::ImageFormat;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{CreateSnapshotRequest, DeleteSnapshotRequest};
 pub(super) use import::{ImportArguments, import};
-
-/// What a file is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum ImageFormat {
-    /// The bytes of the volume, with holes where it has none.
-    Raw,
-    /// An image of QEMU, version 3.
-    Qcow2,
-}
-
-impl ImageFormat {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Raw => "raw",
-            Self::Qcow2 => "qcow2",
-        }
-    }
-}
 
 /// `gemel snapshot diff`
 #[derive(Debug, Args)]
@@ -88,8 +80,16 @@ impl Temporary {
     }
 }
 
+/// An error for a file that is not what the command needs.
+fn refused(reason: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, reason.into())
+}
+
 /// Something about a file on this machine.
-fn local(what: &str, file: &std::path::Path) -> impl Fn(std::io::Error) -> CliError {
+fn local(what: &str, file: &std::path::Path) -> impl Fn(io::Error) -> CliError + use<> {
     let text = format!("cannot {what} {}", file.display());
-    move |error| CliError::Local(format!("{text}: {error}"))
+    move |error| match error.kind() {
+        io::ErrorKind::InvalidInput => CliError::Usage(format!("{text}: {error}")),
+        _ => CliError::Local(format!("{text}: {error}")),
+    }
 }

@@ -6,6 +6,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Streaming};
 
 use super::super::error::CliError;
+use super::progress::Progress;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{ReadVolumeRequest, VolumePiece};
 
@@ -53,6 +54,30 @@ impl Pieces {
         };
         stream.message().await
     }
+}
+
+/// The digest of the first `size_bytes` of a volume, at a snapshot or now. None from a node of an older release.
+pub async fn digest(
+    client: &ManagementClient<Channel>,
+    (volume, snapshot): (&str, &str),
+    size_bytes: u64,
+) -> Result<Option<u64>, CliError> {
+    let request = ReadVolumeRequest {
+        volume: volume.to_owned(),
+        snapshot: snapshot.to_owned(),
+        end: size_bytes,
+        ranges_only: true,
+        digests: true,
+        ..ReadVolumeRequest::default()
+    };
+    let (mut pieces, mut sum) = (Pieces::new(client, request), 0u64);
+    let mut progress = Progress::new("checking the base:", size_bytes);
+    while let Some(piece) = pieces.next().await? {
+        let Some(digest) = piece.digest else { return Ok(None) };
+        sum = sum.wrapping_add(digest);
+        progress.at(piece.offset, 0);
+    }
+    Ok(Some(sum))
 }
 
 /// A take-over is waited for, and not much longer.

@@ -16,7 +16,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Something that goes through a volume of so many bytes begins.
+    /// Something that goes through a volume of so many bytes begins; zero where that is not known.
     pub fn new(what: &'static str, total_bytes: u64) -> Self {
         let is_terminal = std::io::stderr().is_terminal();
         Self { what, total_bytes, moved_bytes: 0, began: Instant::now(), told: Instant::now(), is_terminal }
@@ -28,8 +28,11 @@ impl Progress {
         let period = if self.is_terminal { ON_TERMINAL } else { ELSEWHERE };
         if self.told.elapsed() >= period {
             self.told = Instant::now();
-            let percent = u128::from(offset) * 100 / u128::from(self.total_bytes.max(1));
-            self.tell(&format!("{percent} %, {}", self.moved()), false);
+            match (u128::from(offset) * 100).checked_div(u128::from(self.total_bytes)) {
+                Some(percent) if self.moved_bytes == 0 => self.tell(&format!("{percent} %"), false),
+                Some(percent) => self.tell(&format!("{percent} %, {}", self.moved()), false),
+                None => self.tell(&self.moved(), false),
+            }
         }
     }
 

@@ -2,12 +2,14 @@
 //! can go to a pipe, and read.
 //!
 //! What is allocated is known before anything is written; so the tables come first and the data behind them, in the
-//! order of the guest's clusters, without a gap. All numbers are big-endian. Of what others make, whatever would need a
-//! guess or another file is refused with what to do about it.
+//! order of the guest's clusters, without a gap. All numbers are big-endian. Compressed clusters and subclusters are left
+//! to QEMU's tools.
 
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
+
+use super::file::ImageFile;
 
 /// Bytes of a cluster in images that are made here: the usual ones.
 pub const CLUSTER_BYTES: u64 = 1 << CLUSTER_BITS;
@@ -63,14 +65,23 @@ impl Clusters {
     }
 }
 
+/// The image that another one lies on top of.
+pub struct Backing {
+    /// Its file.
+    pub name: String,
+    /// Its format.
+    pub format: &'static str,
+    /// The digest of its contents.
+    pub digest: Option<u64>,
+}
+
 /// Where everything is in an image.
 pub struct Layout {
     size_bytes: u64,
     mapped: Clusters,
     /// Those that read as zeros whatever is in the image behind.
     zeros: Clusters,
-    /// Name and format of the image behind.
-    backing: Option<(String, &'static str)>,
+    backing: Option<Backing>,
     /// Clusters of each table, in their order.
     reference_table: u64,
     reference_blocks: u64,
@@ -81,12 +92,7 @@ pub struct Layout {
 impl Layout {
     /// An image with these clusters; `zeros` are not among `mapped`.
     #[must_use]
-    pub fn new(
-        size_bytes: u64,
-        mapped: Clusters,
-        zeros: Clusters,
-        backing: Option<(String, &'static str)>,
-    ) -> Self {
+    pub fn new(size_bytes: u64, mapped: Clusters, zeros: Clusters, backing: Option<Backing>) -> Self {
         let tables = size_bytes.div_ceil(TABLE_SPAN);
         let mut layout = Self {
             size_bytes,
@@ -163,9 +169,20 @@ impl Layout {
 
     fn write_header(&self, output: &mut impl Write) -> io::Result<()> {
         let mut header = Vec::with_capacity(CLUSTER_BYTES as usize);
-        let (name, format) = self.backing.as_ref().map_or(("", ""), |(name, format)| (name, format));
-        let extension = format.len().next_multiple_of(8) + if format.is_empty() { 0 } else { 8 };
-        let name_at = HEADER_BYTES as usize + extension + 8;
+        let name = self.backing.as_ref().map_or("", |backing| &backing.name);
+        let mut extensions = Vec::new();
+        let mut extend = |kind: u32, data: &[u8]| {
+            extensions.extend([&kind.to_be_bytes(), &(data.len() as u32).to_be_bytes(), data].concat());
+            extensions.resize(extensions.len().next_multiple_of(8), 0);
+        };
+        if let Some(backing) = &self.backing {
+            extend(BACKING_FORMAT, backing.format.as_bytes());
+            if let Some(digest) = backing.digest {
+                extend(BASE_DIGEST, &digest.to_be_bytes());
+            }
+        }
+        extend(0, &[]);
+        let name_at = HEADER_BYTES as usize + extensions.len();
         header.extend(MAGIC);
         header.extend(3u32.to_be_bytes());
         header.extend(if name.is_empty() { 0 } else { name_at as u64 }.to_be_bytes());
@@ -181,13 +198,7 @@ impl Layout {
         header.extend([0; 24]); // no features
         header.extend(REFERENCE_ORDER.to_be_bytes());
         header.extend(HEADER_BYTES.to_be_bytes());
-        if !format.is_empty() {
-            header.extend(BACKING_FORMAT.to_be_bytes());
-            header.extend((format.len() as u32).to_be_bytes());
-            header.extend(format.as_bytes());
-            header.resize(header.len().next_multiple_of(8), 0);
-        }
-        header.extend([0; 8]); // no more extensions
+        header.extend(extensions);
         header.extend(name.as_bytes());
         header.resize(CLUSTER_BYTES as usize, 0);
         output.write_all(&header)
@@ -268,11 +279,23 @@ pub enum ImageError {
     #[error("it is no qcow2 image")]
     NoImage,
     /// It is one, and damaged.
-    #[error("the image is damaged: {0}; `qemu-img check` says more")]
+    #[error("the image is damaged or truncated: {0}; `qemu-img check` says more")]
     Damaged(&'static str),
     /// It uses what is not known here.
     #[error("it {0}: make a plain image of it with `qemu-img convert -O qcow2`")]
     Unknown(&'static str),
+    /// It has compressed clusters or subclusters.
+    #[error("it can only be read with qemu-img")]
+    NeedsQemu,
+}
+
+impl From<ImageError> for io::Error {
+    fn from(error: ImageError) -> Self {
+        match error {
+            ImageError::File(error) => error,
+            error => super::refused(error.to_string()),
+        }
+    }
 }
 
 /// What a part of an image says about a part of the volume.
@@ -290,16 +313,22 @@ pub enum Part {
         /// Bytes.
         length: u64,
     },
+    /// A compressed cluster.
+    Compressed,
 }
 
 /// An image that is read.
 pub struct Image {
     file: File,
+    /// Where the image begins in the file.
+    file_offset: u64,
     file_bytes: u64,
     size_bytes: u64,
     cluster_bits: u32,
     is_version_3: bool,
-    has_backing: bool,
+    has_subclusters: bool,
+    backing: Option<String>,
+    base: Option<u64>,
     tables: Vec<u64>,
 }
 
@@ -308,11 +337,10 @@ impl Image {
     ///
     /// # Errors
     /// When it is no image that can be read here.
-    pub fn open(file: File) -> Result<Self, ImageError> {
-        let file_bytes = file.metadata()?.len();
-        let mut header = [0; HEADER_BYTES as usize];
-        let length = header.len().min(usize::try_from(file_bytes).unwrap_or(usize::MAX));
-        file.read_exact_at(&mut header[..length], 0)?;
+    pub fn open(file: &ImageFile) -> Result<Self, ImageError> {
+        let mut header = file.bytes(0, CLUSTER_BYTES)?;
+        let length = header.len();
+        header.resize(CLUSTER_BYTES as usize, 0);
         let u32_at =
             |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));
@@ -325,7 +353,7 @@ impl Image {
         for (is_so, what) in [
             (u32_at(32) != 0, "is encrypted"),
             (features & 1 << 2 != 0, "has its data in another file"),
-            (features & !(1 | 1 << 1 | 1 << 2) != 0, "uses features that are not known here"),
+            (features >> 5 != 0, "uses features that are not known here"),
         ] {
             if is_so {
                 return Err(ImageError::Unknown(what));
@@ -338,20 +366,45 @@ impl Image {
         if !(9..=21).contains(&cluster_bits) || size_bytes > MOST_BYTES {
             return Err(ImageError::Damaged("its sizes are out of bounds"));
         }
+        let has_subclusters = features & 1 << 4 != 0;
         let span = 1u64 << (2 * cluster_bits - 3);
         if u64::from(first_level_entries) < size_bytes.div_ceil(span) {
             return Err(ImageError::Damaged("its first table is too short"));
         }
-        let tables = read_entries(&file, file_bytes, u64_at(40), size_bytes.div_ceil(span))?;
-        Ok(Self {
-            file,
-            file_bytes,
+        let name =
+            (u64_at(8) != 0).then(|| file.bytes(u64_at(8), u64::from(u32_at(16).min(1023)))).transpose()?;
+        let (mut at, mut base) = (if version == 3 { u32_at(100) as usize } else { OLD_HEADER_BYTES }, None);
+        while at + 16 <= header.len() && u32_at(at) != 0 {
+            base = base.or((u32_at(at) == BASE_DIGEST).then(|| u64_at(at + 8)));
+            at += 8 + (u32_at(at + 4) as usize).next_multiple_of(8);
+        }
+        let mut image = Self {
+            file: file.file.try_clone()?,
+            file_offset: file.offset,
+            file_bytes: file.length,
             size_bytes,
             cluster_bits,
             is_version_3: version == 3,
-            has_backing: u64_at(8) != 0,
-            tables,
-        })
+            has_subclusters,
+            backing: name.map(|name| String::from_utf8_lossy(&name).into_owned()),
+            base,
+            tables: Vec::new(),
+        };
+        image.tables = image.entries(u64_at(40), size_bytes.div_ceil(span))?;
+        Ok(image)
+    }
+
+    /// Checks that everything it refers to is in the file, and that it can be read here.
+    ///
+    /// # Errors
+    /// [`ImageError::NeedsQemu`] if nothing worse was found.
+    pub fn check(&self) -> Result<(), ImageError> {
+        let mut is_compressed = false;
+        self.parts(|_, part| {
+            is_compressed |= part == Part::Compressed;
+            Ok::<_, ImageError>(())
+        })?;
+        if is_compressed { Err(ImageError::NeedsQemu) } else { Ok(()) }
     }
 
     /// Bytes of the volume.
@@ -360,10 +413,16 @@ impl Image {
         self.size_bytes
     }
 
-    /// Whether what it says nothing of is in another image.
+    /// The file that has what this one says nothing of.
     #[must_use]
-    pub fn has_backing(&self) -> bool {
-        self.has_backing
+    pub fn backing(&self) -> Option<&str> {
+        self.backing.as_deref()
+    }
+
+    /// The digest of the contents of that file, if gemel has exported this one.
+    #[must_use]
+    pub fn base(&self) -> Option<u64> {
+        self.base
     }
 
     /// Calls `found` for whatever the image says something of, in ascending order, until that fails.
@@ -374,6 +433,9 @@ impl Image {
         &self,
         mut found: impl FnMut(u64, Part) -> Result<(), E>,
     ) -> Result<(), E> {
+        if self.has_subclusters {
+            return Err(ImageError::NeedsQemu.into());
+        }
         let cluster_bytes = 1u64 << self.cluster_bits;
         let entries = cluster_bytes / ENTRY_BYTES;
         for (index, table) in (0..).zip(&self.tables) {
@@ -383,50 +445,50 @@ impl Image {
             }
             let first = index * entries * cluster_bytes;
             let count = entries.min((self.size_bytes - first).div_ceil(cluster_bytes));
-            for (number, entry) in (0..).zip(read_entries(&self.file, self.file_bytes, at, count)?) {
+            for (number, entry) in (0..).zip(self.entries(at, count)?) {
                 let offset = first + number * cluster_bytes;
                 let length = cluster_bytes.min(self.size_bytes - offset);
-                if entry & COMPRESSED != 0 {
-                    return Err(ImageError::Unknown("has compressed data").into());
-                }
                 let at = entry & OFFSET_BITS;
-                if entry & READS_AS_ZEROS != 0 && self.is_version_3 {
-                    found(offset, Part::Zeros { length })?;
+                let (part, end) = if entry & COMPRESSED != 0 {
+                    // The file has to reach into the last of its sectors.
+                    let shift = 62 - (self.cluster_bits - 8);
+                    let (at, more_sectors) =
+                        (entry & ((1 << shift) - 1), (entry & (COMPRESSED - 1)) >> shift);
+                    (Part::Compressed, (at / 512 + more_sectors) * 512 + 1)
+                } else if entry & READS_AS_ZEROS != 0 && self.is_version_3 {
+                    (Part::Zeros { length }, 0)
                 } else if at != 0 {
-                    if at
-                        .checked_add(length)
-                        .is_none_or(|end| end > self.file_bytes.next_multiple_of(cluster_bytes))
-                    {
-                        return Err(ImageError::Damaged("data lies behind the end of the file").into());
-                    }
-                    found(offset, Part::Data { at, length })?;
+                    (Part::Data { at, length }, at + length)
+                } else {
+                    continue;
+                };
+                if end > self.file_bytes {
+                    return Err(ImageError::Damaged("data lies behind the end of the file").into());
                 }
+                found(offset, part)?;
             }
         }
         Ok(())
     }
 
-    /// Reads data of a part. What the file is too short for is zeros: its last cluster need not be whole.
+    /// Reads the data of a part.
     ///
     /// # Errors
     /// When the file can't be read.
-    pub fn read(&self, at: u64, data: &mut [u8]) -> Result<(), ImageError> {
-        let there = self.file_bytes.saturating_sub(at).min(data.len() as u64) as usize;
-        self.file.read_exact_at(&mut data[..there], at)?;
-        data[there..].fill(0);
-        Ok(())
+    pub fn read(&self, at: u64, length: u64) -> io::Result<Vec<u8>> {
+        let mut data = vec![0; length as usize];
+        self.file.read_exact_at(&mut data, self.file_offset + at)?;
+        Ok(data)
     }
-}
 
-fn read_entries(file: &File, file_bytes: u64, at: u64, count: u64) -> Result<Vec<u64>, ImageError> {
-    let length = count.saturating_mul(ENTRY_BYTES);
-    if at.checked_add(length).is_none_or(|end| end > file_bytes) {
-        return Err(ImageError::Damaged("a table lies behind the end of the file"));
+    fn entries(&self, at: u64, count: u64) -> Result<Vec<u64>, ImageError> {
+        let length = count.saturating_mul(ENTRY_BYTES);
+        if at.checked_add(length).is_none_or(|end| end > self.file_bytes) {
+            return Err(ImageError::Damaged("a table lies behind the end of the file"));
+        }
+        let bytes = self.read(at, length)?;
+        Ok(bytes.as_chunks::<8>().0.iter().map(|entry| u64::from_be_bytes(*entry)).collect())
     }
-    let mut bytes = vec![0; usize::try_from(length).map_err(|_| ImageError::Damaged("a table is too long"))?];
-    file.read_exact_at(&mut bytes, at)?;
-    let (entries, _) = bytes.as_chunks::<8>();
-    Ok(entries.iter().map(|entry| u64::from_be_bytes(*entry)).collect())
 }
 
 const MAGIC: [u8; 4] = *b"QFI\xfb";
@@ -443,6 +505,8 @@ const HEADER_BYTES: u32 = 104;
 const OLD_HEADER_BYTES: usize = 72;
 /// Header extension: the format of the image behind.
 const BACKING_FORMAT: u32 = 0xe279_2aca;
+/// Header extension of gemel's own: the digest of the contents of the image behind.
+const BASE_DIGEST: u32 = u32::from_be_bytes(*b"geml");
 /// What an entry refers to is referred to by nothing else.
 const ONLY_HERE: u64 = 1 << 63;
 const COMPRESSED: u64 = 1 << 62;
@@ -461,7 +525,7 @@ mod tests {
         let (mut mapped, mut empty) = (Clusters::none(size_bytes), Clusters::none(size_bytes));
         data.iter().for_each(|cluster| mapped.add(cluster * CLUSTER_BYTES, 1));
         zeros.iter().for_each(|cluster| empty.add(cluster * CLUSTER_BYTES, 1));
-        let backing = backing.map(|name| (name.to_owned(), "raw"));
+        let backing = backing.map(|name| Backing { name: name.to_owned(), format: "raw", digest: Some(7) });
         let layout = Layout::new(size_bytes, mapped, empty, backing);
         let mut image = Vec::new();
         layout.write_tables(&mut image).unwrap();
@@ -479,7 +543,7 @@ mod tests {
     }
 
     fn parts(image: &[u8]) -> Result<Vec<(u64, Part)>, ImageError> {
-        let image = Image::open(file_of(image).reopen().unwrap())?;
+        let image = Image::open(&ImageFile::unpacked(image).unwrap())?;
         let mut all = Vec::new();
         image.parts(|offset, part| {
             all.push((offset, part));
@@ -514,11 +578,16 @@ mod tests {
         {
             let image = file_of(&made(size, &data, &[1], None));
             let checked =
-                Command::new("qemu-img").arg("check").arg("-f").arg("qcow2").arg(image.path()).output();
-            // Where it is not installed the tests on real processes miss it loudly.
-            let Ok(checked) = checked else { return };
+                Command::new("qemu-img").args(["check", "-f", "qcow2"]).arg(image.path()).output().unwrap();
             assert!(checked.status.success(), "{size}: {}", String::from_utf8_lossy(&checked.stdout));
         }
+    }
+
+    #[test]
+    fn an_overlay_names_its_backing_file_and_its_digest() {
+        let file = ImageFile::unpacked(&made(1 << 20, &[0], &[], Some("base"))[..]).unwrap();
+        let image = Image::open(&file).unwrap();
+        assert_eq!((image.backing(), image.base()), (Some("base"), Some(7)));
     }
 
     #[test]
@@ -544,7 +613,8 @@ mod tests {
         };
         assert!(matches!(with(35, 1), Err(ImageError::Unknown("is encrypted"))));
         assert!(matches!(with(79, 4), Err(ImageError::Unknown("has its data in another file"))));
-        assert!(matches!(with(79, 16), Err(ImageError::Unknown(_))));
+        assert!(matches!(with(79, 16), Err(ImageError::NeedsQemu)));
+        assert!(matches!(with(79, 32), Err(ImageError::Unknown(_))));
         assert!(matches!(with(79, 2), Err(ImageError::Damaged(_))));
         assert!(matches!(with(7, 4), Err(ImageError::NoImage)));
         assert!(with(79, 1).is_ok(), "counts of references that are not up to date do not matter");

@@ -63,10 +63,10 @@ fn scenario_04_a_shrink_that_commits_late_acknowledges_nothing_before() {
         let during = begin_write(&cluster, &one, P, 0);
         until(&cluster, "the shrink is proposed", || cluster.cut_after_proposal.get().is_empty()).await;
         pass(&cluster, 300).await;
-        assert_eq!((during.get(), cluster.in_sync(VOLUME)), (None, 2));
+        // The host is told to try the other node, and is never told that its write is done.
+        assert_eq!((during.get(), cluster.in_sync(VOLUME)), (Some(false), 2));
         cluster.mend_network();
         until(&cluster, "the set is smaller", || cluster.in_sync(VOLUME) == 1).await;
-        until(&cluster, "the write is over", || during.get().is_some()).await;
         heals(&cluster).await;
     });
 }

@@ -6,6 +6,7 @@ mod disks;
 mod failover;
 mod groups;
 mod hosts;
+mod identity;
 mod lives;
 mod moments;
 mod resync;

@@ -97,7 +97,7 @@ fn founding_state(format: u32) -> ControlState {
 
 /// A command of the newest format, about node `a`.
 fn newest_command(number: u8) -> Command {
-    Command::SetRoom { member: name(0), room: Some(format!("room {number}").parse().unwrap()) }
+    Command::ReserveVolumeIds { through: 1000 * u32::from(number) }
 }
 
 fn create(volume: &str, primary: &str) -> Command {

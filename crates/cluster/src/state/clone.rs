@@ -34,6 +34,16 @@ impl Origin {
     pub fn version(&self) -> Version {
         self.snapshot.into()
     }
+
+    /// Whether the volume `clone` may have this origin among `volumes`.
+    pub(super) fn is_sound_for(
+        &self,
+        clone: VolumeId,
+        volumes: &BTreeMap<VolumeId, Arc<VolumeRecord>>,
+    ) -> bool {
+        let has_room = volumes.get(&self.volume).is_some_and(|of| depth(volumes, of) < MAX_ANCESTORS);
+        has_room && self.volume < clone && SnapshotRecord::is_name(&self.snapshot_name)
+    }
 }
 
 /// What the making of a clone asks for.

@@ -9,9 +9,11 @@ use serde::{Deserialize, Serialize};
 use super::access::{AllowedInitiator, ChapCredentials, InitiatorChap};
 use super::alert::AlertTarget;
 use super::history::KeptThrough;
+use super::import::Import;
 use super::limits::VolumeLimits;
 use super::node::{Description, KeyFingerprint};
 use super::portals::NodePortal;
+use super::recovery::{StoredCopy, VolumeLabel};
 use super::retention::RetentionSeconds;
 use super::schedule::SnapshotSchedule;
 use super::user::{ApiToken, Invitation, KeyDigest, PasswordHash, Role};
@@ -252,6 +254,49 @@ pub enum Command {
         kept_through: KeptThrough,
         /// When, in milliseconds since 1970.
         forced_unix_ms: u64,
+    },
+    /// A node says what its pool holds ([`super::recovery`]). Since format 16.
+    ReportPool {
+        /// The node.
+        node: NodeName,
+        /// Identity of its pool.
+        pool: ClusterUuid,
+        /// No volume that the pool ever held had a greater number.
+        last_volume_id: u32,
+        /// Whether the pool is an older copy that an administrator has accepted.
+        is_rolled_back: bool,
+        /// What it has of volumes that are in recovery, or should be.
+        copies: BTreeMap<VolumeId, StoredCopy>,
+    },
+    /// Puts a volume on record that a pool may hold already. It is in recovery then. Since format 16.
+    AdoptVolume {
+        /// Its number in the pool.
+        volume: VolumeId,
+        /// What it is.
+        label: VolumeLabel,
+        /// A node that may hold it.
+        primary: NodeName,
+    },
+    /// An operator ends a volume's recovery with the copy on one node, giving up the other one's. Since format 16.
+    ForceRecovery {
+        /// Which volume.
+        volume: VolumeId,
+        /// The node, which has reported.
+        node: NodeName,
+    },
+    /// Begins, advances or ends an import. Since format 16.
+    SetImport {
+        /// Which volume.
+        volume: VolumeId,
+        /// What has to be on record.
+        expected: Option<Import>,
+        /// What replaces it.
+        import: Option<Import>,
+    },
+    /// No new volume gets a number up to this one. Idempotent. Since format 16.
+    ReserveVolumeIds {
+        /// The number.
+        through: u32,
     },
     /// Records what has been acknowledged of volumes. It only grows; what is older than the record, or was given up,
     /// is passed over.

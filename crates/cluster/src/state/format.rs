@@ -9,13 +9,14 @@ use super::access::AllowedInitiator;
 use super::alert::AlertTarget;
 use super::node::ROOMS_FORMAT;
 use super::portals::PORTALS_FORMAT;
+use super::recovery::IDENTITY_FORMAT;
 use super::retention::RETENTION_FORMAT;
 use super::schedule::SCHEDULES_FORMAT;
 use super::secret::{SEALING_FORMAT, Secret, URL_SEALING_FORMAT};
 use super::{Command, ControlState, Outcome, Rejection};
 
 /// The newest format that this program knows.
-pub const NEWEST_FORMAT: u32 = 15;
+pub const NEWEST_FORMAT: u32 = 16;
 
 /// From this one on blocks may be shared inside pools. The state itself says nothing new in it: that all members know it says
 /// that none of them is of a release that can't open such a pool.
@@ -106,6 +107,11 @@ impl Command {
             }
             Self::SetPortals { .. } => PORTALS_FORMAT,
             Self::SetRoom { .. } => ROOMS_FORMAT,
+            Self::ReportPool { .. }
+            | Self::AdoptVolume { .. }
+            | Self::ForceRecovery { .. }
+            | Self::SetImport { .. }
+            | Self::ReserveVolumeIds { .. } => IDENTITY_FORMAT,
             _ => OLDEST_WRITTEN,
         }
     }

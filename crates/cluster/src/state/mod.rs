@@ -18,9 +18,11 @@ pub mod format;
 mod hexadecimal;
 pub mod history;
 pub mod host_group;
+pub mod import;
 pub mod limits;
 pub mod node;
 pub mod portals;
+pub mod recovery;
 mod rejection;
 pub mod retention;
 pub mod schedule;
@@ -304,6 +306,13 @@ impl ControlState {
             Command::ForcePrimary { volume, expected_epoch, primary, kept_through, forced_unix_ms: _ } => {
                 self.force_primary(volume, (expected_epoch, life), primary, kept_through)
             }
+            Command::ReportPool { node, pool, last_volume_id, is_rolled_back, copies } => {
+                self.report_pool(node, (pool, last_volume_id, is_rolled_back), copies)
+            }
+            Command::AdoptVolume { volume, label, primary } => self.adopt_volume(volume, label, primary),
+            Command::ForceRecovery { volume, node } => self.force_recovery(volume, node),
+            Command::SetImport { volume, expected, import } => self.set_import(volume, expected, import),
+            Command::ReserveVolumeIds { through } => Ok(self.reserve_volume_ids(through)),
             Command::RecordWatermarks { watermarks } => Ok(self.record_watermarks(watermarks)),
             Command::AllowInitiator { volume, initiator } => self.allow_initiator(&volume, initiator),
             Command::DenyInitiator { volume, initiator } => self.deny_initiator(&volume, &initiator),
@@ -359,9 +368,8 @@ impl ControlState {
     }
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref)] // as serde asks for it
-fn is_zero(number: &u64) -> bool {
-    *number == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 impl Default for ControlState {

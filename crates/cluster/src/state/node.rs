@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::portals::NodePortal;
-use super::{ControlState, Outcome, Rejection};
+use super::{ClusterUuid, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, RoomName};
 use gemel_base::units::VolumeId;
 
@@ -23,6 +23,9 @@ pub struct Node {
     /// Where hosts reach it; none until it was said. Since format 14.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub portals: Vec<NodePortal>,
+    /// The identity of its pool, once it has reported that. Since format 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<ClusterUuid>,
 }
 
 /// Where a node or the witness is, and how it proves who it is.
@@ -107,7 +110,8 @@ impl ControlState {
             return Err(Rejection::LimitReached { what: "nodes", limit: MOST_NODES });
         };
         let description = Description::default();
-        let node = Node { portal_group_tag, description, is_in_maintenance: false, portals: Vec::new() };
+        let node =
+            Node { portal_group_tag, description, is_in_maintenance: false, portals: Vec::new(), pool: None };
         self.nodes.insert(name, node);
         Ok(Outcome::Changed)
     }

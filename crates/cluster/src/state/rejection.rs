@@ -75,7 +75,7 @@ pub enum Rejection {
     NoSuchVolumeId(VolumeId),
     /// The size is not one that a volume can have.
     #[error(
-        "a volume has from 1 MiB to 64 TiB, in multiples of 4 KiB; {size_bytes} bytes is not such a size"
+        "a volume has from 1 MiB to 64 TiB, in multiples of 4 KiB; {size_bytes} bytes is not such a size: write one as 10G"
     )]
     BadSize {
         /// Size asked for.
@@ -97,6 +97,15 @@ pub enum Rejection {
     /// What is asked needs a mirror, and the volume has none.
     #[error("volume {0} has no mirror: it is on one node alone")]
     NotMirrored(VolumeName),
+    /// The volume is in recovery.
+    #[error("volume {0} waits until both nodes have reported their copies of it: `gemel status` says more")]
+    InRecovery(VolumeName),
+    /// Another import is on record than was expected.
+    #[error("an import into volume {0} is running or being undone: try again when it has ended")]
+    OtherImport(VolumeName),
+    /// A volume that is to be adopted has the number of a known one.
+    #[error("volume number {} belongs to another volume", .0.0)]
+    VolumeIdTaken(VolumeId),
     /// Hosts have reservations or registrations on the volume.
     #[error(
         "volume {volume} has {registration_count} persistent registrations: a cluster uses it; stop that \

@@ -13,12 +13,14 @@ use serde::{Deserialize, Serialize};
 use super::access::AllowedInitiator;
 use super::clone::Origin;
 use super::history::KeptThrough;
+use super::import::Import;
 use super::limits::VolumeLimits;
 use super::node::Node;
+use super::recovery::{IDENTITY_FORMAT, StoredCopy};
 use super::retention::{self, RetentionSeconds};
 use super::schedule::SnapshotSchedules;
 pub use super::sector::{BadSectorSize, SectorSize};
-use super::{ControlState, Outcome, Rejection};
+use super::{ClusterUuid, ControlState, Outcome, Rejection, is_zero};
 use crate::mutant::{self, Mutant};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
@@ -91,6 +93,18 @@ pub struct VolumeRecord {
     /// For how long it is kept as it was at any second. Since format 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_seconds: Option<RetentionSeconds>,
+    /// Its identity, if it was adopted from another cluster. Since format 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uuid: Option<ClusterUuid>,
+    /// How often its label has changed. Since format 16.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub revision: u32,
+    /// While it is in recovery: the copies that nodes have reported. Since format 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<BTreeMap<NodeName, StoredCopy>>,
+    /// The import that is under way. Since format 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub import: Option<Import>,
 }
 
 /// A version of which it is known that it, and all before it, was acknowledged.
@@ -226,6 +240,17 @@ impl ControlState {
     }
 
     pub(super) fn create_volume(&mut self, new: NewVolume) -> Result<Outcome, Rejection> {
+        let id = VolumeId(self.last_volume_id.checked_add(1).ok_or(Rejection::LimitReached {
+            what: "volumes created and deleted",
+            limit: u32::MAX as usize,
+        })?);
+        let record = self.new_record(id, new)?;
+        self.last_volume_id = id.0;
+        self.volumes.insert(id, Arc::new(record));
+        Ok(Outcome::VolumeCreated { id })
+    }
+
+    pub(super) fn new_record(&self, id: VolumeId, new: NewVolume) -> Result<VolumeRecord, Rejection> {
         let NewVolume { name, size_bytes, sector, redundancy, primary, created_unix_ms } = new;
         check_size(size_bytes)?;
         if !self.nodes.contains_key(&primary) {
@@ -242,12 +267,7 @@ impl ControlState {
             Redundancy::Mirrored if self.nodes.len() == 2 => self.nodes.keys().cloned().collect(),
             Redundancy::Mirrored => return Err(Rejection::NeedsTwoNodes { node_count: self.nodes.len() }),
         };
-        let id = VolumeId(self.last_volume_id.checked_add(1).ok_or(Rejection::LimitReached {
-            what: "volumes created and deleted",
-            limit: u32::MAX as usize,
-        })?);
-        self.last_volume_id = id.0;
-        let record = VolumeRecord {
+        Ok(VolumeRecord {
             id,
             name,
             size_bytes,
@@ -271,9 +291,11 @@ impl ControlState {
             origin: None,
             limits: VolumeLimits::default(),
             retention_seconds: None,
-        };
-        self.volumes.insert(id, Arc::new(record));
-        Ok(Outcome::VolumeCreated { id })
+            uuid: None,
+            revision: 0,
+            recovery: None,
+            import: None,
+        })
     }
 
     pub(super) fn resize_volume(
@@ -282,6 +304,7 @@ impl ControlState {
         size_bytes: u64,
         may_shrink: bool,
     ) -> Result<Outcome, Rejection> {
+        let has_labels = self.format >= IDENTITY_FORMAT;
         let record = self.volume_mut(name)?;
         check_size(size_bytes)?;
         if size_bytes == record.size_bytes {
@@ -295,6 +318,7 @@ impl ControlState {
             });
         }
         record.size_bytes = size_bytes;
+        record.revision = record.revision.saturating_add(u32::from(has_labels));
         Ok(Outcome::Changed)
     }
 
@@ -572,6 +596,9 @@ impl VolumeRecord {
     }
 
     pub(super) fn check_epoch(&self, expected: u32) -> Result<(), Rejection> {
+        if self.recovery.is_some() {
+            return Err(Rejection::InRecovery(self.name.clone()));
+        }
         if expected == self.epoch {
             return Ok(());
         }

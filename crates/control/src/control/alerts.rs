@@ -86,13 +86,17 @@ fn target(alert: messages::Alert) -> Result<AlertTarget, Refusal> {
                     "a password is not sent over a connection that is not protected: use starttls or tls",
                 ));
             }
-            for address in mail.to.iter().chain([&mail.from]) {
+            let to: Vec<String> = gemel_rpc::schema::list(&mail.to.join(",")).map(str::to_owned).collect();
+            let from = mail.from.trim().to_owned();
+            for address in to.iter().chain([&from]) {
                 let parsed = address.parse::<lettre::Address>();
                 parsed.map_err(|error| {
-                    Refusal::Invalid(format!("{address:?} is not a mail address: {error}"))
+                    Refusal::Invalid(format!(
+                        "{address:?} is not a mail address such as ops@example.org: {error}"
+                    ))
                 })?;
             }
-            Channel::Mail { server: mail.server, port, security, credentials, from: mail.from, to: mail.to }
+            Channel::Mail { server: mail.server, port, security, credentials, from, to }
         }
         (None, Some(webhook)) => {
             Channel::Webhook { url: Secret::new(webhook.url), token: secret(webhook.token) }
@@ -106,7 +110,10 @@ fn target(alert: messages::Alert) -> Result<AlertTarget, Refusal> {
 fn minute(text: &str) -> Option<u32> {
     let (hours, minutes) = text.split_once(':')?;
     let number = |text: &str| if text.len() == 2 { text.parse::<u32>().ok() } else { None };
-    let (hours, minutes) = (number(hours)?, number(minutes).filter(|minutes| *minutes < 60)?);
+    let (hours, minutes) = (
+        number(&format!("{hours:0>2}")).filter(|_| !hours.is_empty())?,
+        number(minutes).filter(|minutes| *minutes < 60)?,
+    );
     Some(hours * 60 + minutes).filter(|minute| *minute < MINUTES_A_DAY)
 }
 

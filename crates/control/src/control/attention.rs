@@ -46,11 +46,19 @@ pub enum Kind {
     UpsSilent,
     /// The command after a snapshot has failed.
     HostsMayHoldStill,
+    /// The pool holds volumes that have no record.
+    VolumesFound,
+    /// A disk in service does not answer.
+    DiskSlow,
+    /// The state directory can't be written.
+    StateUnwritable,
+    /// A resync or a rebuild makes no progress.
+    RecoveryStalled,
 }
 
 impl Kind {
     /// All of them.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 24] = [
         Self::NotServed,
         Self::NotRedundant,
         Self::MemberUnreachable,
@@ -71,6 +79,10 @@ impl Kind {
         Self::OnBattery,
         Self::UpsSilent,
         Self::HostsMayHoldStill,
+        Self::VolumesFound,
+        Self::DiskSlow,
+        Self::StateUnwritable,
+        Self::RecoveryStalled,
     ];
 
     /// Its name.
@@ -97,6 +109,10 @@ impl Kind {
             Self::OnBattery => "on-battery",
             Self::UpsSilent => "ups-silent",
             Self::HostsMayHoldStill => "hosts-may-hold-still",
+            Self::VolumesFound => "volumes-found",
+            Self::DiskSlow => "disk-slow",
+            Self::StateUnwritable => "state-unwritable",
+            Self::RecoveryStalled => "recovery-stalled",
         }
     }
 

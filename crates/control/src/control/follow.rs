@@ -65,6 +65,9 @@ impl Control {
         }
         self.seal_secrets().await;
         // What fails is found again the next time.
+        if self.reconcile().await.is_err() {
+            return;
+        }
         let _ = self.purge(&mut turn).await;
         for spec in self.volume_specs() {
             if turn.contains(&spec.id) {

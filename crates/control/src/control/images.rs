@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::Stream;
 use futures::stream::{self, FuturesOrdered, StreamExt};
-use futures::{Stream, future};
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::imports::Transaction;
 use super::{Control, Refusal, snapshots};
 use crate::management::status;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
@@ -47,6 +48,9 @@ impl Control {
                 request.since, request.snapshot
             )));
         }
+        if request.digests && (since.is_some() || !request.ranges_only) {
+            return invalid("digests go with `ranges_only`, and not with `since`");
+        }
         let granularity = if request.granularity == 0 { BLOCK_BYTES } else { u64::from(request.granularity) };
         if !granularity.is_power_of_two() || !(BLOCK_BYTES..=PIECE_BYTES).contains(&granularity) {
             return invalid("the granularity is a power of two from 4096 to 1048576");
@@ -72,7 +76,10 @@ impl Control {
             sender,
         };
         tokio::spawn(async move {
-            if let Err(Stopped::Refused(refusal)) = reading.run(request.from / BLOCK_BYTES).await {
+            let from = request.from / BLOCK_BYTES;
+            let sent =
+                if request.digests { reading.send_digests(from).await } else { reading.run(from).await };
+            if let Err(Stopped::Refused(refusal)) = sent {
                 let _ = reading.sender.send(Err(status(refusal))).await;
             }
         });
@@ -91,7 +98,11 @@ impl Control {
         let sessions = self.report().await?.volume(id).map_or(0, |volume| volume.sessions);
         refuse_in_use(&name, sessions)?;
         let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
-        let writing = Writing { control: self.clone(), volume: id, size_bytes, sender };
+        let transaction = match first.atomic {
+            true => Transaction::begin(self, (id, &name), first.is_new_volume).await?,
+            false => None,
+        };
+        let writing = Writing { control: self.clone(), volume: id, size_bytes, transaction, sender };
         let what = if first.clear { "replaced" } else { "changed" };
         self.events.info(
             "volume-import",
@@ -99,9 +110,12 @@ impl Control {
             &[("volume", name.to_string())],
         );
         tokio::spawn(async move {
-            let sender = writing.sender.clone();
-            if let Err(Stopped::Refused(refusal)) = writing.run(first.clear, pieces).await {
-                let _ = sender.send(Err(status(refusal))).await;
+            let written = writing.run(first.clear, pieces).await;
+            if let Some(transaction) = writing.transaction.as_ref().filter(|_| written.is_err()) {
+                transaction.abort().await;
+            }
+            if let Err(Stopped::Refused(refusal)) = written {
+                let _ = writing.sender.send(Err(status(refusal))).await;
             }
         });
         Ok(receiver)
@@ -223,6 +237,17 @@ impl Reading {
         }
     }
 
+    async fn send_digests(&self, from: u64) -> Result<(), Stopped> {
+        for first in (from..self.end).step_by(BLOCKS_AT_A_TIME as usize) {
+            let blocks = first..self.end.min(first + BLOCKS_AT_A_TIME);
+            let (offset, length) = (first * BLOCK_BYTES, (blocks.end - first) * BLOCK_BYTES);
+            let digest = self.engine.ask(|reply| Request::Digest(self.volume, self.at, blocks, reply)).await;
+            let digest = Some(digest.map_err(refusal)?);
+            self.send(VolumePiece { offset, length, digest, ..VolumePiece::default() }).await?;
+        }
+        Ok(())
+    }
+
     /// Tells what is allocated in a range and, where that is of interest, what is not.
     async fn tell(&self, range: Range<u64>) -> Result<(), Stopped> {
         let (mut told, mut mapped) = (range.start, None::<Range<u64>>);
@@ -258,7 +283,7 @@ impl Reading {
         self.tell_unmapped(told..mapped.start).await?;
         let (offset, length) = (mapped.start * BLOCK_BYTES, (mapped.end - mapped.start) * BLOCK_BYTES);
         let Some(at) = self.at.filter(|_| !self.ranges_only) else {
-            self.send(VolumePiece { offset, length, mapped: true, data: Vec::new() }).await?;
+            self.send(VolumePiece { offset, length, mapped: true, ..VolumePiece::default() }).await?;
             return Ok(mapped.end);
         };
         let pieces = mapped.clone().step_by(PIECE_BLOCKS as usize);
@@ -275,7 +300,7 @@ impl Reading {
         while let Some(read) = reads.next().await {
             let (first, data) = read?;
             let (offset, length) = (first * BLOCK_BYTES, data.len() as u64);
-            self.send(VolumePiece { offset, length, mapped: true, data }).await?;
+            self.send(VolumePiece { offset, length, mapped: true, data, digest: None }).await?;
         }
         Ok(mapped.end)
     }
@@ -285,7 +310,7 @@ impl Reading {
             return Ok(());
         }
         let (offset, length) = (range.start * BLOCK_BYTES, (range.end - range.start) * BLOCK_BYTES);
-        self.send(VolumePiece { offset, length, mapped: false, data: Vec::new() }).await
+        self.send(VolumePiece { offset, length, ..VolumePiece::default() }).await
     }
 
     async fn send(&self, piece: VolumePiece) -> Result<(), Stopped> {
@@ -309,6 +334,7 @@ struct Writing {
     control: Arc<Control>,
     volume: VolumeId,
     size_bytes: u64,
+    transaction: Option<Transaction>,
     sender: mpsc::Sender<Result<WriteVolumeResponse, Status>>,
 }
 
@@ -327,28 +353,35 @@ impl Writing {
             }
         }
         let mut writing = FuturesOrdered::new();
-        let mut through = 0;
-        loop {
-            let piece = match pieces.next().await {
-                None => break,
-                // Whoever sends has gone; what came before stands.
-                Some(Err(_)) => return Err(Stopped::Unwanted),
-                Some(Ok(piece)) => piece,
-            };
-            let (block, filling, end) = self.checked(piece, through)?;
-            through = end;
-            writing.push_back(future::Either::Left(
-                async move { self.fill(block, filling).await.map(|()| end) },
-            ));
-            while writing.len() >= WRITES_AHEAD {
-                self.wait_for_one(&mut writing).await?;
+        let (mut through, mut is_committed) = (0, false);
+        let received = async {
+            while let Some(piece) = pieces.next().await {
+                let piece = piece.map_err(|_| Stopped::Unwanted)?;
+                is_committed = piece.commit;
+                let (block, filling, end) = self.checked(piece, through)?;
+                through = end;
+                writing.push_back(async move { self.fill(block, filling).await.map(|()| end) });
+                while writing.len() >= WRITES_AHEAD {
+                    self.wait_for_one(&mut writing).await?;
+                }
             }
-        }
+            Ok(())
+        };
+        let mut result: Result<(), Stopped> = received.await;
+        // Also after a failure: no write may arrive after the import is undone.
         while !writing.is_empty() {
-            self.wait_for_one(&mut writing).await?;
+            result = result.and(self.wait_for_one(&mut writing).await);
         }
-        writing.push_back(future::Either::Right(future::ready(Ok(self.size_bytes))));
-        self.wait_for_one(&mut writing).await
+        result?;
+        match &self.transaction {
+            Some(transaction) if is_committed => transaction.commit().await?,
+            Some(_) => {
+                return Err(Refusal::Invalid("the import ended before it was complete".to_owned()).into());
+            }
+            None => {}
+        }
+        let _ = self.sender.send(Ok(WriteVolumeResponse { through: self.size_bytes })).await;
+        Ok(())
     }
 
     async fn wait_for_one(
@@ -384,6 +417,7 @@ impl Writing {
     async fn fill(&self, block: u64, filling: Filling) -> Result<(), Refusal> {
         let mut tries = 0;
         loop {
+            self.transaction.as_ref().map_or(Ok(()), Transaction::check)?;
             let (volume, filling) = (self.volume, filling.clone());
             let filled = self.control.engine.ask(|reply| Request::Fill(volume, block, filling, reply)).await;
             tries += 1;

@@ -6,6 +6,7 @@ use super::Refusal;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::ProposalError;
 use gemel_cluster::state::format::NEWEST_FORMAT;
+use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_node::engine::VolumeSpec;
@@ -45,7 +46,12 @@ impl Machine {
 
     /// What `command` would do, without doing it.
     pub fn check(&self, command: Command) -> Result<(), Refusal> {
-        self.read(|state| applied(state, vec![command]).map(drop))
+        self.check_all(vec![command])
+    }
+
+    /// The same for several commands, one after the other.
+    pub fn check_all(&self, commands: Vec<Command>) -> Result<(), Refusal> {
+        self.read(|state| applied(state, commands).map(drop))
     }
 
     /// The quorum of a pair.
@@ -157,7 +163,6 @@ pub fn check_cluster(state: &ControlState, cluster: &ClusterName) -> Result<(), 
 
 /// What the data thread needs to know of a volume.
 pub fn spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
-    let uuid = state.cluster().map_or([0; 16], |cluster| volume_uuid(cluster.uuid, record.id.0));
     let mut portal_groups: Vec<_> = state.nodes().map(|(_, node)| node.portal_group_tag).collect();
     portal_groups.sort_unstable();
     let encoded = &record.reservations.encoded;
@@ -165,7 +170,7 @@ pub fn spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
         id: record.id,
         name: record.name.to_string(),
         target: state.target_name(&record.name).unwrap_or_default(),
-        uuid,
+        uuid: state.volume_uuid(record).0,
         portal_groups,
         size_bytes: record.size_bytes,
         sector_bytes: record.sector.bytes(),
@@ -175,13 +180,8 @@ pub fn spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
         space: super::volumes::space_rule(record.limits),
         origin: record.origin.as_ref().map(|origin| (origin.volume, origin.version())),
         reservations: if encoded.is_empty() { None } else { Some(encoded.clone()) },
+        label: (state.format() >= IDENTITY_FORMAT).then(|| state.label(record)),
     }
-}
-
-/// A volume's UUID: the cluster's, with the volume's number, which is never given again, mixed into
-/// the end.
-fn volume_uuid(cluster: ClusterUuid, volume: u32) -> [u8; 16] {
-    (u128::from_be_bytes(cluster.0) ^ u128::from(volume)).to_be_bytes()
 }
 
 fn applied(state: &ControlState, commands: Vec<Command>) -> Result<(ControlState, Vec<Outcome>), Refusal> {

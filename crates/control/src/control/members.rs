@@ -273,6 +273,14 @@ impl Control {
         self.quorum().is_some_and(|quorum| quorum.status().view.is_told_of_other_node)
     }
 
+    /// Whether every member has a vote and can use it, as far as this node knows.
+    pub(super) fn do_all_vote(&self) -> bool {
+        let Some(status) = self.quorum().map(|quorum| quorum.status()) else { return true };
+        let votes =
+            |peer: &PeerStatus| peer.member.is_some_and(|member| status.view.voters.contains_key(&member));
+        status.view.failure.is_none() && status.view.is_voter() && status.peers.iter().all(votes)
+    }
+
     /// Whether this or another node can be reached.
     pub fn is_reachable(&self, node: &NodeName) -> bool {
         *node == self.node || self.peer(node).is_some_and(|peer| peer.is_reachable)
@@ -286,7 +294,17 @@ impl Control {
         let mut items = Vec::new();
         if let Some(reason) = &view.failure {
             let message = format!("this node takes no part in the cluster's decisions: {reason}");
-            let action = "see the log of gemeld; a restart looks again".to_owned();
+            let log = self.records.path().join(gemel_peer::quorum::NODE_DIRECTORY);
+            let action = match reason.contains("lacks entries") {
+                true => format!(
+                    "its state directory is an older copy. Stop gemeld, delete {}, start gemeld, and on the other node run: \
+                     gemel node replace {own}",
+                    log.display()
+                ),
+                false => "if the state directory is the cause, free or repair its disk; otherwise see the log of gemeld, and \
+                          restart it"
+                    .to_owned(),
+            };
             items.push(Kind::NoVote.item(Severity::Error, own, message, action));
         } else if !view.has_majority() {
             let message = "this node is not in contact with a majority: what it shows may be old, and nothing can be changed";

@@ -13,6 +13,7 @@ mod disks;
 mod follow;
 mod groups;
 pub mod images;
+mod imports;
 mod machine;
 mod members;
 mod next_loss;
@@ -20,6 +21,7 @@ mod operation;
 mod portals;
 mod protection;
 pub mod quotas;
+mod recovery;
 mod redundancy;
 mod retention;
 mod schedules;
@@ -29,6 +31,7 @@ mod status;
 mod stopping;
 mod users;
 mod volumes;
+mod watchdog;
 mod why;
 mod window;
 
@@ -67,6 +70,7 @@ pub use portals::OwnPortals;
 pub struct Control {
     node: NodeName,
     machine: Machine,
+    records: Arc<StateDirectory>,
     secrets: secrets::Secrets,
     engine: EngineHandle,
     events: EventReporter,
@@ -102,6 +106,12 @@ pub struct Control {
     cloning: std::sync::Mutex<clones::Cloning>,
     // A lock for the same reason.
     token_changes: std::sync::Mutex<users::TokenChanges>,
+    // A lock for the same reason.
+    found: std::sync::Mutex<recovery::FoundVolumes>,
+    // A lock for the same reason.
+    findings: std::sync::Mutex<watchdog::Findings>,
+    // A lock for the same reason.
+    imports: std::sync::Mutex<imports::Imports>,
 }
 
 /// Why something was not done. The text says what to do.
@@ -150,7 +160,7 @@ impl Control {
         let machine = match quorum {
             Some(quorum) => Machine::Pair(quorum),
             None => {
-                let local = LocalMachine::open(records, &config.cluster, &config.node, now_ms())?;
+                let local = LocalMachine::open(records.clone(), &config.cluster, &config.node, now_ms())?;
                 Machine::Local(Box::new(local))
             }
         };
@@ -162,6 +172,7 @@ impl Control {
         Ok(Self {
             node,
             machine,
+            records,
             secrets,
             engine,
             events,
@@ -180,6 +191,9 @@ impl Control {
             snapshot_commands,
             cloning: std::sync::Mutex::default(),
             token_changes: std::sync::Mutex::default(),
+            found: std::sync::Mutex::default(),
+            findings: std::sync::Mutex::default(),
+            imports: std::sync::Mutex::default(),
         })
     }
 
@@ -202,7 +216,9 @@ impl Control {
     pub fn volume_specs(&self) -> Vec<VolumeSpec> {
         self.machine.read(|state| {
             let is_own = |record: &&VolumeRecord| {
-                record.primary == self.node && record.redundancy == Redundancy::Local
+                record.primary == self.node
+                    && record.redundancy == Redundancy::Local
+                    && record.recovery.is_none()
             };
             let own = state.volumes().filter(is_own);
             own.map(|record| machine::spec(state, record)).collect()
@@ -237,10 +253,10 @@ impl Control {
     /// Who may use what.
     pub fn access_rules(&self) -> AccessRules {
         self.machine.read(|state| {
-            let allowed = state
-                .volumes()
-                .map(|record| (record.id, state.let_in(record).into_iter().collect()))
-                .collect();
+            let initiators = |record: &VolumeRecord| {
+                state.let_in(record).into_iter().filter(|_| !record.is_being_imported()).collect()
+            };
+            let allowed = state.volumes().map(|record| (record.id, initiators(record))).collect();
             AccessRules { allowed, chap: self.chap_rules(state) }
         })
     }
@@ -266,6 +282,10 @@ impl Control {
     pub async fn decide(&self, request: ControlRequest) {
         // Whoever does not wait for the answer any more has been closed.
         match request {
+            ControlRequest::PoolOpened(inventory, reply) => {
+                let reported = self.report_pool(inventory).await.map_err(|refusal| refusal.to_string());
+                let _ = reply.send(reported.map(|()| self.volume_specs()));
+            }
             ControlRequest::BeginEpochs(volumes, reply) => {
                 let _ = reply.send(self.begin_epochs(volumes).await.map_err(|refusal| refusal.to_string()));
             }

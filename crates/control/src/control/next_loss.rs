@@ -13,6 +13,8 @@ pub enum NextLoss {
     StopsNothing,
     /// That of a node stops service, for want of the witness.
     NodeStopsService,
+    /// That of a node may stop service, as one member takes no part in decisions.
+    VoteMissing,
     /// That of the node which alone has all data of a volume stops it.
     OneHasAll,
     /// That of this node, which is alone, stops everything.
@@ -29,7 +31,7 @@ impl NextLoss {
             Self::LostInPart => "lost-in-part",
             Self::NodesApart => "nodes-apart",
             Self::StopsNothing => "stops-nothing",
-            Self::NodeStopsService => "node-stops-service",
+            Self::NodeStopsService | Self::VoteMissing => "node-stops-service",
             Self::OneHasAll => "one-has-all",
             Self::Alone(_) => "alone",
             Self::LastOne(..) => "last-one",
@@ -51,6 +53,10 @@ impl std::fmt::Display for NextLoss {
             Self::NodeStopsService => {
                 "Every mirrored volume is on both nodes, but without the witness the loss of a node stops service until \
                  the witness or that node is back."
+            }
+            Self::VoteMissing => {
+                "Every mirrored volume is on both nodes, but not all three members take part in decisions: the loss of a node \
+                 may stop service."
             }
             Self::OneHasAll => {
                 "Some volumes have all data on one node alone: its loss stops them until it is \

@@ -175,6 +175,11 @@ impl Control {
         if record.redundancy == Redundancy::Local {
             return Err(Rejection::NotMirrored(name).into());
         }
+        if record.recovery.is_some() {
+            self.machine.apply(vec![Command::ForceRecovery { volume: record.id, node }]).await?;
+            self.volume_becomes(&name, |now| now.proposer_life != 0).await;
+            return self.volume(name.as_str()).await;
+        }
         self.engine.ask(|reply| Request::ForcePrimary(record.id, reply)).await?;
         let is_forced = |now: &VolumeRecord| {
             now.epoch > record.epoch && now.began_by == Some(Transition::Force) && now.primary == node

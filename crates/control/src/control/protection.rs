@@ -36,7 +36,7 @@ impl Control {
         self.clock.clone()
     }
 
-    /// The time that counts for protected snapshots, in milliseconds since 1970.
+    /// A time that has certainly come, in milliseconds since 1970.
     pub(super) fn protection_now_ms(&self) -> u64 {
         self.clock.read(now_ms(), clock_ms())
     }
@@ -50,7 +50,8 @@ impl Control {
     pub async fn keep_clock(self: Arc<Self>) {
         let mut told_behind_ms = 0;
         loop {
-            let behind_ms = now_ms().saturating_sub(self.protection_now_ms());
+            let now_ms = now_ms();
+            let behind_ms = now_ms.saturating_sub(self.clock.read_for(now_ms, now_ms, clock_ms()));
             if behind_ms > told_behind_ms + TOLD_FROM_MS {
                 let hours = behind_ms / 3_600_000;
                 let message = format!(

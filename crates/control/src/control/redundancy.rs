@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::attention::Kind;
 use super::decisions::last_decision;
+use super::recovery::why_in_recovery;
 use super::{Control, NextLoss};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::name::NodeName;
@@ -98,7 +99,10 @@ impl Control {
         };
         match (volume_state, record.redundancy) {
             (VolumeState::Offline, _) => {
-                let (message, action) = self.why_offline(record, report, other);
+                let (message, action) = match record.recovery {
+                    Some(_) => why_in_recovery(state, record),
+                    None => self.why_offline(record, report, other),
+                };
                 condition(Severity::Error, Kind::NotServed, format!("{{}}: not served; {message}"), action)
             }
             (_, Redundancy::Local) => None,
@@ -108,6 +112,9 @@ impl Control {
                 let keep = format!("until then node {primary} must not be switched off");
                 let progress = served.and_then(|served| served.part.as_ref()?.resync.as_ref()).map(resync);
                 let refused = refused_mirror(report, primary, &self.node);
+                let is_stuck = *primary == self.node
+                    && (self.resync_stall().is_some() || self.mirror_failure(report).is_some());
+                let trouble = served.and_then(|served| served.part.as_ref()?.replica_trouble.as_ref());
                 let (message, action) = match (progress, refused) {
                     // It is there, as the witness says.
                     _ if !self.is_reachable(primary) => (
@@ -118,6 +125,12 @@ impl Control {
                         format!(
                             "mend the network between the nodes: node {other} is brought up to date by itself; {keep}"
                         ),
+                    ),
+                    (_, None) if is_stuck && self.is_reachable(other) => (
+                        format!(
+                            "{{}}: only node {primary} has all data, and node {other} is not being resynced"
+                        ),
+                        format!("see the other alerts about node {other}; {keep}"),
                     ),
                     (Some(progress), _) => (
                         format!("{{}}: node {other} is being brought up to date, {}", show(&progress)),
@@ -134,7 +147,15 @@ impl Control {
                     ),
                     (None, _) if self.is_reachable(other) => (
                         format!("{{}}: only node {primary} has all data"),
-                        format!("nothing: node {other} is brought up to date by itself; {keep}"),
+                        match trouble {
+                            Some(_) => format!(
+                                "node {other} is resynced once it takes writes again: check that node; {keep}"
+                            ),
+                            None if *primary == self.node => {
+                                format!("nothing: node {other} is brought up to date by itself; {keep}")
+                            }
+                            None => format!("ask node {primary} how far the resync is; {keep}"),
+                        },
                     ),
                     (None, _) => (
                         format!("{{}}: only node {primary} has all data, node {other} cannot be reached"),
@@ -228,6 +249,7 @@ impl Control {
             return Some(NextLoss::NodesApart);
         }
         Some(match (self.is_reachable(other), is_on_both, has_witness) {
+            (true, true, true) if !self.do_all_vote() => NextLoss::VoteMissing,
             (true, true, true) => NextLoss::StopsNothing,
             (true, true, false) => NextLoss::NodeStopsService,
             (true, false, _) => NextLoss::OneHasAll,

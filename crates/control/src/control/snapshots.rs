@@ -58,6 +58,7 @@ impl Control {
         let volume: VolumeName = request.volume.parse()?;
         let (id, _) = self.find(&volume)?;
         let wanted = self.snapshot_named(id, &volume, &request.name).await?;
+        self.check_not_needed_by_import(id, &request.name)?;
         self.drop_snapshot(&volume, &wanted).await?;
         let message = format!("snapshot {volume}@{} was deleted", request.name);
         self.events.info("snapshot-deleted", message, &[("volume", volume.to_string())]);

@@ -55,10 +55,13 @@ impl Control {
                 health: {
                     items.extend(self.attention_to_silence(state, report));
                     items.extend(self.attention_to_volumes(state, report));
+                    items.extend(self.attention_to_found_volumes(state));
+                    items.extend(self.attention_to_findings(state, report));
+                    items.extend(self.attention_to_imports(state));
                     items.extend(self.attention_to_quotas(state, report));
                     items.extend(self.attention_to_maintenance(state));
                     items.extend(self.attention_to_power());
-                    items.extend(attention(state, &self.node, &report.pool));
+                    items.extend(attention(state, &self.node, &report.pool, self.rebuild_stall().is_some()));
                     items.extend(self.attention_to_failing_disks(&report.pool));
                     items.extend(self.attention_to_plain_disks(&report.pool));
                     items.extend(self.attention_to_hosts());
@@ -162,8 +165,10 @@ impl Control {
     pub(super) fn volume_state(&self, record: &VolumeRecord, report: &EngineReport) -> VolumeState {
         let served = report.volume(record.id);
         let part = served.and_then(|served| served.part.as_ref());
-        let is_served = part.is_none_or(|part| part.state == PartState::Serving);
+        let is_served =
+            part.map_or(record.redundancy == Redundancy::Local, |part| part.state == PartState::Serving);
         let is_online = match record.primary == self.node {
+            _ if record.recovery.is_some() => false,
             true => served.is_some() && is_served && !report.pool.offline,
             // Its primary knows better; what is known here is whether it is there, be it by the witness.
             false => self.is_reachable(&record.primary) || self.is_told_of_other_node(),
@@ -335,7 +340,12 @@ fn pool_state(pool: &PoolReport) -> PoolState {
 }
 
 /// What the administrator should look at, most urgent first.
-fn attention(state: &ControlState, node: &NodeName, pool: &PoolReport) -> Vec<messages::Attention> {
+fn attention(
+    state: &ControlState,
+    node: &NodeName,
+    pool: &PoolReport,
+    is_rebuild_stalled: bool,
+) -> Vec<messages::Attention> {
     let item =
         |kind: Kind, severity: Severity, about: &str, message: String, action: &str| messages::Attention {
             node: node.to_string(),
@@ -359,7 +369,15 @@ fn attention(state: &ControlState, node: &NodeName, pool: &PoolReport) -> Vec<me
     }
     items.extend(pool.disks.iter().filter_map(|disk| {
         let (severity, message, action) = attention_to_disk(node, disk, pool)?;
-        Some(item(Kind::DiskOutOfService, severity, &disk.id, message, &action))
+        let action = if is_rebuild_stalled { "see the alert about the stalled rebuild" } else { &action };
+        Some(item(Kind::DiskOutOfService, severity, &disk.id, message, action))
+    }));
+    items.extend(pool.disks.iter().filter_map(|disk| {
+        let (id, path, silence) = (&disk.id, &disk.path, show_duration(disk.silence?.as_secs()));
+        let message = format!("disk {id} ({path}) of node {node} has not answered for {silence}");
+        let action =
+            "check the disk, its cable and its controller (`journalctl -k`); replace the disk if this recurs";
+        Some(item(Kind::DiskSlow, Severity::Warning, id, message, action))
     }));
     if pool.scrub.unrecoverable > 0 {
         let message = format!(

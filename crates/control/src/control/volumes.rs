@@ -38,6 +38,8 @@ impl Control {
             )));
         }
         let mut turn = self.turn().await;
+        // The number of the new volume must not be that of one in the pool.
+        self.reconcile().await?;
         let size_bytes = request.size_bytes;
         let create = Command::CreateVolume {
             name: name.clone(),
@@ -176,6 +178,9 @@ impl Control {
             )),
             error => error,
         })?;
+        let label = self.look(|state| super::machine::spec(state, state.volume_by_id(id)?).label);
+        let labels = Vec::from_iter(label.map(|label| (id, label)));
+        self.engine.ask(|reply| Request::SetLabels(labels, reply)).await?;
         let resized = self.engine.ask(|reply| Request::ResizeVolume(id, size_bytes, reply)).await;
         resized.map_err(refusal)?;
         let (from, to) = (show_size(before_bytes), show_size(size_bytes));
@@ -196,6 +201,13 @@ impl Control {
         let (id, _) = self.find(&name)?;
         let record = self.machine.read(|state| state.volume_by_id(id).cloned());
         let mut limits = record.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?.limits;
+        for bytes in [request.quota_bytes, request.reserved_bytes].into_iter().flatten() {
+            if (1..gemel_cluster::state::volume::SMALLEST_VOLUME_BYTES).contains(&bytes) {
+                return Err(Refusal::Invalid(format!(
+                    "{bytes} bytes is too small for a quota or a reservation: add a unit, as in 200G, or write 0 for none"
+                )));
+            }
+        }
         limits.iops = request.iops.unwrap_or(limits.iops);
         limits.bytes_per_second = request.bandwidth_bytes_per_second.unwrap_or(limits.bytes_per_second);
         limits.quota_bytes = request.quota_bytes.unwrap_or(limits.quota_bytes);

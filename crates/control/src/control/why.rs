@@ -82,6 +82,7 @@ impl Kind {
                     "member-lost",
                     "member-refused",
                     "pool-made-anew",
+                    "pool-stale",
                 ],
                 &["volume-in-sync"],
             ),
@@ -106,6 +107,12 @@ impl Kind {
             Self::OnBattery => (&["power-lost", "power-low"], &["power-back"]),
             Self::UpsSilent => (&["ups-silent"], &[]),
             Self::HostsMayHoldStill => (&["snapshot-command-failed"], &[]),
+            Self::VolumesFound => (&["volumes-found"], &[]),
+            Self::DiskSlow => (&["disk-slow"], &[]),
+            Self::StateUnwritable => (&["state-unwritable"], &["state-writable"]),
+            Self::RecoveryStalled => {
+                (&["disk-slow", "member-lost", "member-refused"], &["volume-in-sync", "disk-rebuilt"])
+            }
         }
     }
 }

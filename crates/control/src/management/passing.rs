@@ -7,6 +7,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::{ManagementService, status};
+use crate::control::attention::Kind;
 use crate::control::{NextLoss, Refusal};
 use crate::history::Activity;
 use gemel_cluster::name::{NameError, NodeName};
@@ -228,6 +229,18 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
     let own = theirs.nodes.into_iter().find(|known| known.name == node);
     if let (Some(own), Some(known)) = (own, status.nodes.iter_mut().find(|known| known.name == node)) {
         *known = own;
+    }
+    // Only the node that has all data knows whether the resync of this one gets on.
+    let is_of_resync_here =
+        |item: &messages::Attention| item.kind == Kind::NotRedundant.name() && item.about != node;
+    if theirs.attention.iter().any(is_of_resync_here) && status.attention.iter().any(is_of_resync_here) {
+        status.attention.retain(|item| !is_of_resync_here(item));
+        status.attention.extend(theirs.attention.iter().filter(|item| is_of_resync_here(item)).cloned());
+    }
+    if status.next_loss == NextLoss::StopsNothing.name()
+        && theirs.next_loss == NextLoss::NodeStopsService.name()
+    {
+        (status.next_loss, status.summary) = (theirs.next_loss, theirs.summary);
     }
     status.attention.extend(theirs.attention.into_iter().filter(|item| item.node == node));
     status.attention.sort_by_key(|item| std::cmp::Reverse(item.severity));

@@ -40,6 +40,19 @@ pub struct Pages {
     pub being_made: Vec<String>,
     /// Blocks, as volume and address, that these disks can't give back, and the other node has yet to.
     pub awaited: Vec<(u32, u64)>,
+    /// The pool that the node used last.
+    pub pool: Option<PoolSeen>,
+    /// An administrator has allowed the next start to use an older copy of that pool.
+    pub accepts_older_pool: bool,
+}
+
+/// A pool, and a superblock generation that it has reached.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolSeen {
+    /// Its identity.
+    pub id: String,
+    /// The generation.
+    pub generation: u64,
 }
 
 impl Pages {
@@ -90,6 +103,12 @@ impl DiskBook {
         }
     }
 
+    /// Allows the next start of the node with this state directory to use an older copy of its pool.
+    pub fn accept_older_pool(state_dir: &Path) -> Result<(), String> {
+        let book = Self::open(state_dir)?;
+        write(&book.path, &Pages { accepts_older_pool: true, ..book.pages() })
+    }
+
     /// What is in it.
     #[must_use]
     pub fn pages(&self) -> Pages {
@@ -106,16 +125,17 @@ impl DiskBook {
             return Ok(());
         }
         let path = self.path.clone();
-        let write = move || {
-            let text = serde_json::to_string_pretty(&pages).map_err(|error| error.to_string())?;
-            write_secret(&path, &text).map_err(|error| error.to_string())
-        };
-        let written = match tokio::task::spawn_blocking(write).await {
+        let written = match tokio::task::spawn_blocking(move || write(&path, &pages)).await {
             Ok(written) => written,
             Err(error) => Err(error.to_string()),
         };
         written.inspect_err(|_| drop(self.pages.replace(before)))
     }
+}
+
+fn write(path: &Path, pages: &Pages) -> Result<(), String> {
+    let text = serde_json::to_string_pretty(pages).map_err(|error| error.to_string())?;
+    write_secret(path, &text).map_err(|error| error.to_string())
 }
 
 /// Name of the file.

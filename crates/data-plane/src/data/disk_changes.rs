@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use super::disk_pool::DiskPool;
 use super::driver::DrivenDisk;
+use super::new_pool;
 use super::pool::PoolError;
 use gemel_array::superblock::Uuid;
-use gemel_array::{DiskState, DiskStatus, ReplaceError, Slot};
+use gemel_array::{DiskState, DiskStatus, ReplaceError, Slot, pool_of};
 use gemel_disk::encrypted::record::DATA_START;
 use gemel_disk::{Disk, OpenOptions, Opened};
 use gemel_node::disks::DiskChange;
@@ -86,7 +87,10 @@ impl DiskPool {
         } else {
             // The disk that left may come back at its path, or another one be there now.
             array.let_go(slot);
-            self.join(slot, &path, force).await?;
+            let is_known = self.configured.contains(&path) || self.book.pages().disks.contains(&path);
+            if !(is_known && self.discovery.readmit(&self.store, &path).await) {
+                self.join(slot, &path, force).await?;
+            }
         }
         // It may belong to somebody else when this is looked at again.
         if let Some(before) = before.filter(|before| *before != path) {
@@ -221,9 +225,28 @@ impl DiskPool {
         let opened =
             opened.map_err(|error| PoolError::Failed(format!("disk {}: {error}", path.display())))?;
         let opened = opened.map_err(|error| PoolError::Failed(format!("disk {error}")))?;
-        let disk = Rc::new(DrivenDisk::new(opened.carried_by(&self.engine), self.kick.clone()));
-        let opened = self.encryption.open_new(disk, Some(self.store.array().pool()), force).await;
-        opened.map_err(|refusal| PoolError::Failed(refusal.to_string()))
+        let disk = opened.carried_by(&self.discovery.engine);
+        let disk: Rc<dyn Disk> = Rc::new(DrivenDisk::new(disk, self.discovery.kick.clone()));
+        let array = self.store.array();
+        let former_pool = match self.encryption.open(disk.clone()).await {
+            Ok(unlocked) => pool_of(&unlocked).await,
+            Err(_) => None,
+        };
+        let contents = match former_pool == Some(array.pool()) {
+            true => None,
+            false => new_pool::contents(&disk, &self.encryption).await,
+        };
+        if let Some(contents) = contents.as_ref().filter(|_| !force) {
+            return Err(PoolError::Failed(format!("{contents}; to destroy what is on it, use --force")));
+        }
+        let opened = self.encryption.open_new(disk, Some(array.pool()), force).await;
+        let disk = opened.map_err(|refusal| PoolError::Failed(refusal.to_string()))?;
+        if contents.is_some() {
+            let fits = array.refuse_unfit(&disk, force).await;
+            fits.map_err(|error| with_hint(&error, disk.properties().is_encrypted))?;
+            new_pool::wipe_signatures(&disk.properties().path).map_err(PoolError::Failed)?;
+        }
+        Ok(disk)
     }
 }
 

@@ -1,37 +1,38 @@
-//! The pool on real disks: finding and opening them, formatting, and the store above them as the
-//! daemon's [`Pool`].
+//! The pool on real disks: opening it, and its store as the daemon's [`Pool`].
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::os::unix::fs::FileTypeExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::try_join_all;
 
+use super::discovery::{Discovery, Found};
 use super::disk_book::{DiskBook, Pages};
 use super::disk_changes::new_uuid;
-use super::driver::{DrivenDisk, Kick};
-use super::encryption::{Encryption, Refusal};
+use super::driver::Kick;
+use super::encryption::Encryption;
+pub use super::new_pool::format;
+use super::ownership::{self, Verified};
 use super::pool::{Pool, PoolError};
 use super::scrubber::Scrubber;
-use gemel_array::geometry::Geometry;
-use gemel_array::superblock::{LogKey, Uuid};
-use gemel_array::{Array, DiskState, DiskStatus, FormatOptions};
+use super::volume_records::VolumeRecords;
+use gemel_array::{Array, DiskState, DiskStatus};
 use gemel_base::buffer::BufferPool;
 use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, EventSink, Severity};
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
+use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::{PACKING_FORMAT, SHARING_FORMAT};
-use gemel_disk::encrypted::record::DATA_START;
-use gemel_disk::open::OpenRefusal;
-use gemel_disk::{Disk, Engine, OpenOptions};
-use gemel_node::config::{Config, PoolConfig};
+use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
+use gemel_disk::{Disk, Engine};
+use gemel_mirror::Coverage;
+use gemel_node::config::Config;
 use gemel_node::disks::DiskChange;
 use gemel_node::engine::{DiskReport, DiskState as ReportedState, PoolReport, RebuildReport};
 use gemel_node::event_log::EventReporter;
@@ -45,8 +46,7 @@ use gemel_store_api::{
 /// A store on disks.
 pub struct DiskPool {
     pub(super) store: Store,
-    pub(super) engine: Engine,
-    pub(super) kick: Kick,
+    pub(super) discovery: Discovery,
     pub(super) events: EventReporter,
     /// Disks of the configuration; others are in the book.
     pub(super) configured: Vec<PathBuf>,
@@ -55,6 +55,10 @@ pub struct DiskPool {
     pub(super) encryption: Rc<Encryption>,
     /// Whether blocks may be shared, and written as unreadable: then older releases can't open the pool.
     may_share: Cell<bool>,
+    records: VolumeRecords,
+    /// Whether the pool is an older copy of itself.
+    is_rolled_back: bool,
+    is_rotational: bool,
 }
 
 /// Why a pool can't be opened. The text says what to do.
@@ -75,8 +79,7 @@ impl From<String> for Unopened {
 }
 
 impl DiskPool {
-    /// Opens the pool on the disks at `paths` and recovers it. Disks that are not there are reported
-    /// and done without, as far as parity allows.
+    /// Opens the pool on the configured disks and recovers it, for a node that has no control state.
     pub async fn open(
         engine: &Engine,
         kick: &Kick,
@@ -85,34 +88,27 @@ impl DiskPool {
         buffers: BufferPool,
         events: &EventReporter,
     ) -> Result<Self, Unopened> {
-        let (has_peer, state_dir, config) = (config.pair.is_some(), &config.state_dir, &config.pool);
-        let book = DiskBook::open(state_dir)?;
+        Self::open_for(&ControlState::new(), (engine, kick), config, runtime, buffers, events).await
+    }
+
+    /// Opens the pool on the configured disks and recovers it, if it is the one that `state` and the node's book expect. Disks
+    /// that are not there are reported and done without, as far as parity allows.
+    pub async fn open_for(
+        state: &ControlState,
+        (engine, kick): (&Engine, &Kick),
+        node: &Config,
+        runtime: RuntimeHandle,
+        buffers: BufferPool,
+        events: &EventReporter,
+    ) -> Result<Self, Unopened> {
+        let (has_peer, config) = (node.pair.is_some(), &node.pool);
+        let book = DiskBook::open(&node.state_dir)?;
         let known = book.pages();
         let encryption = Encryption::load(config.key_file.as_deref(), buffers.clone());
         let encryption = Rc::new(encryption.map_err(|error| error.to_string())?);
-        let mut disks: Vec<Rc<dyn Disk>> = Vec::new();
-        let mut spares: Vec<Rc<dyn Disk>> = Vec::new();
-        let added = known.disks.iter().filter(|path| !config.disks.contains(path));
-        // One that was left behind may be a spare now.
-        let others = config.disks.iter().chain(added).filter(|path| !known.spares.contains(path));
-        for (path, is_spare) in
-            others.map(|path| (path, false)).chain(known.spares.iter().map(|path| (path, true)))
-        {
-            match gemel_disk::open(engine, path, &OpenOptions::default()) {
-                Ok(disk) => match encryption.open(Rc::new(DrivenDisk::new(disk, kick.clone()))).await {
-                    Ok(disk) if is_spare => spares.push(disk),
-                    Ok(disk) => disks.push(disk),
-                    Err(refusal) if is_spare || matches!(refusal, Refusal::Damaged { .. }) => {
-                        events.warning("disk-unused", refusal.to_string(), &[]);
-                    }
-                    Err(refusal) => return Err(refusal.to_string().into()),
-                },
-                Err(error) if is_spare || is_absent(&error.reason) => {
-                    events.warning("disk-missing", format!("disk {error}"), &[]);
-                }
-                Err(error) => return Err(format!("disk {error}").into()),
-            }
-        }
+        let (engine, kick) = (engine.clone(), kick.clone());
+        let discovery = Discovery { engine, kick, encryption: encryption.clone(), events: events.clone() };
+        let Found { mut disks, spares } = discovery.find(config, &known).await?;
         // A spare that joined is a member like the others, whatever the book says; one that was a member before is a spare.
         let (returned, mut spares) = split_by_pool(&disks, spares).await;
         disks.extend(returned.iter().cloned());
@@ -120,6 +116,8 @@ impl DiskPool {
         let (array, found) = Array::open(disks, runtime.clone(), buffers, sink.clone())
             .await
             .map_err(|error| with_hint(&error, has_peer))?;
+        let verified = ownership::verify(&array, &book, node, state).await?;
+        array.set_stall_limit(Duration::from_secs(config.disk_timeout_s.get()));
         for (path, reason) in found.unused {
             match returned.iter().find(|disk| disk.properties().path == path) {
                 Some(spare) => spares.push(spare.clone()),
@@ -166,27 +164,70 @@ impl DiskPool {
             }
         }
         let book = Rc::new(book);
-        let members =
-            follow_members(store.array().clone(), book.clone(), config.disks.clone(), events.clone());
-        tokio::task::spawn_local(members);
         let interval = (config.scrub_interval_days.get() > 0)
             .then(|| Duration::from_secs(config.scrub_interval_days.get() * 24 * 3600));
-        let scrubber = Scrubber::new(store.clone(), book.clone(), events.clone(), interval);
-        tokio::task::spawn_local(scrubber.clone().run());
-        tokio::task::spawn_local(encryption.clone().follow(events.clone()));
-        let (engine, kick, events) = (engine.clone(), kick.clone(), events.clone());
-        Ok(Self {
-            store,
-            engine,
-            kick,
-            events,
+        let mut paths = store.array().status().into_iter().filter_map(|disk| disk.path);
+        let pool = Self {
+            discovery,
+            events: events.clone(),
             configured: config.disks.clone(),
+            scrubber: Scrubber::new(store.clone(), book.clone(), events.clone(), interval),
             book,
-            scrubber,
             encryption,
             // In a pair the cluster's format says so.
             may_share: Cell::new(!has_peer),
-        })
+            records: VolumeRecords::new(store.clone()),
+            is_rolled_back: verified.staleness.is_some(),
+            is_rotational: paths.any(|path| gemel_disk::is_rotational(Path::new(&path))),
+            store,
+        };
+        pool.claim(verified, node, state)
+            .await
+            .map_err(|error| format!("the pool cannot be opened: {error}"))?;
+        pool.start_tasks();
+        Ok(pool)
+    }
+
+    /// Records the owner in the pool. Replicas in a stale pool count as empty, unless no other node has their volume.
+    async fn claim(
+        &self,
+        verified: Verified,
+        config: &Config,
+        state: &ControlState,
+    ) -> Result<(), PoolError> {
+        let owned = self.store.array().set_owner(&verified.owner).await;
+        owned.map_err(|error| PoolError::Failed(error.to_string()))?;
+        let Some(reason) = verified.staleness else { return Ok(()) };
+        let is_only_here = |id: VolumeId| {
+            state.volume_by_id(id).is_some_and(|record| record.in_sync.iter().eq([&config.node]))
+        };
+        let stored = self.records.inventory(true).volumes.into_iter();
+        let replicas = stored.filter(|(id, stored)| stored.is_replica && !is_only_here(*id));
+        let nothing = Coverage::through(Version::default()).encode();
+        try_join_all(replicas.map(|(id, _)| self.save_volume_record(id, &nothing))).await?;
+        let consequence = match config.pair {
+            Some(_) => "Its mirrored volumes are resynced in full from the other node",
+            None => "Later writes are lost",
+        };
+        self.events.warning("pool-stale", format!("on node {}, {reason}. {consequence}", config.node), &[]);
+        Ok(())
+    }
+
+    fn start_tasks(&self) {
+        let Self { store, book, configured, events, .. } = self;
+        tokio::task::spawn_local(follow_members(
+            store.array().clone(),
+            book.clone(),
+            configured.clone(),
+            events.clone(),
+        ));
+        tokio::task::spawn_local(self.discovery.clone().await_returns(
+            store.clone(),
+            book.clone(),
+            configured.clone(),
+        ));
+        tokio::task::spawn_local(self.scrubber.clone().run());
+        tokio::task::spawn_local(self.encryption.clone().follow(events.clone()));
     }
 }
 
@@ -211,6 +252,7 @@ async fn split_by_pool(
 
 /// Keeps the book right about who is in use, for as long as the pool serves: spares join by themselves.
 async fn follow_members(array: Array, book: Rc<DiskBook>, configured: Vec<PathBuf>, events: EventReporter) {
+    let mut has_failed = false;
     while !array.is_offline() {
         let changed = array.changed().wait();
         let change = |pages: &mut Pages| {
@@ -219,63 +261,15 @@ async fn follow_members(array: Array, book: Rc<DiskBook>, configured: Vec<PathBu
                 disks.map(|disk| (disk.uuid.to_string(), disk.path.map(PathBuf::from))).collect();
             pages.note_members(disks.iter().filter_map(|(_, path)| path.clone()), &configured);
             pages.note_paths(disks);
+            ownership::note_generation(&array, pages);
         };
-        if let Err(error) = book.change(change).await {
+        let noted = book.change(change).await;
+        if let (Err(error), false) = (&noted, has_failed) {
             events.warning("disk-book", format!("cannot note which disks are in use: {error}"), &[]);
         }
+        has_failed = noted.is_err();
         changed.await;
     }
-}
-
-/// Makes a new, empty pool of the disks of a configuration, which must be blank unless forced.
-pub fn format(engine: &Engine, config: &PoolConfig, force: bool) -> Result<(), String> {
-    let encryption = Encryption::load(config.key_file.as_deref(), BufferPool::new(0));
-    let encryption = encryption.map_err(|error| error.to_string())?;
-    let mut disks = Vec::new();
-    for path in &config.disks {
-        let disk = gemel_disk::open(engine, path, &OpenOptions::default());
-        let disk = disk.map_err(|error| format!("disk {error}"))?;
-        let disk = engine.block_on(encryption.open_new(disk, None, force));
-        disks.push(disk.map_err(|refusal| refusal.to_string())?);
-    }
-    let pool = new_uuid().map_err(|error| error.to_string())?;
-    engine.block_on(make_pool(&disks, pool, &encryption, force))
-}
-
-/// Makes a new, empty pool of disks that were opened as new ones.
-pub(super) async fn make_pool(
-    disks: &[Rc<dyn Disk>],
-    pool: Uuid,
-    encryption: &Encryption,
-    force: bool,
-) -> Result<(), String> {
-    let Uuid(log_key) = new_uuid().map_err(|error| error.to_string())?;
-    // Disks of the same size are to fit when a pool that is in the clear becomes an encrypted one.
-    let unused_bytes = if encryption.is_wanted() { 0 } else { DATA_START };
-    let options = FormatOptions { overwrite_foreign: force, unused_bytes, ..FormatOptions::default() };
-    let formatted = Array::format(disks, &options, pool, LogKey(log_key)).await;
-    formatted.map_err(|error| error.to_string())?;
-    if encryption.is_wanted() {
-        forget_former_contents(disks).await;
-    }
-    Ok(())
-}
-
-/// Has devices forget what they held before, if they can: it may be in the clear where nothing is written soon. Files keep
-/// the space that they have.
-async fn forget_former_contents(disks: &[Rc<dyn Disk>]) {
-    let is_device =
-        |path: &str| std::fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device());
-    let devices =
-        disks.iter().map(|disk| (disk, disk.properties())).filter(|(_, known)| is_device(&known.path));
-    let first = Geometry::RESERVED_BYTES;
-    // One that can't is as it was: whether it was blank is in its record.
-    join_all(devices.map(|(disk, known)| disk.discard(first, known.size_bytes - first))).await;
-}
-
-/// Whether a pool can go on without a disk that could not be opened for this reason.
-fn is_absent(reason: &OpenRefusal) -> bool {
-    matches!(reason, OpenRefusal::NotFound | OpenRefusal::System { .. })
 }
 
 fn with_hint(error: &gemel_array::OpenError, has_peer: bool) -> Unopened {
@@ -418,6 +412,16 @@ impl SnapshotStore for DiskPool {
         self.store.changed_between(volume, since, at, from, limit).await
     }
 
+    async fn checksums(
+        &self,
+        volume: VolumeId,
+        at: Option<Version>,
+        address: BlockAddress,
+        count: u64,
+    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
+        self.store.checksums(volume, at, address, count).await
+    }
+
     async fn checksum(
         &self,
         volume: VolumeId,
@@ -537,15 +541,27 @@ impl Pool for DiskPool {
     }
 
     fn volume_record(&self, volume: VolumeId) -> Option<Bytes> {
-        self.store.volume_record(volume).map(|(record, _)| record)
+        self.records.get(volume).map(|record| record.replica.into())
     }
 
-    async fn save_volume_record(&self, volume: VolumeId, record: &[u8]) -> Result<(), PoolError> {
-        let failed = |error: StoreError| PoolError::Failed(error.to_string());
-        let (_, before) =
-            self.store.volume_record(volume).ok_or_else(|| failed(StoreError::NoSuchVolume(volume)))?;
-        let version = Version { sequence: before.sequence + 1, ..before };
-        self.store.put_volume(volume, version, record).await.map_err(failed)
+    async fn save_volume_record(&self, volume: VolumeId, replica: &[u8]) -> Result<(), PoolError> {
+        self.records.change(volume, |record| record.replica = replica.to_vec()).await
+    }
+
+    fn label(&self, volume: VolumeId) -> Option<VolumeLabel> {
+        self.records.get(volume)?.label
+    }
+
+    async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError> {
+        self.records.set_label(volume, label).await
+    }
+
+    fn inventory(&self) -> Option<Inventory> {
+        Some(self.records.inventory(self.is_rolled_back))
+    }
+
+    fn is_rotational(&self) -> bool {
+        self.is_rotational
     }
 
     fn keep_holes_after(&self, volume: VolumeId, through: Version) {
@@ -585,7 +601,7 @@ impl Pool for DiskPool {
         self.store.set_space_rule(volume, SpaceRule::default());
         self.store.bind_space(volume, false);
         self.store.set_on_both(volume, false);
-        match self.store.drop_volume(volume).await {
+        match self.records.drop_volume(volume).await {
             Ok(()) | Err(StoreError::NoSuchVolume(_)) => Ok(()),
             Err(error) => Err(PoolError::Failed(error.to_string())),
         }
@@ -611,6 +627,8 @@ impl Pool for DiskPool {
 
     async fn close(&self) -> Result<(), PoolError> {
         self.store.close().await;
+        // Without it the pool is as safe; only a copy from shortly before is not recognized.
+        let _ = self.book.change(|pages| ownership::note_generation(self.store.array(), pages)).await;
         Ok(())
     }
 }
@@ -659,6 +677,7 @@ impl DiskPool {
     fn disk(&self, status: &DiskStatus) -> DiskReport {
         let segment_bytes = u64::from(self.store.array().geometry().rows) * BLOCK_SIZE as u64;
         let progress = self.store.rebuild_progress().filter(|progress| progress.slot == status.slot);
+        let stalled = self.store.array().stalled_disks();
         DiskReport {
             id: status.uuid.to_string(),
             size_bytes: status.size_bytes,
@@ -675,6 +694,7 @@ impl DiskPool {
             // A disk leaves with its first write error.
             errors: [status.read_errors, 0, status.repairs],
             operations: status.operations,
+            silence: stalled.iter().find(|(slot, _)| *slot == status.slot).map(|(_, silence)| *silence),
             rebuild: progress.map(|progress| RebuildReport {
                 total_bytes: progress.segments.0 * segment_bytes,
                 done_bytes: progress.segments.1 * segment_bytes,

@@ -32,6 +32,8 @@ pub(super) struct Faces<P: Pool> {
     pub(super) front: Front,
     pub(super) service: Service<Volume<ServedStore<P>>>,
     runtime: RuntimeHandle,
+    /// Whether this node has had no lease for so long that the other one may serve in its place.
+    pub(super) is_isolated: Cell<bool>,
 }
 
 /// A volume as this node presents it.
@@ -64,7 +66,7 @@ impl<P: Pool> Faces<P> {
             };
             let service = Service::new(runtime.clone(), front_changed);
             let front = Front::new(forwarding_changed);
-            Self { own, known: RefCell::default(), front, service, runtime }
+            Self { own, known: RefCell::default(), front, service, runtime, is_isolated: Cell::new(false) }
         })
     }
 
@@ -91,10 +93,11 @@ impl<P: Pool> Faces<P> {
             let mut known = self.known.borrow_mut();
             let Some(face) = known.get_mut(&volume) else { return };
             let (own, peer) = self.states(volume, face, serves);
+            let is_replaced = !serves && self.may_be_replaced(face);
             let group = |(name, portal_group): &(NodeName, u16)| GroupAccess {
                 portal_group: *portal_group,
                 state: if *name == self.own { own } else { peer },
-                preferred: *name == face.record.primary,
+                preferred: (*name == face.record.primary) != is_replaced,
             };
             if face.groups.iter().map(group).eq(face.told.iter().cloned()) {
                 return;
@@ -104,6 +107,11 @@ impl<P: Pool> Faces<P> {
             (face.unit.clone(), states)
         };
         unit.set_access_states(&states);
+    }
+
+    /// Whether this node is the primary by an old record, while the other one may have taken over.
+    fn may_be_replaced(&self, face: &Face<P>) -> bool {
+        self.is_isolated.get() && face.record.primary == self.own && face.record.in_sync.len() == 2
     }
 
     /// The states of this node's group and of the other one's.
@@ -116,6 +124,10 @@ impl<P: Pool> Faces<P> {
         }
         if self.front.is_forwarding(volume) {
             return (AccessState::ActiveNonOptimized, AccessState::ActiveOptimized);
+        }
+        if self.may_be_replaced(face) {
+            // Hosts believe what one path says of the other group, so that must not be standby.
+            return (AccessState::Standby, AccessState::ActiveOptimized);
         }
         if face.record.primary == self.own {
             return (AccessState::Transitioning, AccessState::Standby);

@@ -22,10 +22,10 @@ use futures::future::join_all;
 
 use super::disk_book::{DiskBook, Pages};
 use super::disk_changes::new_uuid;
-use super::disk_pool::make_pool;
 use super::driver::{DrivenDisk, Kick};
 use super::encryption::Encryption;
 use super::mirrored::PairSetup;
+use super::new_pool::make_pool;
 use gemel_array::{find_lost, pool_of, refuse_unless_blank};
 use gemel_base::buffer::BufferPool;
 use gemel_cluster::lease::StoreHealth;

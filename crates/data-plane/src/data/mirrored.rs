@@ -62,6 +62,8 @@ pub struct PairSetup {
     pub spec: fn(&ControlState, &VolumeRecord) -> VolumeSpec,
     /// Whether hosts may move volumes.
     pub explicit_alua: bool,
+    /// The timeouts.
+    pub patience: Patience,
 }
 
 /// The mirrored volumes of a node.
@@ -77,6 +79,7 @@ pub struct Mirrored<P: Pool> {
     quorum: QuorumHandle,
     spec: fn(&ControlState, &VolumeRecord) -> VolumeSpec,
     explicit_alua: bool,
+    patience: Patience,
     /// Through which index of the control state the parts know it.
     seen_index: Rc<Cell<u64>>,
     /// How the store was when it was last looked at.
@@ -115,7 +118,7 @@ impl<P: Pool> Mirrored<P> {
         buffers: BufferPool,
         events: EventReporter,
     ) -> Rc<Self> {
-        let PairSetup { own, peer, quorum, records, clock, spec, explicit_alua } = setup;
+        let PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience } = setup;
         let pool = volumes.pool().clone();
         let seen_index = Rc::new(Cell::new(0));
         let health = Rc::new(Cell::new(StoreHealth::Well));
@@ -153,7 +156,7 @@ impl<P: Pool> Mirrored<P> {
             buffers,
             surroundings: Rc::new(around),
             hosts: Rc::new(Presented { faces: faces.clone(), pool: pool.clone() }),
-            patience: Patience::LAN,
+            patience,
         });
         let is_leaving = Cell::new(false);
         Rc::new(Self {
@@ -168,6 +171,7 @@ impl<P: Pool> Mirrored<P> {
             quorum,
             spec,
             explicit_alua,
+            patience,
             seen_index,
             health,
             is_leaving,
@@ -211,8 +215,13 @@ impl<P: Pool> Mirrored<P> {
             tell_refused,
         };
         let forwards = Rc::new((self.faces.front.clone(), self.faces.service.clone()));
-        MirrorConnections::start(setup, Rc::new(self.node.clone()), Some(forwards))
-            .map_err(|error| error.to_string())
+        MirrorConnections::with_timeout(
+            setup,
+            Rc::new(self.node.clone()),
+            Some(forwards),
+            self.patience.replica,
+        )
+        .map_err(|error| error.to_string())
     }
 
     /// The node is stopping: no command waits for the other node any more.
@@ -239,6 +248,7 @@ impl<P: Pool> Mirrored<P> {
         let exchange = peer_room::exchange(self.pool.clone(), self.quorum.clone());
         tokio::task::spawn_local(exchange);
         let mut told_at = tokio::time::Instant::now();
+        let mut lease_seen_at = told_at;
         let (mut states, mut statuses) = (self.quorum.watch(), self.quorum.watch_status());
         loop {
             let state = states.borrow_and_update().clone();
@@ -246,6 +256,13 @@ impl<P: Pool> Mirrored<P> {
                 self.take_state(&state).await;
             }
             self.tell_health().await;
+            if self.quorum.lease().is_held(clock_ms(), self.seen_index.get()) {
+                lease_seen_at = tokio::time::Instant::now();
+            }
+            // Before the parts let their hosts go, so that these are told where to turn.
+            self.faces
+                .is_isolated
+                .set(lease_seen_at.elapsed() >= self.patience.isolation() - self.patience.tick * 4);
             self.node.look_again();
             if told_at.elapsed() >= WATERMARK_PERIOD {
                 told_at = tokio::time::Instant::now();
@@ -333,7 +350,7 @@ impl<P: Pool> Mirrored<P> {
         let groups: Vec<_> =
             state.nodes().map(|(name, node)| (name.clone(), node.portal_group_tag)).collect();
         let records = state.shared_volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
-        for record in records {
+        for record in records.filter(|record| record.recovery.is_none()) {
             let is_known = self.faces.known.borrow().contains_key(&record.id);
             if !is_known && let Err(error) = self.present(state, record).await {
                 if self.awaited.borrow_mut().insert(record.id) {
@@ -367,6 +384,11 @@ impl<P: Pool> Mirrored<P> {
         state: &ControlState,
         record: &Arc<VolumeRecord>,
     ) -> Result<(), String> {
+        let spec = (self.spec)(state, record);
+        if let Err(error) = self.pool.check_label(record.id, spec.label.as_ref()) {
+            self.node.exclude(record.id);
+            return Err(error.to_string());
+        }
         // What was never served lacks nothing. What is new to a pool that joins an older volume lacks everything. So does
         // what is new to the pool of a node that has promised an epoch of the volume before: its disks are others
         // than those that it had then. And so does what was served before the node's records were there: the machine
@@ -375,7 +397,9 @@ impl<P: Pool> Mirrored<P> {
         let is_promised = self.records.promise(record.id.0).map_or(true, |promised| promised > 0);
         // A clone that was made while this node lacked something of what it is made of is behind from the beginning.
         let is_member = record.in_sync.contains(&self.own);
-        let is_new = !is_promised && is_member && (record.epoch == 0 || (record.epoch == 1 && !is_older));
+        let is_unserved =
+            record.epoch == 0 || (record.epoch == 1 && !is_older) || record.is_forced_onto(&self.own);
+        let is_new = !is_promised && is_member && is_unserved;
         let coverage = if is_new { Coverage::Whole } else { Coverage::through(Version::default()) };
         // What an operator has made the volume, though this node lacked something of it, is all of it; only that may not be on
         // record here yet.
@@ -397,7 +421,9 @@ impl<P: Pool> Mirrored<P> {
             is_moved_by_hosts: self.explicit_alua,
             mirrored: Rc::downgrade(self),
         };
-        let spec = (self.spec)(state, record);
+        if let Some(label) = spec.label.clone() {
+            self.pool.set_label(record.id, label).await.map_err(|error| error.to_string())?;
+        }
         let unit = self.volumes.present(spec, saver_epoch.clone(), Rc::new(authority));
         let forwarding: Rc<dyn FrontUnit> = unit.clone();
         self.faces.front.add(record.id, Rc::downgrade(&forwarding));
@@ -446,6 +472,11 @@ impl<P: Pool> Mirrored<P> {
             }
             face.record = record.clone();
             let spec = (self.spec)(state, record);
+            if let Some(label) = spec.label {
+                let (pool, id) = (self.pool.clone(), record.id);
+                // It fails only with the pool, or when the volume is deleted.
+                tokio::task::spawn_local(async move { pool.set_label(id, label).await });
+            }
             face.unit.rate_limiter().set(spec.limits);
             self.pool.set_space_rule(record.id, spec.space);
             self.pool.set_on_both(record.id, record.in_sync.len() == 2);

@@ -5,6 +5,7 @@
 //! only reports, and what concerns snapshots and the contents of volumes, overtake.
 
 pub mod access;
+mod discovery;
 pub mod disk_book;
 pub mod disk_changes;
 pub mod disk_pool;
@@ -17,6 +18,8 @@ mod lost_pool;
 #[cfg(feature = "memory-pool")]
 pub mod memory_pool;
 pub mod mirrored;
+mod new_pool;
+mod ownership;
 mod peer_room;
 pub mod pool;
 mod promises;
@@ -26,12 +29,14 @@ pub mod runtime;
 pub mod scrubber;
 mod snapshots;
 mod surroundings;
+mod volume_records;
 pub mod volumes;
 
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 
@@ -43,10 +48,11 @@ use driver::Kick;
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::VolumeId;
+use gemel_cluster::state::ControlState;
 use gemel_disk::{Engine, EnginePreference};
 use gemel_mirror_stream::MirrorConnections;
 use gemel_node::config::{Config, EngineChoice};
-use gemel_node::control_requests::ControlHandle;
+use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::{AccessRules, EngineError, EngineReport, Reply, Request, VolumeSpec};
 use gemel_node::event_log::EventReporter;
 use gemel_node::pool_renewal;
@@ -65,7 +71,9 @@ pub struct Setup {
     /// A pool in memory of so many bytes, in the place of the configured disks.
     #[cfg(feature = "memory-pool")]
     pub memory_pool: Option<u64>,
-    /// Volumes to serve.
+    /// The control state, as far as this node knows it at the start.
+    pub state: ControlState,
+    /// Volumes to serve, unless the pool has an inventory: then the control thread says which.
     pub volumes: Vec<VolumeSpec>,
     /// Deleted volumes whose space is still to be given back.
     pub purge: Vec<VolumeId>,
@@ -146,7 +154,7 @@ async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static 
     });
     let open = || {
         let (runtime, buffers) = (world.runtime.clone(), world.buffers.clone());
-        DiskPool::open(&engine, &kick, &setup.config, runtime, buffers, &setup.events)
+        DiskPool::open_for(&setup.state, (&engine, &kick), &setup.config, runtime, buffers, &setup.events)
     };
     let maker =
         setup.pair.as_ref().map(|pair| PoolMaker::new((&engine, &kick), &setup.config, pair, &setup.events));
@@ -245,6 +253,13 @@ impl<P: Pool> DataThread<P> {
             ..
         } = setup;
         let World { runtime, buffers } = world;
+        let specs = match pool.inventory().filter(|_| pair.is_none()) {
+            Some(inventory) => {
+                let opened = control.ask(|reply| ControlRequest::PoolOpened(inventory, reply)).await;
+                opened.map_err(|error| StartError(format!("cannot open the volumes: {error}")))?
+            }
+            None => specs,
+        };
         let access = Rc::new(Access::new(config.iscsi.require_chap));
         access.replace(rules);
         let soft_threshold_percent = config.pool.soft_threshold_percent.get();
@@ -325,6 +340,14 @@ impl<P: Pool> DataThread<P> {
         while let Some(request) = requests.recv().await {
             match request {
                 Request::Report(reply) => answer(reply, Ok(Box::new(self.report()))),
+                Request::Inventory(reply) => answer(reply, Ok(self.pool.inventory())),
+                Request::SetLabels(labels, reply) => {
+                    let pool = self.pool.clone();
+                    self.beside(reply, async move {
+                        try_join_all(labels.into_iter().map(|(id, label)| pool.set_label(id, label))).await?;
+                        Ok(())
+                    });
+                }
                 Request::Stop(reply) => {
                     stopped = Some(reply);
                     break;
@@ -369,6 +392,10 @@ impl<P: Pool> DataThread<P> {
                 Request::IsCutOff(id, snapshot, end, reply) => {
                     let thread = self.clone();
                     self.beside(reply, async move { thread.is_cut_off(id, snapshot, end).await });
+                }
+                Request::Digest(id, at, blocks, reply) => {
+                    let thread = self.clone();
+                    self.beside(reply, async move { Ok(thread.device(id)?.digest(at, blocks).await?) });
                 }
                 Request::ReadSnapshot(id, at, blocks, reply) => {
                     let thread = self.clone();
@@ -454,6 +481,8 @@ impl<P: Pool> DataThread<P> {
                 // `serve` answers these itself.
                 Request::StopVolumes(..)
                 | Request::Report(..)
+                | Request::Inventory(..)
+                | Request::SetLabels(..)
                 | Request::TakeSnapshots(..)
                 | Request::DropSnapshot(..)
                 | Request::TakeMoment(..)
@@ -466,6 +495,7 @@ impl<P: Pool> DataThread<P> {
                 | Request::DropSetAside(..)
                 | Request::LookAtRanges(..)
                 | Request::IsCutOff(..)
+                | Request::Digest(..)
                 | Request::ReadSnapshot(..)
                 | Request::Fill(..)
                 | Request::Stop(..) => {}

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
+use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_node::engine::{DiskChange, PoolReport};
 use gemel_store_api::space::{Room, Rooms, SpaceRule};
 use gemel_store_api::{ChangeLog, SnapshotStore, SnapshotSummary};
@@ -47,6 +48,32 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     fn volume_record(&self, volume: VolumeId) -> Option<Bytes>;
     /// Replaces it durably.
     async fn save_volume_record(&self, volume: VolumeId, record: &[u8]) -> Result<(), PoolError>;
+    /// The label of a volume.
+    fn label(&self, _volume: VolumeId) -> Option<VolumeLabel> {
+        None
+    }
+    /// Stores the label of a volume durably, if the pool has that volume and no newer label.
+    async fn set_label(&self, _volume: VolumeId, _label: VolumeLabel) -> Result<(), PoolError> {
+        Ok(())
+    }
+    /// Refuses a volume under whose number the pool holds another one.
+    fn check_label(&self, volume: VolumeId, label: Option<&VolumeLabel>) -> Result<(), PoolError> {
+        match self.label(volume).zip(label) {
+            Some((stored, label)) if !stored.is_same_volume(label) => Err(PoolError::Failed(format!(
+                "the pool holds another volume ({}) under its number; that data is neither served nor overwritten",
+                stored.name
+            ))),
+            _ => Ok(()),
+        }
+    }
+    /// What the pool holds; none if it does not outlast the process.
+    fn inventory(&self) -> Option<Inventory> {
+        None
+    }
+    /// Whether any of its disks is a hard disk.
+    fn is_rotational(&self) -> bool {
+        false
+    }
     /// Every replica of the volume has everything through this version.
     fn keep_holes_after(&self, volume: VolumeId, through: Version);
     /// All members know this format of the control state: older releases can't open a pool that has what came with it.

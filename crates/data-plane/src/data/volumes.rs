@@ -82,7 +82,7 @@ impl<P: Pool> Volumes<P> {
     ) -> Result<(), EngineError> {
         let mut usable = Vec::new();
         for spec in specs {
-            match self.pool.open_volume(spec.id, spec.is_new, spec.origin).await {
+            match self.open_in_pool(&spec).await {
                 Ok(first_sequence) => usable.push((spec, first_sequence)),
                 Err(error) => {
                     let message = format!("volume {} cannot be served: {error}", spec.name);
@@ -101,11 +101,21 @@ impl<P: Pool> Volumes<P> {
 
     /// Opens a volume and serves it.
     pub async fn open(self: &Rc<Self>, spec: VolumeSpec) -> Result<(), EngineError> {
-        let first_sequence = self.pool.open_volume(spec.id, spec.is_new, spec.origin).await?;
+        let first_sequence = self.open_in_pool(&spec).await?;
         for (spec, epoch, first_sequence) in self.begin_epochs(vec![(spec, first_sequence)]).await? {
             self.serve(spec, epoch, first_sequence).await?;
         }
         Ok(())
+    }
+
+    /// Gives the first sequence number for the volume's writes.
+    async fn open_in_pool(&self, spec: &VolumeSpec) -> Result<u64, PoolError> {
+        self.pool.check_label(spec.id, spec.label.as_ref())?;
+        let first_sequence = self.pool.open_volume(spec.id, spec.is_new, spec.origin).await?;
+        if let Some(label) = spec.label.clone() {
+            self.pool.set_label(spec.id, label).await?;
+        }
+        Ok(first_sequence)
     }
 
     /// Begins a new epoch of each volume and gives it with the volume.
@@ -143,7 +153,7 @@ impl<P: Pool> Volumes<P> {
         };
         let volume = Volume::open(parameters, services);
         let services = self.services(&spec, Rc::new(Cell::new(epoch)), Rc::new(OnlyNode));
-        let unit = LogicalUnit::new(identity(&spec), volume, services, &restored)
+        let unit = LogicalUnit::new(identity(&spec, &*self.pool), volume, services, &restored)
             .map_err(|error| unreadable(&spec, &error))?;
         if let Some(volume) = unit.device() {
             volume.go_on_with_rollback();
@@ -163,7 +173,7 @@ impl<P: Pool> Volumes<P> {
     ) -> Rc<Unit<P>> {
         let services = self.services(&spec, epoch, access);
         let unit = LogicalUnit::without_device(
-            identity(&spec),
+            identity(&spec, &*self.pool),
             DeviceGeometry::of_bytes(spec.size_bytes, spec.sector_bytes),
             services,
         );
@@ -295,7 +305,7 @@ impl<P: Pool> Volumes<P> {
     }
 }
 
-fn identity(spec: &VolumeSpec) -> Identity {
+fn identity(spec: &VolumeSpec, pool: &impl Pool) -> Identity {
     Identity {
         volume: spec.name.clone(),
         uuid: spec.uuid,
@@ -303,7 +313,7 @@ fn identity(spec: &VolumeSpec) -> Identity {
         target_ports: spec.portal_groups.iter().map(|&tag| target_port(tag)).collect(),
         revision: REVISION,
         physical_block_bytes: spec.physical_sector_bytes,
-        non_rotating: true,
+        non_rotating: !pool.is_rotational(),
     }
 }
 

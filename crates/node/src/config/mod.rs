@@ -5,6 +5,7 @@
 
 pub mod floating;
 pub mod snapshots;
+pub mod timeouts;
 pub mod ups;
 
 use std::net::{IpAddr, SocketAddr};
@@ -15,6 +16,7 @@ use serde::Deserialize;
 
 use crate::config::floating::FloatingConfig;
 use crate::config::snapshots::SnapshotsConfig;
+use crate::config::timeouts::TimeoutsConfig;
 use crate::config::ups::UpsConfig;
 use crate::ldap::LdapConfig;
 use crate::syslog::Receiver;
@@ -41,6 +43,9 @@ pub struct Config {
     /// The other node and the witness; a single node has none.
     #[serde(default)]
     pub pair: Option<PeerSettings>,
+    /// How long a node of a pair waits for the other one.
+    #[serde(default)]
+    pub timeouts: TimeoutsConfig,
     /// The iSCSI target.
     #[serde(default)]
     pub iscsi: IscsiConfig,
@@ -104,6 +109,12 @@ pub struct PoolConfig {
     /// Memory for the map of what lies where.
     #[serde(default = "default_map_memory")]
     pub map_memory: ByteSize,
+    /// How long a start waits for disks of the pool that are not there yet.
+    #[serde(default = "default_wait_for_disks_s")]
+    pub wait_for_disks_s: Bounded<0, 3600>,
+    /// How long writes wait for a silent disk before it is failed.
+    #[serde(default = "default_disk_timeout_s")]
+    pub disk_timeout_s: Bounded<5, 600>,
 }
 
 /// How disk I/O is done.
@@ -295,6 +306,14 @@ fn default_scrub_interval_days() -> Bounded<0, 365> {
     Bounded(7)
 }
 
+fn default_wait_for_disks_s() -> Bounded<0, 3600> {
+    Bounded(60)
+}
+
+fn default_disk_timeout_s() -> Bounded<5, 600> {
+    Bounded(20)
+}
+
 fn default_retire_failing_disks() -> bool {
     true
 }
@@ -375,6 +394,9 @@ impl Config {
                  where to"
                     .to_owned(),
             );
+        }
+        if let Some(reason) = self.timeouts.conflict() {
+            return Some(reason);
         }
         let console = &self.console;
         if console.certificate.is_some() != console.key.is_some() {
@@ -497,6 +519,15 @@ mod tests {
 
     fn parse(text: &str) -> Result<Config, String> {
         Config::parse(Path::new("gemeld.toml"), text).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_takeover_has_to_wait_longer_than_the_primary_does() {
+        let with = |keys: &str| parse(&format!("{SMALLEST}[timeouts]\n{keys}"));
+        let patience = with("replica_ms = 3000\ntakeover_ms = 4000").unwrap().timeouts.patience();
+        assert_eq!((patience.replica.as_secs(), patience.primary.as_secs()), (3, 4));
+        assert!(with("replica_ms = 3000").unwrap_err().contains("at least 3500"));
+        assert!(with("replica_ms = 10").unwrap_err().contains("not between 500 and"));
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! Failures by name: those of one node, each played out on simulated disks.
 
+mod identity;
+mod slow_disks;
+
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -295,7 +298,7 @@ fn scenario_24_a_disk_that_stalls_is_left_behind_within_bounds() {
     rig.media[3].inject(Fault::always(Operation::Write, Effect::Stall(Duration::from_secs(30))));
     let start = rig.executor.now();
     rig.write(&store, 0, 30, 2);
-    assert!(rig.executor.now().since(start) < Duration::from_secs(8), "hosts wait for no single disk");
+    assert!(rig.executor.now().since(start) < Duration::from_secs(22), "the disk timeout is 20 s");
     assert_eq!(store.array().status()[3].state, DiskState::Failed);
     (0..30).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(2)));
 }
@@ -308,6 +311,7 @@ fn scenario_24_a_disk_whose_writes_or_flushes_hang_is_left_behind_although_it_is
             let store = rig.open();
             rig.write(&store, 0, 30, 1);
             rig.media[3].inject(Fault::always(operation, Effect::Stall(Duration::from_secs(30))));
+            store.array().set_stall_limit(Duration::from_secs(6));
             let (array, world) = (store.array().clone(), rig.world.borrow().clone());
             rig.world.borrow().spawn(Box::pin(async move {
                 while array.read_rows(SegmentIndex(0), Slot(3), 0, 1).await.is_ok() {
@@ -339,7 +343,7 @@ fn a_disk_that_hangs_in_a_commit_is_left_behind() {
         let start = rig.executor.now();
         rig.block_on(store.array().commit(store.array().root())).unwrap();
         rig.write(&store, 0, 30, 2);
-        assert!(rig.executor.now().since(start) < Duration::from_secs(8), "{operation}");
+        assert!(rig.executor.now().since(start) < Duration::from_secs(22), "{operation}");
         assert_eq!(store.array().status()[1].state, DiskState::Failed);
         let store = rig.restart(store);
         (0..30).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(2)));

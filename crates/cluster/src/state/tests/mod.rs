@@ -5,6 +5,7 @@ mod clones;
 mod epochs;
 mod formats;
 mod random;
+mod recovery;
 mod secrets;
 mod users;
 mod volumes;

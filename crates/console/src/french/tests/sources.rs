@@ -137,7 +137,9 @@ const SILENT: &[&str] =
 const HEARD: &[&str] = &[
     "array/disks",
     "array/election",
+    "array/owner",
     "array/superblock",
+    "base/iscsi_name",
     "cluster/name",
     "cluster/quorum/mod",
     "cluster/sealing",
@@ -153,7 +155,6 @@ const HEARD: &[&str] = &[
     "disk/lock",
     "disk/open",
     "iscsi/login/mod",
-    "iscsi/names",
     "mirror-stream/",
     "mirror/message",
     "node/",

@@ -1,0 +1,186 @@
+//! Recognises image formats: by signature when a file is read, by name when one is written.
+
+use std::path::Path;
+
+use clap::ValueEnum;
+
+/// The format of a disk image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum ImageFormat {
+    /// The bytes of the volume as they are.
+    Raw,
+    /// QEMU, KVM, Proxmox.
+    Qcow2,
+    /// VMware.
+    Vmdk,
+    /// Hyper-V, Xen, Azure.
+    #[value(alias = "vpc")]
+    Vhd,
+    /// Hyper-V.
+    Vhdx,
+    /// VirtualBox.
+    Vdi,
+    /// A virtual appliance; import only.
+    Ova,
+}
+
+impl ImageFormat {
+    /// As on the command line, and as a file's extension.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Raw => "raw",
+            Self::Qcow2 => "qcow2",
+            Self::Vmdk => "vmdk",
+            Self::Vhd => "vhd",
+            Self::Vhdx => "vhdx",
+            Self::Vdi => "vdi",
+            Self::Ova => "ova",
+        }
+    }
+
+    /// What QEMU calls it.
+    pub fn driver(self) -> &'static str {
+        if self == Self::Vhd { "vpc" } else { self.name() }
+    }
+}
+
+/// A compression program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compression {
+    Gzip,
+    Xz,
+    Zstd,
+    Bzip2,
+}
+
+impl Compression {
+    /// The program, and the Debian package that has it.
+    pub fn program(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Gzip => ("gzip", "gzip"),
+            Self::Xz => ("xz", "xz-utils"),
+            Self::Zstd => ("zstd", "zstd"),
+            Self::Bzip2 => ("bzip2", "bzip2"),
+        }
+    }
+}
+
+/// What the first bytes of a file say.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signature {
+    /// [`ImageFormat::Raw`] where nothing is recognised, and [`ImageFormat::Ova`] for any tar archive.
+    Image(ImageFormat),
+    Compressed(Compression),
+    /// gemel's own change stream.
+    Changes,
+    /// Not a raw disk, and not read here: what it is.
+    Unsupported(&'static str),
+}
+
+/// How many bytes [`signature`] looks at.
+pub const HEAD_BYTES: u64 = 1024;
+/// Bytes of a VHD's footer.
+pub const VHD_FOOTER_BYTES: usize = 512;
+
+/// Recognises a file by its first [`HEAD_BYTES`].
+pub fn signature(head: &[u8]) -> Signature {
+    use Signature::{Changes, Compressed, Image, Unsupported};
+    const KNOWN: [(usize, &[u8], Signature); 24] = [
+        (0, b"QFI\xfb", Image(ImageFormat::Qcow2)),
+        (0, b"KDMV", Image(ImageFormat::Vmdk)),
+        (0, b"COWD", Image(ImageFormat::Vmdk)),
+        (0, b"conectix", Image(ImageFormat::Vhd)),
+        (0, b"vhdxfile", Image(ImageFormat::Vhdx)),
+        (64, b"\x7f\x10\xda\xbe", Image(ImageFormat::Vdi)),
+        (257, b"ustar", Image(ImageFormat::Ova)),
+        (0, b"gemelchg", Changes),
+        (0, b"\x1f\x8b\x08", Compressed(Compression::Gzip)),
+        (0, b"\xfd7zXZ\0", Compressed(Compression::Xz)),
+        (0, b"\x28\xb5\x2f\xfd", Compressed(Compression::Zstd)),
+        // The skippable frame with which pzstd begins.
+        (0, b"\x50\x2a\x4d\x18", Compressed(Compression::Zstd)),
+        (4, b"1AY&SY", Compressed(Compression::Bzip2)),
+        (0, b"PK\x03\x04", Unsupported("a zip archive")),
+        (0, b"7z\xbc\xaf\x27\x1c", Unsupported("a 7z archive")),
+        (0, b"Rar!\x1a\x07", Unsupported("a RAR archive")),
+        (0, b"\x04\x22\x4d\x18", Unsupported("compressed with lz4")),
+        (0, b"\x89LZO\0", Unsupported("compressed with lzop")),
+        (0, b"VMA\0", Unsupported("a Proxmox backup")),
+        (0, b"QED\0", Unsupported("a QED image")),
+        (0, b"WithoutFreeSpace", Unsupported("a Parallels image")),
+        (0, b"WithouFreSpacExt", Unsupported("a Parallels image")),
+        (0, b"\xbe\xba\xfe\xca\0\0\0\0", Unsupported("a VMDK extent without its descriptor")),
+        (0, b"<?xml", Unsupported("an XML file, such as an OVF descriptor")),
+    ];
+    let known =
+        KNOWN.iter().find(|(at, magic, _)| head.get(*at..).is_some_and(|rest| rest.starts_with(magic)));
+    match known {
+        Some((_, _, signature)) => *signature,
+        None if is_vmdk_descriptor(head) => Image(ImageFormat::Vmdk),
+        None => Image(ImageFormat::Raw),
+    }
+}
+
+/// Whether this is the beginning of the text file that lists a VMDK's extents.
+pub fn is_vmdk_descriptor(head: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(head);
+    let text = text.trim_start_matches('\u{feff}').trim_start();
+    let first_setting = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
+    text.starts_with("# Disk DescriptorFile")
+        || matches!(first_setting, Some("version=1" | "version=2" | "version=3"))
+}
+
+/// Whether this is the footer of a fixed VHD, which is `data_bytes` of raw data and then the footer.
+pub fn is_fixed_vhd_footer(footer: &[u8], data_bytes: u64) -> bool {
+    footer.len() == VHD_FOOTER_BYTES
+        && footer.starts_with(b"conectix")
+        && footer[48..56] == data_bytes.to_be_bytes()
+        && footer[60..64] == 2u32.to_be_bytes()
+}
+
+/// Whether a VHD that begins like this holds only changes. QEMU would read it as if it were whole.
+pub fn is_differencing_vhd(head: &[u8]) -> bool {
+    head.get(60..64) == Some(&4u32.to_be_bytes())
+}
+
+/// What a name such as `db.qcow2.zst` stands for.
+pub fn by_name(path: &Path) -> (Option<ImageFormat>, Option<Compression>) {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let mut extensions = name.split('.').skip(1).collect::<Vec<_>>().into_iter().rev().peekable();
+    let compression = match extensions.peek().copied() {
+        Some("gz") => Some(Compression::Gzip),
+        Some("xz") => Some(Compression::Xz),
+        Some("zst" | "zstd") => Some(Compression::Zstd),
+        Some("bz2") => Some(Compression::Bzip2),
+        _ => None,
+    };
+    let extension = extensions.nth(usize::from(compression.is_some()));
+    (extension.and_then(|extension| ImageFormat::from_str(extension, true).ok()), compression)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_give_format_and_compression() {
+        for (name, expected) in [
+            ("a/db.qcow2", (Some(ImageFormat::Qcow2), None)),
+            ("DB.VHDX", (Some(ImageFormat::Vhdx), None)),
+            ("db.v2.raw.zst", (Some(ImageFormat::Raw), Some(Compression::Zstd))),
+            ("db.gz", (None, Some(Compression::Gzip))),
+            ("vmdk", (None, None)),
+            ("db.qcow2.old", (None, None)),
+        ] {
+            assert_eq!(by_name(Path::new(name)), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn short_and_blank_files_are_raw() {
+        for head in [&b""[..], b"QF", &[0; 1024]] {
+            assert_eq!(signature(head), Signature::Image(ImageFormat::Raw));
+        }
+        assert!(is_vmdk_descriptor(b"\xef\xbb\xbf# made by a tool\r\nversion=1\r\n"));
+    }
+}

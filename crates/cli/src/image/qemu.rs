@@ -1,0 +1,197 @@
+//! Reads and creates images with QEMU's tools. QEMU is told every format and backing file: it guesses none and follows none.
+
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::blocks::{Blocks, PIECE_BYTES};
+use super::file::{ImageFile, truncated};
+use super::format::{self, ImageFormat, Signature};
+use super::nbd::NbdImage;
+use super::program::{Program, ProgramOutput};
+use super::qcow2::{Image, ImageError};
+use super::refused;
+
+/// An image, and those below it that were added.
+pub struct QemuImage {
+    /// From the top down.
+    layers: Vec<Layer>,
+}
+
+struct Layer {
+    file: ImageFile,
+    format: ImageFormat,
+    has_extents: bool,
+    info: Info,
+}
+
+/// From `qemu-img info`.
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Info {
+    virtual_size: u64,
+    backing_filename: Option<String>,
+    backing_filename_format: Option<String>,
+}
+
+/// From `qemu-img map`.
+#[derive(Deserialize)]
+struct MapEntry {
+    start: u64,
+    length: u64,
+    depth: usize,
+    present: Option<bool>,
+    zero: bool,
+    offset: Option<u64>,
+}
+
+impl QemuImage {
+    /// Opens and checks one image, without its backing file.
+    pub fn open(file: ImageFile, format: ImageFormat) -> io::Result<Self> {
+        Ok(Self { layers: vec![Layer::open(file, format)?] })
+    }
+
+    /// Adds the backing files, down to the last one.
+    pub fn with_backing_files(mut self) -> io::Result<Self> {
+        while let Some(below) = self.layers.last().map_or(Ok(None), Layer::backing)? {
+            if self.layers.len() == MAX_LAYERS {
+                return Err(refused(format!(
+                    "it has more than {MAX_LAYERS} backing files, or they form a loop"
+                )));
+            }
+            self.layers.push(below);
+        }
+        Ok(self)
+    }
+
+    /// What the image lies on top of, if it names that and the file is in its folder.
+    pub fn base(&self) -> Option<Self> {
+        Self { layers: vec![self.layers[0].backing().ok()??] }.with_backing_files().ok()
+    }
+
+    /// Bytes of the disk.
+    pub fn size_bytes(&self) -> u64 {
+        self.layers[0].info.virtual_size
+    }
+
+    /// Gives what the layers hold to `blocks`.
+    pub fn read(&self, blocks: &mut Blocks<'_>) -> io::Result<()> {
+        let name = self.name()?;
+        let (mut image, mut buffer) =
+            (NbdImage::open(&["--read-only", &name])?, vec![0; PIECE_BYTES as usize]);
+        // One entry a line. Of a large image there are millions.
+        for line in BufReader::new(qemu_img_output(&["map", "--output=json", &name])?).lines() {
+            let line = line?;
+            let line = line.trim_matches(['[', ']', ',', ' ']);
+            if line.is_empty() {
+                continue;
+            }
+            let entry: MapEntry = serde_json::from_str(line)?;
+            if entry.zero {
+                let too_old = || io::Error::other("this increment needs qemu-img 6.1 or later");
+                if blocks.is_increment() && entry.present.ok_or_else(too_old)? {
+                    blocks.zeros(entry.start, entry.length)?;
+                }
+                continue;
+            }
+            // QEMU reads zeros beyond the end of a file.
+            let layer = self.layers.get(entry.depth).filter(|layer| !layer.has_extents);
+            if layer
+                .zip(entry.offset)
+                .is_some_and(|(layer, at)| at + entry.length > layer.file.length.next_multiple_of(512))
+            {
+                return Err(truncated());
+            }
+            let end = entry.start + entry.length;
+            for offset in (entry.start..end).step_by(buffer.len()) {
+                let data = &mut buffer[..(end - offset).min(PIECE_BYTES) as usize];
+                image.read(offset, data)?;
+                blocks.data(offset, data)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn name(&self) -> io::Result<String> {
+        let mut layers = self.layers.iter().rev();
+        let options =
+            layers.try_fold(Value::Null, |below, layer| options(&layer.file, layer.format, below))?;
+        Ok(format!("json:{options}"))
+    }
+}
+
+impl Layer {
+    fn open(file: ImageFile, format: ImageFormat) -> io::Result<Self> {
+        let has_extents = format == ImageFormat::Vmdk && file.check_vmdk_extents()?;
+        if format == ImageFormat::Vhd && format::is_differencing_vhd(&file.head()?) {
+            return Err(refused("it is a differencing disk: merge it with its parent first (Merge-VHD)"));
+        }
+        if format == ImageFormat::Qcow2 {
+            match Image::open(&file).and_then(|image| image.check()) {
+                Ok(()) | Err(ImageError::NeedsQemu) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let name = format!("json:{}", options(&file, format, Value::Null)?);
+        let info = io::read_to_string(qemu_img_output(&["info", "--output=json", &name])?)?;
+        if matches!(format, ImageFormat::Qcow2 | ImageFormat::Vmdk) {
+            // 3: clusters are leaked, which does no harm.
+            let checked = qemu_img(&["check", "-q", &name], Stdio::null())?.finish(&[0, 3]);
+            checked
+                .map_err(|error| io::Error::other(format!("the image is damaged or truncated ({error})")))?;
+        }
+        Ok(Self { file, format, has_extents, info: serde_json::from_str(&info)? })
+    }
+
+    fn backing(&self) -> io::Result<Option<Self>> {
+        let Some(name) = &self.info.backing_filename else { return Ok(None) };
+        let file = self.file.neighbour(name).map_err(|error| {
+            refused(format!(
+                "it lies on top of another image, and {error}: put that there, or use --incremental"
+            ))
+        })?;
+        let format = match (self.info.backing_filename_format.as_deref(), format::signature(&file.head()?)) {
+            (Some("raw"), _) => ImageFormat::Raw,
+            (declared, Signature::Image(format))
+                if format != ImageFormat::Ova
+                    && declared.is_none_or(|declared| declared == format.driver()) =>
+            {
+                format
+            }
+            _ => return Err(refused(format!("its backing file {name:?} has an unexpected format"))),
+        };
+        Self::open(file, format).map(Some)
+    }
+}
+
+/// Creates an empty image, and opens it for writing.
+pub fn create(path: &Path, format: ImageFormat, size_bytes: u64) -> io::Result<NbdImage> {
+    let path = std::path::absolute(path)?;
+    let path = path.to_str().ok_or_else(|| refused("the path is not UTF-8"))?;
+    let mut settings = format!("size={size_bytes}");
+    if format == ImageFormat::Vhd {
+        // Otherwise the size is rounded to whole cylinders.
+        settings.push_str(",force_size=on");
+    }
+    qemu_img(&["create", "-q", "-f", format.driver(), "-o", &settings, path], Stdio::null())?.finish(&[0])?;
+    NbdImage::open(&["--format", format.driver(), path])
+}
+
+fn options(file: &ImageFile, format: ImageFormat, backing: Value) -> io::Result<Value> {
+    Ok(json!({ "driver": format.driver(), "file": file.options()?, "backing": backing }))
+}
+
+fn qemu_img(arguments: &[&str], output: Stdio) -> io::Result<Program> {
+    let mut command = Command::new("qemu-img");
+    command.args(arguments).stdin(Stdio::null()).stdout(output);
+    Program::start(command, ("qemu-img", "qemu-utils"))
+}
+
+fn qemu_img_output(arguments: &[&str]) -> io::Result<ProgramOutput> {
+    qemu_img(arguments, Stdio::piped())?.into_output()
+}
+
+const MAX_LAYERS: usize = 100;

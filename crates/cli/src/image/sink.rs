@@ -1,0 +1,162 @@
+//! Where an export goes. A file appears under its name only when it is complete, and what it replaces stays until then.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Seek, SeekFrom, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+use super::format::{Compression, ImageFormat};
+use super::nbd::NbdImage;
+use super::program::{self, Program};
+use super::{qemu, refused};
+
+/// An export that is being written.
+pub struct Sink {
+    writer: Writer,
+    /// Of a file: the folder in which it is made, and where it goes then.
+    staging: Option<(TempDir, PathBuf)>,
+    /// Where a stream is.
+    position: u64,
+}
+
+enum Writer {
+    /// A new file, which may have holes.
+    File(File),
+    /// Standard output, a pipe or a device.
+    Stream(File),
+    Compressed(Program, File),
+    Qemu(NbdImage),
+}
+
+impl Sink {
+    /// Prepares `path`; `-` is standard output. What is there is replaced.
+    pub fn open(
+        path: &Path,
+        (format, compression): (ImageFormat, Option<Compression>),
+        size_bytes: u64,
+    ) -> io::Result<Self> {
+        let needs_qemu = !matches!(format, ImageFormat::Raw | ImageFormat::Qcow2);
+        let is_stream = path == Path::new("-") || path.metadata().is_ok_and(|found| !found.is_file());
+        if needs_qemu && (is_stream || compression.is_some()) {
+            return Err(refused(format!(
+                "a {} image can only be written to an uncompressed file",
+                format.name()
+            )));
+        }
+        let staging = (!is_stream).then(|| stage(path)).transpose()?;
+        let staged = staging.as_ref().map(|(folder, target)| staged_path(folder, target));
+        let writer = match (staged, compression) {
+            (None, _) => {
+                Writer::Stream(open_stream(path, if format == ImageFormat::Raw { size_bytes } else { 0 })?)
+            }
+            (Some(staged), _) if needs_qemu => Writer::Qemu(qemu::create(&staged, format, size_bytes)?),
+            (Some(staged), None) => Writer::File(File::create(staged)?),
+            (Some(staged), Some(compression)) => {
+                let file = File::create(staged)?;
+                Writer::Compressed(program::compress(compression, file.try_clone()?)?, file)
+            }
+        };
+        Ok(Self { writer, staging, position: 0 })
+    }
+
+    /// Whether an interruption would leave a partial file behind.
+    pub fn is_staged(&self) -> bool {
+        self.staging.is_some()
+    }
+
+    /// Data of a disk, in ascending order.
+    pub fn put_at(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
+        match &mut self.writer {
+            Writer::File(file) => file.write_all_at(data, offset),
+            Writer::Qemu(image) => image.write(offset, data),
+            Writer::Stream(_) | Writer::Compressed(..) => {
+                self.end_at(offset).and_then(|()| self.write_all(data))
+            }
+        }
+    }
+
+    /// Zeros up to this offset of a disk.
+    pub fn end_at(&mut self, offset: u64) -> io::Result<()> {
+        match &self.writer {
+            Writer::File(file) => file.set_len(offset),
+            Writer::Qemu(_) => Ok(()),
+            Writer::Stream(_) | Writer::Compressed(..) => {
+                static ZEROS: [u8; 1 << 16] = [0; 1 << 16];
+                while self.position < offset {
+                    self.write_all(&ZEROS[..(offset - self.position).min(ZEROS.len() as u64) as usize])?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Makes it durable, and gives a file its name.
+    pub fn finish(self) -> io::Result<()> {
+        match self.writer {
+            Writer::File(file) => file.sync_all()?,
+            Writer::Stream(file) if file.metadata()?.file_type().is_block_device() => file.sync_all()?,
+            Writer::Stream(_) => {}
+            Writer::Compressed(mut program, file) => program.finish(&[0]).and_then(|()| file.sync_all())?,
+            Writer::Qemu(image) => image.close()?,
+        }
+        let Some((folder, target)) = self.staging else { return Ok(()) };
+        let staged = staged_path(&folder, &target);
+        if let Ok(replaced) = target.metadata() {
+            std::fs::set_permissions(&staged, replaced.permissions())?;
+        }
+        std::fs::rename(staged, &target)?;
+        // Not every file system can sync a folder.
+        let _ = target.parent().map(|parent| File::open(parent)?.sync_all());
+        Ok(())
+    }
+}
+
+impl Write for Sink {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let written = match &mut self.writer {
+            Writer::File(file) | Writer::Stream(file) => file.write(data)?,
+            Writer::Compressed(program, _) => {
+                let written = program.child.stdin.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write(data);
+                written.map_err(|error| program.failure(&error))?
+            }
+            Writer::Qemu(_) => return Err(io::ErrorKind::Unsupported.into()),
+        };
+        self.position += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// A folder, and not a temporary name: a VMDK records the name of its own file.
+fn stage(path: &Path) -> io::Result<(TempDir, PathBuf)> {
+    let target = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+    let parent = target.parent().ok_or(io::ErrorKind::NotFound)?;
+    Ok((tempfile::Builder::new().prefix("gemel-export-partial-").tempdir_in(parent)?, target))
+}
+
+fn staged_path(folder: &TempDir, target: &Path) -> PathBuf {
+    folder.path().join(target.file_name().unwrap_or_default())
+}
+
+fn open_stream(path: &Path, needed_bytes: u64) -> io::Result<File> {
+    if path == Path::new("-") {
+        return Ok(io::stdout().as_fd().try_clone_to_owned()?.into());
+    }
+    if !path.metadata()?.file_type().is_block_device() {
+        return OpenOptions::new().write(true).open(path);
+    }
+    // O_EXCL fails on a device that is mounted or otherwise claimed.
+    let exclusive = rustix::fs::OFlags::EXCL.bits().cast_signed();
+    let mut device = OpenOptions::new().write(true).custom_flags(exclusive).open(path)?;
+    if device.seek(SeekFrom::End(0))? < needed_bytes {
+        return Err(refused("the device is smaller than the volume"));
+    }
+    device.rewind()?;
+    Ok(device)
+}

@@ -1,0 +1,135 @@
+//! Whose pool the disks hold, and how new it is: what the daemon checks at a start and reports to the cluster, and the faults
+//! that swap, clone and roll back pools.
+
+use std::rc::Rc;
+
+use super::room::{Data, Life, Room, recorded_coverage};
+use super::{Cluster, NAMES, VOLUMES, micros, name};
+use gemel_array::Array;
+use gemel_array::owner::{Expected, Owner, Verdict};
+use gemel_array::superblock::Uuid;
+use gemel_base::runtime::Runtime;
+use gemel_base::units::Version;
+use gemel_cluster::state::ClusterUuid;
+use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredCopy, StoredVolume};
+use gemel_mirror::Coverage;
+use gemel_store::Store;
+use gemel_testkit::medium::MediumCopy;
+
+fn owner(node: usize) -> Owner {
+    Owner {
+        cluster_uuid: Uuid([7; 16]),
+        cluster: "demo".to_owned(),
+        node: NAMES[node].to_owned(),
+        last_volume_id: 0,
+    }
+}
+
+impl Room {
+    pub(super) fn copy_pool(&self) -> Vec<MediumCopy> {
+        self.media.iter().map(|medium| medium.copy()).collect()
+    }
+
+    pub(super) fn put_pool(&self, copies: &[MediumCopy]) {
+        assert!(self.life().is_none(), "the machine is on");
+        self.media.iter().zip(copies).for_each(|(medium, copy)| medium.put_back(copy));
+    }
+}
+
+impl Life {
+    /// Refuses a pool that is not to be opened. Whether it is an older copy of the node's own.
+    pub(super) fn verify_pool(&self, array: &Array) -> Result<bool, String> {
+        let seen = &self.cluster.rooms[self.index].pool_seen;
+        let expected = Expected {
+            owner: owner(self.index),
+            last_used: seen.get(),
+            disks: Vec::new(),
+            is_new_cluster: false,
+        };
+        match array.verify(&expected) {
+            Verdict::Own => Ok(false),
+            Verdict::Foreign(whose) => {
+                self.cluster.meet("foreign pools refused");
+                Err(whose)
+            }
+            Verdict::Stale(why)
+                if self
+                    .member
+                    .state()
+                    .volumes()
+                    .any(|record| record.in_sync.iter().eq([&name(self.index)])) =>
+            {
+                Err(why)
+            }
+            Verdict::Stale(_) => {
+                self.cluster.meet("pools that were rolled back");
+                seen.set(Some((array.pool(), u64::MAX)));
+                Ok(true)
+            }
+        }
+    }
+
+    /// Records the owner in the pool and the pool in the state directory. The replicas of a stale pool count as empty.
+    pub(super) async fn claim_pool(&self, store: &Store, is_stale: bool) -> Result<(), String> {
+        store.array().set_owner(&owner(self.index)).await.map_err(|error| error.to_string())?;
+        for (volume, ..) in store.volumes().into_iter().filter(|_| is_stale) {
+            let (_, before) = store.volume_record(volume).ok_or("a volume without a record")?;
+            let (version, nothing) =
+                (Version { sequence: before.sequence + 1, ..before }, Coverage::through(Version::default()));
+            store.put_volume(volume, version, &nothing.encode()).await.map_err(|error| error.to_string())?;
+        }
+        let array = store.array();
+        self.cluster.rooms[self.index].pool_seen.set(Some((array.pool(), array.confirmed_generation())));
+        Ok(())
+    }
+}
+
+impl Data {
+    /// Reports the pool whenever the control state has to hear of a copy in it.
+    pub(super) async fn report_pool(self: Rc<Self>) {
+        let life = self.life();
+        let own = name(life.index);
+        loop {
+            life.world.sleep(micros(5000)).await;
+            let describe = |(id, _, newest): (_, _, Version)| {
+                let is_partial = recorded_coverage(&self.store, id) != Coverage::Whole;
+                let copy = StoredCopy { newest: newest.into(), is_partial, ..StoredCopy::default() };
+                (id, StoredVolume { label: None, is_replica: true, copy })
+            };
+            let volumes = self.store.volumes().into_iter().map(describe).collect();
+            let pool = ClusterUuid(self.store.array().pool().0);
+            let (state, inventory) =
+                (life.member.state(), Inventory { pool, last_volume_id: 0, is_rolled_back: false, volumes });
+            if state.format() >= IDENTITY_FORMAT && !state.copies_to_report(&own, &inventory).is_empty() {
+                drop(life.member.propose(state.pool_report(&own, &inventory)));
+            }
+        }
+    }
+}
+
+/// A node is switched off, and starts with a clone of the other node's pool, or with an older copy of its own.
+pub(super) async fn mix_up_pool(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
+    let room = &cluster.rooms[node];
+    cluster.crash(node);
+    let own = room.copy_pool();
+    let other = &cluster.rooms[1 - node];
+    if cluster.random.below(3) == 0 && room.pool_seen.get().is_some() && other.pool_seen.get().is_some() {
+        cluster.tell(|| format!("{} gets a clone of the other pool", NAMES[node]));
+        room.put_pool(&other.copy_pool());
+        cluster.start(node)?;
+        cluster.clock.sleep(micros(cluster.random.below(30_000))).await;
+        cluster.crash(node);
+        room.put_pool(&own);
+        return Ok(());
+    }
+    cluster.start(node)?;
+    cluster.clock.sleep(micros(cluster.random.below(80_000))).await;
+    cluster.crash(node);
+    // With the only copy of a volume in it, the pool would wait for an administrator.
+    let is_not_needed = |volume: &_| cluster.serves(1 - node, *volume) && cluster.in_sync(*volume) == 1;
+    if cluster.until("the other node is alone", 60, || VOLUMES.iter().all(is_not_needed)).await.is_ok() {
+        cluster.tell(|| format!("the pool of {} is rolled back", NAMES[node]));
+        room.put_pool(&own);
+    }
+    Ok(())
+}

@@ -1,0 +1,56 @@
+//! An import that is under way. It is on record so that whichever node serves the volume undoes it after a crash, and so that
+//! no host sees a half-written volume.
+
+use serde::{Deserialize, Serialize};
+
+use super::volume::VolumeRecord;
+use super::{ControlState, Outcome, Rejection};
+use gemel_base::units::VolumeId;
+
+/// An import into a volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Import {
+    /// A random number; part of the names of its snapshots.
+    pub id: u32,
+    /// Whether the volume was created for it.
+    pub is_new_volume: bool,
+    /// How far it is.
+    pub phase: ImportPhase,
+}
+
+/// How far an import is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ImportPhase {
+    /// The volume is being written.
+    Writing,
+    /// It can no longer succeed, and is to be undone.
+    Aborted,
+    /// It is complete or undone. Its snapshots are still to be deleted.
+    CleaningUp,
+}
+
+impl VolumeRecord {
+    /// Whether an import keeps hosts away.
+    #[must_use]
+    pub fn is_being_imported(&self) -> bool {
+        self.import.is_some_and(|import| import.phase != ImportPhase::CleaningUp)
+    }
+}
+
+impl ControlState {
+    pub(super) fn set_import(
+        &mut self,
+        id: VolumeId,
+        expected: Option<Import>,
+        import: Option<Import>,
+    ) -> Result<Outcome, Rejection> {
+        let name = self.volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?.name.clone();
+        let record = self.volume_mut(&name)?;
+        if record.import != expected {
+            return Err(Rejection::OtherImport(name));
+        }
+        record.import = import;
+        Ok(Outcome::Changed)
+    }
+}

@@ -1,0 +1,329 @@
+//! What the control state does when a pool knows more than it does: after a restore from a backup, or the loss of a state
+//! directory.
+//!
+//! Each volume has a [`VolumeLabel`] in its pools. A node reports its pool once at every start. A volume whose copy is newer
+//! than its record goes *into recovery*: no epoch of it begins until every node that may hold it has reported. Then the
+//! newest complete copy becomes the volume. A volume without a record is adopted the same way, by an administrator.
+//!
+//! Invariants: a volume's number is greater than that of every volume that a reported pool has ever held; an epoch that
+//! ends a recovery is greater than that of every reported copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::clone::Origin;
+use super::volume::{NewVolume, Redundancy, SectorSize, Transition, VolumeRecord, Watermark};
+use super::{ClusterUuid, Command, ControlState, Outcome, Rejection};
+use crate::name::{NodeName, VolumeName};
+use gemel_base::units::{Version, VolumeId};
+
+/// The format that has labels, pool identities and recovery.
+pub const IDENTITY_FORMAT: u32 = 16;
+
+/// What a pool stores about a volume, so that the disks alone are enough to get it back.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeLabel {
+    /// Its name.
+    pub name: VolumeName,
+    /// What its WWID is made of.
+    pub uuid: ClusterUuid,
+    /// When it was created, in milliseconds since 1970.
+    pub created_unix_ms: u64,
+    /// Its size.
+    pub size_bytes: u64,
+    /// Its logical block.
+    pub sector: SectorSize,
+    /// Whether it lives on one node or on both.
+    pub redundancy: Redundancy,
+    /// [`VolumeRecord::revision`].
+    pub revision: u32,
+    /// What it is a clone of.
+    pub origin: Option<Origin>,
+}
+
+impl VolumeLabel {
+    /// Whether both labels are of one volume, at whatever time.
+    #[must_use]
+    pub fn is_same_volume(&self, other: &Self) -> bool {
+        (self.uuid, self.created_unix_ms) == (other.uuid, other.created_unix_ms)
+    }
+}
+
+/// What one node has of a volume. The default is nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredCopy {
+    /// The newest version in it.
+    pub newest: Watermark,
+    /// Whether it was the target of a resync that did not finish.
+    pub is_partial: bool,
+    /// The size on its label; zero without a label.
+    pub size_bytes: u64,
+    /// The revision on its label.
+    pub revision: u32,
+    /// What it is a clone of.
+    pub origin: Option<Origin>,
+}
+
+impl StoredCopy {
+    fn has_data(&self) -> bool {
+        self.newest != Watermark::default()
+    }
+
+    /// An epoch or a size is on record before it reaches a pool, so this shows that the record went back.
+    fn is_newer_than(&self, record: &VolumeRecord) -> bool {
+        self.newest.epoch > record.epoch || self.revision > record.revision
+    }
+}
+
+/// A volume as found in a pool.
+#[derive(Clone, Debug)]
+pub struct StoredVolume {
+    /// None where a release without labels wrote it.
+    pub label: Option<VolumeLabel>,
+    /// Whether it was a replica of a mirrored volume.
+    pub is_replica: bool,
+    /// Its contents.
+    pub copy: StoredCopy,
+}
+
+/// What a pool holds.
+#[derive(Clone, Debug)]
+pub struct Inventory {
+    /// Identity of the pool.
+    pub pool: ClusterUuid,
+    /// No volume that it ever held had a greater number.
+    pub last_volume_id: u32,
+    /// Whether it is an older copy that an administrator has accepted.
+    pub is_rolled_back: bool,
+    /// Its volumes.
+    pub volumes: BTreeMap<VolumeId, StoredVolume>,
+}
+
+impl ControlState {
+    /// The identity of a volume: the cluster's, mixed with the volume's number, unless it was adopted with another one.
+    #[must_use]
+    pub fn volume_uuid(&self, record: &VolumeRecord) -> ClusterUuid {
+        record.uuid.unwrap_or_else(|| self.derived_uuid(record.id))
+    }
+
+    /// The identity that this cluster gives to the volume with this number.
+    #[must_use]
+    pub fn derived_uuid(&self, id: VolumeId) -> ClusterUuid {
+        let cluster = self.cluster.as_ref().map_or(0, |cluster| u128::from_be_bytes(cluster.uuid.0));
+        ClusterUuid((cluster ^ u128::from(id.0)).to_be_bytes())
+    }
+
+    /// The greatest number that was given to a volume.
+    #[must_use]
+    pub fn last_volume_id(&self) -> u32 {
+        self.last_volume_id
+    }
+
+    /// The label of a volume.
+    #[must_use]
+    pub fn label(&self, record: &VolumeRecord) -> VolumeLabel {
+        VolumeLabel {
+            name: record.name.clone(),
+            uuid: self.volume_uuid(record),
+            created_unix_ms: record.created_unix_ms,
+            size_bytes: record.size_bytes,
+            sector: record.sector,
+            redundancy: record.redundancy,
+            revision: record.revision,
+            origin: record.origin.clone(),
+        }
+    }
+
+    /// The command by which `node` reports its pool.
+    #[must_use]
+    pub fn pool_report(&self, node: &NodeName, inventory: &Inventory) -> Command {
+        Command::ReportPool {
+            node: node.clone(),
+            pool: inventory.pool,
+            last_volume_id: inventory.last_volume_id,
+            is_rolled_back: inventory.is_rolled_back,
+            copies: self.copies_to_report(node, inventory),
+        }
+    }
+
+    /// The copies on `node` that this state has to hear of.
+    #[must_use]
+    pub fn copies_to_report(&self, node: &NodeName, inventory: &Inventory) -> BTreeMap<VolumeId, StoredCopy> {
+        let report = |record: &VolumeRecord| {
+            let is_same = |stored: &&StoredVolume| {
+                stored.label.as_ref().is_none_or(|label| label.is_same_volume(&self.label(record)))
+            };
+            let stored = inventory.volumes.get(&record.id).filter(is_same);
+            let copy = stored.map(|stored| stored.copy.clone()).unwrap_or_default();
+            let is_wanted =
+                record.awaits_report_of(node) || record.needs_recovery(&copy, inventory.is_rolled_back);
+            is_wanted.then_some((record.id, copy))
+        };
+        self.volumes().filter(|record| record.may_be_on(node)).filter_map(report).collect()
+    }
+
+    /// Whether a volume of this number is on record, or deleted and waiting to be purged.
+    #[must_use]
+    pub fn knows_volume(&self, id: VolumeId) -> bool {
+        self.volumes.contains_key(&id) || self.tombstones.contains_key(&id)
+    }
+
+    /// This state as that of a cluster which is restored from a backup. Its pools may have survived, with any of its volumes
+    /// and with later ones.
+    #[must_use]
+    pub fn restored(mut self) -> Self {
+        for record in self.volumes.values_mut().map(Arc::make_mut) {
+            record.recovery = Some(BTreeMap::new());
+        }
+        self.last_volume_id = self.last_volume_id.saturating_add(IDS_SKIPPED_BY_RESTORE);
+        self
+    }
+
+    pub(super) fn reserve_volume_ids(&mut self, through: u32) -> Outcome {
+        let before = std::mem::replace(&mut self.last_volume_id, through);
+        self.last_volume_id = before.max(through);
+        if through > before { Outcome::Changed } else { Outcome::Unchanged }
+    }
+
+    pub(super) fn report_pool(
+        &mut self,
+        node: NodeName,
+        (pool, last_volume_id, is_rolled_back): (ClusterUuid, u32, bool),
+        copies: BTreeMap<VolumeId, StoredCopy>,
+    ) -> Result<Outcome, Rejection> {
+        let known = self.nodes.get_mut(&node).ok_or_else(|| Rejection::NoSuchNode(node.clone()))?;
+        let mut is_changed = known.pool.replace(pool) != Some(pool);
+        is_changed |= self.reserve_volume_ids(last_volume_id) == Outcome::Changed;
+        for (id, copy) in copies {
+            let is_wanted = |record: &&VolumeRecord| {
+                record.may_be_on(&node)
+                    && (record.recovery.is_some() || record.needs_recovery(&copy, is_rolled_back))
+            };
+            let Some(mut record) = self.volume_by_id(id).filter(is_wanted).cloned() else { continue };
+            record.recovery.get_or_insert_default().insert(node.clone(), copy);
+            if !self.nodes.keys().any(|node| record.awaits_report_of(node)) {
+                self.choose_copy(&mut record);
+            }
+            self.volumes.insert(id, Arc::new(record));
+            is_changed = true;
+        }
+        Ok(if is_changed { Outcome::Changed } else { Outcome::Unchanged })
+    }
+
+    pub(super) fn adopt_volume(
+        &mut self,
+        id: VolumeId,
+        label: VolumeLabel,
+        primary: NodeName,
+    ) -> Result<Outcome, Rejection> {
+        let VolumeLabel { name, uuid, created_unix_ms, size_bytes, sector, redundancy, revision, origin: _ } =
+            label;
+        if self.knows_volume(id) {
+            return Err(Rejection::VolumeIdTaken(id));
+        }
+        let new = NewVolume { name, size_bytes, sector, redundancy, primary, created_unix_ms };
+        let record = VolumeRecord {
+            uuid: Some(uuid).filter(|uuid| *uuid != self.derived_uuid(id)),
+            revision,
+            recovery: Some(BTreeMap::new()),
+            ..self.new_record(id, new)?
+        };
+        self.reserve_volume_ids(id.0);
+        self.volumes.insert(id, Arc::new(record));
+        Ok(Outcome::VolumeCreated { id })
+    }
+
+    /// Ends a recovery with the copy on `node`, whatever the other node has.
+    pub(super) fn force_recovery(&mut self, id: VolumeId, node: NodeName) -> Result<Outcome, Rejection> {
+        let mut record = self.volume_by_id(id).ok_or(Rejection::NoSuchVolumeId(id))?.clone();
+        let copies = record.recovery.take().filter(|copies| copies.contains_key(&node));
+        let copies = copies.ok_or_else(|| Rejection::BadTransition { volume: record.name.clone() })?;
+        let epoch = record.epoch_after(&copies).saturating_add(EPOCHS_SKIPPED_BY_FORCE);
+        record.epoch_starts = BTreeMap::from([(epoch, 0)]);
+        record.forks = BTreeMap::from([(epoch, Version::default().into())]);
+        record.reason = "an administrator forced it, giving up the other node's copy".to_owned();
+        self.continue_from(&mut record, (&node, &copies[&node]), (epoch, Transition::Force));
+        self.volumes.insert(id, Arc::new(record));
+        Ok(Outcome::EpochBegun { epoch })
+    }
+
+    /// Ends a recovery of which all reports are in, unless no copy with data is complete.
+    fn choose_copy(&self, record: &mut VolumeRecord) {
+        let copies = record.recovery.clone().unwrap_or_default();
+        let has_data = copies.values().any(StoredCopy::has_data);
+        let complete = copies.iter().filter(|(_, copy)| copy.has_data() && !copy.is_partial);
+        let best = complete.max_by_key(|(node, copy)| (copy.newest, **node == record.primary));
+        if has_data && best.is_none() {
+            return;
+        }
+        record.recovery = None;
+        for copy in copies.values() {
+            // Never smaller: a label may lag behind a resize.
+            record.size_bytes =
+                record.size_bytes.max(copy.size_bytes.min(super::volume::LARGEST_VOLUME_BYTES) & !0xfff);
+            record.revision = record.revision.max(copy.revision);
+        }
+        let Some((node, copy)) = best else {
+            // Nothing was ever written, so sequence numbers begin again.
+            return record.epoch_starts.values_mut().for_each(|first| *first = 0);
+        };
+        let epoch = record.epoch_after(&copies);
+        record.epoch_starts = BTreeMap::from([(epoch, copy.newest.sequence)]);
+        // Copies of one epoch share their history up to the shorter one's end. Any other copy is replaced as a whole.
+        if copies.values().all(|other| other.newest.epoch <= copy.newest.epoch) {
+            record.epoch_starts.insert(copy.newest.epoch, 0);
+        }
+        record.forks.clear();
+        record.reason = format!("recovered from the pool of node {node}, which has the newest complete copy");
+        self.continue_from(record, (node, copy), (epoch, Transition::Restart));
+    }
+
+    fn continue_from(
+        &self,
+        record: &mut VolumeRecord,
+        (node, copy): (&NodeName, &StoredCopy),
+        (epoch, transition): (u32, Transition),
+    ) {
+        (record.epoch, record.began_by, record.proposer_life) = (epoch, Some(transition), 0);
+        (record.primary, record.in_sync) = (node.clone(), BTreeSet::from([node.clone()]));
+        record.watermark = Watermark::default();
+        record.origin = copy.origin.clone().filter(|origin| origin.is_sound_for(record.id, &self.volumes));
+    }
+}
+
+impl VolumeRecord {
+    /// Whether the volume is in recovery, and waits to hear what `node` has of it.
+    #[must_use]
+    pub fn awaits_report_of(&self, node: &NodeName) -> bool {
+        self.may_be_on(node) && self.recovery.as_ref().is_some_and(|copies| !copies.contains_key(node))
+    }
+
+    /// Whether an administrator has forced the volume to be what `node` has, without any history. A node that has nothing
+    /// of it then has all of it.
+    #[must_use]
+    pub fn is_forced_onto(&self, node: &NodeName) -> bool {
+        let keeps_nothing = self.forks.get(&self.epoch) == Some(&Version::default().into());
+        self.began_by == Some(Transition::Force) && self.primary == *node && keeps_nothing
+    }
+
+    fn may_be_on(&self, node: &NodeName) -> bool {
+        self.redundancy == Redundancy::Mirrored || self.primary == *node
+    }
+
+    /// A rolled-back replica is resynced instead, or needs a force.
+    fn needs_recovery(&self, copy: &StoredCopy, is_rolled_back: bool) -> bool {
+        let is_local = self.redundancy == Redundancy::Local;
+        self.recovery.is_none() && (copy.is_newer_than(self) || (is_rolled_back && is_local))
+    }
+
+    fn epoch_after(&self, copies: &BTreeMap<NodeName, StoredCopy>) -> u32 {
+        copies.values().map(|copy| copy.newest.epoch).fold(self.epoch, u32::max).saturating_add(1)
+    }
+}
+
+/// More volumes than a site creates after its last backup. Their WWIDs are not given again, even if their pools are gone.
+const IDS_SKIPPED_BY_RESTORE: u32 = 100_000;
+/// More epochs than a copy that was not reported has seen. When its node comes back, it is older than the volume.
+const EPOCHS_SKIPPED_BY_FORCE: u32 = 1 << 20;

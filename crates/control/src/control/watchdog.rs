@@ -1,0 +1,213 @@
+//! Finds what does not heal by itself: a state directory that can't be written, a mirror connection that does not come about,
+//! and a resync or a rebuild that makes no progress.
+
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::Control;
+use super::attention::Kind;
+use super::operation::mirrored;
+use gemel_cluster::name::NodeName;
+use gemel_cluster::state::ControlState;
+use gemel_node::engine::{DiskState, EngineReport};
+use gemel_rpc::management::{Attention, Severity};
+use gemel_rpc::time::show_duration;
+
+/// What the watchdog has seen.
+#[derive(Default)]
+pub(super) struct Findings {
+    /// Why the state directory can't be written.
+    state_trouble: Option<String>,
+    /// The other node is reachable, and the mirror connection to it is down.
+    mirror_down: Unchanged<()>,
+    /// Volumes that the other node lacks, blocks copied, and the sum of the cursors.
+    resync: Unchanged<(usize, u64, u64)>,
+    /// Bytes rebuilt.
+    rebuild: Unchanged<u64>,
+}
+
+/// A value, and since when it has been the same.
+#[derive(Default)]
+struct Unchanged<T>(Option<(T, Instant)>);
+
+impl<T: PartialEq> Unchanged<T> {
+    fn observe(&mut self, value: Option<T>, now: Instant) {
+        if self.0.as_ref().map(|(known, _)| known) != value.as_ref() {
+            self.0 = value.map(|value| (value, now));
+        }
+    }
+
+    /// For how long, if that is at least `limit`.
+    fn for_at_least(&self, limit: Duration) -> Option<Duration> {
+        self.0.as_ref().map(|(_, since)| since.elapsed()).filter(|elapsed| *elapsed >= limit)
+    }
+}
+
+impl Control {
+    /// Watches until the node should start again: its Raft log has failed with the state directory, which works again.
+    pub async fn watch(self: Arc<Self>) {
+        let mut was_unwritable = false;
+        loop {
+            let records = self.records.clone();
+            let trouble = tokio::task::spawn_blocking(move || records.trouble()).await.unwrap_or_default();
+            let is_writable = trouble.is_none();
+            self.note_state_trouble(trouble);
+            let status = self.quorum().map(|quorum| quorum.status());
+            let failed = status.filter(|status| status.view.failure.is_some());
+            // Alone it could not begin to serve again.
+            if was_unwritable
+                && is_writable
+                && failed.as_ref().is_some_and(|status| status.peers.iter().any(|peer| peer.is_reachable))
+            {
+                return;
+            }
+            was_unwritable = !is_writable || (was_unwritable && failed.is_some());
+            if let Ok(report) = self.current_report().await {
+                self.look(|state| self.note_progress(state, &report, Instant::now()));
+            }
+            tokio::time::sleep(PERIOD).await;
+        }
+    }
+
+    fn note_state_trouble(&self, trouble: Option<String>) {
+        let before = std::mem::replace(&mut self.findings().state_trouble, trouble.clone());
+        match (before, trouble) {
+            (None, Some(trouble)) => self.events.error("state-unwritable", self.state_message(&trouble), &[]),
+            (Some(_), None) => {
+                let message = format!("the state directory of node {} can be written again", self.node);
+                self.events.info("state-writable", message, &[]);
+            }
+            _ => {}
+        }
+    }
+
+    fn state_message(&self, trouble: &str) -> String {
+        format!(
+            "the state directory of node {} ({}) cannot be written: {trouble}",
+            self.node,
+            self.records.path().display()
+        )
+    }
+
+    fn note_progress(&self, state: &ControlState, report: &EngineReport, now: Instant) {
+        let has_peer = self.reachable_peer(state).is_some();
+        let alone = mirrored(state).filter(|record| has_peer && record.in_sync.iter().eq([&self.node]));
+        let resyncs: Vec<_> = alone.map(|record| report.volume(record.id)?.part.as_ref()?.resync).collect();
+        let (copied, cursors) = resyncs.iter().flatten().fold((0, 0u64), |(copied, cursors), resync| {
+            (copied + resync.copied_in_all_blocks, cursors.wrapping_add(resync.cursor.0))
+        });
+        let is_mirror_down =
+            has_peer && report.mirror.as_ref().is_some_and(|mirror| mirror.address.is_none());
+        let rebuilding = report.pool.disks.iter().find(|disk| disk.state == DiskState::Rebuilding);
+        let mut findings = self.findings();
+        findings.mirror_down.observe(is_mirror_down.then_some(()), now);
+        findings.resync.observe((!resyncs.is_empty()).then_some((resyncs.len(), copied, cursors)), now);
+        findings
+            .rebuild
+            .observe(rebuilding.map(|disk| disk.rebuild.map_or(0, |rebuild| rebuild.done_bytes)), now);
+    }
+
+    /// The alerts for what the watchdog has found.
+    pub(super) fn attention_to_findings(
+        &self,
+        state: &ControlState,
+        report: &EngineReport,
+    ) -> Vec<Attention> {
+        let (node, mut items) = (&self.node, Vec::new());
+        if let Some(trouble) = self.findings().state_trouble.clone() {
+            let action = format!(
+                "free space on the system disk of node {node}, or repair it: the node then recovers by itself"
+            );
+            items.push(Kind::StateUnwritable.item(
+                Severity::Error,
+                node.as_str(),
+                self.state_message(&trouble),
+                action,
+            ));
+        }
+        if let Some((peer, reason)) = self.reachable_peer(state).zip(self.mirror_failure(report)) {
+            let message = format!("node {node} has no mirror connection to node {peer} ({reason})");
+            let action = format!(
+                "check the network and the firewall to that address. If node {peer} has a new address, correct pair.peers on \
+                 node {node} (docs/operation.md, \"Changing an address\")"
+            );
+            items.push(Kind::LinkLost.item(Severity::Warning, &format!("{peer}/mirror"), message, action));
+        }
+        let stalled = |about: &str, what: &str, time: Duration, cause: String| {
+            let message =
+                format!("{what} has made no progress for {}: {cause}", show_duration(time.as_secs()));
+            let action = format!(
+                "remove the cause; `gemel event list --node {node}` has details. It then goes on by itself"
+            );
+            Kind::RecoveryStalled.item(Severity::Error, about, message, action)
+        };
+        if let Some((peer, time)) = self.reachable_peer(state).zip(self.resync_stall()) {
+            let of_replica =
+                || report.volumes.iter().find_map(|volume| volume.part.as_ref()?.replica_trouble.clone());
+            let cause = self.mirror_failure(report).or_else(of_replica).or_else(|| disk_trouble(report));
+            let cause = cause.unwrap_or_else(|| format!("node {peer} is slow to answer"));
+            items.push(stalled(peer.as_str(), &format!("the resync of node {peer}"), time, cause));
+        }
+        if let Some(time) = self.rebuild_stall() {
+            let cause = disk_trouble(report)
+                .unwrap_or_else(|| "the pool lacks space, or other disks cannot be read".to_owned());
+            items.push(stalled("", &format!("the rebuild on node {node}"), time, cause));
+        }
+        items.into_iter().map(|item| Attention { node: node.to_string(), ..item }).collect()
+    }
+
+    /// Why there is no mirror connection to the other node, when that has lasted.
+    pub(super) fn mirror_failure(&self, report: &EngineReport) -> Option<String> {
+        self.findings().mirror_down.for_at_least(MIRROR_GRACE)?;
+        report.mirror.as_ref().filter(|mirror| mirror.address.is_none()).map(|mirror| mirror.reason.clone())
+    }
+
+    /// For how long the resync of the other node has stood still, when that is an alert.
+    pub(super) fn resync_stall(&self) -> Option<Duration> {
+        self.findings().resync.for_at_least(STALL)
+    }
+
+    /// The same for the rebuild of a disk.
+    pub(super) fn rebuild_stall(&self) -> Option<Duration> {
+        self.findings().rebuild.for_at_least(STALL)
+    }
+
+    fn reachable_peer<'a>(&self, state: &'a ControlState) -> Option<&'a NodeName> {
+        state.nodes().map(|(name, _)| name).find(|name| **name != self.node && self.is_reachable(name))
+    }
+
+    fn findings(&self) -> MutexGuard<'_, Findings> {
+        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn disk_trouble(report: &EngineReport) -> Option<String> {
+    let silent = report.pool.disks.iter().find(|disk| disk.silence.is_some());
+    silent.map(|disk| format!("disk {} does not answer", disk.path))
+}
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// Longer than a node takes to start after its quorum's links are up, unless it has much to replay.
+const MIRROR_GRACE: Duration = Duration::from_secs(10);
+/// A recovery that stands still for so long is an alert.
+const STALL: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_value_that_stays_the_same_is_a_stall() {
+        let (now, mut progress) = (Instant::now(), Unchanged::default());
+        let earlier = now - Duration::from_secs(2);
+        let is_stalled = |progress: &Unchanged<u64>| progress.for_at_least(Duration::from_secs(2)).is_some();
+        progress.observe(Some(1), earlier);
+        progress.observe(Some(1), now);
+        assert!(is_stalled(&progress));
+        progress.observe(None, now);
+        assert!(!is_stalled(&progress));
+        progress.observe(Some(1), earlier);
+        progress.observe(Some(2), now + Duration::from_secs(3600));
+        assert!(!is_stalled(&progress));
+    }
+}

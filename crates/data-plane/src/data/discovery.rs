@@ -1,0 +1,148 @@
+//! Finds the disks of a node's pool: at the start, where some may be late, and when one that was absent comes back.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::disk_book::{DiskBook, Pages};
+use super::driver::{DrivenDisk, Kick};
+use super::encryption::{Encryption, Refusal};
+use gemel_array::superblock::Cause;
+use gemel_disk::open::OpenRefusal;
+use gemel_disk::{Disk, Engine, OpenOptions, Opened};
+use gemel_node::config::PoolConfig;
+use gemel_node::event_log::EventReporter;
+use gemel_service::notify;
+use gemel_store::Store;
+
+/// Opens disks as the pool sees them.
+#[derive(Clone)]
+pub(super) struct Discovery {
+    pub(super) engine: Engine,
+    pub(super) kick: Kick,
+    pub(super) encryption: Rc<Encryption>,
+    pub(super) events: EventReporter,
+}
+
+/// The disks that were found at the start.
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) disks: Vec<Rc<dyn Disk>>,
+    pub(super) spares: Vec<Rc<dyn Disk>>,
+}
+
+impl Discovery {
+    /// Opens the disks of the configuration and of the book. While the pool lacks a member and a path leads nowhere, it waits
+    /// for `pool.wait_for_disks_s` at most.
+    pub(super) async fn find(&self, config: &PoolConfig, known: &Pages) -> Result<Found, String> {
+        let added = known.disks.iter().filter(|path| !config.disks.contains(path));
+        // One that was left behind may be a spare now.
+        let others = config.disks.iter().chain(added).filter(|path| !known.spares.contains(path));
+        let mut wanted: Vec<_> =
+            others.map(|path| (path, false)).chain(known.spares.iter().map(|path| (path, true))).collect();
+        let (limit, began) = (Duration::from_secs(config.wait_for_disks_s.get()), Instant::now());
+        let (mut found, mut is_announced) = (Found::default(), false);
+        loop {
+            let mut absent = Vec::new();
+            for (path, is_spare) in std::mem::take(&mut wanted) {
+                if let Some(error) = self.open(path, is_spare, &mut found).await? {
+                    absent.push(error);
+                    wanted.push((path, is_spare));
+                }
+            }
+            let all = [&found.disks[..], &found.spares].concat();
+            if absent.is_empty() || began.elapsed() >= limit || gemel_array::is_complete(&all).await {
+                absent
+                    .iter()
+                    .for_each(|error| self.events.warning("disk-missing", format!("disk {error}"), &[]));
+                return Ok(found);
+            }
+            if !std::mem::replace(&mut is_announced, true) {
+                let paths: Vec<_> = wanted.iter().map(|(path, _)| path.display().to_string()).collect();
+                let waiting = format!(
+                    "waiting up to {} s for {} (pool.wait_for_disks_s)",
+                    limit.as_secs(),
+                    paths.join(", ")
+                );
+                tracing::warn!("{waiting}");
+                notify::extend_start(&waiting, limit + TIME_TO_OPEN);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Adds the disk at `path` to `found`. Gives the error if it may still appear.
+    async fn open(
+        &self,
+        path: &Path,
+        is_spare: bool,
+        found: &mut Found,
+    ) -> Result<Option<gemel_disk::OpenError>, String> {
+        match gemel_disk::open(&self.engine, path, &OpenOptions::default()) {
+            Ok(disk) => match self.unlock(disk).await {
+                Ok(disk) if is_spare => found.spares.push(disk),
+                Ok(disk) => found.disks.push(disk),
+                Err(refusal) if is_spare || matches!(refusal, Refusal::Damaged { .. }) => {
+                    self.events.warning("disk-unused", refusal.to_string(), &[]);
+                }
+                Err(refusal) => return Err(refusal.to_string()),
+            },
+            Err(error) if matches!(error.reason, OpenRefusal::NotFound | OpenRefusal::System { .. }) => {
+                return Ok(Some(error));
+            }
+            Err(error) if is_spare => self.events.warning("disk-missing", format!("disk {error}"), &[]),
+            Err(error) => return Err(format!("disk {error}")),
+        }
+        Ok(None)
+    }
+
+    async fn unlock(&self, disk: Rc<dyn Disk>) -> Result<Rc<dyn Disk>, Refusal> {
+        self.encryption.open(Rc::new(DrivenDisk::new(disk, self.kick.clone()))).await
+    }
+
+    /// Takes the disk at `path` back into the pool, if it is the one that left and needs only what it missed.
+    pub(super) async fn readmit(&self, store: &Store, path: &Path) -> bool {
+        let Some((slot, _)) = store.array().awaited_slot() else { return false };
+        store.array().let_go(slot);
+        let at = path.to_owned();
+        let opened = tokio::task::spawn_blocking(move || Opened::open(&at, &OpenOptions::default())).await;
+        let Ok(Ok(opened)) = opened else { return false };
+        let Ok(disk) = self.unlock(opened.carried_by(&self.engine)).await else { return false };
+        store.readmit_disk(disk).await.unwrap_or(false)
+    }
+
+    /// Takes back a disk that was absent as soon as it is at a known path again, for as long as the pool serves.
+    pub(super) async fn await_returns(self, store: Store, book: Rc<DiskBook>, configured: Vec<PathBuf>) {
+        // Each device is opened once for each time that it appears: opening it makes udev probe it.
+        let mut tried: BTreeMap<PathBuf, (u64, u64)> = BTreeMap::new();
+        while !store.is_offline() {
+            let changed = store.array().changed().wait();
+            if !matches!(store.array().awaited_slot(), Some((_, Cause::Absent))) {
+                tried.clear();
+                changed.await;
+                continue;
+            }
+            let live = store.array().live();
+            let members = store.array().status().into_iter().filter(|disk| live.contains(disk.slot));
+            let in_use: Vec<PathBuf> = members.filter_map(|disk| disk.path).map(PathBuf::from).collect();
+            for path in configured.iter().chain(&book.pages().disks).filter(|path| !in_use.contains(path)) {
+                let at = path.clone();
+                let found =
+                    tokio::task::spawn_blocking(move || std::fs::metadata(at).ok()).await.ok().flatten();
+                match found.map(|found| (found.dev(), found.ino())) {
+                    None => drop(tried.remove(path)),
+                    Some(device) if tried.insert(path.clone(), device) == Some(device) => {}
+                    Some(_) => drop(self.readmit(&store, path).await),
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Between two looks for a disk.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// What the service manager is asked to allow for the rest of the start.
+const TIME_TO_OPEN: Duration = Duration::from_secs(300);

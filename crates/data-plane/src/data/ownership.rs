@@ -1,0 +1,82 @@
+//! Makes sure at the start that the disks hold this node's current pool, and records which one that is.
+//!
+//! Guarantees: nothing is written to another node's pool. An older copy of the node's own pool is opened only if the other
+//! node has every volume, or after `gemeld accept-pool`; its replicas are resynced before they count.
+
+use super::disk_book::{DiskBook, PoolSeen};
+use gemel_array::Array;
+use gemel_array::owner::{Expected, Owner, Verdict};
+use gemel_array::superblock::Uuid;
+use gemel_cluster::state::ControlState;
+use gemel_node::config::Config;
+use gemel_node::volume_names::only_on;
+
+/// The outcome of [`verify`].
+pub(super) struct Verified {
+    /// What the pool is to say about its owner.
+    pub(super) owner: Owner,
+    /// Why the pool lacks writes that it once had, if it does.
+    pub(super) staleness: Option<String>,
+}
+
+/// Compares the pool on `array` with what the node's book and the cluster say. An error says what to do.
+pub(super) async fn verify(
+    array: &Array,
+    book: &DiskBook,
+    config: &Config,
+    state: &ControlState,
+) -> Result<Verified, String> {
+    let (node, cluster, pages) = (&config.node, &config.cluster, book.pages());
+    let owner = Owner {
+        cluster_uuid: Uuid(state.cluster().map_or([0; 16], |cluster| cluster.uuid.0)),
+        cluster: cluster.to_string(),
+        node: node.to_string(),
+        last_volume_id: 0,
+    };
+    let in_book = pages.pool.as_ref().and_then(|seen| Some((parse(&seen.id)?, seen.generation)));
+    let in_cluster = state.nodes().find(|(name, _)| *name == node).and_then(|(_, node)| node.pool);
+    let expected = Expected {
+        owner: owner.clone(),
+        last_used: in_book.or(in_cluster.map(|pool| (Uuid(pool.0), 0))),
+        disks: pages.last_paths.keys().filter_map(|id| parse(id)).collect(),
+        is_new_cluster: state.volumes().all(|record| record.uuid.is_some()),
+    };
+    let staleness = match array.verify(&expected) {
+        Verdict::Own => None,
+        Verdict::Stale(reason) => Some(reason),
+        Verdict::Foreign(whose) => {
+            return Err(format!(
+                "this is node {node} of cluster {cluster}, but {whose}. Nothing was changed. Put this node's own disks back, \
+                 or correct pool.disks"
+            ));
+        }
+    };
+    if let Some(reason) = &staleness
+        && !pages.accepts_older_pool
+        && let Some(only_here) =
+            only_on(state, node).or_else(|| config.pair.is_none().then(|| "there is no other node".into()))
+    {
+        return Err(format!(
+            "{reason}, and {only_here}. Nothing was changed. Put the current disks back. To go on with these and give up the \
+             later writes: gemeld accept-pool --confirm {cluster}/{node}"
+        ));
+    }
+    // A stale pool stays stale, whatever generation it reaches, until its replicas are marked.
+    let generation = if staleness.is_some() { u64::MAX } else { array.confirmed_generation() };
+    let seen = PoolSeen { id: array.pool().to_string(), generation };
+    let recorded = book.change(|pages| pages.pool = Some(seen)).await;
+    if staleness.is_some() {
+        recorded?;
+    }
+    Ok(Verified { owner, staleness })
+}
+
+/// Records how far the pool has come, so that an older copy of it is recognized.
+pub(super) fn note_generation(array: &Array, pages: &mut super::disk_book::Pages) {
+    pages.pool = Some(PoolSeen { id: array.pool().to_string(), generation: array.confirmed_generation() });
+    pages.accepts_older_pool = false;
+}
+
+fn parse(uuid: &str) -> Option<Uuid> {
+    u128::from_str_radix(&uuid.replace('-', ""), 16).ok().map(|number| Uuid(number.to_be_bytes()))
+}

@@ -1,0 +1,174 @@
+//! The record that the store keeps for each volume: what a replica has of it, and its label.
+//!
+//! Without a label the record is the replica's part alone. With one it is the byte 2, the length of the replica's part (two
+//! bytes), that part, and the label as JSON.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::pool::PoolError;
+use gemel_base::codec::{Reader, Writer};
+use gemel_base::units::{Version, VolumeId};
+use gemel_cluster::state::ClusterUuid;
+use gemel_cluster::state::clone::Origin;
+use gemel_cluster::state::recovery::{Inventory, StoredCopy, StoredVolume, VolumeLabel};
+use gemel_mirror::Coverage;
+use gemel_store::Store;
+use gemel_store_api::StoreError;
+
+/// Reads and changes the records of a store.
+pub(super) struct VolumeRecords {
+    store: Store,
+    /// The newest record that was sent to the store, so that two changes at a time keep both parts. None once the volume is
+    /// being dropped: a record would create it again.
+    submitted: RefCell<BTreeMap<VolumeId, Option<(Record, Version)>>>,
+}
+
+/// The two parts of a record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Record {
+    /// An encoded [`Coverage`]; empty for a volume without a mirror.
+    pub(super) replica: Vec<u8>,
+    pub(super) label: Option<VolumeLabel>,
+}
+
+impl VolumeRecords {
+    pub(super) fn new(store: Store) -> Self {
+        Self { store, submitted: RefCell::default() }
+    }
+
+    /// The record that is on stable media.
+    pub(super) fn get(&self, volume: VolumeId) -> Option<Record> {
+        self.store.volume_record(volume).map(|(bytes, _)| Record::decode(&bytes))
+    }
+
+    /// Changes a record durably.
+    pub(super) async fn change(
+        &self,
+        volume: VolumeId,
+        change: impl FnOnce(&mut Record),
+    ) -> Result<(), PoolError> {
+        let stored =
+            || self.store.volume_record(volume).map(|(bytes, version)| (Record::decode(&bytes), version));
+        let newest = self.submitted.borrow().get(&volume).cloned().unwrap_or_else(stored);
+        let failed = |error: StoreError| PoolError::Failed(error.to_string());
+        let (mut record, before) = newest.ok_or_else(|| failed(StoreError::NoSuchVolume(volume)))?;
+        change(&mut record);
+        let (bytes, version) = (record.encode(), Version { sequence: before.sequence + 1, ..before });
+        self.submitted.borrow_mut().insert(volume, Some((record, version)));
+        self.store.put_volume(volume, version, &bytes).await.map_err(failed)
+    }
+
+    /// Stores a label, unless the pool has a newer one, or does not have the volume.
+    pub(super) async fn set_label(&self, volume: VolumeId, label: VolumeLabel) -> Result<(), PoolError> {
+        let is_replaced =
+            |known: &VolumeLabel| known.is_same_volume(&label) && known.revision <= label.revision;
+        let is_due = |record: Record| record.label.is_none_or(|known| known != label && is_replaced(&known));
+        if !self.get(volume).is_some_and(is_due) {
+            return Ok(());
+        }
+        self.change(volume, |record| {
+            if record.label.as_ref().is_none_or(is_replaced) {
+                record.label = Some(label.clone());
+            }
+        })
+        .await
+    }
+
+    /// Drops a volume. Its number stays on record in the pool, so that it is not given again.
+    pub(super) async fn drop_volume(&self, volume: VolumeId) -> Result<(), StoreError> {
+        let array = self.store.array();
+        if let Some(mut owner) = array.owner().filter(|owner| owner.last_volume_id < volume.0) {
+            owner.last_volume_id = self.last_volume_id().max(volume.0);
+            array.set_owner(&owner).await.map_err(|_| StoreError::Offline)?;
+        }
+        self.submitted.borrow_mut().insert(volume, None);
+        let dropped = self.store.drop_volume(volume).await;
+        self.submitted.borrow_mut().remove(&volume);
+        dropped
+    }
+
+    /// What the pool holds.
+    pub(super) fn inventory(&self, is_rolled_back: bool) -> Inventory {
+        let describe = |(id, bytes, newest): (VolumeId, Bytes, Version)| {
+            let Record { replica, label } = Record::decode(&bytes);
+            let named = label.as_ref().and_then(|label| label.origin.as_ref());
+            let snapshot_name = named.map_or("origin", |origin| &origin.snapshot_name).to_owned();
+            let copy = StoredCopy {
+                newest: newest.into(),
+                is_partial: !replica.is_empty() && Coverage::decode(&replica) != Some(Coverage::Whole),
+                size_bytes: label.as_ref().map_or(0, |label| label.size_bytes),
+                revision: label.as_ref().map_or(0, |label| label.revision),
+                origin: self.store.origin(id).map(|(volume, at)| Origin {
+                    volume,
+                    snapshot: at.into(),
+                    snapshot_name,
+                }),
+            };
+            (id, StoredVolume { label, is_replica: !replica.is_empty(), copy })
+        };
+        Inventory {
+            pool: ClusterUuid(self.store.array().pool().0),
+            last_volume_id: self.last_volume_id(),
+            is_rolled_back,
+            volumes: self.store.volumes().into_iter().map(describe).collect(),
+        }
+    }
+
+    fn last_volume_id(&self) -> u32 {
+        let deleted = self.store.array().owner().map_or(0, |owner| owner.last_volume_id);
+        self.store.volumes().iter().map(|(id, _, _)| id.0).fold(deleted, u32::max)
+    }
+}
+
+impl Record {
+    fn encode(&self) -> Vec<u8> {
+        let Some(label) = &self.label else { return self.replica.clone() };
+        let mut bytes = vec![WITH_LABEL];
+        bytes.put_u16(self.replica.len() as u16);
+        bytes.put(&self.replica);
+        bytes.put(&serde_json::to_vec(label).expect("plain values always encode"));
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Self {
+        let with_label = || {
+            let mut reader = Reader::new(bytes.strip_prefix(&[WITH_LABEL])?);
+            let length = usize::from(reader.u16().ok()?);
+            let replica = reader.bytes(length).ok()?.to_vec();
+            Some(Self { replica, label: serde_json::from_slice(reader.bytes(reader.remaining()).ok()?).ok() })
+        };
+        with_label().unwrap_or_else(|| Self { replica: bytes.to_vec(), label: None })
+    }
+}
+
+/// First byte of a record with a label. That of a [`Coverage`] is 1.
+const WITH_LABEL: u8 = 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_with_and_without_a_label_are_read() {
+        let stored = [
+            b"\x02\x01\x00\x01".as_slice(),
+            br#"{"name":"mail","uuid":"07070707070707070707070707070706","created_unix_ms":5,"size_bytes":1048576,"#,
+            br#""sector":512,"redundancy":"mirrored","revision":2,"origin":null}"#,
+        ]
+        .concat();
+        let record = Record::decode(&stored);
+        assert_eq!(Coverage::decode(&record.replica), Some(Coverage::Whole));
+        assert_eq!(
+            record.label.as_ref().map(|label| (label.name.as_str(), label.revision)),
+            Some(("mail", 2))
+        );
+        assert_eq!(record.encode(), stored);
+        for replica in [Vec::new(), Coverage::through(Version::default()).encode()] {
+            let unlabelled = Record { replica: replica.clone(), label: None };
+            assert_eq!((unlabelled.encode(), Record::decode(&replica)), (replica, unlabelled));
+        }
+    }
+}

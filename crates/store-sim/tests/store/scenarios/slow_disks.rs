@@ -1,0 +1,47 @@
+//! Disks that are slow, and not dead.
+
+use super::*;
+
+#[test]
+fn a_sector_that_takes_eight_seconds_is_read_from_parity_and_its_disk_stays() {
+    let rig = Rig::new(70, 4);
+    let store = rig.open();
+    rig.write(&store, 0, 60, 1);
+    let (disk, at) = rig.find_block(7, 1)[0];
+    rig.media[disk]
+        .inject(Fault::always(Operation::Read, Effect::Stall(Duration::from_secs(8))).within(at..at + 4096));
+    let start = rig.executor.now();
+    assert_eq!(rig.read_round(&store, 7), Ok(1));
+    assert!(rig.executor.now().since(start) < Duration::from_secs(1));
+    rig.wait(Duration::from_secs(90));
+    assert!(store.array().is_whole());
+}
+
+#[test]
+fn a_write_that_takes_eight_seconds_costs_no_disk() {
+    let rig = Rig::new(71, 4);
+    let store = rig.open();
+    rig.media[2].inject(Fault::once(Operation::Write, Effect::Stall(Duration::from_secs(8))));
+    rig.write(&store, 0, 60, 1);
+    assert!(store.array().is_whole());
+}
+
+#[test]
+fn a_disk_that_the_pool_needs_is_waited_for() {
+    for (is_rebuilding, operation) in
+        [(false, Operation::Read), (false, Operation::Write), (true, Operation::Read)]
+    {
+        let rig = Rig::new(72, 4);
+        let store = rig.open();
+        (0..10).for_each(|part| rig.write(&store, part * 40, 40, 1));
+        rig.block_on(store.array().fail(Slot(1), "it is dead")).unwrap();
+        rig.media[2].inject(Fault::once(operation, Effect::Stall(Duration::from_secs(300))));
+        if is_rebuilding {
+            rig.join(&store, 1, &SimulatedMedium::new("new", DISK_BYTES, 7299));
+            rig.wait_until_rebuilt(&store);
+        }
+        rig.write(&store, 400, 40, 1);
+        (0..440).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(1)));
+        assert!(store.array().live().contains(Slot(2)) && !store.is_offline());
+    }
+}

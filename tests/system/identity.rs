@@ -1,0 +1,254 @@
+//! Disks, pools and state directories that are swapped, lost, late or put back from an older copy.
+
+use std::os::unix::fs::FileExt;
+use std::process::Command;
+
+use crate::support::cluster::{Cluster, ClusterSettings, NODES};
+use crate::support::host::Host;
+use crate::support::service::{Service, copy, errors, wait_until};
+
+fn data(byte: u8) -> Vec<u8> {
+    vec![byte; 4 << 20]
+}
+
+fn disk_states(service: &Service) -> Vec<String> {
+    let status = service.status();
+    status["pools"][0]["disks"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|disk| disk["state"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+fn pair() -> (Cluster, Host) {
+    let cluster = Cluster::start(ClusterSettings::default());
+    let target = cluster.create_volume("data", "16M", &["--primary", "a"]);
+    cluster.wait_in_sync("a", "data");
+    let mut host = Host::new("host", &target, NODES.map(|node| cluster.portal(node)), 0..256);
+    host.fill();
+    (cluster, host)
+}
+
+#[test]
+fn disk_sets_that_change_places_are_refused_and_left_alone() {
+    let (cluster, mut host) = pair();
+    cluster.stop("b");
+    host.fill();
+    cluster.stop("a");
+    let swap = || {
+        for [one, other] in (0..4).map(|number| NODES.map(|node| cluster.disk_path(node, number))) {
+            let aside = one.with_extension("aside");
+            for (from, to) in [(&one, &aside), (&other, &one), (&aside, &other)] {
+                std::fs::rename(from, to).unwrap();
+            }
+        }
+    };
+    swap();
+    NODES.iter().for_each(|node| cluster.spawn(node));
+    for (node, owner) in [("a", "b"), ("b", "a")] {
+        let log = cluster.wait_ended(node);
+        let last = log.lines().last().unwrap();
+        assert!(last.contains(&format!("node {owner}")) && last.contains("own disks back"), "{last}");
+    }
+    swap();
+    NODES.iter().for_each(|node| cluster.spawn(node));
+    cluster.wait_in_sync("a", "data");
+    host.check_all();
+}
+
+#[test]
+fn a_pool_that_was_rolled_back_is_resynced_from_the_other_node() {
+    let (cluster, mut host) = pair();
+    let disks = || (0..4).map(|number| cluster.disk_path("a", number));
+    cluster.stop("a");
+    disks().for_each(|disk| copy(&disk, &disk.with_extension("old")));
+    cluster.spawn("a");
+    cluster.wait_in_sync("a", "data");
+    host.fill();
+    cluster.move_volume("data", "a");
+    cluster.kill("a");
+    disks().for_each(|disk| copy(&disk.with_extension("old"), &disk));
+    cluster.spawn("a");
+    host.check_all();
+    cluster.wait_until("it is an event", || cluster.has_event("a", "pool-stale", ""));
+    cluster.wait_in_sync("a", "data");
+    cluster.move_volume("data", "a");
+    host.check_all();
+}
+
+/// Node b has its map on its disks, as large pools do.
+#[test]
+fn a_replica_that_missed_snapshots_is_resynced_without_merging_its_map() {
+    let (cluster, mut host) = pair();
+    cluster.administer("a", &["snapshot", "create", "data@old"]);
+    cluster.move_volume("data", "b");
+    cluster.kill("b");
+    for name in ["data@one", "data@two"] {
+        host.write(0, 4);
+        cluster.administer("a", &["snapshot", "create", name]);
+    }
+    cluster.administer("a", &["snapshot", "delete", "data@old"]);
+    cluster.spawn("b");
+    cluster.wait_in_sync("a", "data");
+    assert!(!cluster.has_event("b", "map-merging", ""));
+    cluster.move_volume("data", "b");
+    host.check_all();
+}
+
+#[test]
+fn a_single_node_refuses_an_older_copy_of_its_pool_until_it_is_accepted() {
+    let mut service = Service::serving();
+    service.fill("data", &data(1));
+    service.end("-TERM");
+    service.disks.iter().for_each(|disk| copy(disk, &disk.with_extension("old")));
+    service.start();
+    service.fill("data", &data(2));
+    service.end("-KILL");
+    service.disks.iter().for_each(|disk| copy(&disk.with_extension("old"), disk));
+    let refusal = errors(&service.gemeld(&[]));
+    assert!(refusal.contains("gemeld accept-pool --confirm test/a"), "{refusal}");
+    assert!(service.gemeld(&["accept-pool", "--confirm", "test/a"]).status.success());
+    service.start();
+    assert!(service.contents("data") == data(1));
+}
+
+#[test]
+fn volumes_outlive_a_state_directory_that_is_lost_or_older() {
+    for is_lost in [true, false] {
+        let mut service = Service::serving();
+        service.fill("first", &data(1));
+        service.end("-TERM");
+        let (state, backup) = (service.state_dir(), service.state_dir().with_extension("old"));
+        copy(&state, &backup);
+        service.start();
+        service.fill("second", &data(2));
+        service.succeed(&["snapshot", "create", "second@kept"]);
+        service.fill("second", &data(3));
+        service.succeed(&["volume", "resize", "first", "--size", "8M"]);
+        service.end("-KILL");
+        if is_lost {
+            std::fs::remove_dir_all(&state).unwrap()
+        } else {
+            copy(&backup, &state)
+        }
+        service.start();
+
+        let status = service.status();
+        assert!(status["health"] != "ok" && status["attention"].to_string().contains("second"), "{status}");
+        service.succeed(&["volume", "create", "new", "--size", "4M"]);
+        assert!(service.contents("new") == data(0), "a new volume shows old data");
+        service.succeed(&["volume", "adopt"]);
+        assert!(service.contents("first") == [data(1), data(0)].concat());
+        assert!(service.contents("second") == data(3) && service.contents("second@kept") == data(2));
+        assert_eq!(service.status()["health"], "ok");
+    }
+}
+
+#[test]
+fn a_node_of_a_pair_with_an_older_state_directory_serves_nothing_old() {
+    let (cluster, mut host) = pair();
+    let (state, backup) = (cluster.state_directory("a"), cluster.state_directory("a").with_extension("old"));
+    cluster.stop("a");
+    copy(&state, &backup);
+    cluster.spawn("a");
+    cluster.wait_in_sync("a", "data");
+    cluster.create_volume("later", "16M", &["--primary", "a"]);
+    cluster.stop("a");
+    host.fill();
+    copy(&backup, &state);
+    cluster.spawn("a");
+    host.check_all();
+    cluster.wait_until("it says what to do", || cluster.alerts("a").contains("gemel node replace a"));
+    cluster.stop("a");
+    std::fs::remove_dir_all(state.join(gemel::peer::quorum::NODE_DIRECTORY)).unwrap();
+    cluster.spawn("a");
+    cluster.wait_until("it is accepted", || cluster.gemel("b", &["node", "replace", "a"]).status.success());
+    for volume in ["data", "later"] {
+        cluster.wait_in_sync("a", volume);
+    }
+    cluster.move_volume("data", "a");
+    host.check_all();
+}
+
+#[test]
+fn an_older_copy_of_one_disk_is_not_trusted() {
+    let mut service = Service::serving();
+    service.fill("data", &data(1));
+    let (disk, old) = (service.disks[1].clone(), service.disks[1].with_extension("old"));
+    service.end("-TERM");
+    copy(&disk, &old);
+    service.start();
+    service.fill("data", &data(2));
+    service.end("-TERM");
+    copy(&old, &disk);
+    service.start();
+    let status = service.status();
+    assert!(
+        status["health"] == "degraded" && status["attention"].to_string().contains("older copy"),
+        "{status}"
+    );
+    assert_eq!(service.refuse(&["disk", "fail", service.disks[2].to_str().unwrap()]).0, 65);
+    assert!(service.contents("data") == data(2));
+}
+
+#[test]
+fn a_late_disk_is_waited_for_and_an_absent_one_rejoins() {
+    let mut service = Service::serving();
+    service.fill("data", &data(1));
+    let (disk, away) = (service.disks[1].clone(), service.disks[1].with_extension("away"));
+    service.end("-TERM");
+    std::fs::rename(&disk, &away).unwrap();
+    service.pool.clear();
+    service.configure();
+    service.spawn();
+    wait_until("it waits", || service.log().contains("waiting up to 60 s"));
+    std::fs::rename(&away, &disk).unwrap();
+    service.wait_until_serving();
+    assert_eq!(disk_states(&service), ["ok"; 4]);
+    assert!(!service.succeed(&["event", "list"]).contains("disk-"));
+
+    service.end("-TERM");
+    std::fs::rename(&disk, &away).unwrap();
+    service.pool = "wait_for_disks_s = 0".to_owned();
+    service.configure();
+    service.start();
+    service.fill("more", &data(2));
+    assert_eq!(disk_states(&service), ["ok", "missing", "ok", "ok"]);
+    std::fs::rename(&away, &disk).unwrap();
+    wait_until("it has rejoined", || disk_states(&service) == ["ok"; 4]);
+    service.succeed(&["disk", "fail", service.disks[2].to_str().unwrap()]);
+    assert!(service.contents("data") == data(1) && service.contents("more") == data(2));
+
+    let reason = |service: &Service| service.status()["pools"][0]["disks"][2]["reason"].clone();
+    let before = reason(&service);
+    service.end("-TERM");
+    service.start();
+    assert!(before.as_str().is_some_and(|reason| !reason.is_empty()));
+    assert_eq!((disk_states(&service)[2].as_str(), reason(&service)), ("failed", before));
+}
+
+#[test]
+fn format_names_every_used_disk_and_leaves_no_signature() {
+    let service = Service::new(4);
+    assert!(
+        Command::new("/sbin/mkfs.ext4")
+            .args(["-q", "-L", "backups"])
+            .arg(&service.disks[1])
+            .status()
+            .unwrap()
+            .success()
+    );
+    // An md superblock of version 1.0, which is at the end.
+    let md = std::fs::File::options().read(true).write(true).open(&service.disks[3]).unwrap();
+    let (magic, at) = (0xa92b_4efc_u32.to_le_bytes(), (256 << 20) - 8192);
+    md.write_all_at(&magic, at).unwrap();
+
+    let refusal = errors(&service.gemeld(&["format"]));
+    let named = service.disks.iter().map(|disk| refusal.contains(disk.to_str().unwrap())).collect::<Vec<_>>();
+    assert!(named == [false, true, false, true] && refusal.contains("backups"), "{refusal}");
+    assert!(service.gemeld(&["format", "--force"]).status.success());
+    let mut left = [0; 4];
+    md.read_exact_at(&mut left, at).unwrap();
+    assert_ne!(left, magic);
+}

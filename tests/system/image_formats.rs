@@ -1,0 +1,270 @@
+//! Imports of the files that people have, and imports that fail: those leave the volume as it was.
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use crate::support::cluster::{Cluster, ClusterSettings};
+use crate::support::service::{Service, errors, wait_until};
+
+/// A node, and a folder with `disk.raw`.
+struct Site {
+    service: Service,
+    folder: PathBuf,
+    disk: Vec<u8>,
+}
+
+impl Site {
+    fn new() -> Self {
+        let service = Service::serving();
+        let folder = service.folder.path().join("images");
+        std::fs::create_dir(&folder).unwrap();
+        let mut disk = vec![0; 8 << 20];
+        for at in (0..1 << 20).chain((5 << 20) + 512..6 << 20).chain((8 << 20) - 4096..8 << 20) {
+            disk[at] = ((at * at) >> 9) as u8 | 1;
+        }
+        std::fs::write(folder.join("disk.raw"), &disk).unwrap();
+        Self { service, folder, disk }
+    }
+
+    /// Runs a script in the folder. `as FORMAT FILE [OPTIONS]` converts `disk.raw`.
+    fn shell(&self, script: &str) {
+        let script = format!(
+            "as() {{ f=$1 to=$2; shift 2; qemu-img convert -f raw -O $f \"$@\" disk.raw \"$to\"; }}\n{script}"
+        );
+        let output = Command::new("sh").args(["-ec", &script]).current_dir(&self.folder).output().unwrap();
+        assert!(output.status.success(), "{script}: {}", errors(&output));
+    }
+
+    /// Runs `gemel volume …` in the folder. What it has said if it fails.
+    fn volume(&self, arguments: &str) -> Result<(), String> {
+        let arguments: Vec<&str> = ["volume"].into_iter().chain(arguments.split(' ')).collect();
+        let output = self.service.gemel_command(&arguments).current_dir(&self.folder).output().unwrap();
+        if output.status.success() { Ok(()) } else { Err(errors(&output)) }
+    }
+
+    fn assert_imports(&self, arguments: &str, expected: &[u8]) {
+        self.volume(&format!("import {arguments} new")).unwrap();
+        assert!(self.service.contents("new") == expected, "{arguments}");
+        self.volume("delete new").unwrap();
+    }
+
+    /// Into a new volume, and into `old`.
+    fn assert_refuses(&self, file: &str, cause: &str) {
+        let before = self.service.contents("old");
+        for volume in ["new", "old --confirm old"] {
+            let refusal = self.volume(&format!("import {file} {volume}")).expect_err(file);
+            assert!(refusal.contains(cause), "{file}: {refusal}");
+        }
+        assert!(self.volume("show new").is_err(), "{file} has left a volume");
+        assert!(self.service.contents("old") == before, "{file} has changed the volume");
+        assert_eq!(self.service.succeed(&["--json", "snapshot", "list", "old"]), "");
+    }
+}
+
+const IMAGES: &str = "
+    as qcow2 plain.qcow2; as qcow2 deflate.qcow2 -c; as qcow2 zstd.qcow2 -c -o compression_type=zstd
+    as qcow2 subclusters.qcow2 -o extended_l2=on; as qcow2 small.qcow2 -o cluster_size=512,compat=0.10
+    as vmdk sparse.vmdk; as vmdk stream.vmdk -o subformat=streamOptimized; as vmdk flat.vmdk -o subformat=monolithicFlat
+    as vmdk split.vmdk -o subformat=twoGbMaxExtentSparse
+    as vpc dynamic.vhd -o force_size=on; as vpc fixed.vhd -o force_size=on,subformat=fixed
+    as vhdx disk.vhdx -o block_size=1M; as vdi disk.vdi
+    echo '<Envelope/>' >vm.ovf; tar cf vm.ova vm.ovf stream.vmdk
+    gzip -1k disk.raw fixed.vhd; xz -0k disk.raw plain.qcow2; zstd -q disk.raw";
+const SINGLE_FILES: &str = "plain.qcow2 deflate.qcow2 zstd.qcow2 subclusters.qcow2 small.qcow2 sparse.vmdk stream.vmdk \
+    dynamic.vhd fixed.vhd disk.vhdx disk.vdi vm.ova disk.raw.gz disk.raw.xz disk.raw.zst fixed.vhd.gz plain.qcow2.xz";
+
+#[test]
+fn every_format_is_recognised_by_its_signature() {
+    let site = Site::new();
+    site.shell(IMAGES);
+    for file in SINGLE_FILES.split(' ') {
+        site.shell(&format!("cp {file} a,b:c.img"));
+        site.assert_imports("a,b:c.img", &site.disk);
+    }
+    site.shell("qemu-img create -q -f qcow2 -b flat.vmdk -F vmdk top.qcow2; tar cf two.ova vm.ovf stream.vmdk disk.vdi");
+    for arguments in ["flat.vmdk", "split.vmdk", "top.qcow2", "two.ova --disk disk.vdi"] {
+        site.assert_imports(arguments, &site.disk);
+    }
+    let container = std::fs::read(site.folder.join("plain.qcow2")).unwrap();
+    site.assert_imports("plain.qcow2 --format raw", &container);
+
+    site.service.fill("piped", &vec![9; 8 << 20]);
+    let mut import = site.service.gemel_command(&["volume", "import", "-", "piped", "--confirm", "piped"]);
+    assert!(
+        import
+            .stdin(std::fs::File::open(site.folder.join("plain.qcow2.xz")).unwrap())
+            .status()
+            .unwrap()
+            .success()
+    );
+    assert!(site.service.contents("piped") == site.disk);
+}
+
+#[test]
+fn an_image_is_read_from_a_block_device() {
+    let site = Site::new();
+    site.shell("as qcow2 plain.qcow2; as qcow2 deflate.qcow2 -c; truncate -s 16M plain.qcow2 deflate.qcow2");
+    for file in ["plain.qcow2", "deflate.qcow2"] {
+        let attached =
+            Command::new("losetup").args(["--find", "--show"]).arg(site.folder.join(file)).output();
+        let Some(attached) = attached.ok().filter(|output| output.status.success()) else {
+            return gemel_test_support::skip("no loop devices here");
+        };
+        let device = String::from_utf8(attached.stdout).unwrap().trim().to_owned();
+        // It is detached when this is closed.
+        let _held = std::fs::File::open(&device).unwrap();
+        site.shell(&format!("losetup -d {device}"));
+        site.assert_imports(&device, &site.disk);
+    }
+}
+
+#[test]
+fn a_truncated_or_unreadable_file_changes_nothing() {
+    let site = Site::new();
+    site.shell(IMAGES);
+    site.service.fill("old", &vec![9; 8 << 20]);
+    for file in SINGLE_FILES.split(' ') {
+        site.shell(&format!("head -c $(($(stat -c %s {file}) * 9 / 10)) {file} >cut-{file}"));
+        site.assert_refuses(&format!("cut-{file}"), "cannot import");
+    }
+    site.shell(
+        "truncate -s 1M flat-flat.vmdk; : >empty; printf 'PK\\003\\004' >a.zip; tar cf two.ova vm.ovf stream.vmdk disk.vdi
+         cp dynamic.vhd child.vhd; printf '\\004' | dd of=child.vhd bs=1 seek=63 conv=notrunc status=none",
+    );
+    for (file, cause) in [
+        ("flat.vmdk", "truncated"),
+        ("empty", "empty"),
+        ("a.zip", "zip archive"),
+        ("two.ova", "--disk: stream.vmdk, disk.vdi"),
+        ("child.vhd", "differencing"),
+        ("disk.vdi --format qcow2", "looks like vdi"),
+    ] {
+        site.assert_refuses(file, cause);
+    }
+}
+
+#[test]
+fn no_file_outside_the_folder_of_an_image_is_read() {
+    let site = Site::new();
+    site.service.fill("old", &vec![9; 8 << 20]);
+    site.shell(
+        "mkdir vm; ln -s ../disk.raw vm/link
+         qemu-img create -q -f qcow2 -b ../disk.raw -F raw vm/up.qcow2
+         qemu-img create -q -f qcow2 -b link -F raw vm/link.qcow2
+         qemu-img create -q -f qcow2 -b up.qcow2 -F qcow2 vm/chain.qcow2
+         qemu-img create -q -f qcow2 -o data_file=$PWD/data.raw vm/data.qcow2 8M
+         as vmdk vm/flat.vmdk -o subformat=monolithicFlat; sed -i \"s,flat-flat.vmdk,$PWD/disk.raw,\" vm/flat.vmdk",
+    );
+    for file in ["up.qcow2", "link.qcow2", "chain.qcow2", "flat.vmdk"] {
+        site.assert_refuses(&format!("vm/{file}"), "not in its folder");
+    }
+    site.assert_refuses("vm/data.qcow2", "in another file");
+}
+
+#[test]
+fn an_export_goes_by_the_name_of_its_file_and_replaces_it_only_when_complete() {
+    let site = Site::new();
+    site.service.fill("data", &site.disk);
+    for (file, format) in
+        [("qcow2", "qcow2"), ("vmdk", "vmdk"), ("vhd", "vpc"), ("VHDX", "vhdx"), ("vdi", "vdi")]
+    {
+        site.volume(&format!("export data out.{file}")).unwrap();
+        site.shell(&format!("qemu-img compare -q -f raw -F {format} disk.raw out.{file}"));
+    }
+    for file in ["out.gz", "out.raw.xz", "out.qcow2.zst", "plain.gz --format raw"] {
+        site.volume(&format!("export data {file}")).unwrap();
+    }
+    site.shell("zcat out.gz | cmp - disk.raw; xzcat out.raw.xz | cmp - disk.raw; cmp plain.gz disk.raw");
+    site.shell("zstdcat out.qcow2.zst | cmp - out.qcow2");
+    assert!(
+        site.volume("export data out.ova").is_err()
+            && site.volume("export data@none plain.gz --force").is_err()
+    );
+    site.shell("cmp plain.gz disk.raw; ! ls | grep -e partial -e out.ova");
+}
+
+#[test]
+fn an_increment_is_applied_only_to_its_base() {
+    let site = Site::new();
+    let mut days = vec![site.disk.clone(); 3];
+    days[1][..8192].fill(0);
+    days[2][7 << 20] = 5;
+    for (day, data) in days.iter().enumerate() {
+        site.service.fill("data", data);
+        site.service.succeed(&["snapshot", "create", &format!("data@{day}")]);
+    }
+    site.volume("export data@0 0.raw").unwrap();
+    for kind in ["changes.zst", "qcow2"] {
+        for day in 1..3 {
+            site.volume(&format!("export data@{day} {day}.{kind} --since {}", day - 1)).unwrap();
+        }
+        site.volume("import 0.raw back --confirm back").unwrap();
+        let apply =
+            |day: usize| site.volume(&format!("import {day}.{kind} back --incremental --confirm back"));
+        for (day, fits, state) in [(2, false, 0), (1, true, 1), (1, false, 1), (2, true, 2)] {
+            let applied = apply(day);
+            assert!(
+                applied
+                    .as_ref()
+                    .map_or_else(|refusal| !fits && refusal.contains("not at the state"), |()| fits),
+                "{applied:?}"
+            );
+            assert!(site.service.contents("back") == days[state], "{kind} {day}");
+        }
+    }
+    // An overlay that QEMU has made is checked against its backing file.
+    site.shell(
+        "qemu-img create -q -f qcow2 -b 0.raw -F raw own.qcow2; qemu-io -c 'write -q -P 5 7M 1' own.qcow2",
+    );
+    assert!(
+        site.volume("import own.qcow2 back --incremental --confirm back")
+            .unwrap_err()
+            .contains("not at the state")
+    );
+    site.volume("import 0.raw back --confirm back").unwrap();
+    site.volume("import own.qcow2 back --incremental --confirm back").unwrap();
+    assert!(site.service.contents("back") == days[2]);
+}
+
+/// An import that has written a part, and waits for more.
+fn begin_import(mut command: Command) -> Child {
+    let mut import = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    // More than all queues hold.
+    import.stdin.as_mut().unwrap().write_all(&vec![5; 30 << 20]).unwrap();
+    import
+}
+
+const FROM_A_PIPE: [&str; 6] = ["volume", "import", "-", "data", "--confirm", "data"];
+
+#[test]
+fn an_import_is_undone_when_the_client_or_the_node_is_killed() {
+    let mut service = Service::serving();
+    let before = [vec![9; 4 << 20], vec![0; 28 << 20]].concat();
+    service.fill("data", &before);
+    for kills_node in [false, true] {
+        let mut import = begin_import(service.gemel_command(&FROM_A_PIPE));
+        if kills_node {
+            service.end("-KILL");
+            service.start();
+        }
+        import.kill().unwrap();
+        import.wait().unwrap();
+        wait_until("it is undone", || service.succeed(&["--json", "snapshot", "list", "data"]).is_empty());
+        assert!(service.contents("data") == before);
+    }
+}
+
+#[test]
+fn the_other_node_undoes_the_import_of_one_that_dies() {
+    let cluster = Cluster::start(ClusterSettings::default());
+    let target = cluster.create_volume("data", "32M", &["--primary", "a"]);
+    cluster.wait_in_sync("a", "data");
+    let portals = crate::support::cluster::NODES.map(|node| cluster.portal(node));
+    let new_host = || crate::support::host::Host::new("host", &target, portals, 0..64);
+    let mut import = begin_import(cluster.command("a", &FROM_A_PIPE));
+    assert!(!new_host().is_answered(), "a host sees a half-written volume");
+    cluster.kill("a");
+    new_host().check_all();
+    assert!(!import.wait().unwrap().success());
+}
