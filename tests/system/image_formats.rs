@@ -227,6 +227,23 @@ fn an_increment_is_applied_only_to_its_base() {
     assert!(site.service.contents("back") == days[2]);
 }
 
+#[test]
+fn an_import_that_runs_out_of_space_gives_it_back() {
+    let site = Site::new();
+    let before = [vec![9; 6 << 20], vec![0; 26 << 20]].concat();
+    site.service.fill("old", &before);
+    std::fs::write(site.folder.join("large.raw"), vec![5; 32 << 20]).unwrap();
+    site.volume("set old --quota 16M").unwrap();
+    site.volume("import large.raw old --confirm old").unwrap_err();
+    wait_until("it is undone", || site.service.succeed(&["--json", "snapshot", "list", "old"]).is_empty());
+    assert!(site.service.contents("old") == before);
+    assert_eq!(site.service.json(&["volume", "show", "old"])[0]["used_bytes"], 6 << 20);
+
+    site.volume("set old --quota 10M").unwrap();
+    assert!(site.volume("import disk.raw old --confirm old").unwrap_err().contains("--in-place"));
+    site.volume("import disk.raw old --confirm old --in-place").unwrap();
+}
+
 /// An import that has written a part, and waits for more.
 fn begin_import(mut command: Command) -> Child {
     let mut import = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();

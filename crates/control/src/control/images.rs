@@ -98,6 +98,9 @@ impl Control {
         let sessions = self.report().await?.volume(id).map_or(0, |volume| volume.sessions);
         refuse_in_use(&name, sessions)?;
         let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
+        if first.atomic && first.clear {
+            self.check_room_to_undo(id, &name).await?;
+        }
         let transaction = match first.atomic {
             true => Transaction::begin(self, (id, &name), first.is_new_volume).await?,
             false => None,

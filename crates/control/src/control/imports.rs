@@ -7,14 +7,15 @@ use std::time::{Duration, Instant};
 
 use super::attention::Kind;
 use super::{Control, Refusal, snapshots};
-use gemel_base::units::VolumeId;
+use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::import::{Import, ImportPhase};
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
-use gemel_node::engine::Request;
+use gemel_node::engine::{Filling, RangesWanted, Request};
 use gemel_rpc::management::{Attention, DeleteVolumeRequest, Severity};
+use gemel_rpc::size::show as show_size;
 use gemel_volume::snapshot::SnapshotKind;
 
 /// What this process knows of imports.
@@ -159,6 +160,7 @@ impl Control {
         let discarded =
             Self::record(&format!("{saved}-discarded-{}", listed.len()), (SnapshotKind::Manual, None))?;
         let to = snapshot.version;
+        self.unmap_changes(volume, name, to).await?;
         let undone = self.engine.ask(|reply| Request::RollBack(volume, to, discarded, reply)).await;
         undone.map_err(|error| snapshots::refusal(name, &saved, error))?;
         let message = format!(
@@ -168,6 +170,59 @@ impl Control {
         Ok(())
     }
 
+    /// A rollback would keep what the import wrote, and needs that space itself if the import has filled the pool.
+    async fn unmap_changes(
+        &self,
+        volume: VolumeId,
+        name: &VolumeName,
+        since: Version,
+    ) -> Result<(), Refusal> {
+        let refusal = |error| snapshots::refusal(name, "", error);
+        let mut next = Some(0);
+        while let Some(from) = next {
+            let wanted = RangesWanted { volume, at: None, since: Some(since), blocks: from..u64::MAX };
+            let (runs, rest) =
+                self.engine.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)?;
+            let mut written: Vec<(u64, u64)> = Vec::new();
+            for run in runs.into_iter().filter(|run| run.mapped) {
+                match written.last_mut() {
+                    Some((first, count)) if *first + *count == run.address.0 && *count < UNMAP_BLOCKS => {
+                        *count += run.count
+                    }
+                    _ => written.push((run.address.0, run.count)),
+                }
+            }
+            for (first, count) in written {
+                let unmap = |reply| Request::Fill(volume, first, Filling::Zeros(count), reply);
+                self.engine.ask(unmap).await.map_err(refusal)?;
+            }
+            next = rest;
+        }
+        Ok(())
+    }
+
+    /// Refuses to replace a volume's contents where they could not be put back: a rollback writes them a second time.
+    pub(super) async fn check_room_to_undo(
+        &self,
+        volume: VolumeId,
+        name: &VolumeName,
+    ) -> Result<(), Refusal> {
+        let report = self.report().await?;
+        let needed = report.volume(volume).map_or(0, |volume| volume.used_bytes);
+        let quota = self.quotas(&report).into_iter().find(|quota| quota.volume == volume);
+        let in_quota = quota.map_or(u64::MAX, |quota| quota.quota_bytes.saturating_sub(quota.used_bytes));
+        let free = report.pool.capacity_bytes.saturating_sub(report.pool.used_bytes).min(in_quota);
+        if needed <= free {
+            return Ok(());
+        }
+        Err(Refusal::Impossible(format!(
+            "to undo a failed import, volume {name} needs {} of free space, and its pool or quota has {}: make room, or import \
+             with --in-place, which cannot be undone",
+            show_size(needed),
+            show_size(free)
+        )))
+    }
+
     async fn delete_snapshots_of_import(
         &self,
         volume: VolumeId,
@@ -175,7 +230,6 @@ impl Control {
         import: Import,
     ) -> Result<(), Refusal> {
         let saved = saved_name(import);
-        // The discarded contents first: a rollback may need their space.
         for snapshot in self.list(volume, name).await?.iter().rev() {
             if snapshot.record.name.starts_with(&saved) && self.clones_of(snapshot).is_empty() {
                 self.drop_snapshot(name, snapshot).await?;
@@ -244,3 +298,5 @@ async fn retry_briefly<E, F: Future<Output = Result<(), E>>>(attempt: impl Fn() 
 
 const PERIOD: Duration = Duration::from_millis(500);
 const BRIEF_WAIT: Duration = Duration::from_secs(10);
+/// Blocks that are unmapped together: 256 MiB.
+const UNMAP_BLOCKS: u64 = 1 << 16;
