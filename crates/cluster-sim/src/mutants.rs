@@ -67,6 +67,12 @@ impl Mutant {
             Self::Pair(pair::Mutant::HandOverUndrained) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_move_with_a_write_on_its_way))
             }
+            Self::Pair(pair::Mutant::ExpandWithoutBoth) => {
+                Some(|| scenarios::try_scenario(1, scenarios::a_write_while_an_expansion_is_proposed))
+            }
+            Self::Mirror(mirror::Mutant::RollbackInFlightShown) => {
+                Some(scenarios::reads_while_a_rollback_is_on_its_way)
+            }
             Self::Pair(pair::Mutant::NoDrain) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_late_local_snapshot))
             }

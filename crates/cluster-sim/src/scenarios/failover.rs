@@ -92,6 +92,28 @@ fn scenario_05_an_expansion_of_which_the_primary_never_hears() {
     });
 }
 
+/// The replica misses a write that comes between the proposal of the larger set and its commit, and then takes over.
+pub(crate) async fn a_write_while_an_expansion_is_proposed(cluster: Rc<Cluster>) {
+    lead(&cluster, P).await;
+    let (one, other) = (host(&cluster, 0), host(&cluster, 1));
+    lose_replica(&cluster).await;
+    assert!(one.write(P, sectors(0)).await);
+    cluster.hold_next_of_first[P].set(Some(Duration::from_millis(5)));
+    cluster.start(S).unwrap();
+    until(&cluster, "the expansion is proposed", || cluster.hold_next_of_first[P].get().is_none()).await;
+    cluster.set_passes(P, S, false);
+    begin_write(&cluster, &one, P, 0);
+    until(&cluster, "it is committed", || cluster.in_sync(VOLUME) == 2).await;
+    cluster.crash(P);
+    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    assert!(other.read(S, sectors(0)).await.is_some());
+}
+
+#[test]
+fn a_write_needs_both_from_the_proposal_of_an_expansion_on() {
+    scenario(a_write_while_an_expansion_is_proposed);
+}
+
 /// A primary that stood still has a write in its queue, and finds that it was replaced: it ends its service.
 pub(crate) async fn a_paused_primary(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));

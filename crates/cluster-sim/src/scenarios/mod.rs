@@ -23,11 +23,14 @@ use std::time::Duration;
 pub(super) use self::failover::{
     a_late_local_snapshot, a_lease_that_comes_with_the_deposition, a_move_with_a_write_on_its_way,
     a_paused_primary, a_promise_and_a_crash, a_read_of_what_is_in_doubt, a_read_past_the_unit,
+    a_write_while_an_expansion_is_proposed,
 };
 pub(super) use self::groups::a_group_of_both_nodes;
 pub(super) use self::lives::{epochs_handed_to_former_lives, epochs_of_former_lives};
 pub(super) use self::moments::{a_crash_while_moments_are_dropped, a_window_through_a_failover};
-pub(super) use self::rollback::{a_kept_state_in_a_rollback, a_resync_that_passes_a_rollback};
+pub(super) use self::rollback::{
+    a_kept_state_in_a_rollback, a_resync_that_passes_a_rollback, reads_while_a_rollback_is_on_its_way,
+};
 pub(super) use self::schedules::{schedules_and_clocks_that_jump, several_schedules};
 pub(super) use self::snapshots::{
     a_protected_snapshot_and_a_force, a_protected_snapshot_and_a_force_in_a_resync,

@@ -99,6 +99,32 @@ fn a_rollback_races_a_failover() {
     assert!(resumed.get() > 2, "{} gone on with by the other node", resumed.get());
 }
 
+/// At each of several moments the replica hears no more of a rollback, a host reads, and the replica takes over.
+pub(crate) fn reads_while_a_rollback_is_on_its_way() -> Result<(), String> {
+    (0..20).try_for_each(|moment| {
+        try_scenario(1, |cluster| async move {
+            let (one, other) = (host(&cluster, 0), host(&cluster, 1));
+            assert!(one.write(P, sectors(0)).await);
+            let first = cluster.take_snapshot(VOLUME).await.unwrap();
+            assert!(one.write(P, sectors(0)).await);
+            begin_rollback(&cluster, first);
+            cluster.clock.sleep(micros(moment * 75)).await;
+            cluster.set_passes(P, S, false);
+            pass(&cluster, 2).await;
+            cluster.clock.spawn(Box::pin(async move { drop(one.read(P, sectors(0)).await) }));
+            pass(&cluster, 3).await;
+            cluster.crash(P);
+            until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+            assert!(other.read(S, sectors(0)).await.is_some());
+        })
+    })
+}
+
+#[test]
+fn no_host_sees_a_rollback_before_both_have_it() {
+    reads_while_a_rollback_is_on_its_way().unwrap();
+}
+
 /// A replica that was away is brought up to date in the middle of a rollback, takes over, and its former primary returns.
 async fn a_rollback_over_a_resync(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
