@@ -88,7 +88,8 @@ fn carry(mut from: &File, mut to: &File, line: Line, is_ended: &AtomicBool) {
                 under_way.push_back((free_at + line.round_trip / 2, packet));
             }
         }
-        while let Some((_, packet)) = under_way.pop_front_if(|(arrival, _)| *arrival <= Instant::now()) {
+        let arrived = under_way.partition_point(|(arrival, _)| *arrival <= Instant::now());
+        for (_, packet) in under_way.drain(..arrived) {
             let _ = to.write(&packet);
         }
     }

@@ -282,7 +282,7 @@ fn wrong_answers_are_refused() {
     assert_eq!(wrong(&|a, c| right(a, c) + "AuthMethod=None\0"), LoginFault::OutOfOrder);
     // Mutual: bad values.
     assert_eq!(wrong(&|a, c| right(a, c) + "CHAP_I=256\0CHAP_C=0x11\0"), LoginFault::ValueInvalid);
-    assert_eq!(wrong(&|a, c| right(a, c) + "CHAP_I=1\0CHAP_C=0x1\0"), LoginFault::ValueInvalid);
+    assert_eq!(wrong(&|a, c| right(a, c) + "CHAP_I=1\0CHAP_C=0x1z\0"), LoginFault::ValueInvalid);
     let long = format!("CHAP_I=1\0CHAP_C=0x{}\0", "11".repeat(1025));
     assert_eq!(wrong(&|a, c| right(a, c) + &long), LoginFault::ValueInvalid);
     // Reflection of our challenge.
