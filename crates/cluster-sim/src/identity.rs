@@ -125,9 +125,12 @@ pub(super) async fn mix_up_pool(cluster: &Rc<Cluster>, node: usize) -> Result<()
     cluster.start(node)?;
     cluster.clock.sleep(micros(cluster.random.below(80_000))).await;
     cluster.crash(node);
-    // With the only copy of a volume in it, the pool would wait for an administrator.
+    // With the only copy of a volume or of a clone in it, the pool would wait for an administrator.
     let is_not_needed = |volume: &_| cluster.serves(1 - node, *volume) && cluster.in_sync(*volume) == 1;
-    if cluster.until("the other node is alone", 60, || VOLUMES.iter().all(is_not_needed)).await.is_ok() {
+    let holds_only_copy =
+        || cluster.newest_state.borrow().volumes().any(|record| record.in_sync.iter().eq([&name(node)]));
+    let can_be_lost = || VOLUMES.iter().all(is_not_needed) && !holds_only_copy();
+    if cluster.until("the other node is alone", 60, can_be_lost).await.is_ok() {
         cluster.tell(|| format!("the pool of {} is rolled back", NAMES[node]));
         room.put_pool(&own);
     }

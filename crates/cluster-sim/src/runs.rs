@@ -14,9 +14,11 @@ use std::time::Duration;
 use futures::future::{Either, select};
 
 use super::hosts::{HOSTS, Host, Hosts, USED};
+use super::room::Life;
 use super::{Cluster, NAMES, VOLUMES, WITNESS, identity, micros, name, network, planned, snapshots, upgrade};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_cluster::lease::StoreHealth;
 use gemel_disk::{DiskErrorKind, Operation};
 use gemel_store_api::BlockStore;
 use gemel_store_sim::TREE_SEEDS;
@@ -310,6 +312,12 @@ pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
         cluster.set_paused(member, false);
         if member != WITNESS {
             bring_disks_back(cluster, member);
+            // A daemon that has refused its pool exits, and the service manager starts it again.
+            let has_refused =
+                |life: Rc<Life>| life.data().is_none() && life.member.store.get() == StoreHealth::Gone;
+            if cluster.life(member).is_some_and(has_refused) {
+                cluster.kill(member);
+            }
         }
         cluster.mend_log(member);
         upgrade::upgrade_at_last(cluster, member);
