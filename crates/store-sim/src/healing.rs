@@ -240,11 +240,16 @@ impl PoolUnderTest {
         if self.plan.theme != Theme::TwoFaults {
             return Ok(());
         }
-        let Some(_) = scrub_store(store).await else { return Ok(()) };
+        let Some(first) = scrub_store(store).await else { return Ok(()) };
+        tell(|| format!("scrubbed: {first:?}"));
         // A disk that goes on refusing reads now and then has its blocks written again each time.
         self.media().iter().for_each(|medium| medium.clear_faults());
         let Some(second) = scrub_store(store).await else { return Ok(()) };
-        match second.repaired {
+        tell(|| format!("scrubbed again: {second:?}"));
+        // What the first scrub gave up because of such a disk can be repaired now.
+        let recovered =
+            first.unrecoverable.iter().filter(|block| !second.unrecoverable.contains(block)).count();
+        match second.repaired.saturating_sub(recovered as u64) {
             0 => Ok(()),
             again => Err(format!("{again} blocks had to be repaired again, right after a scrub")),
         }
