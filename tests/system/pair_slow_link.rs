@@ -68,8 +68,10 @@ fn a_resync_finishes_over_five_megabits() {
 #[test]
 #[ignore = "a measurement: docs/benchmarks.md"]
 fn resync_rate_over_slow_lines() {
-    for line in [line(5), line(30), line(100), Line { queue: Duration::from_millis(500), ..line(5) }] {
-        let Some(share) = resync(line, 30) else { return };
+    let long_queue = Line { queue: Duration::from_millis(500), ..line(5) };
+    // The pools hold 300 MiB.
+    for (line, seconds) in [(line(5), 30), (line(30), 30), (line(100), 16), (long_queue, 30)] {
+        let Some(share) = resync(line, seconds) else { return };
         println!("{line:?}: {share:.2} of the line's rate");
     }
 }
