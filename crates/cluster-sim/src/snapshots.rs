@@ -62,6 +62,8 @@ pub(super) struct Known {
     is_cloned: Cell<bool>,
     /// How many that it be taken or dropped are still to be done by the node that was asked.
     under_way: Cell<u32>,
+    /// How many such requests have ended. A list that was read across the end of one may be outdated.
+    ended_requests: Cell<u64>,
     /// In which turn of service that was asked last.
     asked_in: Cell<u64>,
     version: Cell<Option<Version>>,
@@ -92,6 +94,7 @@ impl UnderWay {
 impl Drop for UnderWay {
     fn drop(&mut self) {
         self.0.under_way.set(self.0.under_way.get() - 1);
+        self.0.ended_requests.set(self.0.ended_requests.get() + 1);
     }
 }
 
@@ -205,6 +208,7 @@ impl Cluster {
             state: Cell::new(State::InDoubt),
             is_cloned: Cell::default(),
             under_way: Cell::default(),
+            ended_requests: Cell::default(),
             asked_in: Cell::default(),
             version: Cell::default(),
             seen: RefCell::default(),
@@ -299,16 +303,17 @@ impl Cluster {
     pub(super) async fn check_list(&self, volume: VolumeId) -> bool {
         let Some(served) = self.served(volume) else { return false };
         let of_volume = |known: &&Rc<Known>| known.volume == volume;
-        let before: Vec<(Rc<Known>, State)> = {
+        let progress = |known: &Known| (known.state.get(), known.ended_requests.get());
+        let before: Vec<(Rc<Known>, (State, u64))> = {
             let all = self.snapshots.known.borrow();
-            all.iter().filter(of_volume).map(|known| (known.clone(), known.state.get())).collect()
+            all.iter().filter(of_volume).map(|known| (known.clone(), progress(known))).collect()
         };
         let listed = self.with_served(&served, moments::list).await;
         let Some(Ok(mut listed)) = listed else { return false };
         listed.retain(|(_, record)| !matches!(record.kind, SnapshotKind::Rollback { .. }));
         let all = self.snapshots.known.borrow().clone();
         // Schedules are followed beside others: what changed meanwhile is looked for again.
-        for (known, _) in before.iter().filter(|(known, state)| known.state.get() == *state) {
+        for (known, _) in before.iter().filter(|(known, then)| progress(known) == *then) {
             let found = listed.iter().find(|(_, record)| record.name == known.name);
             let found = found.map(|(version, _)| *version);
             let name = &known.name;

@@ -34,6 +34,7 @@ impl Cluster {
             state: Cell::new(State::There),
             is_cloned: Cell::default(),
             under_way: Cell::default(),
+            ended_requests: Cell::default(),
             asked_in: Cell::default(),
             version: Cell::new(Some(moment.version)),
             seen: RefCell::default(),
@@ -48,8 +49,10 @@ impl Cluster {
         let own = || all.iter().filter(|known| known.volume == volume);
         let needed: Vec<Version> =
             own().filter(|known| known.is_cloned.get()).filter_map(|known| known.version.get()).collect();
-        let may_go =
-            own().filter(|known| known.name.starts_with("moment") && known.state.get() == State::There);
+        // Also those that an earlier request may have dropped: a look at the list can find them before this one has its turn.
+        let may_be_there = |known: &Known| matches!(known.state.get(), State::There | State::DropAsked);
+        let may_go = own().filter(|known| known.name.starts_with("moment") && may_be_there(known));
+        self.tell(|| format!("moments of volume {} are to be dropped: {surplus:?}", volume.0));
         let under_way: Vec<UnderWay> = may_go
             .filter(|known| !known.is_cloned.get())
             .map(|known| {
@@ -63,6 +66,7 @@ impl Cluster {
             volume.drop_moments(surplus, &needed).await
         });
         let dropped = dropping.await?.ok()?;
+        self.tell(|| format!("{dropped} moments of volume {} are dropped", volume.0));
         if dropped > 0 {
             self.meet("moments dropped");
         }
