@@ -194,6 +194,12 @@ impl PoolUnderTest {
     async fn open(&self, executor: &Executor, random: &Random, life: u32) -> Result<Opened, String> {
         self.connected().iter().for_each(|medium| medium.clear_faults());
         let withheld = self.choose_withheld(random);
+        tell(|| {
+            format!(
+                "life {life}: {} disks, victims {:?}, withheld {withheld:?}",
+                self.plan.disks, self.plan.victims
+            )
+        });
         for attempt in 0.. {
             let world = executor.world("node");
             let mut disks = self.disks(&world).await;
@@ -238,6 +244,7 @@ impl PoolUnderTest {
         match older.take() {
             None => *older = Some(medium.copy()),
             Some(copy) => {
+                tell(|| format!("{} is replaced by an older copy", medium.name()));
                 medium.put_back(&copy);
                 self.note(|report| report.older_copies += 1);
             }

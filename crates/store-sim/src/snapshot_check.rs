@@ -90,8 +90,12 @@ impl PoolUnderTest {
         let mut changed = Vec::new();
         let mut next = Some(BlockAddress(0));
         while let Some(from) = next {
-            let part = store.changed_between(VolumeId(volume), since, at, from, 7).await;
-            let part = part.map_err(|error| error.to_string())?;
+            let part = match store.changed_between(VolumeId(volume), since, at, from, 7).await {
+                Ok(part) => part,
+                // Two faults can strike a block of the map that no read of data needs.
+                Err(error) if self.site.tolerates(&error) => return Ok(()),
+                Err(error) => return Err(format!("changes up to snapshot {}: {error}", at.sequence)),
+            };
             next = part.next;
             changed.extend(part.runs);
         }
