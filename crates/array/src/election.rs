@@ -368,14 +368,15 @@ fn check_enough(
     let present = whole.iter().filter(|slot| by_slot[slot.index()].is_some()).count();
     report.missing = members.iter().filter(|slot| by_slot[slot.index()].is_none()).collect();
     let (missing, tolerated) = (by_slot.len() - present, usize::from(by_slot.len() > 1));
-    let is_short = missing > tolerated || (by_slot.len() == 2 && !report.missing.is_empty());
-    if is_short && !report.stale.is_empty() {
+    if missing > tolerated && !report.stale.is_empty() {
         return Err(OpenError::Stale(report.stale.iter().map(|(_, path)| path.clone()).collect()));
     }
     if missing > tolerated {
         return Err(OpenError::TooFew { missing, tolerated, slots: report.missing.clone() });
     }
-    if by_slot.len() == 2 && !report.missing.is_empty() {
+    // Of two disks, the newer one may serve alone if the other is there to show that it is older. If a third copy is newer
+    // still, the pool as a whole is an older copy, which [`Array::verify`] finds.
+    if by_slot.len() == 2 && !report.missing.is_empty() && report.stale.is_empty() {
         return Err(OpenError::LoneHalf);
     }
     Ok(())

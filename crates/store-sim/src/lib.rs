@@ -236,7 +236,7 @@ impl PoolUnderTest {
 
     /// At times the disk that faults strike is copied between two lives, and put back between two later ones.
     fn copy_or_put_back(&self, older: &mut Option<MediumCopy>) {
-        let may_be = self.plan.theme == Theme::OneFault && self.plan.disks > 2;
+        let may_be = self.plan.theme == Theme::OneFault && self.plan.disks > 1;
         let Some(victim) = self.plan.victims.first().filter(|_| may_be && self.endings.below(4) == 0) else {
             return;
         };

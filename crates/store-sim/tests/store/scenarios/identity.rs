@@ -71,6 +71,22 @@ fn an_older_copy_of_one_disk_is_not_used() {
     assert_rounds(&rig, &store, 0..200, 2);
 }
 
+#[test]
+fn a_pool_of_two_disks_opens_on_the_newer_one() {
+    let rig = Rig::new(67, 2);
+    let store = rig.open();
+    rig.write(&store, 0, 200, 1);
+    let copy = rig.media[0].copy();
+    let store = rig.restart(store);
+    rig.write(&store, 0, 200, 2);
+    rig.block_on(store.close());
+    rig.cut_power();
+    rig.media[0].put_back(&copy);
+    let store = rig.open();
+    assert!(!store.array().live().contains(Slot(0)));
+    assert_rounds(&rig, &store, 0..200, 2);
+}
+
 /// No superblock tells it from the disk itself: replay finds what it lacks.
 #[test]
 fn a_copy_of_one_disk_from_after_the_last_commit_is_repaired() {
