@@ -58,8 +58,8 @@ pub(super) struct Part<S: SnapshotStore + 'static> {
     pub(super) has_lost_writes: Cell<bool>,
     pub(super) has_ended: Cell<bool>,
     pub(super) told_settled_at: Cell<Instant>,
-    /// The last resync waits for the replica's store, and that was said.
-    pub(super) is_replica_unready: Cell<bool>,
+    /// Why the replica refused the last resync. The same reason is reported once.
+    pub(super) resync_refusal: RefCell<Option<ReplicaFailure>>,
 }
 
 /// While this node is the volume's primary.
@@ -184,7 +184,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             has_lost_writes: Cell::default(),
             has_ended: Cell::new(false),
             told_settled_at: Cell::new(services.runtime.now()),
-            is_replica_unready: Cell::new(false),
+            resync_refusal: RefCell::new(None),
         });
         services.runtime.spawn(Box::pin(part.clone().run()));
         part

@@ -428,24 +428,24 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
                     node.services.surroundings.event(&record, message);
                 }
             };
-            let is_unready = outcome.is_err() && part.is_refused_for(&ReplicaFailure::Records);
-            let was_unready = part.is_replica_unready.replace(is_unready);
+            let refusal = part.replica_failure().filter(|_| outcome.is_err());
+            let is_unready = refusal == Some(ReplicaFailure::Records);
+            let is_repeated = part.resync_refusal.replace(refusal.clone()) == refusal;
             let (name, progress) = (&record.name, resync.progress());
-            match (&outcome, progress.first_unreadable) {
-                (Ok(()), Some(first)) => tell(format!(
+            match (&outcome, progress.first_unreadable, refusal) {
+                (Ok(()), Some(first), _) => tell(format!(
                     "{} blocks of volume {name} can't be read on this node, the first at byte {}. The other node keeps them if \
                      it has the same; else reading them is an error until they are written again: restore what lies there from \
                      a snapshot or a backup. Everything else is on both nodes",
                     progress.unreadable_blocks,
                     first.0 * BLOCK_SIZE as u64
                 )),
-                (Ok(()), None) => {}
-                (Err(_), _) if is_unready && was_unready => {}
-                (Err(_), _) if is_unready => {
-                    let reason = ReplicaFailure::Records;
+                (Ok(()), None, _) => {}
+                (Err(_), _, Some(_)) if is_repeated => {}
+                (Err(_), _, Some(reason)) => {
                     tell(format!("bringing the replica of volume {name} up to date has to wait: {reason}"));
                 }
-                (Err(error), _) => {
+                (Err(error), _, None) => {
                     tell(format!("bringing the replica of volume {name} up to date stopped: {error}"));
                 }
             }
@@ -463,11 +463,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         }));
     }
 
-    /// Whether this was the replica's last word.
-    fn is_refused_for(&self, reason: &ReplicaFailure) -> bool {
-        let serving = self.serving.borrow();
-        let refused = serving.as_ref().and_then(|serving| serving.refused.as_ref());
-        refused.is_some_and(|refused| refused.last_word.as_ref() == Some(reason))
+    /// Why the replica ended the last stream, if it gave a reason.
+    fn replica_failure(&self) -> Option<ReplicaFailure> {
+        self.serving.borrow().as_ref()?.refused.as_ref()?.last_word.clone()
     }
 
     /// Begins a new stream to a replica that had refused the last one, after a while.
