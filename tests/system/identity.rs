@@ -77,6 +77,29 @@ fn a_pool_that_was_rolled_back_is_resynced_from_the_other_node() {
     host.check_all();
 }
 
+#[test]
+fn a_rolled_back_pool_is_judged_by_the_current_control_state() {
+    let (cluster, mut host) = pair();
+    let disks = || (0..4).map(|number| cluster.disk_path("a", number));
+    cluster.stop("a");
+    disks().for_each(|disk| copy(&disk, &disk.with_extension("old")));
+    cluster.spawn("a");
+    cluster.wait_in_sync("a", "data");
+    cluster.move_volume("data", "a");
+    // Node a stops believing that it has the only copy. The copy of node b is chosen while it is down.
+    cluster.stop("b");
+    cluster.wait_until("a is alone", || cluster.volume("a", "data", "state") == "solo");
+    cluster.kill("a");
+    cluster.spawn("b");
+    let force = ["force", "primary", "data", "--on", "b", "--confirm", "data"];
+    cluster.wait_until("b is forced", || cluster.gemel("b", &force).status.success());
+    disks().for_each(|disk| copy(&disk.with_extension("old"), &disk));
+    cluster.spawn("a");
+    cluster.wait_in_sync("b", "data");
+    cluster.move_volume("data", "a");
+    host.check_all();
+}
+
 /// Node b has its map on its disks, as large pools do.
 #[test]
 fn a_replica_that_missed_snapshots_is_resynced_without_merging_its_map() {

@@ -35,6 +35,7 @@ use gemel_node::engine::EngineHandle;
 use gemel_node::event_log::{self, EventReporter};
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
+use gemel_node::volume_names::only_on;
 use gemel_peer::quorum::{self, QuorumHandle, QuorumSetup};
 use gemel_service::listen::listen;
 use gemel_service::logging;
@@ -50,6 +51,8 @@ const USAGE: u8 = 64;
 const WITHOUT_POWER: u8 = 75;
 /// Time for the last events to be saved and open calls to be answered at the end.
 const LAST_MOMENT: Duration = Duration::from_millis(200);
+/// How long a node that cannot open its pool waits for a newer control state from the other members.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The gemel storage service.
 #[derive(Debug, Parser)]
@@ -238,16 +241,27 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         requests,
         config: config.clone(),
     };
+    let had_only_copy = only_on(&setup.state, &config.node).is_some();
     let (started, starting) = oneshot::channel();
     let data_thread = data::spawn(setup, started)?;
     // It may wait for disks. Until it has started, ending the process is a crash at worst, which loses nothing.
     let stop_signal = async {
         tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
     };
-    tokio::select! {
+    let started = tokio::select! {
         biased;
-        started = starting => started.map_err(|_| "the data thread ended while it started")??,
+        started = starting => started.map_err(|_| "the data thread ended while it started")?,
         () = stop_signal => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
+    };
+    if let Err(error) = started {
+        // A stale pool is refused if it holds a volume's only copy. The saved control state may be outdated in that.
+        if let Some((handle, _)) = quorum.as_ref().filter(|_| had_only_copy)
+            && handle.state_becomes(CATCH_UP_TIMEOUT, |state| only_on(state, &config.node).is_none()).await
+        {
+            stop_quorum(quorum).await?;
+            return Err(start_again(std::env::var(RENEWAL).ok().as_deref()).into());
+        }
+        return Err(error.into());
     }
 
     let following = tokio::task::spawn_local(control.clone().follow(OwnPortals::new(&config)));
