@@ -153,7 +153,7 @@ impl PoolUnderTest {
                 }
                 continue; // nothing to destroy: an ordinary power cut
             }
-            self.scrub_twice(&store).await?;
+            self.scrub_until_clean(&store).await?;
             if life == self.plan.lives {
                 self.phase.set("healing completely");
                 self.heal_completely(executor, random, &world, &store).await?;
