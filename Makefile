@@ -1,4 +1,4 @@
-# The commands of gemel's developers and first users. Each is one line that works by itself.
+# Commands for gemel's developers and first users. Each target works on its own.
 
 MINUTES ?= 60
 SECONDS ?= 60
@@ -38,23 +38,23 @@ conformance:
 	scripts/prerequisites.sh test
 	$(SYSTEM_TEST) conformance::every_test --ignored --nocapture
 
-# The mirror and quorum protocol in every state of its large scopes, and what each broken rule would do.
+# Model-checks the mirror and quorum protocol in its large scopes, and shows the harm that each broken rule would do.
 model:
 	cargo test --locked -p gemel-protocol-model -- large_scopes does_harm --ignored --nocapture --test-threads 1
 
-# The simulator: random runs of the store, and of the whole cluster, with crashes and faults. SEED=n replays one seed,
-# WORLD=store or WORLD=cluster takes one of the two. Ends in the summary.
+# Random simulator runs of the store and of the whole cluster, with crashes and faults. SEED=n replays one seed.
+# WORLD=store or WORLD=cluster selects one simulator. Ends with a summary.
 sim:
 	SEEDS=$(SEEDS) scripts/sim.sh
 
-# Every seeded bug, and the seed that finds it. SEEDS is the most that are tried for each; MUTANT=Name takes one.
+# Every seeded bug, and the seed that finds it. SEEDS is the maximum number tried for each; MUTANT=Name selects one.
 mutants: SEEDS = 5000
 mutants:
 	SEEDS=$(SEEDS) cargo test --locked --workspace --lib --no-fail-fast -- --include-ignored --nocapture --test-threads 1 \
 		every_mutant_is_found every_seeded_bug_is_found every_broken_rule_is_caught
 
-# Each fuzz target for SECONDS, with the nightly toolchain and cargo-fuzz. What it finds goes to fuzz/found, beside the
-# corpus that the tests replay.
+# Runs each fuzz target for SECONDS, with the nightly toolchain and cargo-fuzz. New inputs go to fuzz/found, separate
+# from the corpus that the tests replay.
 fuzz:
 	for target in $$(cargo +nightly fuzz list); do \
 		mkdir -p fuzz/found/$$target; \
@@ -62,9 +62,10 @@ fuzz:
 			-max_total_time=$(SECONDS) || exit 1; \
 	done
 
-# End to end over iSCSI on loopback, beside tgtd and the raw disk; then write amplification, compression, and the map of a large
-# pool. With CASES=random-write-32 some of the first alone. With FULL=1 also what takes hours: recovery after MINUTES of writes
-# instead of one, and the map at a sixteenth and an eighth of 16 TiB.
+# End-to-end benchmarks over iSCSI on loopback, compared with tgtd and the raw disk; then write amplification,
+# compression, and the map of a large pool. CASES=random-write-32 runs only the matching end-to-end cases. FULL=1 adds
+# the parts that take hours: recovery after MINUTES of writes instead of one minute, and the map at 1/16 and 1/8 of 16
+# TiB.
 bench:
 	scripts/prerequisites.sh bench
 	MINUTES=$(if $(FULL),$(MINUTES),1) cargo bench --features memory-pool --bench e2e -- $(CASES)
@@ -74,36 +75,37 @@ ifeq ($(CASES),)
 	for part in 64 $(if $(FULL),16 8); do cargo bench --features memory-pool --bench map -- $$part || exit 1; done
 endif
 
-# The map of a large pool, filled to 1/PART of 16 TiB: inserts, lookups, memory, opening it (docs/map.md). In sequence
-# and at random, or in one ORDER. PART=1 is the full size, which nobody has run yet: reckon with a day, and over 60 GB in TMPDIR.
+# The map of a large pool, filled to 1/PART of 16 TiB: inserts, lookups, memory and open time (docs/map.md). Fills
+# sequentially and at random, or in one ORDER. PART=1, the full size, has never been run: expect a day, and over 60 GB
+# in TMPDIR.
 bench-map:
 	scripts/prerequisites.sh bench
 	cargo bench --bench map -- $(or $(PART),512) $(ORDER)
 
-# A mirrored volume under load while one node after the other is killed; prints how long the host waited.
+# Kills the nodes alternately under load on a mirrored volume, and prints how long the host waited.
 failovers:
 	FAILOVERS=$(FAILOVERS) $(SYSTEM_TEST) failover::killing_either_node --nocapture
 
-# So many clones on a pair, each a mirrored volume, while nodes are killed and stopped; prints how long hosts waited.
+# Creates CLONES mirrored clones on a pair, then kills and stops nodes. Prints how long hosts waited.
 clones:
 	CLONES=$(CLONES) $(SYSTEM_TEST) pair_many_volumes:: --nocapture
 
-# Verified load for MINUTES each: on a pair whose members are killed, paused, stopped and given new disks, and on a
-# single node that is killed at any moment. Then on one with a disk that is slow until it is retired.
+# Verified load for MINUTES each, on a pair whose members are killed, paused, stopped and given new disks, and on a
+# single node that is killed at random times. Then on a node with a disk that is slow until it is retired.
 soak:
 	SOAK_MINUTES=$(MINUTES) $(SYSTEM_TEST) pair_soak:: --nocapture
 	SOAK_MINUTES=$(MINUTES) $(SYSTEM_TEST) real_initiators::nothing_acknowledged_is_lost_by_sigkill --nocapture
 	$(SYSTEM_TEST) disk_healing:: --ignored --nocapture
 
-# An upgrade under load from the programs of the last release, or of the revision PREVIOUS, which are built first, to those of this tree.
+# Builds the last release, or the revision PREVIOUS, and upgrades from it to this tree under load.
 upgrade:
 	scripts/upgrade.sh $(PREVIOUS)
 
-# Debian packages into target/deb, and a look at how they install, upgrade and leave (as root).
+# Builds the Debian packages into target/deb, and checks their installation, upgrade and removal (as root).
 deb:
 	scripts/deb.sh
 	scripts/check-deb.sh
 
-# Those packages on clean machines, by the installation guide as it is written (as root; the first time it fetches a Debian).
+# Follows the installation guide with those packages on clean machines (as root; the first run downloads Debian).
 try-deb:
 	scripts/try-deb.sh

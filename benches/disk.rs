@@ -1,10 +1,10 @@
-//! What the disk engines cost and reach on the file system under `GEMEL_BENCH_DIR` (default: the
-//! temporary directory): `cargo bench --bench disk`.
+//! Throughput and CPU cost of the disk engines on the file system under `GEMEL_BENCH_DIR` (default: the temporary
+//! directory): `cargo bench --bench disk`.
 //!
-//! Random 4 KiB reads and writes at depths 1 and 32 by engine, and what a shared flush saves over a
-//! flush for each of four files. Not criterion: each figure is a run of fixed time, and the CPU time
-//! matters as much as the wall clock.
-#![allow(clippy::unwrap_used)] // a measurement has nothing to do after a failure but to stop
+//! Measures random 4 KiB reads and writes at depths 1 and 32 for each engine, and how much one shared flush saves over
+//! flushing four files separately. It does not use criterion: each figure is a run of fixed duration, and CPU time
+//! matters as much as elapsed time.
+#![allow(clippy::unwrap_used)] // a benchmark can only stop after a failure
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ const ROUNDS: usize = 3;
 const FLUSH_ROUNDS: usize = 4000;
 
 fn main() {
-    // `cargo test --benches` runs this too, and wants no measurement.
+    // `cargo test --benches` runs this too, and needs no measurement.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
@@ -65,8 +65,8 @@ fn measure(engine: &Engine, paths: &[PathBuf]) {
     compare_flushes(engine, &disks, &data);
 }
 
-/// The same round with no, one and four flushes in turn, so that the machine's other work falls on
-/// all three alike; prints the medians.
+/// Alternates rounds with zero, one and four flushes, so that background load affects all three equally. Prints the
+/// medians.
 fn compare_flushes(engine: &Engine, disks: &[Rc<dyn Disk>], data: &Bytes) {
     let kinds = [0, 1, DISKS];
     let mut times = [const { Vec::new() }; 3];
@@ -100,7 +100,7 @@ fn round(disks: &[Rc<dyn Disk>], data: &Bytes, flushes: usize) -> impl Future<Ou
     }
 }
 
-/// Runs `operation` again and again, `depth` at a time, and prints the median of the rounds.
+/// Runs `operation` repeatedly at queue depth `depth`, and prints the median of the rounds.
 fn report<F: Future<Output = ()>>(engine: &Engine, title: &str, depth: usize, operation: impl Fn() -> F) {
     let mut rounds: Vec<_> = (0..ROUNDS).map(|_| run(engine, depth, &operation)).collect();
     rounds.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -132,10 +132,10 @@ fn random_offset() -> u64 {
     RANDOM.with(|random| random.below(SIZE / 4096)) * 4096
 }
 
-/// User and system time of this process, the kernel's workers for it included.
+/// User and system time of this process, including its kernel workers.
 fn cpu_seconds() -> f64 {
     let mut usage = std::mem::MaybeUninit::<libc::rusage>::uninit();
-    // SAFETY: the call fills one rusage, for which there is room.
+    // SAFETY: the pointer is valid for one rusage, which is all that the call writes.
     assert_eq!(unsafe { libc::getrusage(libc::RUSAGE_SELF, usage.as_mut_ptr()) }, 0);
     // SAFETY: the call succeeded and has filled it.
     let usage = unsafe { usage.assume_init() };

@@ -1,10 +1,10 @@
-//! The map of a large pool at a part of its full size: what inserts and lookups cost, what it takes in memory and on
-//! disk, and how long it is opened.
+//! The map of a large pool at a fraction of its full size: the cost of inserts and lookups, its size in memory and on
+//! disk, and the time to open it.
 //!
-//! `make bench-map PART=64` fills the map of a volume of 16 TiB / PART (4 KiB blocks), once in sequence and once in
-//! random order (`ORDER=sequence` or `ORDER=random` does one of the two), overwrites a fourth of it at random, and looks
-//! blocks up. Tables are files in a temporary folder (TMPDIR says where), PART = 64 takes some 3 GB there. Times are
-//! a processor's. Nothing is timed but the map: no data is written.
+//! `make bench-map PART=64` fills the map of a volume of 16 TiB / PART (4 KiB blocks), once sequentially and once in
+//! random order (`ORDER=sequence` or `ORDER=random` selects one). It then overwrites a quarter at random and looks
+//! blocks up. Tables are files in a temporary folder under TMPDIR; PART=64 needs about 3 GB there. All times are CPU
+//! times. Only the map is timed, and no data is written.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)] // a benchmark
 
@@ -53,7 +53,7 @@ fn run(blocks: u64, memory: u64, is_random: bool) {
     let mut tree = LsmMap::new(files.clone(), options.clone());
     let mut sequence = 0;
     println!("-- filled {}", if is_random { "at random" } else { "in sequence" });
-    // An odd factor goes through all blocks of a power of two in an order that looks like chance.
+    // An odd factor permutes a power-of-two range of blocks in a pseudo-random order.
     let scatter = |n: u64| if is_random { n.wrapping_mul(0x9e37_79b9_7f4a_7c15) % blocks } else { n };
     fill(&mut tree, &files, ("fill", blocks), &mut sequence, scatter);
     let mut random = 1u64;
@@ -66,8 +66,8 @@ fn run(blocks: u64, memory: u64, is_random: bool) {
     go_through(&tree, blocks);
     let usage = tree.usage();
     println!(
-        "memory: indexes {} MiB ({:.2} bits a block), cache {} MiB, known space {} MiB; resident {} MiB, the process at \
-         most {} MiB",
+        "memory: indexes {} MiB ({:.2} bits per block), cache {} MiB, known space {} MiB; resident {} MiB, \
+         peak {} MiB",
         usage.index_bytes >> 20,
         usage.index_bytes as f64 * 8.0 / blocks as f64,
         usage.cache_bytes >> 20,
@@ -76,7 +76,7 @@ fn run(blocks: u64, memory: u64, is_random: bool) {
         status("VmHWM"),
     );
     println!(
-        "disk: {} runs, {} tables, {:.1} bytes a row, {:.3} rows a block",
+        "disk: {} runs, {} tables, {:.1} bytes per row, {:.3} rows per block",
         usage.runs,
         usage.tables,
         usage.table_blocks as f64 * BLOCK_SIZE as f64 / usage.rows as f64,
@@ -85,7 +85,7 @@ fn run(blocks: u64, memory: u64, is_random: bool) {
     reopen(tree, &files, &options, &mut sequence, &mut next);
 }
 
-/// Writes so many blocks, which `address` says, and lets merges keep up.
+/// Inserts `count` blocks at the addresses from `address`, and lets merges keep up.
 fn fill(
     tree: &mut LsmMap<Files>,
     files: &Files,
@@ -110,7 +110,7 @@ fn fill(
     let seconds = (processor_time() - began).as_secs_f64();
     let bytes = (files.written.get() - before) as f64 / count as f64;
     println!(
-        "{what}: {:.2} million a second, {bytes:.0} bytes of tables a block ({:.1} % of 4 KiB); the longest flush {slowest:.2} s",
+        "{what}: {:.2} million/s, {bytes:.0} table bytes per block ({:.1} % of 4 KiB); longest flush {slowest:.2} s",
         count as f64 / seconds / 1e6,
         bytes / 40.96,
     );
@@ -144,7 +144,7 @@ fn look_up(tree: &LsmMap<Files>, next: &mut impl FnMut() -> u64) {
     );
 }
 
-/// What sequential reads of 1 MiB ask of the map, and a resync of what the random overwrites have changed.
+/// Times the map lookups of sequential 1 MiB reads, and those of a resync after the random overwrites.
 fn go_through(tree: &LsmMap<Files>, blocks: u64) {
     let (lineage, end, began) = (Lineage::newest(VOLUME), blocks.min(1 << 18), processor_time());
     for first in (0..end).step_by(256) {
@@ -160,13 +160,13 @@ fn go_through(tree: &LsmMap<Files>, blocks: u64) {
         next = changes.next;
     }
     println!(
-        "in sequence: lookups {} ns a block; what changed {} ns a changed block",
+        "sequential: lookups {} ns per block; change list {} ns per changed block",
         (looked_up - began).as_nanos() / u128::from(end),
         (processor_time() - looked_up).as_nanos() / u128::from(changed),
     );
 }
 
-/// What a restart does: the manifest, and a memtable's worth of the log.
+/// Times a restart: loading the manifest and replaying one memtable's worth of the log.
 fn reopen(
     mut tree: LsmMap<Files>,
     files: &Files,
@@ -193,7 +193,7 @@ fn reopen(
     let statements = options.memtable_statements;
     (0..statements).for_each(|_| insert(&mut tree, sequence, next()));
     println!(
-        "open: manifest of {} KiB in {:.1} ms, {statements} statements of the log in {:.0} ms",
+        "open: manifest of {} KiB in {:.1} ms, {statements} log records in {:.0} ms",
         records.len() >> 10,
         loaded.as_secs_f64() * 1e3,
         (processor_time() - began - loaded).as_secs_f64() * 1e3
@@ -201,12 +201,12 @@ fn reopen(
     look_up(&tree, next);
 }
 
-/// What a processor has worked for this process: others that share it do not count.
+/// The CPU time of this process, which other load on the machine does not affect.
 fn processor_time() -> Duration {
     clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap()
 }
 
-/// MiB that /proc says of this process.
+/// A field of `/proc/self/status`, in MiB.
 fn status(field: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with(field)).unwrap();

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Installs the packages of `make deb` in a throw-away copy of this system (an overlay in a mount namespace of its own, so as
-# root), and checks what they promise: deploy/debian/README.md.
+# Installs the packages of `make deb` in a disposable copy of this system, and checks the behaviour described in
+# deploy/debian/README.md. The copy is an overlay in a private mount namespace, so this needs root.
 set -eu
 cd "$(dirname "$0")/.."
 # shellcheck source=scripts/skip.sh
@@ -13,7 +13,7 @@ if [ "${1:-}" != inside ]; then
         mount -t overlay overlay -o lowerdir=/,upperdir=up,workdir=work all'
     mkdir -p target/deb-check
     if ! unshare -m sh -c "$needed" "$PWD/target/deb-check" 2>/dev/null; then
-        skip "a copy of this system needs root, and overlays over its files"
+        skip "copying this system needs root and overlayfs"
     fi
     exec unshare -m "$0" inside
 fi
@@ -35,37 +35,37 @@ dpkg -i /opt/deb/*.deb >/dev/null
 for program in gemel gemeld gemel-witness; do "$program" --version >/dev/null || fail "$program does not run"; done
 for unit in gemeld.service gemel-witness.service; do
     is_enabled "$unit" || fail "$unit is not enabled"
-    grep -q ConditionPathExists=/etc/gemel/ "$units/$unit" || fail "$unit does not wait for its configuration"
+    grep -q ConditionPathExists=/etc/gemel/ "$units/$unit" || fail "$unit does not require its configuration file"
     ! command -v systemd-analyze >/dev/null || {
-        systemd-analyze verify "$units/$unit" || fail "$unit is wrong"
+        systemd-analyze verify "$units/$unit" || fail "$unit is invalid"
         # In tenths, from 0 (nothing allowed) to 100.
         exposure=$(systemd-analyze security --offline=true --threshold=40 "$units/$unit") || fail "$unit is too exposed: $exposure"
         echo "$exposure" | tail -n 1
     }
 done
 
-# Manual pages and completions come with them, unless this system leaves documentation out.
+# The packages include manual pages and completions, although this system may exclude documentation.
 for file in man/man1/gemel-volume-create.1.gz man/man8/gemeld.8.gz bash-completion/completions/gemel \
     doc/gemel-tools/runbook.md doc/gemel/examples/floating.conf doc/gemel/examples/grafana/gemel.json; do
-    dpkg -L gemel gemel-tools | grep -q "^/usr/share/$file$" || fail "there is no $file"
+    dpkg -L gemel gemel-tools | grep -q "^/usr/share/$file$" || fail "$file is missing"
 done
 
-# The examples are configurations; a wrong one is refused with its line.
+# The example is a valid configuration, and an invalid one is rejected with its line number.
 said=$(gemeld --config /usr/share/doc/gemel/examples/gemeld.toml 2>&1) && fail "a node without disks starts"
-echo "$said" | grep -q 'gemeld format' || fail "the example of gemeld.toml is not read: $said"
+echo "$said" | grep -q 'gemeld format' || fail "the example gemeld.toml is not accepted: $said"
 echo 'nonsense = 1' >/tmp/wrong.toml
-said=$(gemeld --config /tmp/wrong.toml 2>&1) && fail "nonsense is no configuration"
-echo "$said" | grep -q 'line 1' || fail "the line is not named: $said"
+said=$(gemeld --config /tmp/wrong.toml 2>&1) && fail "an invalid configuration is accepted"
+echo "$said" | grep -q 'line 1' || fail "the error lacks the line number: $said"
 
-# What an administrator has made stays.
+# The administrator's changes are preserved.
 echo mine >/etc/gemel/gemeld.toml
 rm /etc/systemd/system/multi-user.target.wants/gemeld.service
 dpkg -i /opt/deb/*.deb >/dev/null
-! is_enabled gemeld.service || fail "an upgrade enables what was disabled"
+! is_enabled gemeld.service || fail "an upgrade enables a disabled unit"
 dpkg -r gemel gemel-witness >/dev/null
 dpkg -P gemel gemel-witness gemel-tools >/dev/null
 [ "$(cat /etc/gemel/gemeld.toml)" = mine ] || fail "the configuration is gone"
 ! ls /etc/systemd/system/*gemel* >/dev/null 2>&1 || fail "units are left behind"
 ! is_enabled gemel-witness.service || fail "a removed unit is still enabled"
-echo "check-deb: the packages install, upgrade and leave as they should"
+echo "check-deb: the packages install, upgrade and uninstall correctly"
 END

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the Debian packages into target/deb from the release binaries; see deploy/debian/README.md.
-# PROFILE_DIR names another folder of binaries, to package what is built already.
+# PROFILE_DIR names another folder of binaries, to package an existing build.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -16,7 +16,7 @@ out=target/deb
 rm -rf "$out"
 mkdir -p "$out"
 
-# start PACKAGE: an empty package
+# start PACKAGE: begins an empty package
 start() {
     package=$1
     root=$out/$package
@@ -25,7 +25,7 @@ start() {
     install -m 644 CHANGELOG.md "$root/usr/share/doc/$package/CHANGELOG.md"
 }
 
-# program NAME: into /usr/bin, without its debug information
+# program NAME: installs a program into /usr/bin, without its debug information
 program() {
     mkdir -p "$root/usr/bin"
     strip -o "$root/usr/bin/$1" "$binaries/$1"
@@ -33,7 +33,7 @@ program() {
     libc=$(readelf -V "$binaries/$1" | grep -o 'GLIBC_[0-9.]*' | sort -Vu | tail -n 1 | sed 's/GLIBC_//')
 }
 
-# manual SECTION FILE...: its manual pages
+# manual SECTION FILE...: installs manual pages
 manual() {
     section=$1
     shift
@@ -43,14 +43,14 @@ manual() {
     done
 }
 
-# completion FOLDER NAME SHELL: what a shell completes
+# completion FOLDER NAME SHELL: installs shell completions
 completion() {
     mkdir -p "$root/usr/share/$1"
     "$binaries/gemel" completions "$3" >"$root/usr/share/$1/$2"
     chmod 644 "$root/usr/share/$1/$2"
 }
 
-# service UNIT CONFIGURATION ON_UPGRADE: its unit, which waits for its configuration
+# service UNIT CONFIGURATION ON_UPGRADE: installs a unit that starts only if its configuration exists
 service() {
     mkdir -p "$root/usr/lib/systemd/system"
     sed "s|^\[Service\]|ConditionPathExists=/etc/gemel/$2\n\n&|" "deploy/$1" >"$root/usr/lib/systemd/system/$1"
@@ -93,10 +93,10 @@ rm -rf "$out/man"
 completion bash-completion/completions gemel bash
 completion zsh/vendor-completions _gemel zsh
 completion fish/vendor_completions.d gemel.fish fish
-# What to do at night is read where it happens.
+# The runbook and the manual must be available on the machine during an incident.
 install -m 644 docs/*.md "$root/usr/share/doc/$package/"
-finish "" "command line of the gemel storage array" \
-    "Everything that an administrator of a gemel cluster does, and a demo of one."
+finish "" "command-line tool for the gemel storage array" \
+    "Administers a gemel cluster, and runs a demo cluster on one machine."
 
 start gemel
 program gemeld
@@ -108,7 +108,7 @@ for file in floating.conf prometheus/rules.yml prometheus/scrape.yml grafana/gem
     install -D -m 644 "deploy/$file" "$root/usr/share/doc/$package/examples/$file"
 done
 finish "$with_tools" "storage node of a gemel array" \
-    "Two such nodes and a witness are one iSCSI array that survives the loss of either room."
+    "Two nodes and a witness form one iSCSI array that survives the loss of either room."
 
 start gemel-witness
 program gemel-witness
@@ -116,7 +116,7 @@ program gemel-witness
 manual 8 "$out/gemel-witness.8"
 rm "$out/gemel-witness.8"
 service gemel-witness.service witness.toml try-restart
-finish "$with_tools" "third vote of a gemel array" \
-    "Runs in a third room, on the smallest machine, and holds no data."
+finish "$with_tools" "quorum witness of a gemel array" \
+    "Provides the third vote. Runs on a small machine in a third room and stores no volume data."
 
 ls -l "$out"

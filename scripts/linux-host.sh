@@ -1,18 +1,18 @@
 #!/bin/sh
-# A small Linux host in a virtual machine, for tests of what a site's hosts do: Debian's own kernel, open-iscsi, udev and
-# multipath-tools, in memory alone. It is no user of this machine's kernel, and nothing is installed.
+# A small Linux host in a virtual machine, for tests with a real initiator: Debian's kernel, open-iscsi, udev and
+# multipath-tools, entirely in memory. It does not use this machine's kernel, and installs nothing.
 #
-# Usage: linux-host.sh prepare    makes it below target/tools/linux-host, once; downloads about 90 MB
-#        linux-host.sh [run]      starts it: a shell on standard input and output; what the kernel says goes to the file
+# Usage: linux-host.sh prepare    builds it under target/tools/linux-host, once; downloads about 90 MB
+#        linux-host.sh [run]      starts it with a shell on standard input and output; kernel messages go to the file
 #                                 that CONSOLE names
 #
-# The host reaches 127.0.0.0/8 of this machine by its network card, and nothing else. It is ready when it says so.
+# The host can reach only this machine's 127.0.0.0/8, through its network card. It prints "ready" when it has booted.
 set -eu
 cd "$(dirname "$0")/.."
 tools=$PWD/target/tools/linux-host
 
 if [ "${1:-run}" = run ]; then
-    # Only processors that virtualize have a KVM that runs any kernel.
+    # KVM can run an arbitrary kernel only with hardware virtualization.
     accelerator=tcg
     ! grep -q -w -e vmx -e svm /proc/cpuinfo || ! [ -w /dev/kvm ] || accelerator=kvm
     PATH=$tools/qemu/usr/bin:$PATH
@@ -39,7 +39,7 @@ unpack() {
 }
 # shellcheck disable=SC2046 # lists of packages
 unpack qemu $(apt-get install -s --no-install-recommends qemu-system-x86 2>/dev/null | sed -n 's/^Inst \([^ ]*\).*/\1/p')
-# The kernel for clouds is smaller, but has no ALUA.
+# The cloud kernel is smaller, but lacks ALUA.
 # shellcheck disable=SC2046
 unpack host $(apt-cache depends linux-image-amd64 | sed -n 's/ *Depends: //p') \
     open-iscsi libisns0 libopeniscsiusr busybox-static
@@ -93,7 +93,7 @@ mount -t tmpfs run /run
 mkdir /run/lock
 while read -r module; do insmod "/lib/modules/${module%.xz}"; done </lib/modules/order
 /lib/systemd/systemd-udevd --daemon
-# All of 127.0.0.0/8 is the other machine's.
+# Route all of 127.0.0.0/8 to the outer machine.
 ip link set lo up
 ip address del 127.0.0.1/8 dev lo
 ip address add 10.0.2.15/24 dev eth0

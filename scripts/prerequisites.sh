@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs the Debian packages that a make target needs and that are missing, and says so first.
+# Lists and installs the missing Debian packages that a make target needs.
 # Usage: prerequisites.sh demo|test|bench|deb|deny
 #
 # Installed packages are never replaced by other versions: where the installed qemu-utils has no
@@ -30,11 +30,11 @@ need() { # need COMMAND PACKAGE
     command -v "$1" >/dev/null 2>&1 || missing="$missing $2"
 }
 
-# Building takes a C compiler with its headers, for the linker and for two crates.
+# The build needs a C compiler and its headers, for linking and for two crates.
 need cc gcc
 [ -e /usr/include/stdlib.h ] || missing="$missing libc6-dev"
 if [ "$1" = deb ]; then
-    # A clean system to try the packages in, its network, a host that reads a volume, a browser, and a mail server with its certificate.
+    # For a clean test system, its network, an initiator, an HTTP client, and a mail server with a certificate.
     need mmdebstrap mmdebstrap
     need ip iproute2
     need iscsi-inq libiscsi-bin
@@ -42,29 +42,29 @@ if [ "$1" = deb ]; then
     need openssl openssl
     /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || missing="$missing python3-aiosmtpd"
 elif [ "$1" != demo ]; then
-    # The shell's own kill is not what the tests start.
+    # The tests run /bin/kill, not the shell builtin.
     [ -x /bin/kill ] || missing="$missing procps"
     need iscsi-test-cu libiscsi-bin
     need qemu-img qemu-utils
     need xz xz-utils
     need zstd zstd
-    # Namespaces whose links are cut.
+    # For network namespaces whose links are cut.
     need ip iproute2
-    # Has a system call of a process fail.
+    # To inject system call failures.
     need strace strace
-    # What reads the files in deploy/hosts, and is part of the Linux host.
+    # To parse the files in deploy/hosts, and for the Linux host.
     need multipath multipath-tools
     need lsattr e2fsprogs
     need kmod kmod
     need cpio cpio
-    # What checks the udev rules, the units and the console's certificate.
+    # To check the udev rules, the units and the console's certificate.
     need udevadm udev
     need systemd-analyze systemd
     need openssl openssl
     # A browser for the console.
     need chromium chromium
     need chromedriver chromium-driver
-    # A UPS that is told what to say: the programs themselves, no service.
+    # A simulated UPS. The tests run the programs directly, not the service.
     [ -x /lib/nut/upsd ] && [ -x /lib/nut/dummy-ups ] || missing="$missing nut-server"
     # A mail server for alerts.
     /usr/bin/python3 -c 'import aiosmtpd' 2>/dev/null || missing="$missing python3-aiosmtpd"
@@ -94,7 +94,7 @@ install() { # install PACKAGE...
 if [ -n "$missing" ]; then
     echo "prerequisites: installing Debian packages:$missing"
     update_once
-    # tgt's own service is not wanted: the benchmark starts its own tgtd.
+    # tgt's own service is not needed: the benchmark starts its own tgtd.
     # shellcheck disable=SC2086 # a list of packages
     install $missing
 fi
@@ -103,7 +103,7 @@ case "$1" in demo | deb) exit 0 ;; esac
 
 [ "$1" != test ] || cargo_tool cargo-nextest
 
-# Prometheus and its checker, promtool: the programs alone, as the package's service is not wanted.
+# Prometheus and its checker, promtool. They are only unpacked, because installing the package would start a service.
 if [ "$1" = test ] && [ ! -x target/tools/prometheus/usr/bin/prometheus ] &&
     ! { command -v prometheus && command -v promtool; } >/dev/null 2>&1; then
     echo "prerequisites: unpacking Debian's prometheus into target/tools/prometheus"
@@ -118,7 +118,7 @@ if [ "$1" = test ] && [ ! -x target/tools/prometheus/usr/bin/prometheus ] &&
     )
 fi
 
-# A directory to sign in by: the program alone, no service, with the libraries that are nowhere else here.
+# An LDAP server for sign-in tests. It is only unpacked, with the libraries that this machine lacks.
 if [ "$1" = test ] && [ ! -x /usr/sbin/slapd ] && [ ! -x target/tools/slapd/usr/sbin/slapd ]; then
     echo "prerequisites: unpacking Debian's slapd into target/tools/slapd"
     update_once
@@ -135,8 +135,8 @@ if [ "$1" = test ] && [ ! -x /usr/sbin/slapd ] && [ ! -x target/tools/slapd/usr/
     )
 fi
 
-# An Active Directory to sign in by: Samba's programs alone, with all that they need and that is not here, as its packages would
-# start services.
+# An Active Directory server for sign-in tests. Samba and its missing dependencies are only unpacked, because installing
+# the packages would start services.
 if [ "$1" = test ] && [ ! -x /usr/sbin/samba ] && [ ! -x target/tools/samba/usr/sbin/samba ]; then
     echo "prerequisites: unpacking Debian's samba into target/tools/samba"
     update_once
@@ -155,7 +155,7 @@ fi
 
 # A Linux host in a virtual machine.
 if [ "$1" = test ] && [ "$(uname -m)" = x86_64 ] && [ ! -e target/tools/linux-host/initrd ]; then
-    echo "prerequisites: making a Linux host of Debian's kernel and open-iscsi in target/tools/linux-host (90 MB to download)"
+    echo "prerequisites: building a Linux host from Debian's kernel and open-iscsi in target/tools/linux-host (90 MB to download)"
     update_once
     scripts/linux-host.sh prepare
 fi

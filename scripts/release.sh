@@ -9,7 +9,7 @@ last_release=da87624c64ce7218be610375b9cf36c81760de94
 # unpack_release [REVISION]: sets `release` to a folder with the files of that revision, by default of the last release.
 unpack_release() {
     if ! revision=$(git rev-parse --verify --quiet "${1:-$last_release}^{commit}"); then
-        [ -n "${1:-}" ] || skip "this copy of the repository lacks the last release, $last_release"
+        [ -n "${1:-}" ] || skip "this clone lacks the last release, $last_release"
         echo "there is no revision $1" >&2
         exit 2
     fi

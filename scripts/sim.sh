@@ -1,6 +1,7 @@
 #!/bin/sh
-# Random runs of the simulator's worlds: WORLD=store and WORLD=cluster take one, SEEDS=n says how many, SEED=n replays
-# one, FIRST=n says with which to begin. The last line is `sim: N seeds, M failed`: each seed is run in every world.
+# Random simulator runs. WORLD=store or WORLD=cluster selects one simulator, SEEDS=n sets the number of seeds, FIRST=n
+# the first one, and SEED=n replays one. The last line is `sim: N seeds, M failed`; each seed runs in every selected
+# simulator.
 set -u
 cd "$(dirname "$0")/.."
 
@@ -15,7 +16,7 @@ for world in ${WORLD:-store cluster}; do
     case $world in
         store) set -- -p gemel-store-sim --test store random ;;
         cluster) set -- -p gemel-cluster-sim random_lives_of_the_cluster ;;
-        *) echo "there is no world called $world" >&2 && exit 2 ;;
+        *) echo "unknown WORLD $world: use store or cluster" >&2 && exit 2 ;;
     esac
     { cargo test --locked "$@" -- --nocapture 2>&1 || echo "the run failed"; } | tee "$log"
     grep -q '^the run failed$' "$log" && status=1

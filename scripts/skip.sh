@@ -1,7 +1,7 @@
 # shellcheck shell=sh
 # Sourced by scripts that some machines cannot run. The counterpart of `gemel_test_support::skip`.
 
-# skip REASON: ends the script. Under CI=true as a failure; elsewhere with a line for the summary.
+# skip REASON: ends the script, as a failure under CI=true and otherwise with a line for the summary.
 skip() {
     line="$(basename "$0"): $1"
     if [ "${CI:-}" = true ]; then

@@ -6,7 +6,7 @@ summary=$(mktemp target/tmp/summary.XXXXXX)
 GEMEL_SKIP_LOG=$PWD/$summary.skipped
 export GEMEL_SKIP_LOG
 PATH="$PWD/target/tools/bin:$PATH"
-# An unpacked qemu (see prerequisites.sh) goes before the system's.
+# An unpacked qemu (see prerequisites.sh) takes precedence over the system's.
 if [ -x target/tools/qemu/usr/bin/qemu-img ]; then
     PATH="$PWD/target/tools/qemu/usr/bin:$PATH"
     QEMU_MODULE_DIR=$(echo "$PWD"/target/tools/qemu/usr/lib/*/qemu)
@@ -37,7 +37,7 @@ step() {
 summarize() {
     status=$?
     if [ ! -s "$summary" ]; then
-        echo "no step is called ${STEPS:-}" >&2
+        echo "unknown step: ${STEPS:-}" >&2
         status=2
     fi
     grep -q FAILED "$summary" && status=1

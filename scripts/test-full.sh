@@ -23,9 +23,9 @@ step sim-parts env SEEDS=500 cargo nextest run --locked --workspace --profile fu
     -E 'package(gemel-mirror) & test(random_lives) | package(gemel-scsi) & test(random_lives_keep)'
 step mutants $make mutants
 step model $make model
-# What no other step runs. The last test is the child process of another one.
+# The ignored tests that no other step runs. The last exclusion is the child process of another test.
 step long-tests ignored 'not (binary(system) | package(gemel-protocol-model) | test(/every_.*_is_found/) | test(holds_a_disk_for_another_test))'
-# With libiscsi's Sanitize suite. The steps `soak` and `upgrade` run the two that are left out.
+# Includes libiscsi's Sanitize suite. The steps `soak` and `upgrade` run the two excluded modules.
 step long-system-tests ignored 'binary(system) & not test(/^(disk_healing|mixed_versions)::/)'
 step failovers $make failovers FAILOVERS=30
 step soak $make soak MINUTES="${SOAK_MINUTES:-2}"

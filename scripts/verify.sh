@@ -34,7 +34,7 @@ idle() {
 
 step format cargo fmt --all --check
 step build build_tests
-# The tests wait more than they compute, so clippy runs beside them on the processor time that they leave.
+# The tests mostly wait, so clippy runs in parallel on the idle processor time.
 step clippy idle cargo clippy --quiet --locked --workspace --all-targets --all-features -- -D warnings &
 step tests run_tests || true
 wait

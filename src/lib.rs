@@ -10,6 +10,7 @@ pub use gemel_array as array;
 pub use gemel_cluster as cluster;
 pub use gemel_disk as disk;
 pub use gemel_iscsi as iscsi;
+pub use gemel_message as message;
 pub use gemel_mirror as mirror;
 pub use gemel_pair as pair;
 pub use gemel_rpc as rpc;

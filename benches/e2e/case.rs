@@ -6,18 +6,18 @@ use std::time::Duration;
 pub struct Case {
     pub name: &'static str,
     pub writes: bool,
-    /// Random addresses, else one after the other.
+    /// Random addresses; otherwise sequential.
     pub random: bool,
     pub block_bytes: u32,
     /// Commands in flight in each session.
     pub queue_depth: usize,
     pub sessions: usize,
-    /// How long nobody writes before.
+    /// Idle time before the case starts.
     pub quiet: Duration,
 }
 
-/// In this order: sequential reads come before the random writes, which scatter what a log holds, and after them at once and
-/// once more when there was time to put it together again.
+/// The order matters. Sequential reads run before the random writes, which fragment a log-structured store, then
+/// immediately after them, and again after time for defragmentation.
 pub const CASES: &[Case] = &[
     sequential("read-128k", false, 128 << 10, 8),
     sequential("write-128k", true, 128 << 10, 8),
@@ -42,14 +42,14 @@ const fn sequential(name: &'static str, writes: bool, block_bytes: u32, queue_de
 }
 
 impl Case {
-    /// Addresses of the case as block numbers, endless; sessions work on parts of their own when sequential.
+    /// An endless sequence of block numbers. Sequential sessions each start in their own part of the volume.
     pub fn addresses(&self, session: usize, blocks: u64, seed: u64) -> Addresses {
         let state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
         Addresses { random: self.random, blocks, next: blocks / self.sessions as u64 * session as u64, state }
     }
 }
 
-/// The block numbers that a session goes to.
+/// The block numbers that a session accesses.
 pub struct Addresses {
     random: bool,
     blocks: u64,
@@ -60,7 +60,7 @@ pub struct Addresses {
 impl Addresses {
     pub fn next(&mut self) -> u64 {
         if self.random {
-            // xorshift64*: cheap, and even enough for addresses.
+            // xorshift64*: cheap, and uniform enough for addresses.
             self.state ^= self.state >> 12;
             self.state ^= self.state << 25;
             self.state ^= self.state >> 27;

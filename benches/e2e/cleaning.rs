@@ -1,5 +1,4 @@
-//! Random overwrites that go on: the latency before the cleaner has to work and while it does, and how long the node takes to
-//! serve again when it is killed then.
+//! Sustained random overwrites: the latency before and during cleaning, and the recovery time after the node is killed.
 
 use std::error::Error;
 use std::path::Path;
@@ -12,22 +11,22 @@ use crate::{gemeld, report, setting};
 /// Name on the command line.
 pub const NAME: &str = "cleaning";
 
-/// Bytes that the node reads for each write once the cleaner has to make room for it.
+/// Bytes read per write from which a round counts as cleaning.
 const CLEANING_READS: u64 = 512;
 
-/// Operations a second for `PACED_MINUTES`: what many sites write, and little enough for a machine that does something else meanwhile.
+/// IOPS during `PACED_MINUTES`: a typical write rate, and low enough for a machine that has other work.
 const PACE: u64 = 4000;
 
-/// Overwrites half a pool at random for `MINUTES` (1), in rounds of `duration`, and for `PACED_MINUTES` (0) more at a steady pace, then
-/// kills the node; prints three lines.
+/// Overwrites half a pool at random for `MINUTES` (default 1) in rounds of `duration`, then at a fixed rate for
+/// `PACED_MINUTES` (default 0), then kills the node. Prints three lines.
 pub fn run(folder: &Path, duration: Duration) -> Result<(), Box<dyn Error>> {
     let mut target = gemeld::start(&folder.join(NAME), "gemeld")?;
-    let case = CASES.iter().find(|case| case.name == "random-write-32").ok_or("the case has another name")?;
+    let case = CASES.iter().find(|case| case.name == "random-write-32").ok_or("the case was renamed")?;
     let (mut idle, mut busy) = (Vec::new(), Vec::new());
     let end = Instant::now() + Duration::from_secs(60 * setting("MINUTES", 1));
     while Instant::now() < end {
         let round = load::run(&target.portal, case, duration)?;
-        // A host that writes has nothing read but by the cleaner.
+        // Under a write-only load, only the cleaner reads.
         match round.usage.disk_read_bytes / round.operations {
             0 => idle.push(round),
             CLEANING_READS.. => busy.push(round),
@@ -35,15 +34,15 @@ pub fn run(folder: &Path, duration: Duration) -> Result<(), Box<dyn Error>> {
         }
     }
     if idle.is_empty() || busy.is_empty() {
-        return Err("the cleaner was never idle, or always: use other MINUTES or SECONDS".into());
+        return Err("the cleaner was never idle, or always idle: change MINUTES or SECONDS".into());
     }
     let p99 = |rounds: &[Measurement]| {
         report::median(rounds.iter().map(|round| round.latency_ns.value_at_quantile(0.99) as f64)) / 1000.0
     };
     let rate = |rounds: &[Measurement]| report::median(rounds.iter().map(Measurement::per_second));
     println!(
-        "{NAME}: {}, p99 {:.0} us before the cleaner has to work ({:.0} IOPS), {:.0} us while it does ({:.0} IOPS): \
-         {:.1}x, of at most 3x",
+        "{NAME}: {}, p99 {:.0} us before cleaning ({:.0} IOPS), {:.0} us during cleaning ({:.0} IOPS): \
+         {:.1}x (maximum 3x)",
         case.name,
         p99(&idle),
         rate(&idle),
@@ -57,12 +56,12 @@ pub fn run(folder: &Path, duration: Duration) -> Result<(), Box<dyn Error>> {
         target.node.administer(&["volume", "set", "bench", "--iops", &PACE.to_string()]);
         operations += load::run(&target.portal, case, paced)?.operations;
     }
-    println!("{NAME}: the process took {} MiB at most", target.node.memory_bytes("VmHWM") >> 20);
+    println!("{NAME}: peak memory {} MiB", target.node.memory_bytes("VmHWM") >> 20);
     target.node.kill();
     let start = Instant::now();
     target.node.restart();
     println!(
-        "{NAME}: killed after {operations} writes, it serves again after {:.1} s",
+        "{NAME}: killed after {operations} writes, serving again after {:.1} s",
         start.elapsed().as_secs_f64()
     );
     Ok(())

@@ -1,5 +1,4 @@
-//! A copy that the host leaves to the array, as hypervisors do when they clone a virtual machine: how long it takes, and what
-//! goes to the disks for it.
+//! Copy offload, as hypervisors use it to clone a virtual machine: its duration and its disk traffic.
 
 use std::error::Error;
 use std::path::Path;
@@ -17,26 +16,26 @@ use crate::{TARGET_CPU, gemeld, pair, setting};
 /// Name on the command line.
 pub const NAME: &str = "copy";
 
-/// Bytes of the volume that is copied, and how often, one copy behind the other.
+/// The size of the source volume, and the number of consecutive copies of it.
 const SOURCE_BYTES: u64 = 1 << 30;
 const COPIES: u64 = 10;
-/// Bytes of one segment of EXTENDED COPY, and segments of a command.
+/// Bytes per EXTENDED COPY segment, and segments per command.
 const SEGMENT_BYTES: u64 = 16 << 20;
 const SEGMENTS: usize = 64;
-/// The most that a token stands for.
+/// The maximum size that one token represents.
 const TOKEN_BYTES: u64 = 256 << 20;
-/// Before each copy.
+/// The pause before each copy.
 const PAUSE: Duration = Duration::from_secs(3);
 
-/// How a host has one volume copied to another one.
+/// A way to offload the copy of one volume to another.
 type Method = fn(&Portal, &Portal) -> Result<(), Box<dyn Error>>;
 const METHODS: [(&str, Method); 2] = [("EXTENDED COPY", copy_extended), ("tokens", copy_by_tokens)];
 
-/// Copies 10 GiB by EXTENDED COPY, and by tokens as Windows does it, in a pool with its map in memory, in a large one, and
-/// on a pair with large ones; each `ROUNDS` times in a new pool. Then 10 GiB more, beside which a large pool writes the map of both
-/// to its tables. Prints a line for each.
+/// Copies 10 GiB by EXTENDED COPY, and by tokens as Windows does. It does so in a pool with an in-memory map, in a
+/// large pool, and on a pair with large pools, each `ROUNDS` times in a new pool. Then it copies another 10 GiB, during
+/// which a large pool flushes the map entries of both copies to its tables. Prints a line for each.
 pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
-    // What is shared counts for each who has it, so the pool has to have the room; nothing is written there.
+    // Shared blocks count once per owner, so the pool needs the capacity, although nothing is written there.
     for (pool, hole_bytes) in [("30 GiB", (COPIES + 1) * SOURCE_BYTES), ("16 TiB", gemeld::LARGE_DISK_BYTES)]
     {
         let before = gemeld::before().map(|program| (gemeld::BEFORE, Some(program)));
@@ -62,13 +61,13 @@ pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
     })
 }
 
-/// What a copy took.
+/// The cost of a copy.
 struct Took {
     elapsed: Duration,
     usage: Usage,
 }
 
-/// Has `measure` copy by each method, in a new folder each time, and prints the medians.
+/// Runs `measure` for each method, in a new folder each time, and prints the medians.
 fn in_rounds(
     folder: &Path,
     title: &str,
@@ -95,9 +94,9 @@ fn in_rounds(
     Ok(())
 }
 
-/// Copies among volumes that `create` makes of a name and bytes.
+/// Copies between volumes that `create` makes from a name and a size.
 fn copy_twice(method: Method, create: impl Fn(&str, u64) -> Portal) -> Result<[Took; 2], Box<dyn Error>> {
-    // Each has its own: what very many ranges share is copied.
+    // Each copy has its own source, because blocks with very many sharers are copied physically.
     let sources = ["source", "other-source"].map(|name| create(name, SOURCE_BYTES));
     let targets = ["target", "other-target"].map(|name| create(name, COPIES * SOURCE_BYTES));
     sources.iter().try_for_each(load::fill)?;
@@ -106,7 +105,7 @@ fn copy_twice(method: Method, create: impl Fn(&str, u64) -> Portal) -> Result<[T
 }
 
 fn time(source: &Portal, copy: impl FnOnce() -> Result<(), Box<dyn Error>>) -> Result<Took, Box<dyn Error>> {
-    // What came before has left work to the node, and to the disk.
+    // Let the node and the disk finish earlier work.
     std::thread::sleep(PAUSE);
     let (before, start) = (Usage::of(&source.processes)?, Instant::now());
     copy()?;
@@ -138,7 +137,7 @@ fn copy_by_tokens(source: &Portal, target: &Portal) -> Result<(), Box<dyn Error>
     Ok(())
 }
 
-/// Executes a command that has to succeed; what it returns.
+/// Executes a command that must succeed, and returns its data.
 pub fn execute(session: &mut Session, command: Command) -> Result<Vec<u8>, Box<dyn Error>> {
     let outcome = session.execute(command)?;
     if !outcome.is_good() {
@@ -183,7 +182,7 @@ fn extended_copy(naas: &[Vec<u8>; 2], segments: &[u64]) -> Command {
     third_party_copy(0, list)
 }
 
-/// The length of a list of one block device range descriptor, and that: a token's worth from `address` on.
+/// The list length and one block device range descriptor, for one token's size from `address`.
 fn range(address: u64) -> Vec<u8> {
     let blocks = (TOKEN_BYTES / 512) as u32;
     [[0, 16].as_slice(), &(address / 512).to_be_bytes(), &blocks.to_be_bytes(), &[0; 4]].concat()

@@ -1,4 +1,4 @@
-//! The node under measurement: RAID-5 over four file disks, written through beforehand.
+//! The node under test: RAID 5 over four prewritten file disks.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -11,16 +11,16 @@ use crate::load::{self, Measurement, Portal};
 use crate::node::{Node, NodeSettings};
 use crate::{TARGET_CPU, Target, VOLUME_BYTES};
 
-/// The target without disks beneath it.
+/// The target with an in-memory pool instead of disks.
 pub const PROTOCOL_ONLY: &str = "gemeld-memory";
 /// Another release's `gemeld`, which the environment names.
 pub const BEFORE: &str = "gemeld-before";
 
-/// Of each disk of a pool in which volumes may fill 16 TiB.
+/// The size of each disk of a pool with 16 TiB of usable capacity.
 pub const LARGE_DISK_BYTES: u64 = 7 << 40;
 
 const MERGE_BYTES: u64 = 3300 << 20;
-/// What of a large pool is written through beforehand; when its log goes beyond that, the file system is measured too.
+/// The prewritten part of a large pool. Once the log grows beyond it, file system allocation is measured too.
 const LARGE_WRITTEN_BYTES: u64 = 12 << 30;
 
 /// A node with a volume.
@@ -39,11 +39,11 @@ pub fn before() -> Option<PathBuf> {
 /// Starts a node and fills its volume; a pool in memory shows what the protocol alone costs.
 pub fn start(folder: &Path, name: &'static str) -> Result<Gemeld, Box<dyn Error>> {
     let pool = std::env::var("POOL").unwrap_or_default();
-    // What is kept for merging a map that is on the disks: little of a usual pool, and much of one that is as small as this.
+    // The reserve for merging an on-disk map: a small part of a typical pool, but a large part of this one.
     let for_merges = if pool.contains("map_memory") { MERGE_BYTES } else { 0 };
     let (data_bytes, hole_bytes) = match std::env::var_os("LARGE") {
         Some(_) => (LARGE_WRITTEN_BYTES, LARGE_DISK_BYTES),
-        // Twice the volume in data on three of four disks, so that cleaning has its usual room.
+        // Three of the four disks hold twice the volume's size, so that the cleaner has its usual free space.
         None => (VOLUME_BYTES * 2 + for_merges, 0),
     };
     let settings = NodeSettings {

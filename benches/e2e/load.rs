@@ -1,4 +1,4 @@
-//! Loads an iSCSI target from one thread, and what is measured meanwhile.
+//! Generates load on an iSCSI target from one thread, and measures it.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -13,18 +13,18 @@ use crate::case::{Addresses, Case};
 use crate::process::Usage;
 use crate::session::{Session, read_command, write_command};
 
-/// Where a target is.
+/// The address of a target.
 pub struct Portal {
     pub address: SocketAddr,
     pub target_name: String,
     pub lun: u8,
     /// Bytes that cases work on.
     pub bytes: u64,
-    /// Processes whose use of CPU and disks is counted, together.
+    /// The processes whose CPU and disk usage is summed.
     pub processes: Vec<u32>,
 }
 
-/// What one round of a case gave.
+/// The result of one round of a case.
 pub struct Measurement {
     pub operations: u64,
     pub elapsed: Duration,
@@ -99,7 +99,7 @@ fn open(portal: &Portal, number: usize) -> Result<Session, Box<dyn Error>> {
     let mut settings = LoginSettings::normal("iqn.2026-11.io.gemel:bench", &portal.target_name);
     settings.isid = Isid([0x80, 0, 0, 0, 0, number as u8]);
     let mut session = Session::open(portal.address, settings)?;
-    // Takes the unit attentions of a new nexus.
+    // Clears the unit attentions of a new nexus.
     for _ in 0..5 {
         if session.read(portal.lun, 0, 8)?.is_good() {
             return Ok(session);
@@ -108,7 +108,8 @@ fn open(portal: &Portal, number: usize) -> Result<Session, Box<dyn Error>> {
     Err("the target refuses to read its first block".into())
 }
 
-/// The unit attention of a pair that has lost a node or got it back, as when the machine's disk does nothing for a second.
+/// The unit attention of a pair that has lost or regained a node, for example when the machine's disk stalls for a
+/// second.
 const ACCESS_STATE_CHANGED: (u8, u8, u8) = (6, 0x2a, 6);
 
 /// Keeps the sessions busy for `duration`; returns how many operations ended.
@@ -135,13 +136,13 @@ fn drive(
                     latency_ns.record(now.duration_since(started).as_nanos() as u64)?;
                     operations += 1;
                 } else if outcome.sense_codes() == Some(ACCESS_STATE_CHANGED) {
-                    // As a host does, the load goes on.
+                    // Continue, as a host would.
                     println!(
-                        "disturbed: the pair has changed who has {}; did the disk stall?",
+                        "disturbed: the access state of {} has changed; did the disk stall?",
                         portal.target_name
                     );
                 } else {
-                    return Err(format!("a command of the load ended in {outcome:?}").into());
+                    return Err(format!("a load command failed: {outcome:?}").into());
                 }
                 load.submit(session, portal.lun, now);
             }
@@ -150,7 +151,7 @@ fn drive(
     Ok(operations)
 }
 
-/// What one session does.
+/// The load of one session.
 struct SessionLoad {
     writes: bool,
     block_bytes: u32,
@@ -192,7 +193,7 @@ impl SessionLoad {
     }
 }
 
-/// Data that neither compresses nor repeats within a write, in turn from a pool that stays in the cache.
+/// Incompressible data that does not repeat within a write, taken from a buffer that stays in the cache.
 pub struct Contents {
     pool: Bytes,
     block_bytes: usize,
@@ -217,7 +218,7 @@ impl Contents {
     }
 
     pub fn next(&mut self) -> Bytes {
-        // The step is odd in units of 512 bytes, so that a write seldom repeats what its place held.
+        // The step is an odd multiple of 512 bytes, so that a write rarely repeats the data that it overwrites.
         self.next = (self.next + self.block_bytes + 512) % (self.pool.len() - self.block_bytes);
         self.pool.slice(self.next..self.next + self.block_bytes)
     }

@@ -1,15 +1,17 @@
 //! End to end over iSCSI on loopback: the standard cases against gemeld, a mirrored and a local volume of a pair,
 //! Debian's tgtd and the raw disk, in one run on one disk.
 //!
-//! Rounds alternate between the targets and the medians are printed, one line a case and target. Targets
-//! run on CPU 0, the load on CPU 1. Everything lies in one temporary folder (`BENCH_DIR` says where), in
-//! files that are written through beforehand, so that the file system allocates nothing while it is
-//! measured.
+//! Rounds alternate between the targets, and the medians are printed, one line per case and target. Targets run on CPU
+//! 0 and the load on CPU 1. All files are in one temporary folder (under `BENCH_DIR`). They are prewritten, so that the
+//! file system allocates nothing during a measurement.
 //!
-//! Arguments are parts of names: `random-write tgtd` runs the cases with such a name against the
-//! targets with such a name; `copy`, `unmapped`, `scrub` and `cleaning` are measurements of their own. `SECONDS` (2) and `ROUNDS` (3) set the length,
-//! `BEFORE` the path of another release's `gemeld` to compare with, `ANY_CPU=1` lets `gemeld` run on all processors,
-//! `LARGE=1` gives it a pool of 16 TiB, most of it a hole, and `POOL` says what else stands in `[pool]` of `gemeld`'s configuration, such as `spin_us = 0`.
+//! Arguments are substrings of names: `random-write tgtd` runs the matching cases against the matching targets. `copy`,
+//! `unmapped`, `scrub` and `cleaning` are separate measurements. Environment variables:
+//! - `SECONDS` (2) and `ROUNDS` (3) set the duration;
+//! - `BEFORE` is the path of another release's `gemeld` to compare with;
+//! - `ANY_CPU=1` lets `gemeld` run on all processors;
+//! - `LARGE=1` gives it a mostly sparse pool of 16 TiB;
+//! - `POOL` adds settings to `[pool]` in its configuration, such as `spin_us = 0`.
 
 mod case;
 mod cleaning;
@@ -41,13 +43,13 @@ use case::{CASES, Case};
 use load::Measurement;
 use report::Report;
 
-/// Bytes that each case works on, but for the pair's.
+/// Bytes that each case works on, except on the pair.
 const VOLUME_BYTES: u64 = 2 << 30;
 /// CPU of the targets, and that of the load.
 const TARGET_CPU: usize = 0;
 const LOAD_CPU: usize = 1;
 
-/// Measurements with a node of their own, before all others.
+/// Measurements that start their own node. They run first.
 const ALONE: [(&str, Alone); 4] = [
     (copy::NAME, copy::run),
     (unmapped::NAME, unmapped::run),
@@ -137,7 +139,8 @@ fn start_targets(folder: &Path, arguments: &[String]) -> Result<Vec<Box<dyn Targ
     Ok(targets)
 }
 
-/// Whether `name` is meant: some argument is its name or, when it is nobody's, a part of it; or no argument means any.
+/// Whether `name` is selected. An argument selects the name that it equals or, if there is none, all names that contain
+/// it. If the arguments select nothing, every name is selected.
 fn selects<'a>(arguments: &[String], names: impl Iterator<Item = &'a str> + Clone, name: &str) -> bool {
     let exact = |argument: &str| names.clone().any(|name| name == argument);
     let means =

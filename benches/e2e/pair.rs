@@ -1,7 +1,7 @@
 //! A mirrored volume and a local one of the same pair, both served by node a.
 //!
-//! Node a runs on the targets' CPU, node b and the witness on that of the load: two processors for a cluster that has
-//! four or more where it matters. What the mirror costs is the ratio of the two volumes, not a figure of either.
+//! Node a runs on the targets' CPU, and node b and the witness on the load's CPU. A real cluster has at least four
+//! processors for this work, so only the ratio between the two volumes shows the cost of mirroring.
 
 use std::error::Error;
 use std::path::Path;
@@ -20,10 +20,10 @@ use crate::{LOAD_CPU, TARGET_CPU, Target};
 pub const MIRRORED: &str = "pair-mirrored";
 pub const LOCAL: &str = "pair-local";
 
-/// Bytes of each volume: node a has both, and the disk is to hold them three times over with parity and room to clean.
+/// The size of each volume. Node a has both, so the disk must hold three replicas, with parity and space for cleaning.
 const VOLUME_BYTES: u64 = 512 << 20;
 
-/// The default, on both: tests give node b next to none.
+/// The default value, on both nodes. The test harness would give node b almost none.
 const MAP_MEMORY: &str = "map_memory = \"512M\"";
 
 const CPUS: [(&str, usize); 3] = [("a", TARGET_CPU), ("b", LOAD_CPU), ("w", LOAD_CPU)];
@@ -42,10 +42,10 @@ pub fn start(folder: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<Box<dyn
         return Ok(Vec::new());
     }
     let settings = ClusterSettings {
-        // Of both volumes twice the data on three of four disks, so that cleaning has its usual room.
+        // Three of the four disks hold twice the size of both volumes, so that the cleaner has its usual free space.
         disk_bytes: 2 * VOLUME_BYTES * 2 / 3 / (1 << 20) * (1 << 20),
         allocation: Allocation::Preallocated,
-        // In memory on both: in a pool as small as this tables would take the room of a volume.
+        // Keep the map in memory on both nodes. In such a small pool, its tables would take as much space as a volume.
         pool: MAP_MEMORY.to_owned(),
         cpus: CPUS.into(),
         ..ClusterSettings::default()
@@ -60,7 +60,7 @@ pub fn start(folder: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<Box<dyn
     Ok(targets)
 }
 
-/// Starts a pair with pools of 16 TiB, of which the first gigabytes are written through.
+/// Starts a pair with pools of 16 TiB, whose first gigabytes are prewritten.
 pub fn start_large(folder: &Path) -> Cluster {
     let settings = ClusterSettings {
         disk_bytes: 1 << 30,

@@ -1,4 +1,4 @@
-//! Processes under measurement: where they run, what they use, and their end.
+//! The processes under test: starting and stopping them, CPU affinity, and resource usage.
 
 use std::io;
 use std::net::TcpStream;
@@ -14,7 +14,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts `program`, its output in `log`, once nothing but `port` of 127.0.0.1 is needed to see that it serves.
+    /// Starts `program` with its output in `log`, and waits until it listens on `port` of 127.0.0.1.
     pub fn start(
         program: &str,
         arguments: &[&str],
@@ -23,7 +23,7 @@ impl Server {
         port: u16,
     ) -> Result<Self, Box<dyn std::error::Error>> {
         let output = std::fs::File::create(log)?;
-        // Killed also when the benchmark itself is.
+        // The child is also killed if the benchmark is.
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "taskset", "-c", &TARGET_CPU.to_string(), program])
             .args(arguments)
@@ -51,13 +51,13 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // tgtd does not end at SIGTERM while it has targets; what is measured here is thrown away anyway.
+        // tgtd ignores SIGTERM while it has targets, and its data is discarded anyway.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// What a process has used so far, all threads together.
+/// A process's resource usage so far, over all threads.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     pub cpu_ns: u64,
@@ -80,7 +80,7 @@ impl Usage {
     fn of_one(process: u32) -> io::Result<Self> {
         let mut usage = Self::default();
         let statistics = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
-        // The name of the process, in parentheses, may hold spaces: fields are counted from behind it.
+        // The process name, in parentheses, may contain spaces, so fields are counted from its end.
         let fields = statistics.rsplit_once(") ").map_or("", |(_, fields)| fields);
         let ticks =
             |number: usize| fields.split(' ').nth(number - 3).and_then(|field| field.parse::<u64>().ok());
@@ -125,7 +125,7 @@ pub fn free_port() -> io::Result<u16> {
     Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
-/// Writes a file of `size` bytes through, so that its blocks are allocated and no longer "unwritten".
+/// Writes every byte of a new file of `size` bytes, so that its extents are allocated and no longer "unwritten".
 pub fn prewrite(path: &Path, size: u64) -> io::Result<()> {
     use std::io::Write;
     let mut file = std::fs::File::create(path)?;

@@ -1,4 +1,4 @@
-//! Medians of the rounds, and how they stand to the goals.
+//! The medians of the rounds, compared with the goals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,14 +15,14 @@ pub struct Report {
     has_head: bool,
 }
 
-/// What gemeld has to reach: at least, or for CPU at most, `ratio` times `peer`.
+/// A performance goal: gemeld must reach at least `ratio` times the rate of `peer`.
 struct Goal {
     case: &'static str,
     peer: &'static str,
     ratio: f64,
 }
 
-/// RAID-5 over four files, written through and flushed, against tgtd on one plain file of the same disk.
+/// RAID 5 over four files, with write-through and flushes, against tgtd on one plain file on the same disk.
 const GOALS: &[Goal] = &[
     Goal { case: "random-write-32", peer: "tgtd-cache", ratio: 1.2 },
     Goal { case: "random-write-32", peer: "tgtd-direct", ratio: 1.2 },
@@ -33,23 +33,23 @@ const GOALS: &[Goal] = &[
     Goal { case: "read-1m", peer: "tgtd-direct", ratio: 1.5 },
     Goal { case: "write-1m", peer: "tgtd-direct", ratio: 1.5 },
 ];
-/// What sequential reads have to reach again of their rate before the random writes, when there was time to put in order what
-/// these scattered.
+/// After random writes and time to defragment, sequential reads must regain this share of their earlier rate.
 const ORDER_CASE: &str = "read-1m-quiet";
 const ORDER_BEFORE: &str = "read-1m";
 const ORDER_LOST_BY: &str = "random-write-32";
 const ORDER_GOAL: f64 = 0.7;
-/// What a mirrored volume has to reach of a local one's rate, with both nodes on one disk and two processors.
+/// The share of a local volume's rate that a mirrored volume must reach, with both nodes on one disk and two
+/// processors.
 const MIRROR_CASE: &str = "random-write-32";
 const MIRROR_GOAL: f64 = 0.4;
-/// What it may add to the latency at depth 1 beside a round trip of the stream.
+/// The latency that mirroring may add at depth 1, on top of one round trip of the stream.
 const MIRROR_LATENCY_CASE: &str = "random-write-1";
 const MIRROR_LATENCY_GOAL: Duration = Duration::from_micros(150);
-/// CPU time an I/O, of tgtd's with O_DIRECT, in the cases at depth 32.
+/// The maximum CPU time per I/O at depth 32, relative to tgtd with O_DIRECT.
 const CPU_GOAL: f64 = 0.6;
 const CPU_CASES: &[&str] = &["random-read-32", "random-write-32"];
 
-/// Targets whose disk traffic the kernel does when it likes, not for an operation: it isn't shown.
+/// Targets whose disk traffic comes from page cache writeback and not from single operations. It is not shown.
 const PAGE_CACHE: &[&str] = &["tgtd-cache", "tgtd-sync"];
 
 impl Report {
@@ -57,7 +57,7 @@ impl Report {
         self.measurements.entry((case.name, target.to_owned())).or_default().push(measurement);
     }
 
-    /// One line a target.
+    /// Prints one line per target.
     pub fn print(&mut self, case: &Case) {
         if !std::mem::replace(&mut self.has_head, true) {
             println!(
@@ -90,7 +90,7 @@ impl Report {
         }
     }
 
-    /// Each goal of which both sides were measured.
+    /// Prints each goal for which both sides were measured.
     pub fn print_goals(&self) {
         for goal in GOALS {
             let (Some(own), Some(peer)) = (self.rate(goal.case, "gemeld"), self.rate(goal.case, goal.peer))
@@ -100,7 +100,7 @@ impl Report {
             let ratio = own / peer;
             let verdict = if ratio >= goal.ratio { "reached" } else { "MISSED" };
             println!(
-                "goal {:<17} {ratio:>6.2}x {:<13} of at least {}x: {verdict}",
+                "goal {:<17} {ratio:>6.2}x {:<13} (minimum {}x): {verdict}",
                 goal.case, goal.peer, goal.ratio
             );
         }
@@ -112,7 +112,7 @@ impl Report {
             let ratio = now / before;
             let verdict = if ratio >= ORDER_GOAL { "reached" } else { "MISSED" };
             println!(
-                "goal {ORDER_CASE:<17} {ratio:>6.2}x {ORDER_BEFORE:<13} of at least {ORDER_GOAL}x: {verdict}"
+                "goal {ORDER_CASE:<17} {ratio:>6.2}x {ORDER_BEFORE:<13} (minimum {ORDER_GOAL}x): {verdict}"
             );
         }
         for case in CPU_CASES {
@@ -121,13 +121,13 @@ impl Report {
             };
             let verdict = if own / peer <= CPU_GOAL { "reached" } else { "MISSED" };
             println!(
-                "goal {case:<17} {:>6.2}x CPU of tgtd-direct an I/O, at most {CPU_GOAL}x: {verdict}",
+                "goal {case:<17} {:>6.2}x CPU per I/O of tgtd-direct (maximum {CPU_GOAL}x): {verdict}",
                 own / peer
             );
         }
     }
 
-    /// For each case how this release does beside the other one: its share of the rate, and of the CPU time an I/O.
+    /// Compares this release with the other one for each case: the ratios of the rate and of the CPU time per I/O.
     pub fn print_before(&self) {
         for case in CASES {
             let (Some(now), Some(before)) =
@@ -135,12 +135,12 @@ impl Report {
             else {
                 continue;
             };
-            // Round by round, so that what slows both down does not count.
+            // Compare round by round, so that disturbances of both cancel out.
             let ratio = |of: fn(&Measurement) -> f64| {
                 median(now.iter().zip(before).map(|(now, before)| of(now) / of(before)))
             };
             println!(
-                "now/before {:<17} {:>5.2}x IOPS, {:>5.2}x CPU an I/O",
+                "now/before {:<17} {:>5.2}x IOPS, {:>5.2}x CPU per I/O",
                 case.name,
                 ratio(Measurement::per_second),
                 ratio(Measurement::cpu_us)
@@ -148,14 +148,14 @@ impl Report {
         }
     }
 
-    /// Whether a mirrored volume was measured beside a local one.
+    /// Whether both a mirrored and a local volume were measured.
     pub fn has_mirror(&self) -> bool {
         CASES
             .iter()
             .any(|case| self.rounds(case.name, MIRRORED).is_some() && self.rounds(case.name, LOCAL).is_some())
     }
 
-    /// What the mirror costs: for each case both rates, their ratio, and what the mirror adds to the latency.
+    /// Prints the cost of mirroring for each case: both rates, their ratio, and the added latency.
     pub fn print_mirror(&self, round_trip: Duration) {
         println!("a round trip of the mirror's stream takes {} us", round_trip.as_micros());
         let most_added = (round_trip + MIRROR_LATENCY_GOAL).as_secs_f64() * 1e6;
@@ -165,7 +165,7 @@ impl Report {
             else {
                 continue;
             };
-            // Round by round, so that what slows both down does not count.
+            // Compare round by round, so that disturbances of both cancel out.
             let pairs = || mirrored.iter().zip(local);
             let ratio = median(pairs().map(|(mirrored, local)| mirrored.per_second() / local.per_second()));
             let added =
@@ -173,12 +173,12 @@ impl Report {
                     (mirrored.latency_ns.mean() - local.latency_ns.mean()) / 1000.0
                 }));
             let verdict = match case.name {
-                MIRROR_CASE if ratio >= MIRROR_GOAL => format!(", of at least {MIRROR_GOAL}x: reached"),
-                MIRROR_CASE => format!(", of at least {MIRROR_GOAL}x: MISSED"),
+                MIRROR_CASE if ratio >= MIRROR_GOAL => format!(" (minimum {MIRROR_GOAL}x): reached"),
+                MIRROR_CASE => format!(" (minimum {MIRROR_GOAL}x): MISSED"),
                 MIRROR_LATENCY_CASE if added <= most_added => {
-                    format!(", of at most {most_added:+.0} us: reached")
+                    format!(" (maximum {most_added:+.0} us): reached")
                 }
-                MIRROR_LATENCY_CASE => format!(", of at most {most_added:+.0} us: MISSED"),
+                MIRROR_LATENCY_CASE => format!(" (maximum {most_added:+.0} us): MISSED"),
                 _ => String::new(),
             };
             let rate = |rounds: &[Measurement]| median(rounds.iter().map(Measurement::per_second));
@@ -206,7 +206,7 @@ impl Report {
 }
 
 impl Measurement {
-    /// CPU time of the target an operation, in microseconds.
+    /// The target's CPU time per operation, in microseconds.
     fn cpu_us(&self) -> f64 {
         self.usage.cpu_ns as f64 / 1000.0 / self.operations as f64
     }

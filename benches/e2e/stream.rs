@@ -1,4 +1,4 @@
-//! How long a write and its confirmation take over a stream of mirrors, with nothing at the other end but an answer.
+//! The round-trip time of a write over a mirror stream whose receiver only acknowledges it.
 
 use std::cell::{Cell, RefCell};
 use std::error::Error;
@@ -32,8 +32,8 @@ use crate::{LOAD_CPU, TARGET_CPU};
 const UUID: ClusterUuid = ClusterUuid([6; 16]);
 const ROUND_TRIPS: usize = 5000;
 
-/// The median of round trips at depth 1 of a 4 KiB write: the sender on the targets' CPU, the other end on that of
-/// the load, as in the cluster that is measured.
+/// The median round trip of a 4 KiB write at depth 1. The sender runs on the targets' CPU and the receiver on the
+/// load's CPU, as in the measured cluster.
 pub fn round_trip(folder: &Path) -> Result<Duration, Box<dyn Error>> {
     let authority = Authority::create(UUID)?;
     let folder = folder.join("stream");
@@ -114,7 +114,7 @@ fn setup(
     })
 }
 
-/// Answers every write.
+/// Acknowledges every write.
 struct Echo;
 
 struct EchoReceiver {
@@ -139,14 +139,14 @@ impl Incoming for EchoReceiver {
     }
 }
 
-/// Sends a write at a time.
+/// Sends one write at a time.
 #[derive(Default)]
 struct Sender {
     link: RefCell<Option<Rc<dyn ReplicaLink>>>,
     sent: Cell<u64>,
     sent_at: Cell<Option<Instant>>,
     times: RefCell<Vec<Duration>>,
-    /// There is a connection, or an answer.
+    /// Signals a new connection or an acknowledgement.
     changed: Notify,
 }
 

@@ -44,7 +44,7 @@ pub fn start(folder: &Path, mode: &Mode) -> Result<impl Target + use<>, Box<dyn 
     let file = folder.join(format!("{}.img", mode.name));
     prewrite(&file, VOLUME_BYTES)?;
     let port = free_port()?;
-    // Not a port in spite of its name: it tells the instances of a machine apart, and is below 32768.
+    // Despite its name this is not a port. It distinguishes the instances on a machine, and must be below 32768.
     let control = (port % 32_768).to_string();
     let socket = folder.join(format!("{}.sock", mode.name)).display().to_string();
     let environment = [("TGT_IPC_SOCKET", socket.as_str())];

@@ -1,5 +1,5 @@
-//! A host unmaps all of a large volume, as `mkfs` and `fstrim` do: how long a node that was away takes to hear of that, and a
-//! rollback to undo it. No data is moved for either.
+//! A host unmaps all of a large volume, as `mkfs` and `fstrim` do. Measures how long it takes to resync a node that was
+//! offline, and to undo the unmap with a rollback. Neither moves any data.
 
 use std::error::Error;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::pair;
 pub const NAME: &str = "unmapped";
 
 const VOLUME_BYTES: u64 = 256 << 30;
-/// Sectors of one UNMAP: the most that volumes take.
+/// Sectors per UNMAP: the maximum that a volume accepts.
 const SECTORS: u32 = 1 << 20;
 const PATIENCE: Duration = Duration::from_secs(900);
 
@@ -31,16 +31,16 @@ pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
     unmap(&portal)?;
     cluster.administer("a", &["snapshot", "create", &format!("{NAME}@after")]);
     cluster.spawn("b");
-    time("a node that was away is in sync", || cluster.volume("a", NAME, "state") == "in-sync")?;
+    time("the offline node is resynced", || cluster.volume("a", NAME, "state") == "in-sync")?;
     cluster.administer("a", &["snapshot", "rollback", &before, "--confirm", NAME, "--force"]);
-    // No snapshot is taken until it has ended.
-    time("a rollback has ended", || cluster.gemel("a", &["snapshot", "create", NAME]).status.success())
+    // Snapshots are refused until the rollback is complete.
+    time("the rollback is complete", || cluster.gemel("a", &["snapshot", "create", NAME]).status.success())
 }
 
 fn time(what: &str, is_done: impl FnMut() -> bool) -> Result<(), Box<dyn Error>> {
     let start = Instant::now();
     if !holds_within(PATIENCE, is_done) {
-        return Err(format!("waited in vain until {what}").into());
+        return Err(format!("timed out waiting until {what}").into());
     }
     println!("{NAME}: {} GiB were unmapped; {what} after {:.1?}", VOLUME_BYTES >> 30, start.elapsed());
     Ok(())

@@ -5,7 +5,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     tonic_prost_build::configure()
         // Secrets must not reach a log through `{:?}`.
         .skip_debug([".gemel.peer.v1.JoinRequest", ".gemel.peer.v1.JoinResponse"])
-        // Written from pieces, so that the data of a block is copied once only.
+        // Handwritten, so that block data is copied only once.
         .extern_path(".gemel.peer.v1.MirrorMessage", "crate::mirror_message::MirrorMessage")
         .compile_fds(protox::compile(["peer.proto"], ["../../proto"])?)?;
     Ok(())

@@ -1,5 +1,5 @@
-//! Compiles `proto/management.proto` with a pure-Rust compiler, so that building needs no protoc, and writes down what the management
-//! service's messages are made of, for the REST API and its description.
+//! Compiles `proto/management.proto` with a pure-Rust compiler, so that the build needs no protoc. Also generates the
+//! schema of the management service, for the REST API and its OpenAPI description.
 
 use std::fmt::Write;
 
@@ -8,10 +8,10 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 
 const PACKAGE: &str = ".gemel.management.v1";
 
-/// What is given and never shown.
+/// Write-only fields.
 const NEVER_SHOWN: [&str; 2] = ["MailAlert.password", "WebhookAlert.token"];
 
-/// Messages that are read from JSON though they are no requests.
+/// Messages that are deserialized from JSON although they are not requests.
 const PARTS_OF_REQUESTS: [&str; 5] =
     ["ChapCredential", "Alert", "MailAlert", "WebhookAlert", "SnapshotSchedule"];
 
@@ -28,7 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for message in &management.message_type {
         let path = format!("{PACKAGE}.{}", message.name());
         let is_request = message.name().ends_with("Request");
-        // Requests may carry secrets: they are not printed.
+        // Requests may carry secrets, so they are not serialized.
         if !is_request && message.name() != "Backup" {
             builder = builder.message_attribute(&path, "#[derive(serde::Serialize)]");
         }
@@ -36,9 +36,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             let read = "#[derive(serde::Deserialize)]\n#[serde(default, deny_unknown_fields)]";
             builder = builder.message_attribute(&path, read);
         }
-        // Contents of volumes are no JSON.
-        for field in message.field.iter().filter(|field| field.r#type() == Type::Bytes) {
-            builder = builder.field_attribute(format!("{path}.{}", field.name()), "#[serde(skip)]");
+        for field in &message.field {
+            let attribute = match (is_in_json(message, field), is_text(field)) {
+                (false, _) => "#[serde(skip)]",
+                (true, true) => "#[serde(skip_serializing_if = \"Option::is_none\")]",
+                (true, false) => continue,
+            };
+            builder = builder.field_attribute(format!("{path}.{}", field.name()), attribute);
         }
         for field in message.field.iter().filter(|field| field.r#type() == Type::Enum) {
             let kind = field.type_name().rsplit('.').next().unwrap_or_default();
@@ -59,6 +63,16 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
+/// JSON has no volume data, and has message identifiers only for events and active alerts.
+fn is_in_json(message: &DescriptorProto, field: &FieldDescriptorProto) -> bool {
+    field.r#type() != Type::Bytes
+        && (!is_text(field) || ["Event", "Attention", "TextArgument"].contains(&message.name()))
+}
+
+fn is_text(field: &FieldDescriptorProto) -> bool {
+    field.type_name().strip_prefix(PACKAGE) == Some(".Text")
+}
+
 /// The messages and calls of the service, as Rust constants.
 fn schema(file: &FileDescriptorProto) -> Result<String, std::fmt::Error> {
     let comments = Comments(file);
@@ -66,7 +80,7 @@ fn schema(file: &FileDescriptorProto) -> Result<String, std::fmt::Error> {
     for (number, message) in (0..).zip(&file.message_type) {
         let (name, about) = (message.name(), comments.at(&[4, number]));
         writeln!(text, "Message {{ name: {name:?}, about: {about:?}, fields: &[")?;
-        let fields = (0..).zip(&message.field).filter(|(_, field)| field.r#type() != Type::Bytes);
+        let fields = (0..).zip(&message.field).filter(|(_, field)| is_in_json(message, field));
         for (place, field) in fields {
             let about = comments.at(&[4, number, 2, place]);
             let is_hidden = NEVER_SHOWN.contains(&&*format!("{name}.{}", field.name()));
@@ -113,7 +127,7 @@ fn kind(file: &FileDescriptorProto, message: &DescriptorProto, field: &FieldDesc
     }
 }
 
-/// The values of an enum as JSON has them.
+/// The values of an enum, as spelled in JSON.
 fn words(kind: &EnumDescriptorProto) -> Vec<String> {
     let prefix = format!("{}_", snake_case(kind.name()).to_ascii_uppercase());
     let names = kind.value.iter().map(|value| value.name().strip_prefix(&prefix).unwrap_or(value.name()));
@@ -133,7 +147,7 @@ fn snake_case(name: &str) -> String {
     })
 }
 
-/// What the protocol file says of its parts.
+/// The comments of the protocol file.
 struct Comments<'a>(&'a FileDescriptorProto);
 
 impl Comments<'_> {

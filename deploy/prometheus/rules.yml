@@ -1,5 +1,5 @@
-# Alerting rules for gemel. Nodes also tell by themselves (`gemel alert add`), which needs no Prometheus; these are for sites
-# that have one, and they notice when both nodes are silent.
+# Alerting rules for gemel. Nodes can send alerts without Prometheus (`gemel alert add`). These rules are for sites that
+# run it, and they also detect that both nodes are down.
 groups:
   - name: gemel
     rules:
@@ -9,35 +9,35 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "A volume is not served, or a pool is offline"
-          description: "gemel status says which, why, and what to do; see not-served and pool-offline in docs/runbook.md."
+          description: "Run gemel status for the cause and the remedy. See not-served and pool-offline in docs/runbook.md."
       - alert: GemelRedundancyReduced
         expr: max by (job) (gemel_health) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "Redundancy is reduced"
-          description: "Nothing is lost and hosts are served, but the next failure may stop something. gemel status says what."
+          description: "No data is lost and hosts are served, but another failure may interrupt service. Run gemel status for details."
       - alert: GemelNodeSilent
         expr: up{job="gemel"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "Start the node, or mend the network to it: it comes back by itself. If it runs, the page Targets of Prometheus says why."
+          summary: "{{ $labels.instance }} is not responding"
+          description: "Start the node or fix its network; it rejoins automatically. If it is running, check the Targets page of Prometheus."
       - alert: GemelAllNodesSilent
         expr: max by (job) (up{job="gemel"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No node answers: hosts are probably not served"
-          description: "Switch the nodes on again, or mend the network to them. If hosts do work, it is Prometheus that is cut off."
+          summary: "No node is responding: hosts have probably lost access"
+          description: "Power on the nodes or fix their network. If hosts are working, only Prometheus is cut off."
       - alert: GemelMemberUnreachable
         expr: min by (member) (gemel_member_reachable) == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.member }} cannot be reached by the others"
-          description: "Losing one of the three stops nothing; losing a second one may. See member-unreachable in docs/runbook.md."
+          summary: "{{ $labels.member }} is unreachable from the other members"
+          description: "The cluster tolerates the loss of one member; losing a second may interrupt service. See member-unreachable in docs/runbook.md."
       - alert: GemelAttention
         expr: max by (kind, about, node, severity) (gemel_attention{severity!="info"}) == 1
         for: 5m
@@ -50,18 +50,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Disk {{ $labels.disk }} of {{ $labels.instance }} has errors ({{ $labels.kind }})"
-          description: "What it could not give was rebuilt from the others. A disk that collects errors is best replaced."
+          description: "The affected data was rebuilt from the other disks. Replace the disk if its errors keep increasing."
       - alert: GemelPoolFullInAWeek
         expr: predict_linear(gemel_pool_used_bytes[2d], 7 * 86400) > gemel_pool_capacity_bytes
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The pool of {{ $labels.instance }} is full within a week at this pace"
-          description: "Delete what is not needed, or have hosts unmap free space. More disks: docs/disks.md."
+          summary: "The pool of {{ $labels.instance }} will be full within a week at the current rate"
+          description: "Delete unneeded data, or unmap free space on the hosts. To add disks, see docs/disks.md."
       - alert: GemelSlowWrites
         expr: histogram_quantile(0.99, sum by (volume, le) (rate(gemel_volume_write_latency_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One write in a hundred to {{ $labels.volume }} takes longer than 100 ms"
-          description: "Look for a disk that is slow, a resync, or a full pool: gemel status, gemel disk list."
+          summary: "Write latency p99 of {{ $labels.volume }} is above 100 ms"
+          description: "Check for a slow disk, a resync or a full pool: gemel status, gemel disk list."

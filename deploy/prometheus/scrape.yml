@@ -1,6 +1,7 @@
-# For prometheus.yml: both nodes, by their consoles' port. Let `console.listen` in gemeld.toml name an address that
-# Prometheus reaches, and console.open_metrics = "everyone"; or give Prometheus a token of a viewer (`gemel user token create`)
-# as below, and in ca_file the authority of both consoles (`state_dir`/console-ca.crt of either node, or the site's).
+# For prometheus.yml: scrapes both nodes on their console port. In gemeld.toml, set `console.listen` to an address that
+# Prometheus can reach. Then either set console.open_metrics = "everyone", or give Prometheus a viewer's API token
+# (`gemel user token create`) as shown below, with the CA certificate of both consoles in ca_file
+# (`state_dir`/console-ca.crt from either node, or your own).
 scrape_configs:
   - job_name: gemel
     scrape_interval: 10s

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::Command;
 
 use gemel_test_support::sources::{files, packages, root};
-use toml::Table;
+use toml::{Table, Value};
 
 /// The crates in layers. A crate may depend only on crates of earlier layers.
 const LAYERS: &[&[&str]] = &[
+    &["message"],
     &["base", "service", "protocol-model"],
     &["store-api", "disk", "iscsi", "test-support"],
     &["array", "volume", "testkit"],
@@ -38,7 +39,7 @@ fn no_crate_depends_on_its_own_layer_or_a_higher_one() {
     let layer = |name: &str| {
         LAYERS.iter().position(|layer| layer.contains(&name)).unwrap_or_else(|| panic!("{name} has no layer"))
     };
-    for (name, dependencies) in graph() {
+    for (name, dependencies) in graph(|_| true) {
         let own = layer(&name);
         for dependency in dependencies {
             assert!(layer(&dependency) < own, "{name} depends on {dependency}");
@@ -48,7 +49,8 @@ fn no_crate_depends_on_its_own_layer_or_a_higher_one() {
 
 #[test]
 fn programs_depend_only_on_what_they_need() {
-    let graph = graph();
+    // An optional dependency is in no released program, because no crate has default features.
+    let graph = graph(|dependency| dependency.get("optional").and_then(Value::as_bool) != Some(true));
     assert!(reachable(&graph, "daemon").contains("disk"));
     for (crates, forbidden) in FORBIDDEN {
         for name in *crates {
@@ -77,7 +79,9 @@ fn programs_link_only_what_they_need() {
         for name in present {
             assert!(has(path, name), "{path} has no symbol of {name}");
         }
-        for name in absent.iter().chain(&["gemel_testkit", "gemel_store_sim"]) {
+        // The pool in memory, for benchmarks, is built on testkit's store.
+        let testkit = (!cfg!(feature = "memory-pool")).then_some(&"gemel_testkit");
+        for name in absent.iter().chain(&["gemel_store_sim"]).chain(testkit) {
             assert!(!has(path, name), "{path} links {name}");
         }
     }
@@ -134,12 +138,13 @@ fn the_code_map_has_every_crate() {
 
 type Graph = BTreeMap<String, Vec<String>>;
 
-/// Each package with the crates of the workspace that it depends on, outside its tests.
-fn graph() -> Graph {
+/// Each package with the crates of the workspace that it depends on, outside its tests. `counts` selects among the entries
+/// of its manifest.
+fn graph(counts: fn(&Value) -> bool) -> Graph {
     let dependencies = |folder: &Path| {
         let manifest = manifest(folder);
-        let names =
-            manifest.get("dependencies").into_iter().flat_map(|table| table.as_table().unwrap().keys());
+        let entries = manifest.get("dependencies").into_iter().flat_map(|table| table.as_table().unwrap());
+        let names = entries.filter(|(_, entry)| counts(entry)).map(|(name, _)| name);
         names.filter_map(|name| name.strip_prefix("gemel-")).map(str::to_owned).collect()
     };
     packages().into_iter().map(|(name, folder)| (name, dependencies(&folder))).collect()

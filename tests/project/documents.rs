@@ -24,8 +24,8 @@ fn reported(text: &str, ways: &[&str]) -> BTreeSet<String> {
 }
 
 /// The ways in which errors are reported.
-const ERROR: [&str; 2] = ["events.error(", "Severity::Critical,"];
-const WARNING: [&str; 2] = ["events.warning(", "Severity::Warning,"];
+const ERROR: [&str; 2] = ["events.log_error(", "Severity::Critical,"];
+const WARNING: [&str; 2] = ["events.log_warning(", "Severity::Warning,"];
 
 /// The name by which links know a heading.
 fn anchor(heading: &str) -> String {

@@ -7,3 +7,4 @@ mod documents;
 mod fuzz_corpus;
 mod layering;
 mod library_paths;
+mod messages;

@@ -1,5 +1,5 @@
-//! Alerts of real nodes to a real mail server and to a webhook: tests, matters that begin and end and why, who is told of
-//! errors alone, a silent node.
+//! Alerts from real nodes to a real mail server and a webhook: test messages, raised and resolved alerts with their
+//! causes, severity filters, and an unreachable node.
 
 use std::net::{TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use crate::support::service;
 use crate::support::service::{LIMIT, Service, wait_until};
 use crate::support::webhook::{Webhook, wait_for};
 
-/// A mail server that prints what it is given; mail goes in by STARTTLS only, and from those who know the password.
+/// A mail server that prints the mail it receives. It requires STARTTLS and a password.
 struct MailServer {
     process: Child,
     port: u16,
@@ -54,7 +54,7 @@ impl MailServer {
         node
     }
 
-    /// Has a node send its alerts by this server, which it knows by the name `host`, with more options; what the command says.
+    /// Adds a mail recipient that uses this server under the name `host`, and returns the command's output.
     fn add_to(&self, node: &Service, host: &str, password: &str, more: &[&str]) -> String {
         let file = self.folder.join("password");
         std::fs::write(&file, format!("{password}\n")).unwrap();
@@ -86,14 +86,12 @@ fn mail_and_webhooks_arrive_or_it_is_said_why_not() {
     assert!(mail.add_to(&node, "localhost", MAIL_PASSWORD, &[]).contains("gemel alert test mail"));
     assert!(node.succeed(&["alert", "test"]).contains("delivered"));
     let mails = mail.mails();
-    for part in
-        ["Subject: [gemel test] test: alerts arrive here", "one@example.org, two@example.org", "node a"]
-    {
+    for part in ["Subject: [gemel test] test message", "one@example.org, two@example.org", "node a"] {
         assert!(mails.contains(part), "{part} in {mails}");
     }
     // A name that its certificate does not have, and a wrong password.
     for (host, password, reason) in
-        [("127.0.0.1", MAIL_PASSWORD, "FAILED: the mail server 127.0.0.1"), ("localhost", "a guess", "(535)")]
+        [("127.0.0.1", MAIL_PASSWORD, "FAILED: mail server 127.0.0.1"), ("localhost", "a guess", "(535)")]
     {
         mail.add_to(&node, host, password, &[]);
         let output = node.gemel(&["alert", "test", "mail"]);
@@ -124,15 +122,15 @@ fn mail_and_webhooks_arrive_or_it_is_said_why_not() {
     webhook.status.store(500, Ordering::Relaxed);
     let output = node.gemel(&["alert", "test"]);
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(output.status.code() == Some(65) && text.contains("answered 500"), "{text}");
+    assert!(output.status.code() == Some(65) && text.contains("returned HTTP status 500"), "{text}");
     let listed = &node.json(&["alert", "list"])[0];
     let host = webhook.url.strip_suffix("/alerts").unwrap();
     assert_eq!((&listed["name"], &listed["webhook"]["url"]), (&"pager".into(), &host.into()));
     assert!(!listed.to_string().contains("a token"), "{listed}");
 
     for (arguments, reason) in [
-        (&["alert", "remove", "mail"][..], "there is no alert mail"),
-        (&["alert", "test", "mail"], "there is no alert mail"),
+        (&["alert", "remove", "mail"][..], "alert recipient mail does not exist"),
+        (&["alert", "test", "mail"], "alert recipient mail does not exist"),
         (&["alert", "add", "webhook", "--url", "ftp://x"], "http:// or https://"),
         (&["alert", "add", "webhook", "--url", "http://x", "--summary", "7"], "HH:MM"),
     ] {
@@ -141,7 +139,7 @@ fn mail_and_webhooks_arrive_or_it_is_said_why_not() {
     }
 }
 
-/// The next event of a kind that comes by syslog.
+/// Waits for the next syslog message with an event of this kind.
 fn hear(syslog: &UdpSocket, kind: &str) -> String {
     let mut datagram = vec![0; 1 << 16];
     loop {
@@ -160,7 +158,7 @@ fn a_disk_that_is_lost_is_mailed_and_so_are_the_end_and_a_summary() {
     let syslog = UdpSocket::bind("127.0.0.1:0").unwrap();
     syslog.set_read_timeout(Some(LIMIT)).unwrap();
     let for_errors = Webhook::start();
-    // A disk that is lost is a warning; hosts that may hold still after a snapshot are an error.
+    // A lost disk is a warning. Hosts that may still be quiesced after a snapshot are an error.
     let sections = format!(
         "[snapshots]\nafter = [\"false\"]\n[events]\nsyslog = [\"udp:{}\"]\n",
         syslog.local_addr().unwrap()
@@ -175,31 +173,33 @@ fn a_disk_that_is_lost_is_mailed_and_so_are_the_end_and_a_summary() {
     let heard = hear(&syslog, "disk-failed");
     let events = node.json(&["event", "list"]);
     let event = events.iter().find(|event| event["kind"] == "disk-failed").unwrap();
-    // A warning of a daemon, with the number and the words that the node's own log has.
+    // Facility daemon and severity warning, with the sequence number and text of the node's own event log.
     assert!(heard.starts_with("<28>1 ") && heard.contains(" a gemeld "), "{heard}");
     assert!(heard.contains(&format!(" sequence=\"{}\"", event["sequence"])), "{heard}");
     assert!(heard.ends_with(event["message"].as_str().unwrap()), "{heard}");
-    // The summary of the day has the loss too, and may come before.
+    // The daily summary also mentions the disk, and may arrive first.
     wait_for("the loss is mailed", || mail.mails().contains("Subject: [gemel test] WARNING: disk "));
     node.succeed(&["disk", "add", &new.display().to_string()]);
     node.succeed(&["snapshot", "create", "data@one"]);
-    wait_for("the end is mailed", || mail.mails().contains("\nOVER after "));
+    wait_for("the resolution is mailed", || mail.mails().contains("\nRESOLVED after "));
     let summary = ["[gemel test] daily summary: ", "\nPool of node a: "];
-    wait_for("the summary of the day is mailed", || summary.iter().all(|part| mail.mails().contains(part)));
+    wait_for("the daily summary is mailed", || summary.iter().all(|part| mail.mails().contains(part)));
     let mails = mail.mails();
     let loss = mails.split("Subject: [gemel test] ").find(|mail| mail.starts_with("WARNING: disk ")).unwrap();
-    let is_reason = |line: &str| line.starts_with("  Why: ") && line.ends_with(" was taken out of service.");
+    let is_reason = |line: &str| {
+        line.starts_with("  Cause: ") && line.ends_with(" was taken out of service by an administrator.")
+    };
     assert!(loss.lines().any(is_reason), "{loss}");
 
-    // Messages to one receiver come in their order: the warning would have been there before.
-    wait_for("the error is told", || {
+    // Messages to one recipient arrive in order, so a warning would have arrived by now.
+    wait_for("the error is sent", || {
         for_errors.items().iter().any(|item| item["kind"] == "hosts-may-hold-still")
     });
     let items = for_errors.items();
     assert!(items.iter().all(|item| item["severity"] == "error"), "{items:?}");
 }
 
-/// A minute that begins when the node knows of it, and while this test waits for other things: HH:MM in UTC.
+/// HH:MM in UTC of a minute that starts after the node has the setting, while this test waits for other things.
 fn next_minute() -> String {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
     let minute = (now + 10) / 60 + 1;
@@ -218,20 +218,24 @@ fn a_silent_node_is_told_by_the_other_one_once_and_so_is_the_end() {
         |news: &str| webhook.items().into_iter().filter(|item| item["news"] == news).collect::<Vec<_>>();
     let is_told =
         |news, kind: &str| items(news).iter().any(|item| item["kind"] == kind && item["about"] == "a");
-    wait_for("the loss is told", || {
+    wait_for("the alerts are sent", || {
         is_told("begun", "member-unreachable") && is_told("begun", "not-redundant")
     });
     let text = webhook.bodies()[0]["text"].as_str().unwrap().to_owned();
-    for part in
-        ["What is safe: everything", "What to do: start node a", "next loss would do: Node b is alone"]
-    {
+    for part in [
+        "What is safe: all acknowledged writes",
+        "What to do: start node a",
+        "Impact of another failure: Node b is the only",
+    ] {
         assert!(text.contains(part), "{part} in {text}");
     }
     let safe = items("begun")[0]["safe"].as_str().unwrap().to_owned();
     assert!(text.contains(&format!("  What is safe: {safe}\n")), "{safe} in {text}");
     assert!(webhook.bodies().iter().all(|body| body["node"] == "b"), "{:?}", webhook.bodies());
     pair.restart("a");
-    wait_for("the end is told", || is_told("over", "member-unreachable") && is_told("over", "not-redundant"));
+    wait_for("the resolutions are sent", || {
+        is_told("over", "member-unreachable") && is_told("over", "not-redundant")
+    });
     assert_eq!(items("begun").len(), 2, "{:?}", items("begun"));
     pair.demo.interrupt();
 }

@@ -1,5 +1,5 @@
-//! The console in a real browser, against a real pair: the first visit, the daily acts, what is dangerous, a telephone,
-//! the keyboard, no scripts, and whether those who see badly can use it. Pictures are kept in target/screenshots.
+//! The console in a real browser, against a real pair: the first visit, routine and destructive actions, a phone screen,
+//! keyboard use, no JavaScript, and accessibility. Screenshots are saved in target/screenshots.
 
 use std::time::{Duration, SystemTime};
 
@@ -29,7 +29,7 @@ const PAGES: [&str; 10] = [
     "/account",
 ];
 
-/// Somebody at the console of node a.
+/// A user at the console of node a.
 struct Visit {
     browser: Browser,
     site: String,
@@ -40,8 +40,8 @@ impl Visit {
         self.browser.goto(&format!("{}{page}", self.site));
     }
 
-    /// Does what a form of `page` does: the first one whose call is `call` and that has these fields, or none to fill in where
-    /// none are given; with something of this name and value in it, where that tells it from others. Gives what is said of it.
+    /// Submits the first form on `page` that runs `call` and has these fields (or no visible field, if none is given), and
+    /// returns the notice. `with` selects among similar forms by the name and value of one field.
     fn act(&self, page: &str, (call, with): (&str, Option<(&str, &str)>), fields: &[(&str, &str)]) -> String {
         self.goto(page);
         let with = with.map(|(name, value)| format!("[.//*[@name='{name}'][@value='{value}']]"));
@@ -52,7 +52,7 @@ impl Visit {
             }
         };
         let form = format!("//form[@action='/act/{call}']{}{with_fields}", with.unwrap_or_default());
-        // What is folded away is unfolded as people do.
+        // Expand a collapsed form as a user would.
         let summary = format!("{form}/ancestor::details[1]/summary");
         if self.browser.try_find(&summary).is_some() {
             self.browser.click(&summary);
@@ -93,7 +93,7 @@ impl Visit {
     fn check_accessibility(&self, page: &str) {
         self.goto(page);
         self.browser.find("main");
-        // What is folded away counts too.
+        // Collapsed sections are checked too.
         self.browser.script("document.querySelectorAll('details').forEach((part) => { part.open = true; });");
         let problems = self.browser.script(include_str!("../support/browser/accessibility.js"));
         assert_eq!(problems, Value::Array(vec![]), "{page}: {problems:#}");
@@ -104,7 +104,7 @@ fn volume(pair: &Pair, name: &str) -> Value {
     pair.ask("a", &["volume", "show", name])
 }
 
-/// Whether one of those that a command lists is so. Node a may hear of a change a moment after the node that made it.
+/// Whether any item that a command lists matches. Node a may learn of a change slightly after the node that made it.
 fn has(pair: &Pair, list: &[&str], is_so: impl Fn(&Value) -> bool) -> bool {
     let output = pair.gemel("a", list);
     assert!(output.status.success(), "{list:?}: {}", service::errors(&output));
@@ -123,13 +123,13 @@ fn the_console_does_what_is_done_daily() {
     visit.welcome(&link);
     visit.goto("/");
     let text = browser.text();
-    for part in ["Is my data safe?", "Yes, with full redundancy.", "Yes, every volume."] {
+    for part in ["Is my data safe?", "Yes, with full redundancy.", "Yes, all volumes are online."] {
         assert!(text.contains(part), "{text}");
     }
     let loads = (0..5).map(|_| first_page_ms(&visit));
     let loads: Vec<f64> = loads.collect();
     println!("first page: {loads:?} ms");
-    // The best of them says what the page takes, not what else this machine does.
+    // The fastest load measures the page rather than other load on this machine.
     assert!(loads.iter().any(|load| *load < 1000.0), "{loads:?}");
     browser.keep_screenshot("status");
 
@@ -147,28 +147,28 @@ fn the_console_does_what_is_done_daily() {
 
     visit.goto("/");
     browser.find(".answer.good");
-    wait_until("the plots show what the host did", || has_lines(browser, &serving));
+    wait_until("the charts show the host's I/O", || has_lines(browser, &serving));
 
-    // A node that is lost is seen at once, and the page shows so by itself.
+    // The page shows the loss of a node promptly, without a reload.
     let lost = if visit.site.contains("127.0.0.1") { "b" } else { "a" };
     pair.kill(lost);
-    wait_until("the page says so", || browser.text().contains("Yes, but some of it on one node only."));
-    // From here nobody can tell whether it is dead or only cut off.
+    wait_until("the page says so", || browser.text().contains("Yes, but some data is on one node only."));
+    // This node cannot tell whether the other one is down or only unreachable.
     let node = |name: &str| match name == lost {
         true => json!([format!("Node {name} ?"), false]),
         false => json!([format!("Node {name} ✓"), true]),
     };
-    let drawn = json!([["witness ✓", true], node("a"), node("b")]);
-    wait_until("the picture shows which one", || picture(browser) == drawn);
+    let drawn = json!([["Witness ✓", true], node("a"), node("b")]);
+    wait_until("the diagram shows which node", || picture(browser) == drawn);
     browser.keep_screenshot("one-node");
     nobody_loses_his_place(browser);
     visit.goto("/?lang=fr");
-    let matter = format!("toutes les données, le nœud {lost} est injoignable");
-    wait_until("the matter is said in French", || browser.text().contains(&matter));
+    let matter = format!("a des données à jour ; le nœud {lost} est injoignable");
+    wait_until("the alert is shown in French", || browser.text().contains(&matter));
     pair.demo.interrupt();
 }
 
-/// How long the first page takes, from the wish to see it until everything is there.
+/// The load time of the status page, from navigation to the load event.
 fn first_page_ms(visit: &Visit) -> f64 {
     visit.goto("/");
     let timing = "const [page] = performance.getEntriesByType('navigation'); return page.loadEventEnd - page.startTime;";
@@ -176,7 +176,7 @@ fn first_page_ms(visit: &Visit) -> f64 {
     visit.browser.script(timing).as_f64().unwrap()
 }
 
-/// A host writes and reads a little; gives the node that serves it.
+/// Writes and reads a little as a host, and returns the primary node.
 fn use_volume(pair: &Pair) -> String {
     let node = volume(pair, "demo")["primary"].as_str().unwrap().to_owned();
     let settings = LoginSettings::normal("iqn.2026-01.org:worker", "iqn.2026-11.io.gemel:demo:demo");
@@ -190,19 +190,19 @@ fn use_volume(pair: &Pair) -> String {
     node
 }
 
-/// Whether the lines of a node's reads and of its writes rise above the ground, as they are drawn.
+/// Whether the charts of a node's reads and writes both rise above zero.
 fn has_lines(browser: &Browser, node: &str) -> bool {
     let script = format!(
         "const title = [...document.querySelectorAll('h2')] \
              .find((title) => title.textContent === 'Activity of node {node}, last hour'); \
-         const plot = '[aria-label=\"Operations a second\"] polyline'; \
+         const plot = '[aria-label=\"IOPS\"] polyline'; \
          const lines = [...(title?.nextElementSibling.querySelectorAll(plot) ?? [])]; \
          return lines.length === 2 && lines.every((line) => line.getBBox().height > 0);"
     );
     browser.script(&script) == true
 }
 
-/// The witness and the nodes as they are drawn: what is written there, and whether the outline is unbroken.
+/// The witness and the nodes in the diagram: their labels, and whether their outlines are solid.
 fn picture(browser: &Browser) -> Value {
     browser.script(
         "return [...document.querySelectorAll('.picture .box:not(.disk)')].map((box) => \
@@ -210,7 +210,7 @@ fn picture(browser: &Browser) -> Value {
     )
 }
 
-/// The page that shows itself anew leaves everybody where he is: at a link, with a command selected, at the right of a table.
+/// A refresh preserves keyboard focus, text selection and the scroll position of a table.
 fn nobody_loses_his_place(browser: &Browser) {
     browser.be_telephone(360, 800);
     browser.find("#live .matters a");
@@ -228,9 +228,9 @@ fn nobody_loses_his_place(browser: &Browser) {
                          document.querySelector('#live .wide').scrollLeft];";
     let before = browser.script(place);
     assert!(before[0] == "A" && before[2] != "" && before[3] == 40, "{before}");
-    // When a third look has come, two are shown.
+    // Once the third response has arrived, two have been applied.
     let seen = looks();
-    wait_until("it was shown anew twice", || looks() >= seen + 3);
+    wait_until("the page has refreshed twice", || looks() >= seen + 3);
     assert_eq!(browser.script(place), before);
     browser.be_window();
 }
@@ -241,7 +241,7 @@ fn volumes(pair: &Pair, visit: &Visit) {
     wait_until("it is in sync", || volume(pair, "office")["state"] == "in-sync");
     visit.browser.keep_screenshot("volumes");
     let again = visit.act("/volumes", ("create_volume", None), &create);
-    assert!(again.contains("office exists already"), "{again}");
+    assert!(again.contains("volume office already exists"), "{again}");
     let page = "/volumes/office";
     assert_eq!(visit.act(page, ("allow_access", None), &[("initiator", "iqn.2026-01.org:host")]), "Done.");
     assert_eq!(visit.act(page, ("create_snapshot", None), &[("name", "monday")]), "Done.");
@@ -250,7 +250,7 @@ fn volumes(pair: &Pair, visit: &Visit) {
     assert_eq!(visit.act(page, ("set_snapshot_schedule", None), &schedule), "Done.");
     assert_eq!(volume(pair, "office")["snapshot_schedule"]["keep"], 24);
     assert_eq!(visit.act(page, ("set_snapshot_schedule", None), &[]), "Done.");
-    wait_until("the schedule is over", || volume(pair, "office")["snapshot_schedule"].is_null());
+    wait_until("the schedule is removed", || volume(pair, "office")["snapshot_schedule"].is_null());
     assert_eq!(visit.act(page, ("set_retention_window", None), &[("seconds", "8h")]), "Done.");
     assert_eq!(volume(pair, "office")["retention_seconds"], 28_800);
     assert_eq!(visit.act(page, ("resize_volume", None), &[("size_bytes", "64M")]), "Done.");
@@ -271,18 +271,18 @@ fn volumes(pair: &Pair, visit: &Visit) {
     assert_eq!(volume(pair, "office")["size_bytes"], 32 << 20);
     let monday = ("roll_back_snapshot", Some(("name", "monday")));
     let refused = visit.act(page, monday, &[("confirm", "monday")]);
-    assert!(refused.contains("office has to be typed back"), "{refused}");
+    assert!(refused.contains("type office to confirm"), "{refused}");
     assert_eq!(visit.act(page, monday, &[("confirm", "office")]), "Done.");
     assert!(visit.browser.text().contains("before-rollback-"));
     hosts(pair, visit);
 
-    // What is dangerous says so, and wants the name.
+    // A destructive action shows a warning and requires the name.
     visit.goto(page);
     visit.browser.click("details:has(form[action='/act/delete_volume']) > summary");
-    assert!(visit.browser.text().contains("are destroyed, on both nodes, for good"));
+    assert!(visit.browser.text().contains("will be permanently deleted on both nodes"));
     visit.browser.keep_screenshot("delete");
     let refused = visit.act(page, ("delete_volume", None), &[("confirm", "demo")]);
-    assert!(refused.contains("office has to be typed back"), "{refused}");
+    assert!(refused.contains("type office to confirm"), "{refused}");
     let monday = ("delete_snapshot", Some(("name", "monday")));
     wait_until("the rollback is done", || visit.act(page, monday, &[("confirm", "monday")]) == "Done.");
     roll_back_to(pair, visit, &then);
@@ -296,13 +296,13 @@ fn delete(pair: &Pair, visit: &Visit, name: &str) {
     wait_until("it is gone", || !has(pair, &["volume", "list"], |volume| volume["name"] == name));
 }
 
-/// Volumes as the office's was at a snapshot, and at a time, which it gives.
+/// Clones volume `office` from a snapshot and from a point in time, and returns that time.
 fn clones(pair: &Pair, visit: &Visit) -> String {
     let page = "/volumes/office";
     let monday = ("clone_volume", Some(("snapshot", "monday")));
     assert_eq!(visit.act(page, monday, &[("name", "copy")]), "Done.");
     let mut kept_since_ms = None;
-    wait_until("it is kept as it was", || {
+    wait_until("there is a recovery point", || {
         kept_since_ms = volume(pair, "office")["kept_since_ms"].as_u64();
         kept_since_ms.is_some()
     });
@@ -323,18 +323,18 @@ fn clones(pair: &Pair, visit: &Visit) -> String {
     at
 }
 
-/// The office's volume as it was at a time.
+/// Rolls volume `office` back to a point in time.
 fn roll_back_to(pair: &Pair, visit: &Visit, at: &str) {
     let page = "/volumes/office";
     let act = |confirm| visit.act(page, ("roll_back_snapshot", None), &[("at_ms", at), ("confirm", confirm)]);
     let refused = act("demo");
-    assert!(refused.contains("office has to be typed back"), "{refused}");
+    assert!(refused.contains("type office to confirm"), "{refused}");
     assert_eq!(act("office"), "Done.");
     let served_by = volume(pair, "office")["primary"].as_str().unwrap().to_owned();
     let is_it = |event: &Value| {
         event["message"].as_str().unwrap().contains("office was rolled back to snapshot office@moment-")
     };
-    wait_until("it is told", || has(pair, &["event", "list", "--node", &served_by], is_it));
+    wait_until("it is reported", || has(pair, &["event", "list", "--node", &served_by], is_it));
     wait_until("that is done", || volume(pair, "office")["rollback_percent"].is_null());
     visit.check_accessibility(page);
 }
@@ -351,11 +351,11 @@ fn hosts(pair: &Pair, visit: &Visit) {
     ];
     assert_eq!(visit.act("/hosts", ("set_chap", None), &secrets), "Done.");
     visit.browser.keep_screenshot("hosts");
-    wait_until("both prove themselves", || access(|entry| entry["mutual_chap"] == true));
+    wait_until("mutual CHAP is set", || access(|entry| entry["mutual_chap"] == true));
     assert_eq!(visit.act("/hosts", ("clear_chap", None), &[host]), "Done.");
-    wait_until("nobody has to", || access(|entry| entry["chap"] == false));
+    wait_until("CHAP is cleared", || access(|entry| entry["chap"] == false));
     assert_eq!(visit.act("/volumes/office", ("deny_access", None), &[("confirm", "office")]), "Done.");
-    wait_until("nobody is let in", || !access(|_| true));
+    wait_until("the access list is empty", || !access(|_| true));
 }
 
 fn nodes_and_disks(pair: &Pair, visit: &Visit) {
@@ -392,13 +392,13 @@ fn nodes_and_disks(pair: &Pair, visit: &Visit) {
     let take_out = |place: u64| {
         let id = disk(&|disk| disk["slot"] == place)["id"].as_str().unwrap().to_owned();
         let fail = || visit.act("/disks", ("fail_disk", Some(("disk", &id))), &[("confirm", &id)]);
-        // A node that is busy may not answer the other one in time, which then says so.
+        // A busy node may not respond to its peer in time, so retry.
         wait_until("it is taken out", || fail() == "Done.");
     };
     let is_in_service = |path: &str| pool()["state"] == "ok" && state_of(path) == "ok";
     take_out(0);
     visit.browser.keep_screenshot("disks");
-    wait_until("the spare takes its place by itself", || is_in_service(&spare));
+    wait_until("the spare replaces it automatically", || is_in_service(&spare));
     take_out(1);
     assert_eq!(visit.act("/disks", ("replace_disk", of), &[("path", &new)]), "Done.");
     wait_until("the new disk is in service", || is_in_service(&new));
@@ -428,9 +428,9 @@ fn alerts(pair: &Pair, visit: &Visit) {
 
 fn people(pair: &Pair, visit: &Visit) {
     let token = visit.act("/account", ("create_api_token", None), &[("name", "script")]);
-    assert!(token.starts_with("Shown only now: gemel_admin_script_"), "{token}");
+    assert!(token.starts_with("Shown only once: gemel_admin_script_"), "{token}");
     let added = visit.act("/users", ("add_user", None), &[("name", "vera"), ("role", "viewer")]);
-    let link = added.strip_prefix("Shown only now: ").unwrap().to_owned();
+    let link = added.strip_prefix("Shown only once: ").unwrap().to_owned();
     visit.browser.keep_screenshot("users");
     visit.goto("/events");
     visit.browser.fill("form.search [name=search]", "audit vera");
@@ -457,7 +457,7 @@ fn people(pair: &Pair, visit: &Visit) {
     assert_eq!(visit.act("/users", ("set_user_role", vera), &[("role", "operator")]), "Done.");
     wait_until("she is an operator", || is_known("operator"));
     let link = visit.act("/users", ("set_password", vera), &[]);
-    assert!(link.starts_with("Shown only now: https://"), "{link}");
+    assert!(link.starts_with("Shown only once: https://"), "{link}");
     assert_eq!(visit.act("/users", ("remove_user", vera), &[("confirm", "vera")]), "Done.");
     wait_until("she is removed", || !is_known("operator"));
 }
@@ -469,7 +469,7 @@ fn telephone_and_keyboard(pair: &Pair, visit: &Visit) {
         visit.goto(&format!("{page}?lang=fr"));
         browser.find("main");
         let overflow = "return document.documentElement.scrollWidth - document.documentElement.clientWidth;";
-        assert_eq!(browser.script(overflow), 0, "{page} is too wide for a telephone");
+        assert_eq!(browser.script(overflow), 0, "{page} is too wide for a phone");
         assert!(browser.text().contains("Se déconnecter"));
     }
     visit.goto("/?lang=fr");
@@ -481,7 +481,7 @@ fn telephone_and_keyboard(pair: &Pair, visit: &Visit) {
     browser.find("html[lang=en]");
     assert!(browser.url().ends_with("/volumes/demo?lang=en"), "{}", browser.url());
     visit.goto("/volumes");
-    // From the address line to a new volume without a mouse.
+    // Create a volume with the keyboard only.
     let focus = "const at = document.activeElement; return at.name || at.className || at.tagName;";
     let tab_to = |wanted: &str| {
         for _ in 0..60 {

@@ -1,5 +1,6 @@
-//! Writable clones of a mirrored volume on real processes: made at once through either node, written to without a trace in what
-//! they are made of, there on both nodes, after a failover, and on a node whose disks were new; and what they need stays.
+//! Writable clones of a mirrored volume on real processes. They are created instantly through either node, and writes
+//! to them leave their origin unchanged. They exist on both nodes, after a failover, and on a node with new disks.
+//! Their origins cannot be deleted.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -24,7 +25,7 @@ fn url(cluster: &Cluster, node: &str, volume: &str) -> String {
     format!("iscsi://{}/{}/0", cluster.portal(node), shown["target"].as_str().unwrap())
 }
 
-/// Whether a volume, read over iSCSI through a node, is what a file holds.
+/// Whether a volume, read over iSCSI through a node, matches a file.
 fn is_at(cluster: &Cluster, node: &str, volume: &str, file: &Path) -> bool {
     let url = url(cluster, node, volume);
     let mut compare = Command::new("timeout");
@@ -34,7 +35,7 @@ fn is_at(cluster: &Cluster, node: &str, volume: &str, file: &Path) -> bool {
     compared.status.success()
 }
 
-/// Puts a file on a volume, over iSCSI through a node.
+/// Writes a file to a volume, over iSCSI through a node.
 fn put(cluster: &Cluster, node: &str, volume: &str, file: &Path) {
     let url = url(cluster, node, volume);
     let mut convert = Command::new("timeout");
@@ -43,7 +44,7 @@ fn put(cluster: &Cluster, node: &str, volume: &str, file: &Path) {
     assert!(converted.status.success(), "{}", String::from_utf8_lossy(&converted.stderr));
 }
 
-/// A file of 64 MiB of which so many are full.
+/// A file of 64 MiB whose first `full` MiB hold data.
 fn file(folder: &Path, name: &str, seed: u64, full: u64) -> PathBuf {
     let mut data: Vec<u8> = (0..full << 20).map(|n| (n * seed + n / 4096 * 7) as u8 | 1).collect();
     data.resize(64 << 20, 0);
@@ -76,7 +77,7 @@ fn clones_begin_as_a_snapshot_on_both_nodes_and_go_their_own_way() {
     assert_eq!((&made["origin"], &made["used_bytes"]), (&"data@one".into(), &0.into()), "{made}");
     let made = clone(&cluster, "a", "data", "now");
     assert_eq!(made["origin"], "data@clone-now", "{made}");
-    refused(&cluster.gemel("a", &["volume", "clone", "data", "test"]), "a volume named test exists already");
+    refused(&cluster.gemel("a", &["volume", "clone", "data", "test"]), "volume test already exists");
     refused(&cluster.gemel("a", &["clone", "create", "data@none", "x"]), "has no snapshot none");
     for node in NODES {
         assert!(is_at(&cluster, node, "test", &old) && is_at(&cluster, node, "now", &new));
@@ -86,20 +87,23 @@ fn clones_begin_as_a_snapshot_on_both_nodes_and_go_their_own_way() {
         assert_eq!((&listed["name"], &listed["clones"][0]), (&"one".into(), &"test".into()), "{listed}");
     }
 
-    // Each goes its own way, also on the other node.
+    // They diverge, on the other node too.
     put(&cluster, "b", "test", &own);
     assert!(is_at(&cluster, "a", "test", &own) && is_at(&cluster, "a", "data", &new));
     cluster.move_volume("test", "b");
     assert!(is_at(&cluster, "a", "test", &own));
-    // A clone of the clone, and one of what is now.
+    // A clone of the clone.
     cluster.administer("b", &["snapshot", "create", "test@mine"]);
     put(&cluster, "b", "test", &old);
     clone(&cluster, "a", "test@mine", "deep");
 
-    // What they need stays.
-    refused(&cluster.gemel("a", &["snapshot", "delete", "data@one"]), "volume test is a clone of data@one");
-    refused(&cluster.gemel("b", &["volume", "delete", "data", "--force"]), "has clones, which need it");
-    refused(&cluster.gemel("b", &["volume", "delete", "test", "--force"]), "deep is one of them");
+    // Origins cannot be deleted.
+    refused(
+        &cluster.gemel("a", &["snapshot", "delete", "data@one"]),
+        "data@one cannot be deleted while its clone test exists",
+    );
+    refused(&cluster.gemel("b", &["volume", "delete", "data", "--force"]), "has dependent clones");
+    refused(&cluster.gemel("b", &["volume", "delete", "test", "--force"]), "clones, including deep");
 
     // A failover.
     cluster.kill("a");
@@ -110,7 +114,7 @@ fn clones_begin_as_a_snapshot_on_both_nodes_and_go_their_own_way() {
         });
         assert!(is_at(&cluster, "b", volume, contents), "{volume}");
     }
-    // Made while one node is away, of what it never heard of.
+    // A clone created while one node is down, from a snapshot that this node has never seen.
     cluster.administer("b", &["snapshot", "create", "data@two"]);
     let made = cluster.gemel("b", &["volume", "clone", "data@two", "alone"]);
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
@@ -129,11 +133,11 @@ fn clones_begin_as_a_snapshot_on_both_nodes_and_go_their_own_way() {
         assert!(is_at(&cluster, "a", volume, contents), "{volume}");
     }
 
-    // What was deleted while a node is away keeps its snapshot until that node has heard of it.
+    // If a clone is deleted while a node is down, its snapshot is kept until that node has deleted it too.
     cluster.administer("a", &["volume", "delete", "deep"]);
     refused(
         &cluster.gemel("a", &["snapshot", "delete", "test@mine"]),
-        "not all nodes have given its space back",
+        "until all nodes have reclaimed the space",
     );
     cluster.administer("a", &["volume", "delete", "test"]);
     cluster.spawn("b");
@@ -165,7 +169,7 @@ fn a_node_with_new_disks_gets_clones_after_what_they_are_made_of() {
 
     cluster.kill("b");
     for volume in ["data", "test"] {
-        cluster.wait_until("a is alone", || cluster.volume("a", volume, "state") == "solo");
+        cluster.wait_until("a runs solo", || cluster.volume("a", volume, "state") == "solo");
     }
     cluster.replace_all_disks("b");
     cluster.spawn("b");
@@ -182,7 +186,7 @@ fn a_node_with_new_disks_gets_clones_after_what_they_are_made_of() {
     host.check_all();
 }
 
-/// Has the volume `data` be one file for some seconds, and another one from then on. A time at which it was the first.
+/// Writes one file to volume `data`, and another a few seconds later. Returns a time at which it held the first.
 fn put_for_a_moment(cluster: &Cluster, node: &str, first: &Path, second: &Path) -> String {
     put(cluster, node, "data", first);
     std::thread::sleep(Duration::from_secs(3));
@@ -193,7 +197,8 @@ fn put_for_a_moment(cluster: &Cluster, node: &str, first: &Path, second: &Path) 
     then
 }
 
-/// What a volume was is there at any second, through either node and after a failover, until the window is given up.
+/// Any second of the retention window can be restored, through either node and after a failover, until the window is
+/// disabled.
 #[test]
 fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
     let cluster = Cluster::start(ClusterSettings::default());
@@ -219,22 +224,22 @@ fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
     assert!(is_at(&cluster, "a", "then", &old) && is_at(&cluster, "b", "data", &new));
     refused(
         &cluster.gemel("a", &["volume", "clone", "data", "x", "--at", "2000-01-01"]),
-        "kept as it was from",
+        "the retention window of volume data starts at",
     );
-    refused(&cluster.gemel("a", &["volume", "clone", "data", "x", "--at", "2999-01-01"]), "is still to come");
+    refused(&cluster.gemel("a", &["volume", "clone", "data", "x", "--at", "2999-01-01"]), "is in the future");
 
     cluster.kill("a");
     cluster.wait_until("b serves", || {
         cluster.volume("b", "data", "primary") == "b" && cluster.volume("b", "data", "state") == "solo"
     });
-    // What there was before the failover, on the other node.
+    // A recovery point from before the failover, on the other node.
     let back = ["snapshot", "rollback", "data", "--at", &then, "--confirm", "data"];
     cluster.wait_until("it is rolled back", || cluster.gemel("b", &back).status.success());
     assert!(is_at(&cluster, "b", "data", &old));
 
-    // Each second is kept by one node alone too, and the other one gets it.
+    // A solo node also keeps recovery points, and the resync copies them to the other node.
     let during = file("during", 7, 4);
-    cluster.wait_until("the rollback is through", || {
+    cluster.wait_until("the rollback has completed", || {
         cluster.gemel("b", &["snapshot", "create", "data@through"]).status.success()
     });
     let alone = put_for_a_moment(&cluster, "b", &during, &new);
@@ -246,14 +251,14 @@ fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
     cluster.administer("a", &["access", "allow", "alone", "*"]);
     assert!(is_at(&cluster, "a", "alone", &during) && is_at(&cluster, "a", "data", &new));
 
-    // Given up, but for what the clone needs.
+    // Disabling the window discards all recovery points except those that clones need.
     cluster.administer("a", &["snapshot", "window", "data", "off"]);
     refused(&cluster.gemel("b", &["volume", "clone", "data", "x", "--at", "1s"]), "has no retention window");
     assert!(is_at(&cluster, "b", "then", &old));
 }
 
-/// Copies that hosts leave to the array: EXTENDED COPY, which `qemu-img convert -C` sends, and a copy by token as Windows does it.
-/// Both share the blocks on both nodes, so nothing of them goes over any network.
+/// Offloaded copies: EXTENDED COPY, which `qemu-img convert -C` sends, and a token copy as Windows does it. Both share
+/// the blocks on both nodes, so no data crosses any network.
 #[test]
 fn what_the_array_copies_by_itself_is_on_both_nodes() {
     let cluster = Cluster::start(ClusterSettings::default());
@@ -282,7 +287,7 @@ fn what_the_array_copies_by_itself_is_on_both_nodes() {
     }
 }
 
-/// The format of a node's pool: behind the magic number of either superblock (docs/on-disk-format.md).
+/// The format of a node's pool, which follows the magic number in either superblock (docs/on-disk-format.md).
 fn pool_format(cluster: &Cluster, node: &str) -> u32 {
     let disk = File::open(cluster.disk_path(node, 0)).unwrap();
     let copies = [0, 524_288].map(|copy| {

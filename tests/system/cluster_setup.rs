@@ -1,5 +1,5 @@
-//! A cluster set up by `gemel cluster init` and `join` on three machines, and managed over the network; and everybody who
-//! must not get in.
+//! A cluster that is set up by `gemel cluster init` and `join` on three machines and managed over the network, and the
+//! callers that it must reject.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ fn three_machines_become_a_cluster_that_hosts_use_and_either_node_manages() {
 
     assert!(succeed(site.gemel("a", &["node", "list"])).contains(ROOM_OF_B));
 
-    // Everything from either node, whichever has to do it; and over the network as on the machine.
+    // Either node accepts every command, whichever has to execute it, over the network as well as locally.
     let create = |node: &str, name: &str, primary: &str, more: &[&str]| {
         let arguments = [&["volume", "create", name, "--size", "16M", "--primary", primary], more].concat();
         succeed(site.administer(node, &arguments));
@@ -61,19 +61,19 @@ fn three_machines_become_a_cluster_that_hosts_use_and_either_node_manages() {
     write_and_read(&site, "a");
 
     let in_sync = || succeed(site.gemel("b", &["volume", "show", "mirrored", "--json"])).contains("in-sync");
-    wait_until("both have it", in_sync);
+    wait_until("both are in sync", in_sync);
     succeed(site.administer("b", &["volume", "move", "mirrored", "--to", "b"]));
     write_and_read(&site, "b");
 
     // The first endpoint that answers is used.
     site.kill("a");
-    wait_until("the other one goes on", || site.administer("a,b", &["status"]).status.code() == Some(1));
+    wait_until("the other node responds", || site.administer("a,b", &["status"]).status.code() == Some(1));
     refused(&site.administer("a", &["status"]), 69, "cannot reach");
     site.start("a");
     site.wait_until_all_vote();
 }
 
-/// Gives a host a secret, which it needs at both nodes from then on.
+/// Sets a host's CHAP secret, which both nodes then require.
 fn set_chap(site: &Site, node: &str) {
     let file = site.folder.path().join("secret");
     std::fs::write(&file, SECRET).unwrap();
@@ -88,7 +88,7 @@ fn log_in_by_chap(site: &Site, node: &str) {
         settings.chap = Some(ChapSecret { name: "host".to_owned(), secret: secret.to_vec() });
         Session::open(portal, settings).is_ok()
     };
-    wait_until("the host is let in", || log_in(SECRET.as_bytes()));
+    wait_until("the host can log in", || log_in(SECRET.as_bytes()));
     assert!(!log_in(b"open-sesame-0124"), "a wrong secret");
 }
 
@@ -98,8 +98,8 @@ const SECRET: &str = "open-sesame-0123";
 fn write_and_read(site: &Site, node: &str) {
     let portal = format!("{}:3260", site.address(node)).parse().unwrap();
     let mut session = None;
-    // The other node, which was told who may use it, may be a moment ahead.
-    wait_until("the host is let in", || {
+    // The other node, which received the access rule, may be slightly ahead.
+    wait_until("the host can log in", || {
         let settings = LoginSettings::normal(HOST, "iqn.2026-11.io.gemel:main:mirrored");
         session = Session::open(portal, settings).ok();
         session.is_some()
@@ -116,7 +116,7 @@ fn a_token_is_for_one_machine_one_role_and_one_cluster() {
     let made = site.init();
     let again =
         gemel(&[&["cluster", "init", "main", "--name", "a", "--single"][..], &options(&site)].concat());
-    refused(&again, 65, "nothing is overwritten");
+    refused(&again, 65, "nothing was overwritten");
     let token: JoinToken = token_of(&made, "b").parse().unwrap();
     let join = |machine: &str, token: &JoinToken| {
         site.join(machine, &token.to_string(), token.kind == SeatKind::Witness)
@@ -136,9 +136,9 @@ fn a_token_is_for_one_machine_one_role_and_one_cluster() {
     let foreign = JoinToken { addresses: token.addresses.clone(), ..foreign };
     refused(&join("b", &foreign), 65, "does not belong to the cluster");
     let other_role = JoinToken { kind: SeatKind::Witness, ..token.clone() };
-    refused(&join("x", &other_role), 65, "for node b: it does not fit witness b");
+    refused(&join("x", &other_role), 65, "for node b, not for witness b");
     let other_name = JoinToken { name: "c".parse().unwrap(), ..token.clone() };
-    refused(&join("b", &other_name), 65, "for node b: it does not fit node c");
+    refused(&join("b", &other_name), 65, "for node b, not for node c");
     let for_witness = token_of(&made, "w");
     refused(&site.join("b", &for_witness, false), 64, "has no disks");
     let as_witness = gemel(&["cluster", "join", &token.to_string(), "--witness"]);
@@ -146,12 +146,12 @@ fn a_token_is_for_one_machine_one_role_and_one_cluster() {
     refused(&site.join("b", &for_witness[..60], false), 64, "damaged");
 
     succeed(join("b", &token));
-    refused(&join("b", &token), 65, "member already");
-    // As if it had been interrupted after it was answered: the same machine may ask again, another one may not.
+    refused(&join("b", &token), 65, "is already a cluster member");
+    // Simulate an interruption after the response: the same machine may retry, but another one may not.
     std::fs::remove_file(site.file("b", "gemeld.toml")).unwrap();
     std::fs::write(site.file("b", ".gemel-cluster-setup"), "").unwrap();
     succeed(join("b", &token));
-    refused(&join("x", &token), 65, "was used already");
+    refused(&join("x", &token), 65, "has already been used");
 
     let new_token = |arguments: &[&str]| -> JoinToken {
         let text = succeed(site.gemel("a", &[&["cluster", "token"], arguments, &["--json"]].concat()));
@@ -160,17 +160,17 @@ fn a_token_is_for_one_machine_one_role_and_one_cluster() {
     };
     let expiring = new_token(&["b", "--valid", "1s"]);
     std::thread::sleep(Duration::from_millis(1100));
-    refused(&join("x", &expiring), 65, "has expired: make another one");
+    refused(&join("x", &expiring), 65, "has expired: create a new one");
     let newest = new_token(&["b"]);
-    refused(&join("x", &expiring), 65, "not known here");
+    refused(&join("x", &expiring), 65, "unknown join token");
     succeed(join("x", &newest));
-    refused(&site.gemel("a", &["cluster", "token", "c"]), 65, "names no other member c");
+    refused(&site.gemel("a", &["cluster", "token", "c"]), 65, "has no other member named c");
 
     let guess = JoinToken { secret: Secret([7; 16]), ..token };
     for _ in 0..4 {
-        refused(&join("y", &guess), 65, "not known here");
+        refused(&join("y", &guess), 65, "unknown join token");
     }
-    refused(&join("y", &guess), 65, "too many wrong");
+    refused(&join("y", &guess), 65, "too many invalid join tokens");
     let events = succeed(site.gemel("a", &["event", "list", "--json"]));
     assert!(events.contains("member-joined") && events.contains("join-refused"), "{events}");
     assert!(!events.contains("gemel-join") && !site.log("a").contains("gemel-join"), "a token has leaked");
@@ -208,16 +208,20 @@ fn nobody_manages_or_joins_the_quorum_without_a_certificate_for_that() {
     let said = String::from_utf8_lossy(&revoked.stderr).into_owned();
     assert!(!revoked.status.success() && said.contains("identity has been revoked"), "{said}");
     let again = site.gemel("a", &["cluster", "administrator", "add", "admin", &format!("{file}.2")]);
-    refused(&again, 65, "give the new one another name");
+    refused(&again, 65, "choose another name for the new identity");
     succeed(as_anne(&["volume", "list"]));
     let other = Site::new();
     other.init();
     let foreign = other.file("a", "admin.pem").display().to_string();
     let address = site.address("a");
-    refused(&gemel(&["--cluster", &address, "--identity", &foreign, "status"]), 65, "not of the cluster");
+    refused(
+        &gemel(&["--cluster", &address, "--identity", &foreign, "status"]),
+        65,
+        "is for a different cluster",
+    );
     let key = site.file("a", "tls/node.key").display().to_string();
     refused(&gemel(&["--cluster", &address, "--identity", &key, "status"]), 64, "is not an identity");
-    refused(&gemel(&["--cluster", &address, "status"]), 69, "this user has no node there");
+    refused(&gemel(&["--cluster", &address, "status"]), 69, "no local socket found for this user");
     refused(&gemel(&["--cluster", "192.0.2.1", "status"]), 64, "--identity");
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -233,9 +237,9 @@ fn nobody_manages_or_joins_the_quorum_without_a_certificate_for_that() {
             let answer = ManagementClient::new(channel).get_status(GetStatusRequest {}).await;
             answer.map(drop).map_err(|status| format!("{:?}: {}", status.code(), status.message()))
         };
-        assert_eq!(status(Some(keys("b").client(&a))).await, Ok(()), "the other node passes commands on");
+        assert_eq!(status(Some(keys("b").client(&a))).await, Ok(()), "the other node forwards commands");
         let cases = [
-            (Some(guest.clone()), "Unauthenticated: the caller has no certificate"),
+            (Some(guest.clone()), "Unauthenticated: the client has no certificate"),
             (Some(keys("w").client(&a)), "PermissionDenied: w is a witness"),
             (None, ""),
         ];
@@ -266,13 +270,13 @@ fn nobody_manages_or_joins_the_quorum_without_a_certificate_for_that() {
         assert_eq!(greet(b(), good.clone()).await, Ok(()));
         let newer =
             Hello { protocol_version: newest + 1, oldest_protocol_version: newest + 1, ..good.clone() };
-        let speaks = format!("speaks version {} of the control protocol", newest + 1);
+        let speaks = format!("supports version {} of the control protocol", newest + 1);
         let other_cluster = Hello { cluster_uuid: "0".repeat(32), ..good.clone() };
         let cases = [
             (b(), newer, speaks.as_str()),
             (b(), other_cluster, "FailedPrecondition: b belongs to cluster 0000"),
-            (keys("w").client(&a), good.clone(), "PermissionDenied: the caller's certificate is not"),
-            (guest, good, "Unauthenticated: the caller has no certificate"),
+            (keys("w").client(&a), good.clone(), "PermissionDenied: the client's certificate does not match"),
+            (guest, good, "Unauthenticated: the client has no certificate"),
         ];
         for (tls, hello, expected) in cases {
             let error = greet(tls, hello).await.unwrap_err();
@@ -327,7 +331,7 @@ fn a_cluster_that_is_lost_is_made_again_from_its_backup() {
         arguments.extend(local.iter().map(String::as_str));
         gemel(&arguments)
     };
-    refused(&restore("w"), 64, "--name is one of a, b");
+    refused(&restore("w"), 64, "--name must be one of a, b");
     let made: Value = serde_json::from_str(&succeed(restore("b"))).unwrap();
     site.format("b");
     site.start("b");
@@ -339,13 +343,13 @@ fn a_cluster_that_is_lost_is_made_again_from_its_backup() {
     site.start("a");
     site.start("w");
     site.wait_until_all_vote();
-    // The identity that the administrator has still is one.
+    // The administrator's old identity is still valid.
     std::fs::write(site.file("a", "admin.pem"), identity).unwrap();
     assert_eq!(facts(&site), before);
     wait_until("it is served", || {
         succeed(site.gemel("a", &["volume", "show", "data", "--json"])).contains("in-sync")
     });
-    // The authority is the same, so its secrets open.
+    // The certificate authority is the same, so the secrets can be decrypted.
     ["a", "b"].iter().for_each(|node| log_in_by_chap(&site, node));
 }
 
@@ -365,10 +369,10 @@ fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
     let file = site.folder.path().join("backup").display().to_string();
     succeed(site.administer("a", &["cluster", "backup", &file]));
     fill(&site, "later", 2);
-    wait_until("both have it", || is_in(&site, "data", "in-sync") && is_in(&site, "later", "in-sync"));
+    wait_until("both are in sync", || is_in(&site, "data", "in-sync") && is_in(&site, "later", "in-sync"));
     // The node that is restored first is the one that is behind.
     site.kill("b");
-    wait_until("a is alone", || is_in(&site, "data", "solo"));
+    wait_until("a runs solo", || is_in(&site, "data", "solo"));
     fill(&site, "data", 3);
     ["a", "w"].iter().for_each(|machine| site.kill(machine));
     ["a", "b", "w"].iter().for_each(|machine| std::fs::remove_dir_all(site.dir(machine)).unwrap());
@@ -388,7 +392,7 @@ fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
     site.wait_until_all_vote();
     wait_until("it is found", || site.gemel("a", &["volume", "adopt"]).status.success());
     for (volume, byte) in [("data", 3), ("later", 2)] {
-        wait_until("both have it again", || is_in(&site, volume, "in-sync"));
+        wait_until("both are in sync again", || is_in(&site, volume, "in-sync"));
         assert!(
             site.gemel("b", &["volume", "export", volume, "-"]).stdout == vec![byte; 2 << 20],
             "{volume}"
@@ -403,7 +407,7 @@ fn a_machine_that_is_lost_is_replaced_by_a_new_one() {
     refused(&site.administer("a", &["cluster", "token", "b"]), 65, "b is in service");
     succeed(site.administer("a", &["access", "allow", "data", HOST]));
     set_chap(&site, "a");
-    // The first node is the one that is lost: the other one has the authority too.
+    // The first node is lost. The other node also has the CA key.
     site.kill("a");
     std::fs::rename(site.dir("a"), site.folder.path().join("burnt")).unwrap();
     std::fs::rename(site.folder.path().join("disks-a"), site.folder.path().join("burnt-disks")).unwrap();
@@ -417,13 +421,13 @@ fn a_machine_that_is_lost_is_replaced_by_a_new_one() {
         output.status.success()
     });
     site.wait_until_all_vote();
-    wait_until("it has everything", || {
+    wait_until("it is in sync", || {
         succeed(site.gemel("b", &["volume", "show", "data", "--json"])).contains("in-sync")
     });
     log_in_by_chap(&site, "a");
 }
 
-/// Puts another machine in the place of one: what it has on its disks, too.
+/// Replaces one machine with another, including its disks.
 fn swap(site: &Site, machine: &str, put_aside: &str, take: Option<&str>) {
     let place =
         |name: &str| (site.folder.path().join(name), site.folder.path().join(format!("disks-{name}")));
@@ -446,7 +450,7 @@ fn members(site: &Site, asked: &str) -> Vec<Value> {
     shown["members"].as_array().unwrap().clone()
 }
 
-/// Why `asked` has no link to `member`; empty when it has one.
+/// Why `asked` has no link to `member`, or empty if it has one.
 fn trouble(site: &Site, asked: &str, member: &str) -> String {
     let members = members(site, asked);
     let shown = members.iter().find(|shown| shown["name"] == member).unwrap();
@@ -454,12 +458,12 @@ fn trouble(site: &Site, asked: &str, member: &str) -> String {
     if is_reachable { String::new() } else { shown["reason"].as_str().unwrap().to_owned() }
 }
 
-/// The leader puts one member's key on record each second.
+/// The leader records one member's key per second.
 fn until_keys_are_known() {
     std::thread::sleep(Duration::from_secs(5));
 }
 
-/// A token for another machine in the place of a member that is gone, as soon as `asked` has noticed that it is.
+/// A token for a machine that replaces a lost member, as soon as `asked` has noticed the loss.
 fn token_for(site: &Site, asked: &str, member: &str) -> String {
     let mut text = String::new();
     wait_until("it is known to be gone", || {
@@ -478,7 +482,7 @@ fn token_for(site: &Site, asked: &str, member: &str) -> String {
 
 #[test]
 fn the_machine_that_was_replaced_is_refused_by_everybody() {
-    const VOID: &str = "its certificate is void";
+    const VOID: &str = "its certificate is revoked";
     let mut site = Site::whole();
     let uuid = uuid_of(&site);
     until_keys_are_known();
@@ -491,7 +495,7 @@ fn the_machine_that_was_replaced_is_refused_by_everybody() {
     wait_until("it is replaced", || site.gemel("a", &["node", "replace", "b"]).status.success());
     site.wait_until_all_vote();
 
-    // The old one comes back where it was, with keys that were good.
+    // The old machine returns at its old address, with its old keys.
     site.kill("b");
     swap(&site, "b", "new", Some("old"));
     site.start("b");
@@ -499,7 +503,7 @@ fn the_machine_that_was_replaced_is_refused_by_everybody() {
     wait_until("both others refuse it", || {
         ["a", "w"].iter().all(|member| trouble(&site, "b", member).contains(VOID))
     });
-    wait_until("and do not talk to it", || trouble(&site, "a", "b").contains(VOID));
+    wait_until("they do not connect to it", || trouble(&site, "a", "b").contains(VOID));
     assert!(site.log("w").contains(VOID), "{}", site.log("w"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let asked = runtime.block_on(async {
@@ -527,9 +531,9 @@ fn who_is_gone_for_good_is_removed_and_another_machine_takes_the_seat() {
     let mut site = Site::whole();
     succeed(site.administer("a", &["volume", "create", "data", "--size", "16M", "--primary", "b"]));
     let remove = |site: &Site, name: &str| site.gemel("a", &["cluster", "remove", name]);
-    refused(&remove(&site, "b"), 65, "b is there");
-    refused(&remove(&site, "a"), 65, "a is the node that is asked");
-    refused(&remove(&site, "x"), 65, "no other member x");
+    refused(&remove(&site, "b"), 65, "b is still reachable");
+    refused(&remove(&site, "a"), 65, "node a cannot remove itself");
+    refused(&remove(&site, "x"), 65, "x is not one of the other members");
     for (member, kind) in [("w", true), ("b", false)] {
         until_keys_are_known();
         site.kill(member);
@@ -542,9 +546,9 @@ fn who_is_gone_for_good_is_removed_and_another_machine_takes_the_seat() {
         assert_eq!(members(&site, "a").iter().filter(|shown| shown["votes"] == true).count(), 2, "{last}");
         let text = succeed(site.gemel("a", &["event", "list", "--json"]));
         assert!(text.contains(&format!("{member} was removed")), "{text}");
-        // As it was it does not come back.
+        // It cannot rejoin with its old state.
         site.start(member);
-        wait_until("it is refused", || trouble(&site, "a", member).contains("void"));
+        wait_until("it is refused", || trouble(&site, "a", member).contains("revoked"));
         site.kill(member);
         swap(&site, member, &format!("old-{member}"), None);
         let token = token_for(&site, "a", member);
@@ -555,7 +559,7 @@ fn who_is_gone_for_good_is_removed_and_another_machine_takes_the_seat() {
         site.start(member);
         site.wait_until_all_vote();
     }
-    wait_until("it has everything", || {
+    wait_until("it is in sync", || {
         succeed(site.gemel("a", &["volume", "show", "data", "--json"])).contains("in-sync")
     });
 }

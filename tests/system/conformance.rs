@@ -1,15 +1,15 @@
-//! Conformance: the whole of libiscsi's `iscsi-test-cu` against a real `gemeld`, over two paths on volumes with
-//! 512-byte sectors (with physical blocks of 512 and of 4096 bytes) and over one path on a volume with 4 KiB sectors.
+//! Conformance: all of libiscsi's `iscsi-test-cu` against a real `gemeld`, over two paths on volumes with 512-byte
+//! sectors (with physical blocks of 512 and of 4096 bytes) and over one path on a volume with 4 KiB sectors.
 //!
-//! Fails on every failed test; on a test that any of the runs skips, in part or whole, unless
-//! `tests/support/conformance/skips.txt` names it for that run, with its reason; on entries of that list that do not happen;
-//! and when `docs/conformance-results.md` does not show what happened (`UPDATE_DOCS=1` writes it).
+//! It fails if a test fails; if a run skips all or part of a test that `tests/support/conformance/skips.txt` does not
+//! list for that run; if a listed skip does not happen; and if `docs/conformance-results.md` is out of date
+//! (`UPDATE_DOCS=1` rewrites it).
 //!
-//! Each test of the Sanitize suite gets sessions of its own, as each suite does: over two paths the tool never
-//! releases the reservation that Sanitize.Reservations takes, and it would be in the way of Sanitize.Reset.
-//! GetLBAStatus.UnmapSingle is run with one logical block in a physical one: with eight it asks for the status at
-//! address *i*+1 and expects a descriptor that begins at *i*+8, and SBC-3 (section 5.6, relationships of the
-//! descriptors) demands that the first begins at the address that was asked for.
+//! Each suite gets its own sessions, and so does each test of the Sanitize suite: over two paths the tool never
+//! releases the reservation that Sanitize.Reservations takes, which would block Sanitize.Reset.
+//! GetLBAStatus.UnmapSingle is run with one logical block per physical block. With eight, it asks for the status at
+//! address *i*+1 and expects a descriptor that begins at *i*+8, but SBC-3 (section 5.6, relationships of the
+//! descriptors) requires the first descriptor to begin at the requested address.
 
 use std::process::Stdio;
 
@@ -17,18 +17,18 @@ use crate::support::conformance::{Results, Run, TestResult, parse, suite_of};
 use crate::support::node;
 use crate::support::node::{Node, NodeSettings};
 
-/// SANITIZE waits whole minutes in the tool; hanging is a failure too.
+/// The tool's SANITIZE tests sleep for minutes. A hang is a failure too.
 const TIME_LIMIT_S: &str = "600";
 
 /// A volume to run the suite on.
 struct Subject {
-    /// As the list of skips has it.
+    /// Its name in the list of skips.
     kind: &'static str,
     title: &'static str,
     /// As `gemel volume create --sector` takes it.
     sector: &'static str,
     paths: usize,
-    /// Tests that make no sense on it.
+    /// Tests that do not apply to it.
     without: &'static [&'static str],
 }
 
@@ -45,7 +45,7 @@ const SUBJECTS: [Subject; 3] = [
     Subject { kind: "4096", title: "4 KiB sectors, one path", sector: "4096", paths: 1, without: &[] },
 ];
 
-/// Suites whose tests leave behind what is in the way of the next one.
+/// Suites whose tests leave state behind that would break the next test.
 const TEST_BY_TEST: [&str; 2] = ["Sanitize", "GetLBAStatus"];
 
 #[test]
@@ -88,7 +88,7 @@ fn run(subject: Subject, without_suites: &[&str]) -> Run {
     Run { kind: subject.kind, title: subject.title, results }
 }
 
-/// The tool's suites, one a line, which gives each sessions of its own; some suites test by test.
+/// The tool's suites, one per line, so that each gets its own sessions. Some suites are listed test by test.
 fn selection(subject: &Subject, without_suites: &[&str]) -> String {
     let listing = node::bounded("iscsi-test-cu", "10").arg("-l").output().expect("setpriv can be run");
     let listing = String::from_utf8_lossy(&listing.stdout).into_owned();
@@ -118,7 +118,7 @@ fn run_suite(tests: &str, paths: &[String]) -> String {
         .expect("setpriv (util-linux) can be run");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     match output.status.code() {
-        // 1 says that tests failed; which ones the output says.
+        // Exit code 1 means that tests failed; the output names them.
         Some(0 | 1) => text,
         Some(124 | 137) => panic!("iscsi-test-cu hangs:\n{text}"),
         _ => panic!(

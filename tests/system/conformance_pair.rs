@@ -1,11 +1,10 @@
-//! Conformance over a mirrored volume: libiscsi's `iscsi-test-cu` against the path of the node that serves, against the
-//! other node's, whose commands are forwarded, and over both at once, in both orders. Then the reservation family once
-//! more, when the node that served has been killed, and again when it is back and forwards.
+//! Conformance on a mirrored volume: libiscsi's `iscsi-test-cu` over the primary's path, over the other node's path,
+//! whose commands are forwarded, and over both at once, in both orders. The reservation suites run again after the
+//! primary has been killed, and once more when it is back and forwards commands.
 //!
-//! Fails on every failed test, and on every test that is skipped where `tests/support/conformance/skips.txt` does not say so for
-//! volumes with 512-byte sectors in physical blocks of 4 KiB, which these are; but for the tests that want two paths,
-//! where there is one. Left out is GetLBAStatus.UnmapSingle, as in `tests/system/conformance.rs`; the Sanitize suite runs test by
-//! test, as there.
+//! It fails if a test fails, or if a test is skipped that `tests/support/conformance/skips.txt` does not list for 512e
+//! volumes. Tests that need two paths may be skipped in runs with one path. As in `tests/system/conformance.rs`,
+//! GetLBAStatus.UnmapSingle is left out and the Sanitize suite runs test by test.
 
 use std::process::Stdio;
 
@@ -22,9 +21,9 @@ const RUNS: [(&str, &[&str]); 4] =
 /// Hanging is a failure too.
 const TIME_LIMIT_S: &str = "1100";
 
-/// Suites whose tests leave behind what is in the way of the next one.
+/// Suites whose tests leave state behind that would break the next test.
 const TEST_BY_TEST: [&str; 2] = ["Sanitize", "GetLBAStatus"];
-/// What the reservation family's suites begin with.
+/// Name prefixes of the reservation suites.
 const RESERVATIONS: [&str; 4] = ["Prin", "Prout", "Reserve", "MultipathIO"];
 
 #[test]
@@ -40,8 +39,8 @@ fn every_test_passes_on_either_path_and_over_both() {
 }
 
 fn run_on_a_pair(runs: &[(&str, &[&str])], is_wanted: fn(&str) -> bool) {
-    // SANITIZE fills all volumes at the same time: no host is to be warned of a pool that fills. Nor is the machine's
-    // disk to be full, which is under all eight of the nodes' disks: then writes wait until the tool's time is over.
+    // SANITIZE fills all volumes at the same time, and must not trigger a pool space warning to hosts. The machine's
+    // disk, which holds all eight disk files, must not fill up either, or writes would block until the tool times out.
     let pair = Pair::start_with(&["--disk-size", "128M"]);
     for node in ["a", "b"] {
         // The tool sleeps for a minute without answering pings.
@@ -96,7 +95,7 @@ fn url(pair: &Pair, node: &str, volume: &str) -> String {
     format!("iscsi://{}/iqn.2026-11.io.gemel:demo:{volume}/0", pair.portal_of(node))
 }
 
-/// The tool's suites that are `wanted`, one a line, which gives each sessions of its own; some test by test.
+/// The `wanted` suites, one per line, so that each gets its own sessions. Some suites are listed test by test.
 fn selection(wanted: impl Fn(&str) -> bool) -> String {
     let listing = node::bounded("iscsi-test-cu", "10").arg("-l").output().unwrap();
     let listing = String::from_utf8_lossy(&listing.stdout).into_owned();
@@ -131,8 +130,8 @@ fn run_once(volume: &str, tests: &str, urls: &[String]) -> Vec<TestResult> {
     })
 }
 
-/// Runs tests of the tool, and those a second time that met a path in transition: hosts send such a command again, the tool does
-/// not. A path is in transition for a moment also when the disk under both nodes stands still for a second.
+/// Runs tests of the tool, and repeats those that hit a path in transition: hosts retry such a command, but the tool
+/// does not. A path is also briefly in transition when the disk under both nodes stalls for a second.
 fn run(volume: &str, tests: &str, urls: &[String]) -> Vec<String> {
     let was_in_transition =
         |result: &TestResult| result.outcome == Outcome::Failed && result.details.contains("(0x040a)");

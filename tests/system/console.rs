@@ -1,4 +1,4 @@
-//! The console and the REST API of a real node: who gets in, what each role may do, what is noted, what is refused.
+//! The console and the REST API of a real node: authentication, roles, the audit log, and rejected requests.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
@@ -66,7 +66,7 @@ fn nobody_sees_anything_before_he_has_signed_in() {
     assert_eq!(web.json("POST", "/api/v1/volumes", Some(&json!({ "name": "x" }))).0, 401);
     assert_eq!(web.script("gemel_anne_x_00").json("GET", "/api/v1/status", None).0, 401);
     assert_eq!(web.post("/act/delete_volume", &[("name", "x")]).status, 401);
-    // Figures are for this machine, also without TLS; nothing else is.
+    // Metrics are open to this machine, even without TLS. Nothing else is.
     assert_eq!(web.get("/metrics").status, 200);
     let (head, _) = service.page("/volumes");
     assert!(head.contains("308"), "{head}");
@@ -83,29 +83,34 @@ fn the_first_user_comes_by_a_link_and_a_wrong_one_is_slowed_down() {
     assert!(page.status == 200 && page.body.contains("value=\"anne\""), "{page:?}");
     let key = link.split("key=").nth(1).unwrap();
     let fields = |password, again| [("user", "anne"), ("key", key), ("password", password), ("again", again)];
-    assert!(browser.post("/welcome", &fields(PASSWORD, "another one")).body.contains("not the same"));
+    assert!(
+        browser
+            .post("/welcome", &fields(PASSWORD, "another one"))
+            .body
+            .contains("the passwords do not match")
+    );
     assert!(browser.post("/welcome", &fields("short", "short")).body.contains("10 to 256 characters"));
     assert_eq!(browser.post("/welcome", &fields(PASSWORD, PASSWORD)).status, 303);
     assert!(browser.get("/").body.contains("Is my data safe?"));
     let again = web(&service).post("/welcome", &fields(PASSWORD, PASSWORD));
-    assert!(again.status == 403 && again.body.contains("not good any more"), "{again:?}");
+    assert!(again.status == 403 && again.body.contains("no longer valid"), "{again:?}");
 
     let mut other = web(&service);
     let wrong = other.post("/login", &[("name", "anne"), ("password", "wrong password")]);
-    assert!(wrong.status == 403 && wrong.body.contains("is wrong"), "{wrong:?}");
+    assert!(wrong.status == 403 && wrong.body.contains("password is incorrect"), "{wrong:?}");
     other.sign_in("anne", PASSWORD);
     let attempts: Vec<u16> = (0..12)
         .map(|_| web(&service).post("/login", &[("name", "bob"), ("password", PASSWORD)]).status)
         .collect();
     assert!(attempts[0] == 403 && attempts[11] == 429, "{attempts:?}");
-    // Who is in stays in; who is in too often is let in again later.
+    // Existing sessions stay valid, while new sign-ins are rate-limited.
     assert_eq!(other.get("/volumes").status, 200);
     let refused = other.post("/login", &[("name", "anne"), ("password", PASSWORD)]);
     assert!(refused.status == 429 && refused.head.contains("retry-after: "), "{refused:?}");
 
-    // Nothing that is secret is written anywhere.
+    // No secret appears in the events or the log.
     let said = format!("{}{}", service.succeed(&["event", "list", "--limit", "1000"]), service.log());
-    assert!(said.contains("sign-in-refused") && said.contains("anne set a password by a link"), "{said}");
+    assert!(said.contains("sign-in-refused") && said.contains("anne set a password using a link"), "{said}");
     assert!(!said.contains(PASSWORD) && !said.contains(key) && !said.contains("argon2"), "{said}");
 }
 
@@ -118,7 +123,7 @@ fn each_role_does_what_it_may_and_everything_is_noted() {
     assert!(!viewer.get("/volumes").body.contains("/act/create_volume"));
     assert_eq!(viewer.act("/volumes", "create_volume", &create).status, 303);
     let notice = viewer.notice("/volumes");
-    assert!(notice.contains("takes the role operator, and viewer is viewer"), "{notice}");
+    assert!(notice.contains("requires the operator role, but viewer has the viewer role"), "{notice}");
     operator.act("/volumes", "create_volume", &create);
     assert_eq!(operator.notice("/volumes"), "Done.");
     assert_eq!(service.json(&["volume", "show", "data"])[0]["size_bytes"], 64 << 20);
@@ -138,8 +143,8 @@ fn each_role_does_what_it_may_and_everything_is_noted() {
     let page = operator.get("/volumes/data").body;
     assert!(page.contains("iqn.2026-01.org:host") && page.contains("before"), "{page}");
     assert!(!page.contains("/act/delete_volume"), "{page}");
-    // What a host needs is there, and who is known need not be typed.
-    let at = "Hosts connect to</dt><dd>Node a: 127.0.0.1:";
+    // The page shows the portals, and suggests known initiators.
+    let at = "Portals</dt><dd>Node a: 127.0.0.1:";
     assert!(page.contains(at), "{page}");
     for page in ["/hosts", "/volumes/data"] {
         let offered = "<option value=\"iqn.2026-01.org:host\">";
@@ -147,20 +152,20 @@ fn each_role_does_what_it_may_and_everything_is_noted() {
     }
     let shrink = [("name", "data"), ("size_bytes", "32M"), ("shrink", "on"), ("confirm", "data")];
     operator.act("/volumes/data", "resize_volume", &shrink);
-    assert!(operator.notice("/volumes/data").contains("takes the role administrator"));
-    // Of ten snapshots that would leave one.
+    assert!(operator.notice("/volumes/data").contains("requires the administrator role"));
+    // A schedule can delete snapshots, so it needs an administrator.
     let schedule = [("volume", "data"), ("schedule.every_seconds", "1h"), ("schedule.keep", "1")];
     operator.act("/volumes/data", "set_snapshot_schedule", &schedule);
-    assert!(operator.notice("/volumes/data").contains("takes the role administrator"));
+    assert!(operator.notice("/volumes/data").contains("requires the administrator role"));
     operator.act("/volumes/data", "resize_volume", &[("name", "data"), ("size_bytes", "128M")]);
     assert_eq!(operator.notice("/volumes/data"), "Done.");
 
-    // What is dangerous is typed back, and what deletes or ends something only now and then, when it does.
+    // Destructive actions need confirmation. Those that are only sometimes destructive need it only then.
     let window = |seconds, confirm| [("volume", "data"), ("seconds", seconds), ("confirm", confirm)];
     administrator.act("/volumes/data", "set_retention_window", &window("8h", ""));
     assert_eq!(administrator.notice("/volumes/data"), "Done.");
     administrator.act("/volumes/data", "set_retention_window", &window("1h", ""));
-    assert!(administrator.notice("/volumes/data").contains("data has to be typed back"));
+    assert!(administrator.notice("/volumes/data").contains("type data to confirm"));
     assert_eq!(service.json(&["volume", "show", "data"])[0]["retention_seconds"], 28_800);
     administrator.act("/volumes/data", "set_retention_window", &window("1h", "data"));
     assert_eq!(administrator.notice("/volumes/data"), "Done.");
@@ -171,12 +176,12 @@ fn each_role_does_what_it_may_and_everything_is_noted() {
     operator.act("/volumes/data", "allow_access", &[("volume", "data"), ("initiator", "group:esx")]);
     assert_eq!(operator.notice("/volumes/data"), "Done.");
     operator.act("/hosts", "change_host_group", &take_out(""));
-    assert!(operator.notice("/hosts").contains("esx has to be typed back"));
+    assert!(operator.notice("/hosts").contains("type esx to confirm"));
     operator.act("/hosts", "change_host_group", &take_out("esx"));
     assert_eq!(operator.notice("/hosts"), "Done.");
     let delete = |confirm| [("name", "data"), ("force", "on"), ("confirm", confirm)];
     administrator.act("/volumes/data", "delete_volume", &delete("dat"));
-    assert!(administrator.notice("/volumes/data").contains("data has to be typed back"));
+    assert!(administrator.notice("/volumes/data").contains("type data to confirm"));
     administrator.act("/volumes/data", "delete_volume", &delete("data"));
     assert_eq!(administrator.notice("/volumes"), "Done.");
     service.succeed(&["volume", "create", "other", "--size", "64M"]);
@@ -186,7 +191,7 @@ fn each_role_does_what_it_may_and_everything_is_noted() {
         |start: &str, end: &str| notes.iter().any(|note| note.starts_with(start) && note.ends_with(end));
     assert!(has(
         "viewer (viewer, console, 127.0.0.1): volume create data --size 64M: refused: ",
-        "viewer is viewer"
+        "viewer has the viewer role"
     ));
     assert!(has("operator (operator, console, 127.0.0.1): volume create data --size 64M: done", ""));
     assert!(has("operator (operator, console, 127.0.0.1): access chap set iqn.2026-01.org:host: done", ""));
@@ -198,7 +203,7 @@ fn each_role_does_what_it_may_and_everything_is_noted() {
     assert!(!notes.iter().any(|note| note.contains("very secret")), "{notes:#?}");
     let found = administrator.get("/events?search=audit+OTHER").body;
     assert!(found.contains("volume create other") && !found.contains("volume delete data"), "{found}");
-    // Who is removed is out at once.
+    // A removed user is signed out immediately.
     service.succeed(&["user", "remove", "operator"]);
     assert_eq!(operator.get("/volumes").status, 303);
     assert_eq!(viewer.get("/users").status, 403);
@@ -255,7 +260,7 @@ fn no_other_site_sends_a_form() {
     assert!(service.json(&["volume", "list"]).is_empty());
     assert_eq!(web.post("/act/create_volume", &with_key).status, 303);
     assert_eq!(service.json(&["volume", "list"]).len(), 1);
-    // The session ends where the browser says so, and another one cannot be made up.
+    // Signing out ends the session, and a session key cannot be made up.
     let cookie = web.cookie.clone();
     assert_eq!(web.post("/logout", &[("form_key", &key)]).status, 303);
     web.cookie = cookie;
@@ -281,13 +286,25 @@ fn scripts_use_tokens_and_get_what_the_command_line_gets() {
     assert_eq!(status, 200);
     let told: Value = service.json(&["volume", "show", "data"]).remove(0);
     assert_eq!(shown["target"], told["target"]);
-    assert_eq!(operator.json("POST", "/api/v1/volumes", Some(&body)).0, 409, "there is one");
+    let mut create_again = || {
+        let (status, refusal) = operator.json("POST", "/api/v1/volumes", Some(&body));
+        (status, refusal["code"].as_str().unwrap().to_owned())
+    };
+    let first = create_again();
+    assert_eq!(first, (409, "volume-exists".to_owned()));
+    assert_eq!(create_again(), first, "the code is stable");
     let (status, refusal) = operator.json("DELETE", "/api/v1/volumes/data", None);
-    assert!(status == 403 && refusal["error"].as_str().unwrap().contains("anne/op is operator"), "{refusal}");
+    assert!(
+        status == 403 && refusal["error"].as_str().unwrap().contains("anne/op has the operator role"),
+        "{refusal}"
+    );
     let (status, refusal) = operator.json("POST", "/api/v1/volumes/data/resize", Some(&json!({ "sise": 1 })));
     assert!(status == 400 && refusal["error"].as_str().unwrap().contains("sise"), "{refusal}");
     assert_eq!(operator.json("GET", "/api/v1/volumes/none", None).0, 404);
-    assert_eq!(operator.json("PUT", "/api/v1/volumes", None).0, 405);
+    let (status, refusal) = operator.json("PUT", "/api/v1/volumes", None);
+    assert_eq!((status, &refusal["code"]), (405, &json!("method-not-allowed")));
+    let (status, refusal) = operator.json("GET", "/api/v1/none", None);
+    assert_eq!((status, &refusal["code"]), (404, &json!("not-found")));
     let access = "/api/v1/volumes/data/access/iqn.2026-01.org%3Ahost";
     assert_eq!(operator.json("PUT", access, None).0, 200);
     let (_, listed) = operator.json("GET", "/api/v1/access?volume=data", None);
@@ -298,22 +315,26 @@ fn scripts_use_tokens_and_get_what_the_command_line_gets() {
     let (status, document) = administrator.json("GET", "/api/v1/openapi.json", None);
     assert_eq!((status, &document["openapi"]), (200, &json!("3.1.0")));
     check_description(document);
-    // No more than the user, and not longer than wanted.
+    // A token has no more rights than its user, and it expires.
     service.succeed(&["user", "role", "anne", "viewer"]);
     assert_eq!(administrator.json("POST", "/api/v1/volumes", Some(&body)).0, 403);
     service.succeed(&["user", "token", "remove", "anne", "op"]);
-    assert_eq!(operator.json("GET", "/api/v1/status", None).0, 401);
+    let (status, refusal) = operator.json("GET", "/api/v1/status", None);
+    assert_eq!((status, &refusal["code"]), (401, &json!("unauthenticated")));
     let (code, text) = service.refuse(&["user", "token", "create", "anne", "more", "--role", "operator"]);
-    assert!(code == 65 && text.contains("anne is viewer"), "{text}");
+    assert!(
+        code == 65 && text.contains("anne cannot have the operator role: the highest allowed role is viewer"),
+        "{text}"
+    );
     let mut short = web(&service).script(&made(&["short", "--valid", "1s"]));
     service::wait_until("the token is too old", || short.json("GET", "/api/v1/status", None).0 == 401);
-    // A script that does not notice keeps nobody else out.
+    // A script that keeps using an expired token locks nobody else out.
     (0..20).for_each(|_| assert_eq!(short.json("GET", "/api/v1/status", None).0, 401));
     assert_eq!(administrator.json("GET", "/api/v1/status", None).0, 200);
     web(&service).sign_in("anne", PASSWORD);
 }
 
-/// Has a validator that is not ours read the API's description, and another one that is broken.
+/// Checks the OpenAPI document with a third-party validator, and checks that the validator rejects a broken one.
 fn check_description(mut document: Value) {
     let check = |document: &Value| {
         let read = serde_json::from_value::<Spec>(document.clone()).map_err(|error| error.to_string())?;
@@ -321,7 +342,7 @@ fn check_description(mut document: Value) {
     };
     assert_eq!(check(&document), Ok(()));
     document["paths"]["/volumes/{name}"]["get"]["parameters"] = json!([]);
-    assert!(check(&document).is_err(), "nobody says what {{name}} is");
+    assert!(check(&document).is_err(), "{{name}} is not declared");
 }
 
 #[test]
@@ -335,47 +356,48 @@ fn a_script_is_told_what_is_wrong_with_its_request() {
     for (method, path, body, status, reason) in [
         ("POST", "volumes", json!({ "name": "x", "size_bytes": "large" }), 400, "size_bytes: "),
         ("POST", "volumes", json!({ "name": "x".repeat(64 << 10) }), 413, "length limit"),
-        ("PUT", "volumes", none.clone(), 405, "takes only GET, POST"),
+        ("PUT", "volumes", none.clone(), 405, "supports only GET, POST"),
         ("PUT", "alerts", json!({ "alert": { "severity": "bad" } }), 400, "alert.severity: "),
-        ("GET", "events?severity=bad", none.clone(), 400, "none of info, warning, error"),
-        ("GET", "events?serverity=error", none.clone(), 400, "no field serverity"),
+        ("GET", "events?severity=bad", none.clone(), 400, "is not one of info, warning, error"),
+        ("GET", "events?serverity=error", none.clone(), 400, "unknown field serverity"),
         (
             "POST",
             "volumes/data/clone",
             json!({ "name": "x", "snapshot": "s", "at_ms": 1 }),
             400,
-            "one of the two",
+            "either a snapshot or a time",
         ),
-        ("PATCH", "cluster", json!({ "resync_limit_bytes_per_second": 200 }), 400, "1 MiB a second at least"),
+        ("PATCH", "cluster", json!({ "resync_limit_bytes_per_second": 200 }), 400, "at least 1 MiB/s"),
         ("PATCH", "cluster", json!({ "space_warning_percent": 100 }), 400, "from 1 to 99"),
-        ("POST", "nodes/c/shutdown", none.clone(), 404, "no node c"),
+        ("POST", "nodes/c/shutdown", none.clone(), 404, "node c does not exist"),
     ] {
         let (found, refusal) = script.json(method, &format!("/api/v1/{path}"), Some(&body));
         let told = refusal["error"].as_str().unwrap_or_default();
         assert!(found == status && told.contains(reason), "{method} {path}: {found} {refusal}");
+        assert!(refusal["code"].as_str().is_some_and(|code| !code.is_empty()), "{method} {path}: {refusal}");
     }
     assert!(script.ask("DELETE", "/api/v1/volumes", None).head.contains("allow: GET, POST"));
 }
 
-/// Volume `data` was made, and this disk taken out of service.
+/// Expects that volume `data` was created and that this disk was taken out of service.
 fn the_node_is_heard_in_french(mut web: Web, disk: &str) {
     web.headers.push(("Accept-Language".to_owned(), "fr".to_owned()));
     let first = web.get("/").body;
     for part in [
         "du nœud a est hors service : il a été mis hors service par l’administrateur",
-        &format!("puis : gemel disk replace {disk} PATH"),
+        &format!("puis lancer `gemel disk replace {disk} PATH`"),
     ] {
         assert!(first.contains(part), "{part} in {first}");
     }
     assert!(!first.contains("<span lang=\"en\">"), "{first}");
     web.act("/volumes", "create_volume", &[("name", "data"), ("size_bytes", "64M")]);
-    assert_eq!(web.notice("/volumes"), "un volume nommé data existe déjà : choisir un autre nom");
+    assert_eq!(web.notice("/volumes"), "le volume data existe déjà : choisir un autre nom");
     web.act("/volumes", "create_volume", &[("name", "more"), ("size_bytes", "<b>")]);
     let refused = web.notice("/volumes");
-    assert!(refused.contains("&quot;&lt;b&gt;&quot; n’est pas une taille"), "{refused}");
+    assert!(refused.contains("« &lt;b&gt; » n’est pas une taille"), "{refused}");
     for search in ["data+cr%C3%A9%C3%A9", "data+CREE", "data+created"] {
         let events = web.get(&format!("/events?search={search}")).body;
-        assert!(events.contains("le volume data de 64M a été créé"), "{search}: {events}");
+        assert!(events.contains("le volume data (64M) a été créé"), "{search}: {events}");
         assert!(!events.contains("hors service") && !events.contains("was created"), "{search}: {events}");
     }
     assert!(!web.get("/events?search=data+cree&lang=en").body.contains("was created"));
@@ -420,12 +442,12 @@ fn pages_are_whole_in_both_languages_and_need_nothing_from_elsewhere() {
     let disk = service.json(&["disk", "list"])[0]["id"].as_str().unwrap().to_owned();
     web.act("/disks", "fail_disk", &[("disk", &disk), ("confirm", &disk)]);
     assert_eq!(web.notice("/disks"), "Done.");
-    assert!(!web.get("/disks").body.contains(&disk), "it can't be taken out once more");
+    assert!(!web.get("/disks").body.contains(&disk), "a failed disk cannot be failed again");
     let body = web.get("/").body;
     assert!(body.contains("Yes, but a pool has lost a disk.") && body.contains("Yes: see below."), "{body}");
     the_node_is_heard_in_french(web.clone(), &disk);
 
-    // Figures may be closed to everybody who has no token.
+    // Metrics can be restricted to clients with a token.
     service.extra = "open_metrics = \"nobody\"\n".into();
     service.configure();
     service.end("-TERM");
@@ -445,7 +467,7 @@ fn the_first_page_shows_what_both_nodes_do() {
     let site = link.split("/welcome").next().unwrap();
     let address: SocketAddr = site.trim_start_matches("https://").parse().unwrap();
     let (here, there) = if address.ip() == pair.portal_of("a").ip() { ("a", "b") } else { ("b", "a") };
-    // Who trusts the authority that he has from one node trusts the other one too.
+    // The CA certificate from one node also validates the other node.
     let authority = pair.dir.join(there).join("state/console-ca.crt");
     let mut web = Web::new(address, &authority);
     assert!(web.get("/login").body.contains("href=\"/console-ca.crt\""));
@@ -459,11 +481,11 @@ fn the_first_page_shows_what_both_nodes_do() {
     let mut is_shown = |text: &str| web.get("/?part=main").body.contains(text);
     let [own, other] = [here, there].map(|node| format!("Activity of node {node}, last hour"));
     service::wait_until("both nodes are there", || is_shown(&own) && is_shown(&other));
-    service::wait_until("the picture has the room", || is_shown(">Building B, basement<"));
+    service::wait_until("the diagram shows the room", || is_shown(">Building B, basement<"));
     pair.kill(there);
     service::wait_until("one node is there", || is_shown(&own) && !is_shown(&other));
-    let lost = format!("node {there} (Building B, basement) cannot be reached");
-    service::wait_until("who goes there knows where", || is_shown(&lost));
+    let lost = format!("node {there} (Building B, basement) is unreachable");
+    service::wait_until("the alert names the room", || is_shown(&lost));
     pair.demo.interrupt();
 }
 
@@ -474,7 +496,7 @@ fn the_plots_of_the_last_days_are_there_after_a_restart() {
     let month = "Activity of node a, last 30 days";
     assert!(!web.get("/?part=main").body.contains(month));
     service.end("-KILL");
-    // What a node keeps in ten minutes. That it does is seen in `tests/system/disk_healing.rs`, where one runs for so long.
+    // The samples that a node saves in ten minutes. `tests/system/disk_healing.rs` runs long enough to test the saving.
     let now_ms = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis() as u64;
     let sample = |time_ms| json!(Sample { time_ms, operations: [0.0, 4321.0], ..Sample::default() });
     let kept = format!("\n{}\n{}", sample(now_ms - 600_000), sample(now_ms - 300_000));
@@ -501,5 +523,7 @@ fn the_sites_own_certificate_is_shown_and_its_end_is_told() {
     service.start();
     let address = SocketAddr::from(([127, 0, 0, 1], service.console));
     assert_eq!(Web::new(address, &certificate).get("/login").status, 200);
-    service::wait_until("it is told", || service.succeed(&["event", "list"]).contains("certificate-expires"));
+    service::wait_until("it is reported", || {
+        service.succeed(&["event", "list"]).contains("certificate-expires")
+    });
 }

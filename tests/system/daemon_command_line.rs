@@ -1,5 +1,5 @@
-//! The command line against a real daemon: what it prints, its JSON, its exit codes, bad input; and its
-//! completions in a real bash.
+//! The command line against a real daemon: its output, JSON, exit codes and handling of bad input, and its completions
+//! in a real bash.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -46,7 +46,7 @@ fn volumes_are_created_listed_resized_and_deleted() {
     assert_eq!((&three["sector_bytes"], &three["physical_sector_bytes"]), (&512.into(), &512.into()));
     service.succeed(&["volume", "delete", "three"]);
     let (code, text) = service.refuse(&["volume", "resize", "one", "--size", "32M"]);
-    assert!(code == 65 && text.contains("loses what lies beyond"), "{text}");
+    assert!(code == 65 && text.contains("destroys the data beyond the new size"), "{text}");
     assert_eq!(service.json(&["volume", "resize", "one", "--size", "128M"])[0]["size_bytes"], 128 << 20);
     assert_eq!(
         service.json(&["volume", "resize", "one", "--size", "32M", "--shrink"])[0]["size_bytes"],
@@ -55,7 +55,7 @@ fn volumes_are_created_listed_resized_and_deleted() {
     service.succeed(&["volume", "delete", "one"]);
     assert_eq!(service.refuse(&["volume", "show", "one"]).0, 65);
     let again = service.json(&["volume", "create", "one", "--size", "64M"]).remove(0);
-    assert_eq!(again["id"], 4, "numbers are never given twice");
+    assert_eq!(again["id"], 4, "IDs are never reused");
     assert!(service.succeed(&["volume", "show", "one"]).contains("iqn.2026-11.io.gemel:test:one LUN 0"));
 }
 
@@ -66,7 +66,7 @@ fn bad_input_is_refused_with_what_to_do_and_changes_nothing() {
     let before = service.json(&["status"]).remove(0)["volumes"].clone();
     let long = "x".repeat(129);
     let cases: &[(&[&str], i32, &str)] = &[
-        (&["volume", "create", "data", "--size", "64M"], 65, "exists already"),
+        (&["volume", "create", "data", "--size", "64M"], 65, "already exists"),
         (&["volume", "create", "Data", "--size", "64M"], 65, "lower-case"),
         (&["volume", "create", "", "--size", "64M"], 65, "name"),
         (&["volume", "create", &long, "--size", "64M"], 65, "128"),
@@ -185,7 +185,7 @@ fn events_are_listed_and_followed() {
     let mut follower = service.gemel_command(&["event", "follow", "--limit", "0", "--json"]);
     let mut follower = follower.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines();
-    // Events come only after the follower is connected, so they go on until one is seen.
+    // The follower sees only events after it has connected, so keep causing events until one arrives.
     let (seen, first) = std::sync::mpsc::channel();
     let reading = std::thread::spawn(move || seen.send(lines.next().unwrap().unwrap()));
     let mut line = None;
@@ -216,7 +216,7 @@ fn a_failed_disk_degrades_the_pool_and_the_exit_code_says_so() {
     assert!(!status["attention"][0]["action"].as_str().unwrap().is_empty());
     let safe = status["attention"][0]["safe"].as_str().unwrap();
     let page = String::from_utf8(service.gemel(&["status"]).stdout).unwrap();
-    assert!(safe.starts_with("everything") && page.contains(&format!("\n    safe: {safe}\n")), "{page}");
+    assert!(safe.starts_with("all data") && page.contains(&format!("\n    safe: {safe}\n")), "{page}");
     let other = disks[2]["path"].as_str().unwrap();
     let (code, text) = service.refuse(&["disk", "fail", other]);
     assert!(code == 65 && text.contains("no redundancy"), "{text}");
@@ -238,7 +238,7 @@ fn figures_are_served_to_this_machine() {
         assert!(body.contains(metric), "{metric} is missing in\n{body}");
     }
     assert!(service.page("/health").1.contains("\"ok\""));
-    // Everything else takes TLS, and somebody who has signed in: tests/system/console.rs.
+    // Everything else requires TLS and a signed-in user: see tests/system/console.rs.
     assert!(service.page("/").0.contains("308"));
     let disk = service.json(&["disk", "list"])[0]["id"].as_str().unwrap().to_owned();
     service.gemel(&["disk", "fail", &disk]);
@@ -260,7 +260,7 @@ fn bash_completes_commands_and_values_of_options() {
     }
 }
 
-/// Does what bash does at the tab key: its arguments are the words so far, and it prints what the last one may become.
+/// Emulates the Tab key in bash: its arguments are the words so far, and it prints the completions of the last one.
 const COMPLETE: &str = r#"
 source <("$0" completions bash) || exit
 [[ $(complete -p gemel) =~ -F\ ([a-z_]+) ]] || exit

@@ -1,4 +1,4 @@
-//! `gemel demo` as a user runs it: ready, killed, restarted, stopped, continued.
+//! `gemel demo` as a user runs it: started, killed, restarted, stopped and resumed.
 
 use std::path::Path;
 use std::process::Command;
@@ -86,7 +86,7 @@ fn a_folder_without_a_demo_has_nothing_to_restart() {
     let place = tempfile::tempdir().unwrap();
     let output = restart(place.path());
     assert!(
-        output.status.code() == Some(64) && errors(&output).contains("holds no demo"),
+        output.status.code() == Some(64) && errors(&output).contains("there is no demo in"),
         "{}",
         errors(&output)
     );

@@ -1,5 +1,5 @@
-//! Starting and stopping a real daemon: bad configuration, disks that must not be touched, ports and
-//! directories in use, restarts after SIGTERM and SIGKILL, and what is said of a daemon that hangs.
+//! Starting and stopping a real daemon: bad configuration, disks that must not be touched, ports and directories in
+//! use, restarts after SIGTERM and SIGKILL, and the status of a hung daemon.
 
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::net::UnixDatagram;
@@ -13,7 +13,7 @@ use gemel::base::checksum::Crc32;
 use crate::support::service;
 use crate::support::service::{LIMIT, Service, create_disk, errors, wait_until};
 
-/// What a start that must fail says.
+/// Runs `gemeld`, which must fail, and returns its error message.
 fn failing_start(service: &Service, arguments: &[&str]) -> String {
     let output = service.gemeld(arguments);
     assert_eq!(output.status.code(), Some(1), "{}", errors(&output));
@@ -72,7 +72,7 @@ fn formatting_spares_what_is_there_unless_forced() {
     assert!(std::fs::read(&service.disks[1]).unwrap().iter().all(|byte| *byte == 0x5a));
     assert!(service.gemeld(&["format", "--force"]).status.success());
     let text = failing_start(&service, &["format"]);
-    assert!(text.contains("pool") && text.contains("force"), "a pool of our own is spared too: {text}");
+    assert!(text.contains("pool") && text.contains("force"), "our own pool is protected too: {text}");
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn disks_that_are_too_small_or_no_disks_are_refused() {
     std::fs::remove_file(&service.disks[2]).unwrap();
     assert!(failing_start(&service, &["format"]).contains("no such disk"));
     std::fs::create_dir(&service.disks[2]).unwrap();
-    assert!(failing_start(&service, &["format"]).contains("a disk is a block device or a regular file"));
+    assert!(failing_start(&service, &["format"]).contains("a disk must be a block device or a regular file"));
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn a_damaged_superblock_on_one_disk_does_not_stop_the_pool() {
     disk.seek(SeekFrom::Start(0)).unwrap();
     disk.write_all(&vec![0xff; 1 << 20]).unwrap();
     drop(disk);
-    // Whether it is done without or refused is the array's to say; it must be said, not served wrongly.
+    // The array decides whether to run without the disk or to refuse it. It must report that, and serve no wrong data.
     let output = service.gemel(&["status"]);
     assert_eq!(output.status.code(), Some(69));
     service.disks.remove(0);
@@ -206,7 +206,7 @@ fn a_disk_of_a_newer_format_is_refused_and_nothing_is_changed() {
     service.succeed(&["volume", "create", "data", "--size", "64M"]);
     assert_eq!(service.end("-TERM"), Some(0));
     let [first, second] = COPY_OFFSETS;
-    // A release that wrote one generation with the newer version has left the copy before as it was.
+    // A release that wrote one generation in the newer version has left the previous copy unchanged.
     for copies in [&[first, second][..], &[first], &[second]] {
         set_format_version(&service.disks[1], copies, FORMAT_VERSION + 1);
         let before = contents(&service.disks);
@@ -226,7 +226,7 @@ fn a_disk_of_a_newer_format_is_refused_and_nothing_is_changed() {
         assert!(contents(&service.disks) == before, "a format that is refused has written to a disk");
         set_format_version(&service.disks[1], copies, FORMAT_VERSION);
     }
-    // A release that reads the version has everything, and so has this one without the disk.
+    // A release that supports the version finds all data, and so does this release without that disk.
     service.start();
     assert_eq!(service.json(&["volume", "show", "data"])[0]["state"], "in-sync");
     assert_eq!(service.end("-TERM"), Some(0));
@@ -239,7 +239,7 @@ fn a_disk_of_a_newer_format_is_refused_and_nothing_is_changed() {
     assert!(contents(&[newer]) == before, "a disk that was removed is left alone");
 }
 
-/// Gives copies of a superblock another version of the format, with a checksum that fits.
+/// Sets the format version in copies of a superblock, and updates their checksums.
 fn set_format_version(disk: &Path, copies: &[u64], version: u32) {
     let mut disk = std::fs::File::options().read(true).write(true).open(disk).unwrap();
     for offset in copies {
@@ -256,7 +256,7 @@ fn set_format_version(disk: &Path, copies: &[u64], version: u32) {
     }
 }
 
-/// What is on the disks, and when it was last written.
+/// The checksum and modification time of each disk.
 fn contents(disks: &[std::path::PathBuf]) -> Vec<(Crc32, std::time::SystemTime)> {
     let of_disk = |disk: &std::path::PathBuf| {
         let modified = std::fs::metadata(disk).unwrap().modified().unwrap();
@@ -274,7 +274,7 @@ fn a_witness_without_a_configuration_says_where_it_looked() {
     assert!(errors(&output).contains("/nonexistent/witness.toml"));
 }
 
-/// Has the data thread of a process stand still, and no other, until the result is dropped; none where that is not allowed.
+/// Stops only the data thread of a process, until the result is dropped. `None` if ptrace is not allowed.
 fn hang_data_thread(pid: u32) -> Option<mpsc::Sender<()>> {
     let mut threads =
         std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|entry| entry.unwrap().path());
@@ -286,13 +286,13 @@ fn hang_data_thread(pid: u32) -> Option<mpsc::Sender<()>> {
     let (answer, answered) = mpsc::channel();
     std::thread::spawn(move || {
         let nothing = std::ptr::null_mut::<libc::c_void>();
-        // SAFETY: the call takes no memory of this process, and concerns a thread of a child.
+        // SAFETY: the call accesses no memory of this process, and targets a thread of a child.
         let is_seized = unsafe { libc::ptrace(libc::PTRACE_SEIZE, thread, nothing, nothing) } == 0;
         // SAFETY: as above.
         let is_held =
             is_seized && unsafe { libc::ptrace(libc::PTRACE_INTERRUPT, thread, nothing, nothing) } == 0;
         answer.send(is_held).unwrap();
-        // With the end of this thread the other one goes on.
+        // The stopped thread resumes when this one exits.
         let _ = let_go.recv();
     });
     answered.recv().unwrap().then_some(held)
@@ -308,7 +308,8 @@ fn a_data_thread_that_hangs_is_told_of_and_the_service_manager_hears_nothing() {
     let hear = || {
         let mut message = [0; 64];
         let length = manager.recv(&mut message).ok()?;
-        Some(String::from_utf8_lossy(&message[..length]).into_owned())
+        // The protocol allows a final newline.
+        Some(String::from_utf8_lossy(&message[..length]).trim_end_matches('\n').to_owned())
     };
     service.environment = vec![
         ("NOTIFY_SOCKET".to_owned(), place.display().to_string()),
@@ -323,7 +324,7 @@ fn a_data_thread_that_hangs_is_told_of_and_the_service_manager_hears_nothing() {
         serde_json::from_slice(&service.gemel(&["status", "--json"]).stdout).unwrap()
     };
     let Some(held) = hang_data_thread(service.pid()) else {
-        gemel_test_support::skip("this machine lets nobody hold a thread");
+        gemel_test_support::skip("this machine does not allow ptrace");
         return;
     };
     let hanging = status();
@@ -331,11 +332,11 @@ fn a_data_thread_that_hangs_is_told_of_and_the_service_manager_hears_nothing() {
     assert_eq!((&hanging["health"], &hanging["volumes"][0]["state"]), (&"down".into(), &"offline".into()));
     manager.set_nonblocking(true).unwrap();
     while hear().is_some() {}
-    // This takes longer than the time between two signs of life.
+    // This takes longer than the interval between two watchdog pings.
     status();
     assert_eq!(hear(), None);
 
     drop(held);
-    wait_until("it goes on", || status()["health"] == "ok");
-    wait_until("that is said", || hear().is_some());
+    wait_until("it recovers", || status()["health"] == "ok");
+    wait_until("watchdog pings resume", || hear().is_some());
 }

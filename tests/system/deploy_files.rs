@@ -1,5 +1,5 @@
-//! What `deploy/` gives to other systems is read by the real tools, and asks for metrics that exist; a real Prometheus has data
-//! for every panel and rule.
+//! The real tools accept the files in `deploy/`, and those files use only metrics that exist. A real Prometheus has
+//! data for every panel and rule.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -37,7 +37,7 @@ fn queries() -> Vec<String> {
     targets.map(|target| target["expr"].as_str().unwrap().to_owned()).collect()
 }
 
-/// A real Prometheus on 127.0.0.1, ended with the test.
+/// A real Prometheus on 127.0.0.1, stopped when the test ends.
 struct Prometheus {
     process: Child,
     port: u16,
@@ -45,7 +45,7 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    /// It has our rules, and scrapes these consoles as `scrape.yml` says, but each second.
+    /// Loads our rules, and scrapes these consoles as in `scrape.yml`, but every second.
     fn start(consoles: [SocketAddr; 2]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let [a, b] = consoles.map(|console| console.to_string());
@@ -83,7 +83,7 @@ impl Prometheus {
         prometheus
     }
 
-    /// An answer, head and body.
+    /// The response, with headers and body.
     fn get(&self, path: &str) -> std::io::Result<String> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port))?;
         // With HTTP 1.0 the body comes in one piece.
@@ -93,7 +93,7 @@ impl Prometheus {
         Ok(answer)
     }
 
-    /// What its API answers, which has to be no error.
+    /// Calls its API, and asserts success.
     fn ask(&self, path: &str) -> Value {
         let answer = self.get(&format!("/api/v1/{path}")).unwrap();
         let (_, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -177,14 +177,14 @@ fn prometheus_has_data_for_every_panel_and_rule() {
     let mut host = Host::new("host", "iqn.2026-11.io.gemel:demo:demo", portals, 0..64);
     let mut wait_for_data = |expression: &str| {
         wait_until(&format!("there is data for {expression}"), || {
-            // Rates and latencies are those of a host at work.
+            // Rates and latencies need an active host.
             host.write(0, 4);
             host.check(0);
             prometheus.has_data(expression)
         });
     };
     for query in queries() {
-        // As Grafana fills it in where the data source has its defaults.
+        // The value that Grafana substitutes with a default data source.
         let query = query.replace("$__rate_interval", "1m0s");
         assert!(!query.contains('$'), "a variable that is not known here: {query}");
         wait_for_data(&query);
@@ -195,11 +195,11 @@ fn prometheus_has_data_for_every_panel_and_rule() {
     assert!(rules.len() > 5, "{loaded}");
     for rule in rules {
         let expression = rule["query"].as_str().unwrap();
-        // With `bool` a comparison says 0 where it else says nothing: so what it compares is there.
+        // With `bool`, a false comparison yields 0 instead of nothing, which shows that the metric exists.
         let compared = expression.replace(" == ", " == bool ").replace(" > ", " > bool ");
         assert_ne!(compared, expression, "no comparison that is known here");
         if rule["name"] == "GemelAttention" {
-            // There is nothing to compare while nothing is the matter: it has to be understood only.
+            // This metric has no series while there are no alerts, so only check that the query is valid.
             prometheus.has_data(&compared);
         } else {
             wait_for_data(&compared);
@@ -254,7 +254,7 @@ fn udev_gives_oracle_its_volumes() {
         gemel_test_support::skip("this machine has no block device to ask udev about");
         return;
     };
-    // In a mount namespace of its own, where nothing is changed and a device has the names that multipath would give it.
+    // In a private mount namespace, so that nothing is changed. The device gets the names that multipath would give it.
     let script = r#"for folder in /etc /run /dev; do mount -t tmpfs none $folder || exit; done
         mkdir -p /etc/udev/rules.d
         echo 'grid:x:54331:54321::/:/bin/sh' > /etc/passwd
@@ -280,10 +280,10 @@ fn udev_gives_oracle_its_volumes() {
     let set = about_file(&text);
     let is_set = set.iter().zip(["54331", "54327", "660"]).all(|(said, wanted)| said.ends_with(wanted));
     assert!(set.len() == 3 && is_set, "{text}");
-    assert!(about_file(&test("data1")).is_empty(), "it is another one's");
+    assert!(about_file(&test("data1")).is_empty(), "the rule must not match other devices");
 }
 
-/// The units in a folder, with a program that is there in the place of theirs.
+/// Copies the units into a folder, and replaces their programs with one that exists.
 fn units() -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
     for unit in UNITS {
@@ -297,14 +297,14 @@ fn units() -> tempfile::TempDir {
     folder
 }
 
-/// What `systemd-analyze` answers; none where there is none.
+/// The output of `systemd-analyze`, or `None` if it is not installed.
 fn systemd_analyze(folder: &Path, arguments: &[&str]) -> Option<String> {
     let output = Command::new("systemd-analyze").args(arguments).current_dir(folder).output();
     let Ok(output) = output else {
         gemel_test_support::skip("there is no systemd-analyze here");
         return None;
     };
-    // What it does not understand is a warning, and no failure.
+    // Unknown settings cause only a warning, not a failure.
     assert!(output.status.success() && output.stderr.is_empty(), "{}", errors(&output));
     Some(String::from_utf8(output.stdout).unwrap())
 }
@@ -325,7 +325,7 @@ fn systemd_reads_the_units_and_never_gives_them_up() {
         assert!(service.contains("\nRestart=on-failure\nRestartSec=3s\n"), "{unit}");
         assert!(service.contains("\nWatchdogSec="), "{unit}");
         assert!(service.contains("\nUser=gemel\n"), "{unit}");
-        // Who is not root has ambient capabilities only.
+        // A process that is not root has only its ambient capabilities.
         let set = |key: &str| service.lines().find_map(|line| line.strip_prefix(key)).unwrap();
         let ambient = set("AmbientCapabilities=");
         assert!(set("CapabilityBoundingSet=").split(' ').all(|name| ambient.contains(name)), "{unit}");
@@ -355,7 +355,7 @@ fn the_drop_in_allows_what_floating_addresses_need() {
         "RestrictAddressFamilies_AF_PACKET",
     ];
     assert_eq!(allowed, needed);
-    assert!(read("floating.conf").contains("CAP_NET_RAW"), "of which it says nothing");
+    assert!(read("floating.conf").contains("CAP_NET_RAW"), "systemd-analyze does not report this one");
     let unit = read("gemeld.service");
     let ambient = unit.lines().find(|line| line.starts_with("AmbientCapabilities=")).unwrap();
     assert!(ambient.ends_with("CAP_NET_ADMIN CAP_NET_RAW"), "its user would not get them: {ambient}");

@@ -1,5 +1,5 @@
-//! Signing in to the console by a directory: a real OpenLDAP server on loopback, by StartTLS and by TLS from the start, and a real
-//! domain controller of an Active Directory (Samba), for which one has to be root.
+//! Signing in to the console through a directory service: a real OpenLDAP server on loopback, with StartTLS and LDAPS, and
+//! a real Active Directory domain controller (Samba), which requires root.
 
 use std::fs::{File, Permissions};
 use std::net::{SocketAddr, TcpStream};
@@ -17,7 +17,7 @@ use crate::support::web::{Answer, Web};
 const PASSWORD: &str = "correct horse battery";
 const OF_DIRECTORY: &str = "known-to-the-directory-1A";
 
-/// Anne is an administrator, Bob an operator, and Carl nothing here.
+/// Anne is an administrator, Bob is an operator, and Carl has no role.
 const ENTRIES: &str = "\
 dn: dc=example,dc=org
 objectClass: domain
@@ -123,7 +123,7 @@ impl Directory {
         self.process.wait().unwrap();
     }
 
-    /// `[ldap]` of a node that asks it at `url`.
+    /// The `[ldap]` section of a node that uses this server at `url`.
     fn section(&self, url: &str, authority: &Path) -> String {
         format!(
             "[ldap]\nservers = [\"{url}\"]\nauthority = {:?}\nbind = \"uid={{user}},ou=people,dc=example,dc=org\"\n\
@@ -142,7 +142,7 @@ impl Drop for Directory {
     }
 }
 
-/// A day on which a certificate may end.
+/// An expiry date for a certificate.
 fn next_year() -> (i32, u8, u8) {
     let today = humantime::format_rfc3339(std::time::SystemTime::now()).to_string();
     (today[..4].parse::<i32>().unwrap() + 1, 12, 1)
@@ -180,7 +180,10 @@ fn who_the_directory_knows_is_let_in_by_his_groups() {
     assert_eq!(answer.status, 303, "{answer:?}");
     assert_eq!(anne.get("/users").status, 200, "she is an administrator");
     let account = anne.get("/account").body;
-    assert!(account.contains("those of the site") && !account.contains("/account/password"), "{account}");
+    assert!(
+        account.contains("managed by the directory service") && !account.contains("/account/password"),
+        "{account}"
+    );
     assert_eq!(anne.act("/volumes", "create_volume", &[("name", "data"), ("size_bytes", "16M")]).status, 303);
     let events = service.json(&["event", "list", "--limit", "100"]);
     let acts = events.iter().filter(|event| event["kind"] == "audit");
@@ -188,28 +191,28 @@ fn who_the_directory_knows_is_let_in_by_his_groups() {
     assert!(noted.contains("anne") && noted.contains("data"), "{noted}");
 
     let (mut bob, answer) = sign_in(&service, "bob", OF_DIRECTORY);
-    assert_eq!((answer.status, bob.get("/users").status), (303, 403), "he is an operator");
+    assert_eq!((answer.status, bob.get("/users").status), (303, 403), "Bob is an operator");
     let (_, answer) = sign_in(&service, "carl", OF_DIRECTORY);
-    assert!(answer.status == 403 && answer.body.contains("in none of the groups"), "{answer:?}");
+    assert!(answer.status == 403 && answer.body.contains("not in any group"), "{answer:?}");
     for (name, password) in [("anne", "wrong"), ("anne", ""), ("a*", OF_DIRECTORY), ("dora", OF_DIRECTORY)] {
         let (_, answer) = sign_in(&service, name, password);
         assert!(
-            answer.status == 403 && answer.body.contains("name or the password is wrong"),
+            answer.status == 403 && answer.body.contains("user name or password is incorrect"),
             "{name}: {answer:?}"
         );
     }
 
-    // A user of the cluster goes before one of the directory, however he writes himself, and needs no directory.
+    // A local user takes precedence over a directory user, whatever the case of the name, and needs no directory.
     add_user(&service, "bob", "viewer");
-    assert_eq!(bob.get("/").status, 303, "he signed in as somebody else");
+    assert_eq!(bob.get("/").status, 303, "the directory user's session has ended");
     for name in ["bob", "Bob"] {
         assert_eq!(sign_in(&service, name, OF_DIRECTORY).1.status, 403, "{name}");
     }
     directory.end();
     assert_eq!(sign_in(&service, "bob", PASSWORD).1.status, 303);
     let (_, answer) = sign_in(&service, "anne", OF_DIRECTORY);
-    assert!(answer.status == 503 && answer.body.contains("the directory cannot be asked"), "{answer:?}");
-    assert_eq!(anne.get("/").status, 200, "who is signed in stays so for a while");
+    assert!(answer.status == 503 && answer.body.contains("cannot query the directory"), "{answer:?}");
+    assert_eq!(anne.get("/").status, 200, "existing sessions stay valid for a while");
     assert!(!service.log().contains(OF_DIRECTORY), "a password in the log");
 }
 
@@ -235,7 +238,7 @@ fn a_directory_that_is_not_trusted_is_told_no_password() {
     }
 }
 
-/// A domain controller with an address of its own, as its ports are fixed.
+/// A domain controller with its own address, because its ports are fixed.
 struct ActiveDirectory {
     process: Child,
     address: String,
@@ -243,7 +246,7 @@ struct ActiveDirectory {
 }
 
 impl ActiveDirectory {
-    /// None, with the reason, where mount namespaces can't be made.
+    /// Returns `None`, and reports a skip, if mount namespaces cannot be created.
     fn start(folder: &Path) -> Option<Self> {
         let alone = ["--mount", "--pid", "--fork", "--kill-child"];
         if !Command::new("unshare").args(alone).arg("true").output().unwrap().status.success() {
@@ -287,7 +290,7 @@ impl ActiveDirectory {
 
 impl Drop for ActiveDirectory {
     fn drop(&mut self) {
-        // All of it goes with the first process of its namespace.
+        // Killing the first process of the PID namespace ends all the others.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -298,7 +301,7 @@ fn an_active_directory_lets_in_members_of_groups_in_groups() {
     let place = tempfile::tempdir().unwrap();
     let Some(directory) = ActiveDirectory::start(place.path()) else { return };
     let mut service = Service::new(3);
-    // As the example in deploy/gemeld.toml has it. The first server is not there.
+    // As in the example in deploy/gemeld.toml. The first server is unreachable.
     service.extra = format!(
         "[ldap]\nservers = [\"ldaps://127.0.0.1:1\", \"ldaps://{0}\", \"ldap://{0}\"]\nauthority = {1:?}\n\
          bind = \"{{user}}@example.org\"\nbase = \"dc=example,dc=org\"\n\
@@ -314,14 +317,17 @@ fn an_active_directory_lets_in_members_of_groups_in_groups() {
     assert_eq!(answer.status, 303, "{answer:?}");
     assert_eq!(anne.get("/users").status, 200, "she is an administrator, by way of another group");
     let (mut bob, answer) = sign_in(&service, "bob", OF_DIRECTORY);
-    assert_eq!((answer.status, bob.get("/users").status), (303, 403), "he is an operator");
+    assert_eq!((answer.status, bob.get("/users").status), (303, 403), "Bob is an operator");
     let (_, answer) = sign_in(&service, "carl", OF_DIRECTORY);
-    assert!(answer.status == 403 && answer.body.contains("in none of the groups"), "{answer:?}");
+    assert!(answer.status == 403 && answer.body.contains("not in any group"), "{answer:?}");
     for (name, password) in [("anne", "wrong"), ("dora", OF_DIRECTORY)] {
         let (_, answer) = sign_in(&service, name, password);
-        assert!(answer.status == 403 && answer.body.contains("name or the password is wrong"), "{answer:?}");
+        assert!(
+            answer.status == 403 && answer.body.contains("user name or password is incorrect"),
+            "{answer:?}"
+        );
     }
-    // Without TLS from the start, by StartTLS.
+    // The same with StartTLS instead of LDAPS.
     service.end("-TERM");
     service.extra = service.extra.replace(&format!("\"ldaps://{}\", ", directory.address), "");
     service.configure();
@@ -329,5 +335,5 @@ fn an_active_directory_lets_in_members_of_groups_in_groups() {
     assert_eq!(sign_in(&service, "anne", OF_DIRECTORY).1.status, 303);
 }
 
-/// How long it may take on a busy machine.
+/// Timeout for provisioning a domain on a busy machine.
 const MAKING_A_DOMAIN: Duration = Duration::from_secs(200);

@@ -1,5 +1,5 @@
-//! Disks of a real node that die, are replaced and are rebuilt, spares, and rot that the scrub finds; with hosts that
-//! check every sector meanwhile.
+//! Disk failure, replacement and rebuild on a real node, spares, and bit rot that a scrub finds, while hosts verify
+//! every sector.
 
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -18,7 +18,7 @@ use crate::support::node::{Node, NodeSettings};
 const VOLUME: &str = "data";
 const DISK_BYTES: u64 = 256 << 20;
 
-/// A node with a volume, of which a part is filled.
+/// A node with a partly filled volume.
 struct Site {
     folder: tempfile::TempDir,
     node: Node,
@@ -36,7 +36,7 @@ impl Site {
         let settings = NodeSettings {
             disk_bytes: DISK_BYTES,
             allocation: Allocation::Sparse,
-            // The map is on the disks, too, and the scrub is due as often as can be.
+            // Keep the map on disk too, and use the shortest scrub interval.
             pool: format!("map_memory = \"1M\"\nscrub_interval_days = 1\n{pool}"),
             ..NodeSettings::default()
         };
@@ -91,7 +91,7 @@ impl Site {
         self.ask(&["pool", "show"])
     }
 
-    /// What is known of a disk; null when it is none of the pool's.
+    /// A disk's entry in the pool, or null if it has none.
     fn facts_of(&self, path: &str) -> Value {
         let pool = self.pool();
         let mut disks = pool["disks"].as_array().unwrap().iter();
@@ -123,7 +123,7 @@ impl Site {
         output.lines().any(|line| line.contains(kind))
     }
 
-    /// Lets a day pass for a pool that was never scrubbed. Its node does not run.
+    /// Simulates that a day has passed for a pool that was never scrubbed. The node must be stopped.
     fn pass_a_day(&self) {
         let path = self.folder.path().join("a/state/disks.json");
         let mut book: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
@@ -141,9 +141,9 @@ impl Site {
     }
 }
 
-/// Flips a bit in every block of a disk that holds anything, but for its beginning, where its superblocks are.
+/// Flips a bit in every non-zero block of a disk, except at the start, where its superblocks are.
 fn rot(path: &Path) -> u64 {
-    // Past the page cache, which must not get between the node and its disk.
+    // Bypass the page cache, as the node does.
     let file = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
     let end = file.metadata().unwrap().len() / BLOCK_SIZE as u64;
     let (mut block, mut flipped) = (AlignedBuf::zeroed(BLOCK_SIZE), 0);
@@ -185,7 +185,7 @@ fn a_disk_that_died_is_replaced_and_rebuilt_under_load_and_kills() {
     assert!(site.has_event("disk-rebuilt"));
     assert_eq!(site.state_of(&new), "ok");
     load.wait_for_more();
-    // All that the new disk got is right: another one may go.
+    // The new disk's data is correct, so another disk can fail.
     std::fs::remove_file(site.node.disk_path(1)).unwrap();
     site.node.administer(&["disk", "fail", &site.disk(3)]);
     filled.check_all();
@@ -194,7 +194,7 @@ fn a_disk_that_died_is_replaced_and_rebuilt_under_load_and_kills() {
     site.node.restart();
     filled.check_all();
     hosts.iter_mut().for_each(Host::check_all);
-    // The very disk that was taken out may come back; it gets everything anew.
+    // The failed disk can be added back, and is then fully rebuilt.
     site.node.administer(&["disk", "add", &site.disk(3)]);
     site.wait_until_whole();
     site.node.administer(&["disk", "fail", &new]);
@@ -214,12 +214,12 @@ fn a_disk_that_does_not_fit_is_refused_with_the_reason() {
     let small = site.new_disk("small.img", 100 << 20);
     assert!(refusals(&small).contains("too small"));
     assert!(refusals("/nowhere/at/all").contains("no such disk"));
-    assert!(refusals("relative.img").contains("begins with /"));
+    assert!(refusals("relative.img").contains("must start with /"));
     assert!(refusals(&site.disk(2)).contains("in use"), "it is a member");
     let foreign = site.new_disk("foreign.img", DISK_BYTES);
     File::options().write(true).open(&foreign).unwrap().write_all_at(b"somebody's data", 4096).unwrap();
     let refused = refusals(&foreign);
-    assert!(refused.contains("not gemel's") && refused.contains("--force"), "{refused}");
+    assert!(refused.contains("non-gemel data") && refused.contains("--force"), "{refused}");
     let other_folder = tempfile::tempdir().unwrap();
     let mut other = Node::start(
         other_folder.path(),
@@ -230,7 +230,7 @@ fn a_disk_that_does_not_fit_is_refused_with_the_reason() {
     other.stop();
     let refused = refusals(&theirs);
     assert!(refused.contains("belongs to pool") && refused.contains("--force"), "{refused}");
-    // What was refused is nothing to the next start.
+    // The refused disks do not affect the next start.
     site.node.kill();
     site.node.restart();
     assert_eq!(site.pool()["state"], "degraded");
@@ -240,7 +240,7 @@ fn a_disk_that_does_not_fit_is_refused_with_the_reason() {
     filled.check_all();
     let written = std::fs::metadata(&foreign).unwrap().blocks() * 512;
     assert!(written < DISK_BYTES / 8, "{written} bytes are rebuilt of a disk that is nearly empty");
-    // The scrub begins when it is due, and not before; nobody asks for it.
+    // The scrub starts automatically when it is due, and not before.
     assert!(!site.has_event("scrub-finished"));
     site.node.kill();
     site.pass_a_day();
@@ -296,9 +296,9 @@ fn a_spare_takes_the_place_of_a_disk_that_dies() {
     site.wait_until("the spare is in use", |site| site.has_event("spare-used"));
     site.wait_until_whole();
     assert_eq!(site.state_of(&spare), "ok");
-    // It belongs to the pool now, and the disk that was there before is a spare like any other.
+    // The spare is now a pool member, and the disk that it replaced can become a spare.
     let refused = site.refusal(&["disk", "spare", "remove", &spare]);
-    assert!(refused.contains("belongs to the pool"), "{refused}");
+    assert!(refused.contains("is a member of the pool"), "{refused}");
     let old = site.disk(0);
     site.node.administer(&["disk", "spare", "add", &old]);
     let mut hosts = load.finish();
@@ -323,7 +323,7 @@ fn a_disk_that_collects_errors_is_retired_while_a_spare_waits() {
     site.wait_until("the disk is retired", |site| site.has_event("disk-retired"));
     site.wait_until_whole();
     assert_eq!((site.state_of(&spare), site.state_of(&old)), ("ok".into(), "gone".into()));
-    // The pool does without any other one now.
+    // The pool now tolerates the failure of any other disk.
     site.node.administer(&["disk", "fail", "0"]);
     filled.check_all();
     let mut hosts = load.finish();
@@ -333,9 +333,9 @@ fn a_disk_that_collects_errors_is_retired_while_a_spare_waits() {
     hosts.iter_mut().for_each(Host::check_all);
 }
 
-/// By a debugger that has each operation on one disk take long: no file system here can be made to.
+/// strace delays each operation on one disk, because no available file system can do that.
 #[test]
-#[ignore = "takes five minutes, as long as a disk has to be slow; make soak runs it"]
+#[ignore = "a disk must be slow for five minutes; make soak runs it"]
 fn a_disk_that_is_only_slow_is_retired_while_a_spare_waits() {
     let site = Site::with("engine = \"threads\"");
     let mut filled = site.filled(4_000);
@@ -349,18 +349,18 @@ fn a_disk_that_is_only_slow_is_retired_while_a_spare_waits() {
     let mut slowing = slowing.spawn().unwrap();
     site.wait_within(Duration::from_secs(600), "the disk is retired", |site| site.has_event("disk-retired"));
     site.wait_until_whole();
-    // It lets go of the process when it is told to end.
+    // strace detaches from the process when it is interrupted.
     Command::new("/bin/kill").args(["-INT", &slowing.id().to_string()]).status().unwrap();
     slowing.wait().unwrap();
     let events = site.node.administer(&["event", "list"]);
-    assert!(events.contains("and was retired: it is slow"), "{events}");
+    assert!(events.contains("and was retired: high latency"), "{events}");
     assert_eq!((site.state_of(&spare), site.state_of(&old)), ("ok".into(), "gone".into()));
-    // After so long a node keeps something for the plots of the last days.
+    // By now the node has saved samples for the 30-day charts.
     let history = site.folder.path().join("a/state/history.jsonl");
-    site.wait_until("the plots are kept", |_| {
+    site.wait_until("the history is saved", |_| {
         std::fs::read_to_string(&history).is_ok_and(|kept| kept.contains("\"operations\":["))
     });
-    // The pool does without any other one now.
+    // The pool now tolerates the failure of any other disk.
     site.node.administer(&["disk", "fail", "0"]);
     filled.check_all();
     load.finish().iter_mut().for_each(Host::check_all);
@@ -375,18 +375,18 @@ fn ten_thousand_rotten_blocks_are_found_and_repaired_under_load() {
     let flipped = rot(&path);
     let report = site.scrub();
     println!("drill: {flipped} blocks flipped on one disk; scrub: {report}");
-    assert!(flipped >= 10_000, "the disk holds next to nothing: {flipped}");
-    // What was flipped in places that hold nothing any more needs no repair.
+    assert!(flipped >= 10_000, "too few blocks were corrupted: {flipped}");
+    // Damage in blocks that are no longer in use needs no repair.
     assert!(report["found"].as_u64().unwrap() >= 10_000);
     assert_eq!(report["found"], report["repaired"]);
     assert_eq!(report["unrecoverable"], 0);
-    // It is known which disk it was.
+    // The errors are attributed to the right disk.
     let of = |place: usize| site.facts_of(&site.disk(place))["checksum_errors"].as_u64().unwrap();
     assert!(of(2) >= 10_000 && [0, 1, 3].iter().all(|place| of(*place) == 0), "{} of disk 2", of(2));
     load.wait_for_more();
     let again = site.scrub();
     assert_eq!((&again["found"], &again["unrecoverable"]), (&Value::from(0), &Value::from(0)), "{again}");
-    // Nothing rotten is left: what another disk had is rebuilt from this one.
+    // No damage is left: another disk's data can be reconstructed from this one.
     site.node.administer(&["disk", "fail", "0"]);
     filled.check_all();
     let mut hosts = load.finish();
@@ -394,7 +394,7 @@ fn ten_thousand_rotten_blocks_are_found_and_repaired_under_load() {
     site.node.restart();
     filled.check_all();
     hosts.iter_mut().for_each(Host::check_all);
-    // There is much to be rebuilt, so there is time to look: it is said how far that is, and how long the rest takes.
+    // The rebuild is long enough to check its reported progress and remaining time.
     site.node.administer(&["pool", "rebuild-priority", "low"]);
     site.node.administer(&["disk", "add", &site.disk(0)]);
     let mut rebuild = Value::Null;

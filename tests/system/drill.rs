@@ -1,5 +1,5 @@
-//! A fire drill on a real pair: it moves, drains and kills, and reports what a host noticed. On a cluster as the guide makes it, it
-//! needs nothing but the nodes' addresses, and leaves nothing behind.
+//! A failover drill on a real pair: it moves volumes, drains and kills nodes, and reports what a host noticed. On a
+//! cluster that is set up as in the guide, it needs only the nodes' addresses, and leaves nothing behind.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -28,7 +28,7 @@ fn a_drill_moves_drains_and_kills_and_says_what_a_host_noticed() {
     let kill = format!("kill -9 $(cat {dir}/{{node}}/gemeld.pid)");
     let start = format!("{} demo restart {{node}} --dir {dir}", env!("CARGO_BIN_EXE_gemel"));
     let report_file = report.display().to_string();
-    // As systemctl does, it returns when the process has ended.
+    // Like systemctl, it returns when the process has exited.
     let stop = format!(
         "pid=$(cat {dir}/{{node}}/gemeld.pid); kill $pid; \
          while grep -q '^State:.[RSD]' /proc/$pid/status 2>/dev/null; do sleep 0.05; done"
@@ -48,15 +48,19 @@ fn a_drill_moves_drains_and_kills_and_says_what_a_host_noticed() {
     let left = pair.gemel("a", &["volume", "list"]).stdout;
     assert!(!String::from_utf8(left).unwrap().contains("drill-"), "its volume is gone");
 
-    // Nothing begins where something is missing.
+    // A drill does not start on a degraded cluster.
     pair.kill("w");
-    wait_until("the witness is missed", || pair.gemel("a", &["status"]).status.code() == Some(1));
+    wait_until("the status is degraded", || pair.gemel("a", &["status"]).status.code() == Some(1));
     let refused = drill(&pair, &["--only-moves"]);
-    assert!(!refused.status.success() && errors(&refused).contains("not whole"), "{}", errors(&refused));
+    assert!(
+        !refused.status.success() && errors(&refused).contains("the cluster is not healthy"),
+        "{}",
+        errors(&refused)
+    );
     pair.demo.interrupt();
 }
 
-/// A cluster whose nodes listen on all addresses, as they do by default, but each at a port of its own; hosts need a secret.
+/// A cluster whose nodes listen on all addresses, as by default, but each on its own port. Hosts must use CHAP.
 fn as_installed() -> Site {
     let mut site = Site::new();
     let made = site.init();
@@ -84,8 +88,8 @@ fn as_installed() -> Site {
 #[test]
 fn a_drill_knows_the_portals_has_a_secret_and_leaves_nothing_behind() {
     let site = as_installed();
-    wait_until("it is whole", || site.gemel("a", &["status"]).status.success());
-    // By both nodes, and by one, which knows where the other one is.
+    wait_until("it is healthy", || site.gemel("a", &["status"]).status.success());
+    // With both nodes' addresses, and with only one: that node knows the address of the other.
     for nodes in ["a,b", "b"] {
         let drilled = succeed(site.administer(nodes, &["--json", "drill", "--moves", "2", "--only-moves"]));
         let made: serde_json::Value = serde_json::from_str(&drilled).unwrap();
@@ -105,7 +109,7 @@ fn a_drill_knows_the_portals_has_a_secret_and_leaves_nothing_behind() {
     demo::signal("-INT", drill.id());
     told.read_to_string(&mut line).unwrap();
     assert!(!drill.wait().unwrap().success() && line.contains("was interrupted"), "{line}");
-    assert!(!line.contains("not everything"), "{line}");
+    assert!(!line.contains("could not clean up"), "{line}");
 
     let volumes = succeed(site.gemel("a", &["volume", "list", "--json"]));
     assert!(!volumes.contains("drill-"), "{volumes}");

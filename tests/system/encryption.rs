@@ -1,5 +1,5 @@
-//! Encrypted pools of real nodes: nothing that hosts write is readable on the disks, keys are asked for, changed and
-//! forgotten, a pool in the clear becomes an encrypted one disk by disk, and an erased one is gone.
+//! Encrypted pools on real nodes: no host data is readable on the disks; keys are required, changed and forgotten; an
+//! unencrypted pool is encrypted disk by disk; and an erased pool is unreadable.
 
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::support::node::{Node, NodeSettings, bounded};
 
 const VOLUME: &str = "data";
 const DISK_BYTES: u64 = 256 << 20;
-/// What hosts write, over and over.
+/// The pattern that hosts write repeatedly.
 const PATTERN: &[u8; 16] = b"a host's secret!";
 
 /// A node with a volume that is full of [`PATTERN`], and its key file.
@@ -45,14 +45,14 @@ impl Site {
     fn session(&self) -> Session {
         let settings = LoginSettings::normal("iqn.2026-11.io.gemel:host", &self.target);
         let mut session = Session::open(self.node.portals[0], settings).unwrap();
-        // The first command is told that the session is new.
+        // The first command gets the unit attention of a new session.
         assert!(!session.read(0, 0, 1).unwrap().is_good());
         session
     }
 
     fn check(&self) {
         let outcome = self.session().read(0, 0, (BYTES / 512) as u32).unwrap();
-        assert!(outcome.data == PATTERN.repeat(BYTES / PATTERN.len()), "it reads as something else");
+        assert!(outcome.data == PATTERN.repeat(BYTES / PATTERN.len()), "the data has changed");
     }
 
     fn key_file(&self) -> PathBuf {
@@ -63,7 +63,8 @@ impl Site {
         self.folder.path().join("a/gemeld.toml")
     }
 
-    /// Runs a task of `gemeld` with the node's configuration; without one, it is to start, and not to come far.
+    /// Runs a subcommand of `gemeld` with the node's configuration. Without a subcommand, the start is expected to
+    /// fail.
     fn gemeld(&self, task: &[&str]) -> Result<String, String> {
         let configuration = self.configuration().display().to_string();
         gemeld(&[&["--config", &configuration], task].concat())
@@ -102,7 +103,7 @@ impl Site {
     }
 }
 
-/// Gives what it printed, or its message when it failed.
+/// Returns the standard output, or the error message on failure.
 fn gemeld(arguments: &[&str]) -> Result<String, String> {
     let output = bounded(env!("CARGO_BIN_EXE_gemeld"), "30").args(arguments).output().unwrap();
     match output.status.success() {
@@ -128,7 +129,7 @@ fn what_hosts_write_survives_a_kill_and_is_nowhere_on_the_disks() {
     assert!((0..4).all(|disk| !shows_plaintext(&site.node.disk_path(disk))));
 }
 
-/// Changes the first blocks of data on a disk as a forger would: by CRC-32's own polynomial, which leaves that as it is.
+/// Tampers with the first data blocks of a disk by adding the CRC-32 polynomial, which leaves their checksums valid.
 fn forge(disk: &Path, first_segment: u64) {
     let file = std::fs::File::options().read(true).write(true).open(disk).unwrap();
     let mut blocks = vec![0; 64 * 4096];
@@ -153,7 +154,7 @@ fn a_forgery_that_passes_the_checksums_in_the_clear_does_not_without_the_key() {
     site.check();
     (1..4).for_each(|disk| forge(&site.node.disk_path(disk), 2 << 20));
     assert!(!read(&site).is_good());
-    site.wait_until("it is told", |site| site.has_event("block-lost"));
+    site.wait_until("it is reported", |site| site.has_event("block-lost"));
 }
 
 #[test]
@@ -165,13 +166,13 @@ fn a_disk_whose_key_is_missing_is_refused_and_left_as_it_was() {
         let refused = site.gemeld(task).unwrap_err();
         assert!(refused.contains(reason), "{task:?}: {refused}");
     };
-    refused(None, &[], "name the file that has it as pool.key_file");
+    refused(None, &[], "set pool.key_file in the configuration to the file that contains it");
     let other = site.folder.path().join("other.key");
     refused(Some(&other), &[], "gemeld key new");
     gemeld(&["key", "new", &other.display().to_string()]).unwrap();
-    refused(Some(&other), &[], "put that key as a line into");
+    refused(Some(&other), &[], "add that key to");
     refused(Some(&site.key_file()), &["key", "new", &other.display().to_string()], "exists");
-    // Nor is it taken for a blank one, by a node that knows of no volumes.
+    // A node that knows no volumes does not mistake it for a blank disk either.
     let text = std::fs::read_to_string(site.configuration()).unwrap().replace("/state\"", "/new-state\"");
     let new_node = site.folder.path().join("new.toml");
     for key_file in ["other.key", "pool.key"] {
@@ -188,26 +189,26 @@ fn the_key_is_changed_while_hosts_go_on() {
     let mut site = Site::start(true);
     let before = std::fs::read_to_string(site.key_file()).unwrap();
     let new = site.gemeld(&["key", "change"]).unwrap();
-    assert!(new.contains("keep a copy"), "{new}");
-    site.wait_until("all disks are under the new key", |site| site.has_event("pool-key-changed"));
+    assert!(new.contains("back up the file elsewhere"), "{new}");
+    site.wait_until("all disks use the new key", |site| site.has_event("pool-key-changed"));
     let forgotten = site.gemeld(&["key", "forget"]).unwrap();
-    assert!(forgotten.contains("alone now"), "{forgotten}");
+    assert!(forgotten.contains("now contains only key"), "{forgotten}");
     site.check();
     site.node.kill();
     site.node.restart();
     site.check();
-    // One that is changed while the node is down is taken at its start.
+    // A key that is changed while the node is down is applied at its next start.
     site.node.stop();
     site.gemeld(&["key", "change"]).unwrap();
     let early = site.gemeld(&["key", "forget"]).unwrap_err();
-    assert!(early.contains("is still under key"), "{early}");
+    assert!(early.contains("still uses key"), "{early}");
     site.node.restart();
     site.wait_until("nothing needs the former key", |site| site.gemeld(&["key", "forget"]).is_ok());
     site.node.stop();
     let present = std::fs::read_to_string(site.key_file()).unwrap();
     std::fs::write(site.key_file(), before).unwrap();
     let refused = site.gemeld(&[]).unwrap_err();
-    assert!(refused.contains("which is not here"), "{refused}");
+    assert!(refused.contains("which is missing"), "{refused}");
     std::fs::write(site.key_file(), present).unwrap();
     site.node.restart();
     site.check();
@@ -219,14 +220,14 @@ fn a_pool_in_the_clear_becomes_an_encrypted_one_disk_by_disk() {
     site.node.stop();
     assert!(
         (0..4).any(|disk| shows_plaintext(&site.node.disk_path(disk))),
-        "the pattern is found where it is"
+        "the pattern is found on unencrypted disks"
     );
     site.set_key_file(Some(&site.key_file()));
     site.node.restart();
     site.check();
     assert_eq!(site.encrypted(), 0);
     assert!(site.has_event("disk-not-encrypted"));
-    assert!(site.node.administer(&["status"]).contains("in the clear"));
+    assert!(site.node.administer(&["status"]).contains("unencrypted"));
     let new = |name: &str| {
         let path = site.folder.path().join(name);
         create(&path, DISK_BYTES, Allocation::Sparse).unwrap();
@@ -243,7 +244,7 @@ fn a_pool_in_the_clear_becomes_an_encrypted_one_disk_by_disk() {
     let spare = new("spare.img").display().to_string();
     site.node.administer(&["disk", "spare", "add", &spare]);
     assert_eq!(site.encrypted(), 5);
-    assert!(!site.node.administer(&["status"]).contains("in the clear"));
+    assert!(!site.node.administer(&["status"]).contains("unencrypted"));
     site.check();
     site.node.kill();
     site.node.restart();

@@ -1,7 +1,7 @@
-//! A mirrored volume in use by a host with two paths while nodes are killed, stopped and moved away from: nothing
-//! acknowledged is lost, nothing stale is read, and the host goes on within seconds.
+//! A multipath host uses a mirrored volume while nodes are killed or stopped and the volume is moved. No acknowledged
+//! write is lost, no stale data is read, and I/O resumes within seconds.
 //!
-//! `FAILOVERS=n` says how many nodes are killed (`make failovers`); the distribution of the stall is printed.
+//! `FAILOVERS=n` sets the number of failovers (`make failovers`). The distribution of the stalls is printed.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use crate::support::service::wait_until;
 const TARGET: &str = "iqn.2026-11.io.gemel:demo:demo";
 /// XenServer's high availability gives up after 30 s; we never come near.
 const LONGEST_STALL: Duration = Duration::from_secs(8);
-/// What an administrator has asked for is hardly noticed: never longer than this, though others want the processors.
+/// The longest stall that a planned move may cause, even on a busy machine.
 const LONGEST_MOVE: Duration = Duration::from_secs(1);
-/// And usually not longer than this.
+/// The limit for the median stall of a planned move.
 const USUAL_MOVE: Duration = Duration::from_millis(300);
-/// Of many failovers, all but one in a hundred.
+/// The limit for the 99th percentile of failover stalls.
 const USUAL_STALL: Duration = Duration::from_secs(3);
-/// So many are needed to speak of one in a hundred.
+/// The number of failovers needed for a 99th percentile.
 const MANY: usize = 100;
 
 fn load(pair: &Pair) -> Load {
@@ -66,14 +66,14 @@ fn killing_either_node_under_load_loses_nothing() {
         assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
         distribution.push(stall);
         pair.restart(&serving);
-        wait_until("both have everything again", || is_in_sync(&pair, survivor));
+        wait_until("both are in sync again", || is_in_sync(&pair, survivor));
         serving = primary(&pair, survivor);
     }
     load.finish();
     distribution.sort_unstable();
     let at = |percent: usize| distribution[(distribution.len() - 1) * percent / 100];
     println!("failovers: {failovers}, stall median {:?}, p99 {:?}, longest {:?}", at(50), at(99), at(100));
-    assert!(failovers < MANY || at(99) <= USUAL_STALL, "one in a hundred takes longer than {USUAL_STALL:?}");
+    assert!(failovers < MANY || at(99) <= USUAL_STALL, "the 99th percentile exceeds {USUAL_STALL:?}");
     pair.demo.interrupt();
 }
 
@@ -94,7 +94,7 @@ fn a_planned_move_is_hardly_noticed() {
         println!("moved from {serving} to {to}: {stall:?} without an answer");
         assert!(stall < LONGEST_MOVE, "a host waited for {stall:?}");
         stalls.push(stall);
-        wait_until("both have everything", || is_in_sync(&pair, to));
+        wait_until("both are in sync", || is_in_sync(&pair, to));
         assert_eq!(primary(&pair, to), to);
     }
     stalls.sort_unstable();
@@ -114,7 +114,7 @@ fn a_node_that_stops_in_order_is_hardly_noticed() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || is_in_sync(&pair, "a"));
     let load = load(&pair);
-    // The one that serves hands over first; the other one is not waited for.
+    // The primary hands over first. The primary does not wait for a replica that has stopped.
     for is_serving in [true, false] {
         let serving = primary(&pair, "a");
         let (stopped, goes_on) = if is_serving {
@@ -124,15 +124,15 @@ fn a_node_that_stops_in_order_is_hardly_noticed() {
         };
         load.take_longest();
         pair.end(stopped, "-TERM");
-        wait_until("the other node serves alone", || {
+        wait_until("the other node runs solo", || {
             primary(&pair, goes_on) == goes_on && !is_in_sync(&pair, goes_on)
         });
         std::thread::sleep(Duration::from_secs(1));
         let stall = load.take_longest();
-        println!("{stopped} was stopped in order: {stall:?} without an answer");
+        println!("{stopped} was stopped cleanly: {stall:?} without an answer");
         assert!(stall < LONGEST_MOVE, "a host waited for {stall:?}");
         pair.restart(stopped);
-        wait_until("both have everything again", || is_in_sync(&pair, goes_on));
+        wait_until("both are in sync again", || is_in_sync(&pair, goes_on));
     }
     load.finish();
     pair.demo.interrupt();

@@ -1,7 +1,7 @@
-//! Floating addresses on a real network interface, in a network namespace of the test's own: taken, announced, renewed,
-//! given up, and lost by whoever does not renew them.
+//! Floating addresses on a real network interface, in a private network namespace: they are acquired, announced,
+//! renewed and released, and expire if they are not renewed.
 //!
-//! Skipped, with the reason, where the machine lets nobody make a namespace.
+//! Skipped, with the reason, if the machine does not allow namespaces.
 
 use std::io::Read;
 use std::process::Command;
@@ -18,7 +18,7 @@ fn an_address_is_held_by_who_renews_it_and_the_network_is_told() {
     if std::env::var_os(INSIDE).is_some() {
         return inside();
     }
-    // What /sys shows of interfaces is of the namespace that it was mounted in.
+    // /sys shows the interfaces of the namespace that it was mounted in.
     let make = "mount -t sysfs sysfs /sys && ip link add v0 type veth peer name v1";
     let possible = Command::new("unshare").args(["-rnm", "sh", "-c", make]).output();
     match possible {
@@ -97,15 +97,15 @@ fn inside() {
         std::thread::sleep(Duration::from_millis(50));
     }
     floating.tick(false, Instant::now());
-    assert!(!floating.are_held() && !has("192.0.2.10/24") && !has("2001:db8::10/64"), "given up at once");
+    assert!(!floating.are_held() && !has("192.0.2.10/24") && !has("2001:db8::10/64"), "released immediately");
 
-    // Taken, and then nothing more: as by a process that was killed, or that is stopped.
+    // Acquired and never renewed, as by a process that was killed or stopped.
     floating.tick(true, Instant::now());
     assert!(has("192.0.2.10/24"));
     std::mem::forget(floating);
     let taken = Instant::now();
     while has("192.0.2.10/24") || has("2001:db8::10/64") {
-        assert!(taken.elapsed() < Duration::from_secs(u64::from(VALID_S) + 3), "kept for ever");
+        assert!(taken.elapsed() < Duration::from_secs(u64::from(VALID_S) + 3), "the addresses never expire");
         std::thread::sleep(Duration::from_millis(100));
     }
     println!("lost {:?} after the last renewal", taken.elapsed());

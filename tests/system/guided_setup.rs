@@ -1,5 +1,5 @@
-//! The guided first set-up in a real browser: `gemel setup` on two servers and a witness, from nothing to an administrator who has
-//! signed in to the console. Services are started by the test instead of systemd. Pictures are kept in target/screenshots.
+//! The setup wizard in a real browser: `gemel setup` on two nodes and a witness, from blank machines to an administrator
+//! who is signed in. The test starts the services in place of systemd. Screenshots are saved in target/screenshots.
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
@@ -17,10 +17,10 @@ const PASSWORD: &str = "correct horse battery";
 /// `gemel setup` on a machine.
 struct Guide {
     process: Child,
-    /// What it prints; open as long as it runs, as a terminal is.
+    /// Its standard error, kept open while it runs, like a terminal.
     _printed: BufReader<ChildStderr>,
     link: String,
-    /// Is made when the service is to be started.
+    /// A file that is created when the service should be started.
     wanted: PathBuf,
 }
 
@@ -80,12 +80,12 @@ fn three_machines_are_set_up_in_a_browser() {
     let browser = Browser::start(true);
     let mut first = Guide::start(&site, "a");
 
-    // Who has no link sees nothing.
+    // Without the link, access is denied.
     browser.goto(first.address());
     assert!(browser.text().contains("open the link that"), "{}", browser.text());
     browser.goto(&first.link);
     browser.find("[name=cluster]");
-    assert!(!browser.url().contains("code"), "the code is in no address: {}", browser.url());
+    assert!(!browser.url().contains("code"), "the code is still in the URL: {}", browser.url());
     check_accessibility(&browser);
     browser.click("header a[lang=fr]");
     browser.find("html[lang=fr]");
@@ -93,7 +93,7 @@ fn three_machines_are_set_up_in_a_browser() {
     browser.click("header a[lang=en]");
     browser.find("html[lang=en]");
 
-    // What is wrong is said, and what was filled in stays.
+    // An invalid field is reported, and the entered values are kept.
     browser.goto(first.address());
     let pair = "//form[input[@name='kind'][@value='pair']]";
     let field = |name: &str| format!("{pair}//input[@name='{name}']");
@@ -106,13 +106,13 @@ fn three_machines_are_set_up_in_a_browser() {
     assert!(browser.source().contains("value=\"site\""), "{}", browser.source());
     browser.fill(&field("peer_address"), &site.address("b"));
     browser.click(&format!("{pair}//button"));
-    wait_for_text(&browser, "choose those of the pool");
+    wait_for_text(&browser, "select the disks for the pool");
     for number in 1..=3 {
         browser.click(&format!("{pair}//fieldset/label[{number}]/input"));
     }
     browser.keep_screenshot("setup-1-wish");
     browser.click(&format!("{pair}//button"));
-    wait_for_text(&browser, "This will be done");
+    wait_for_text(&browser, "Review the settings");
     check_accessibility(&browser);
     browser.keep_screenshot("setup-2-review");
     confirm(&browser, "/go", "b");
@@ -120,14 +120,14 @@ fn three_machines_are_set_up_in_a_browser() {
     assert!(!site.file("a", "gemeld.toml").exists(), "nothing was done");
     browser.click(&format!("{pair}//button"));
     confirm(&browser, "/go", "a");
-    wait_until("the first service is wanted", || first.wanted.exists());
+    wait_until("the first service should start", || first.wanted.exists());
     site.start("a");
-    wait_for_text(&browser, "Now the other machines");
+    wait_for_text(&browser, "Set up the other machines");
     browser.keep_screenshot("setup-3-tokens");
     let token = |name: &str| browser.text_of(&browser.find(&format!("#token-{name}")));
     let tokens = [token("b"), token("w")];
 
-    // The second server has a disk that was used before: it is taken only when that is confirmed.
+    // The second node has a used disk, which is formatted only after confirmation.
     let mut second = Guide::start(&site, "b");
     let used = site.folder.path().join("disks-b/disk-1");
     let disk = std::fs::File::options().write(true).open(used).unwrap();
@@ -145,7 +145,7 @@ fn three_machines_are_set_up_in_a_browser() {
         others.click(&format!("{join}//button"));
         confirm(&others, "/go", if disks == 3 { "b" } else { "w" });
         if disks == 3 {
-            wait_for_text(&others, "Lose what is on the disks");
+            wait_for_text(&others, "Erase the disks");
             assert!(!guide.wanted.exists());
             others.keep_screenshot("setup-4-used-disk");
             confirm(&others, "/again", "a");
@@ -153,14 +153,14 @@ fn three_machines_are_set_up_in_a_browser() {
             assert!(!guide.wanted.exists(), "another name confirms nothing");
             confirm(&others, "/again", "b");
         }
-        wait_until("the service is wanted", || guide.wanted.exists());
+        wait_until("the service should start", || guide.wanted.exists());
     }
     // A witness has nothing to wait for.
-    wait_for_text(&others, "This machine is set up");
+    wait_for_text(&others, "Setup is complete");
     site.start("b");
     site.start("w");
 
-    wait_for_text(&browser, "first user of the console");
+    wait_for_text(&browser, "First console user");
     browser.fill("[name=user]", "anne");
     browser.click("form[action='/user'] button");
     wait_for_text(&browser, "Set a password and open the console");
@@ -172,12 +172,12 @@ fn three_machines_are_set_up_in_a_browser() {
     browser.find(".answers");
     assert!(browser.text().contains("site"), "{}", browser.text());
     assert!(browser.source().contains(site::ROOM_OF_B), "{}", browser.source());
-    wait_until("the first guide is over", || first.ends_by_itself());
+    wait_until("the first wizard exits", || first.ends_by_itself());
 
     others.goto(second.address());
     others.find("main");
-    wait_for_text(&others, "This machine is set up");
-    wait_until("the second guide is over", || second.ends_by_itself());
+    wait_for_text(&others, "Setup is complete");
+    wait_until("the second wizard exits", || second.ends_by_itself());
     site.wait_until_all_vote();
 
     // A machine that has been set up is not set up again.
@@ -188,7 +188,7 @@ fn three_machines_are_set_up_in_a_browser() {
     (1..=3).for_each(|number| others.click(&format!("{join}//fieldset/label[{number}]/input")));
     others.click(&format!("{join}//button"));
     confirm(&others, "/go", "b");
-    wait_for_text(&others, "this machine is a member already");
+    wait_for_text(&others, "this machine is already a cluster member");
     drop(again);
     let status = site.gemel("b", &["status"]).status.code();
     assert_eq!(status, Some(0));

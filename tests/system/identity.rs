@@ -1,4 +1,4 @@
-//! Disks, pools and state directories that are swapped, lost, late or put back from an older copy.
+//! Disks, pools and state directories that are swapped, lost, late or restored from an older copy.
 
 use std::os::unix::fs::FileExt;
 use std::process::Command;
@@ -49,7 +49,10 @@ fn disk_sets_that_change_places_are_refused_and_left_alone() {
     for (node, owner) in [("a", "b"), ("b", "a")] {
         let log = cluster.wait_ended(node);
         let last = log.lines().last().unwrap();
-        assert!(last.contains(&format!("node {owner}")) && last.contains("own disks back"), "{last}");
+        assert!(
+            last.contains(&format!("node {owner}")) && last.contains("Reinstall this node's own disks"),
+            "{last}"
+        );
     }
     swap();
     NODES.iter().for_each(|node| cluster.spawn(node));
@@ -71,7 +74,7 @@ fn a_pool_that_was_rolled_back_is_resynced_from_the_other_node() {
     disks().for_each(|disk| copy(&disk.with_extension("old"), &disk));
     cluster.spawn("a");
     host.check_all();
-    cluster.wait_until("it is an event", || cluster.has_event("a", "pool-stale", ""));
+    cluster.wait_until("the event is logged", || cluster.has_event("a", "pool-stale", ""));
     cluster.wait_in_sync("a", "data");
     cluster.move_volume("data", "a");
     host.check_all();
@@ -86,9 +89,9 @@ fn a_rolled_back_pool_is_judged_by_the_current_control_state() {
     cluster.spawn("a");
     cluster.wait_in_sync("a", "data");
     cluster.move_volume("data", "a");
-    // Node a stops believing that it has the only copy. The copy of node b is chosen while it is down.
+    // Node a stops while it believes that it has the only copy. The copy of node b is chosen while a is down.
     cluster.stop("b");
-    cluster.wait_until("a is alone", || cluster.volume("a", "data", "state") == "solo");
+    cluster.wait_until("a runs solo", || cluster.volume("a", "data", "state") == "solo");
     cluster.kill("a");
     cluster.spawn("b");
     let force = ["force", "primary", "data", "--on", "b", "--confirm", "data"];

@@ -1,4 +1,4 @@
-//! Imports of the files that people have, and imports that fail: those leave the volume as it was.
+//! Imports of common image formats, and failed imports, which leave the volume unchanged.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ impl Site {
         assert!(output.status.success(), "{script}: {}", errors(&output));
     }
 
-    /// Runs `gemel volume …` in the folder. What it has said if it fails.
+    /// Runs `gemel volume …` in the folder, and returns its error message if it fails.
     fn volume(&self, arguments: &str) -> Result<(), String> {
         let arguments: Vec<&str> = ["volume"].into_iter().chain(arguments.split(' ')).collect();
         let output = self.service.gemel_command(&arguments).current_dir(&self.folder).output().unwrap();
@@ -49,7 +49,7 @@ impl Site {
         self.volume("delete new").unwrap();
     }
 
-    /// Into a new volume, and into `old`.
+    /// Asserts that the import fails, both into a new volume and into `old`.
     fn assert_refuses(&self, file: &str, cause: &str) {
         let before = self.service.contents("old");
         for volume in ["new", "old --confirm old"] {
@@ -138,7 +138,7 @@ fn a_truncated_or_unreadable_file_changes_nothing() {
         ("a.zip", "zip archive"),
         ("two.ova", "--disk: stream.vmdk, disk.vdi"),
         ("child.vhd", "differencing"),
-        ("disk.vdi --format qcow2", "looks like vdi"),
+        ("disk.vdi --format qcow2", "appears to be vdi"),
     ] {
         site.assert_refuses(file, cause);
     }
@@ -157,7 +157,7 @@ fn no_file_outside_the_folder_of_an_image_is_read() {
          as vmdk vm/flat.vmdk -o subformat=monolithicFlat; sed -i \"s,flat-flat.vmdk,$PWD/disk.raw,\" vm/flat.vmdk",
     );
     for file in ["up.qcow2", "link.qcow2", "chain.qcow2", "flat.vmdk"] {
-        site.assert_refuses(&format!("vm/{file}"), "not in its folder");
+        site.assert_refuses(&format!("vm/{file}"), "not in its directory");
     }
     site.assert_refuses("vm/data.qcow2", "in another file");
 }
@@ -205,9 +205,10 @@ fn an_increment_is_applied_only_to_its_base() {
         for (day, fits, state) in [(2, false, 0), (1, true, 1), (1, false, 1), (2, true, 2)] {
             let applied = apply(day);
             assert!(
-                applied
-                    .as_ref()
-                    .map_or_else(|refusal| !fits && refusal.contains("not at the state"), |()| fits),
+                applied.as_ref().map_or_else(
+                    |refusal| !fits && refusal.contains("does not match the base of"),
+                    |()| fits
+                ),
                 "{applied:?}"
             );
             assert!(site.service.contents("back") == days[state], "{kind} {day}");
@@ -220,7 +221,7 @@ fn an_increment_is_applied_only_to_its_base() {
     assert!(
         site.volume("import own.qcow2 back --incremental --confirm back")
             .unwrap_err()
-            .contains("not at the state")
+            .contains("does not match the base of")
     );
     site.volume("import 0.raw back --confirm back").unwrap();
     site.volume("import own.qcow2 back --incremental --confirm back").unwrap();
@@ -244,7 +245,7 @@ fn an_import_that_runs_out_of_space_gives_it_back() {
     site.volume("import disk.raw old --confirm old --in-place").unwrap();
 }
 
-/// An import that has written a part, and waits for more.
+/// Starts an import that writes some data and then waits for more.
 fn begin_import(mut command: Command) -> Child {
     let mut import = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     // More than all queues hold.

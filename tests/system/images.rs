@@ -1,5 +1,5 @@
-//! What snapshots hold as files, on real processes: exported raw and as qcow2, all of it or what changed, through either
-//! node; checked and compared by QEMU's own tools; put on volumes again, and read back.
+//! Snapshot export and import on real processes: raw and qcow2, full and incremental, through either node. QEMU's tools
+//! check and compare the images, which are then imported and read back.
 
 use std::io::Read;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -15,7 +15,7 @@ use crate::support::host::Host;
 const VOLUME: &str = "data";
 const MIB: u64 = 1 << 20;
 
-/// A file that tests write to volumes, and what it was.
+/// Creates an image file with data at the given offsets.
 fn image(folder: &Path, name: &str, size: u64, pieces: &[(u64, usize, u8)]) -> PathBuf {
     let path = folder.join(name);
     let file = std::fs::File::create(&path).unwrap();
@@ -51,7 +51,7 @@ fn same(one: &Path, other: &Path) {
     assert!(std::fs::read(one).unwrap() == std::fs::read(other).unwrap(), "{one:?} and {other:?} differ");
 }
 
-/// Begins to export a snapshot to a pipe, however long that takes.
+/// Starts to export a snapshot to a pipe, without a timeout.
 fn export_to_pipe(cluster: &Cluster, node: &str, source: &str) -> Child {
     let socket = format!("unix:{}", cluster.state_directory(node).with_file_name("gemeld.sock").display());
     let mut command = Command::new(env!("CARGO_BIN_EXE_gemel"));
@@ -93,11 +93,11 @@ fn snapshots_become_images_and_volumes_again() {
             (77 * MIB, 5000, 5),
         ],
     );
-    refused(&cluster.gemel("a", &["volume", "import", text(&next), VOLUME]), 64, "say --confirm data");
+    refused(&cluster.gemel("a", &["volume", "import", text(&next), VOLUME]), 64, "add --confirm data");
     good(&cluster.gemel("a", &["volume", "import", text(&next), VOLUME, "--confirm", VOLUME]), "overwrite");
     cluster.administer("a", &["snapshot", "create", "data@two"]);
 
-    // Whoever takes this one stands still in a hole, until all else is done.
+    // The reader of this export pauses in a hole until the end of the test.
     let mut slow = export_to_pipe(&cluster, "a", "data@one");
     let mut beginning = vec![0; 10 * MIB as usize];
     slow.stdout.as_mut().unwrap().read_exact(&mut beginning).unwrap();
@@ -110,11 +110,11 @@ fn snapshots_become_images_and_volumes_again() {
         let blocks = std::fs::metadata(&path).unwrap().blocks() * 512;
         assert!(blocks < 4 * MIB, "{blocks} bytes of a sparse file");
     }
-    refused(&cluster.gemel("a", &["volume", "export", "data@one", text(&base)]), 64, "is there already");
+    refused(&cluster.gemel("a", &["volume", "export", "data@one", text(&base)]), 64, "already exists");
     refused(&cluster.gemel("a", &["volume", "export", "data@no", text(&at("x"))]), 65, "has no snapshot no");
     assert!(!at("x").exists(), "what was not exported is not there");
 
-    // As it is now, to a pipe.
+    // The current contents, to a pipe.
     let piped = cluster.gemel("b", &["volume", "export", VOLUME, "-"]);
     good(&piped, "export to a pipe");
     assert!(piped.stdout == std::fs::read(&next).unwrap());
@@ -141,7 +141,7 @@ fn snapshots_become_images_and_volumes_again() {
     qemu(&["check", "-f", "qcow2", text(&newest)]);
     qemu(&["compare", "-f", "raw", "-F", "qcow2", text(&next), text(&newest)]);
 
-    // And back, by both kinds of increments.
+    // Import them again, with both kinds of increments.
     good(&cluster.gemel("a", &["volume", "import", text(&overlay), "merged"]), "with its backing file");
     good(&cluster.gemel("b", &["volume", "export", "merged", text(&at("merged.raw"))]), "merged");
     same(&at("merged.raw"), &next);
@@ -182,7 +182,7 @@ fn snapshots_become_images_and_volumes_again() {
     good(&cluster.gemel("a", &["volume", "export", "new", text(&path)]), "foreign");
     same(&path, &next);
 
-    // Every ten seconds it is told how far an export is: here at the first data behind the hole.
+    // Progress is printed every ten seconds: here at the first data after the hole.
     std::thread::sleep(Duration::from_secs(10).saturating_sub(stands_since.elapsed()));
     let rest = slow.wait_with_output().unwrap();
     let told = String::from_utf8_lossy(&rest.stderr);
@@ -238,7 +238,7 @@ fn differences_are_told_and_a_volume_in_use_is_not_overwritten() {
     }
     host.check_all();
 
-    // A node that dies while it sends is taken over from.
+    // An export survives a failover of the node that sends it.
     let mut export =
         cluster.command("b", &["volume", "export", "data@two", text(&folder.path().join("two"))]);
     let mut export = export.stdout(Stdio::null()).spawn().unwrap();

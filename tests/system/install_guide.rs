@@ -1,7 +1,7 @@
-//! The commands of `docs/install.md`, read from there and run: what the guide says works.
+//! Runs the commands of `docs/install.md`, to show that the guide works.
 //!
-//! Blocks that are marked with a machine are run in their order. Addresses, disks and folders are other ones here, services
-//! are started without systemd, and a token is the one that was printed; nothing else is changed.
+//! Code blocks that are marked with a machine are run in order. The test substitutes addresses, disks, folders and the
+//! printed tokens, and starts services without systemd. Nothing else is changed.
 
 use std::collections::BTreeMap;
 use std::net::TcpStream;
@@ -75,7 +75,7 @@ fn the_guide_leads_to_a_volume_in_use() {
     let mut stranger =
         LoginSettings::normal("iqn.1993-08.org.debian:01:host2", volume["target"].as_str().unwrap());
     stranger.isid = gemel::iscsi::pdu::Isid([0x80, 0, 0, 0, 0, 9]);
-    assert!(Session::open(portal, stranger).is_err(), "only who is allowed");
+    assert!(Session::open(portal, stranger).is_err(), "an initiator without access logs in");
 }
 
 /// The commands of the guide's marked blocks, with the machine that they are for.

@@ -1,5 +1,5 @@
-//! What administrators and hosts do while commands are running: logout, reset, reinstatement, resize, deletion,
-//! a stop. Against a real `gemeld`; nothing hangs, and nothing is acknowledged that is not there.
+//! Logout, reset, session reinstatement, resize, deletion and shutdown while commands are running on a real `gemeld`.
+//! Nothing hangs, and every acknowledged write is stored.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -34,12 +34,12 @@ fn a_logout_is_answered_although_more_comes_behind_it() {
     for round in 0..5 {
         let mut session = open(&node, 1);
         submit_writes(&mut session, 7);
-        // The answer is behind data that the initiator has not taken yet.
+        // The response is queued behind data that the initiator has not read yet.
         submit_reads(&mut session);
         session.connection.log_out();
         session.flush().expect("the logout goes out");
         send_more(&mut session);
-        // By now the target has answered and closed. A reset would take with it what is still on the way.
+        // By now the target has responded and closed. A TCP reset would discard the data in flight.
         std::thread::sleep(Duration::from_millis(100));
         let end = end_of(&mut session);
         assert!(matches!(end, End::LoggedOut), "round {round}: {end:?}");
@@ -110,7 +110,7 @@ fn a_reset_of_the_logical_unit_ends_what_runs() {
         }
         other => panic!("{other:?}"),
     }
-    // What was acknowledged is there; what was aborted is answered or not, by TAS; the session goes on.
+    // Acknowledged writes are stored. Whether aborted commands get a response depends on TAS. The session continues.
     let mut good = vec![];
     while let Ok(event) = session.next_event_within(Duration::from_millis(500)) {
         if let Event::Completed { tag, outcome } = event
@@ -135,7 +135,7 @@ fn a_session_that_comes_again_replaces_the_old_one() {
     let tags = submit_writes(&mut old, 3);
     old.flush().expect("the writes go out");
     let mut new = open(&node, 1);
-    // The old session's writes are over by now: whatever the new one writes stays.
+    // The old session's writes have ended by now, so they cannot overwrite those of the new one.
     for block in 0..BLOCKS / 8 {
         assert!(write_block(&mut new, block, 0x77).is_good());
     }
@@ -238,7 +238,7 @@ fn submit_writes(session: &mut Session, value: u8) -> Vec<InitiatorTaskTag> {
         .collect()
 }
 
-/// Asks for half a MiB and lets the target send as much of it as the sockets hold.
+/// Requests 512 KiB, and lets the target send as much as the socket buffers hold.
 fn submit_reads(session: &mut Session) {
     for _ in 0..8 {
         session.connection.submit(read_command(0, 0, 128, 64 << 10));
@@ -247,7 +247,7 @@ fn submit_reads(session: &mut Session) {
     std::thread::sleep(Duration::from_millis(100));
 }
 
-/// Takes what comes until the session ends.
+/// Receives events until the session ends.
 fn end_of(session: &mut Session) -> End {
     loop {
         match session.next_event_within(Duration::from_secs(5)) {
@@ -262,7 +262,7 @@ fn end_of(session: &mut Session) -> End {
     }
 }
 
-/// Takes what comes until the session ends; gives the numbers of the writes that were acknowledged.
+/// Receives events until the session ends, and returns the numbers of the acknowledged writes.
 fn drain(session: &mut Session, tags: &[InitiatorTaskTag]) -> (Vec<u64>, End) {
     let mut good = vec![];
     loop {
@@ -283,10 +283,10 @@ fn position(tags: &[InitiatorTaskTag], tag: InitiatorTaskTag) -> u64 {
     tags.iter().position(|known| *known == tag).expect("a tag of this test") as u64
 }
 
-/// Goes on sending what the target has no reason to read any more, as far as the socket takes it at once.
+/// Sends more data that the target has no reason to read, as much as the socket accepts without blocking.
 fn send_more(session: &mut Session) {
     for _ in 0..64 {
-        // A target that has closed already, or takes no more, ends it too.
+        // Stop if the target has closed the connection or accepts no more.
         if session.stream.write(&[0x55; 16 << 10]).is_err() {
             break;
         }

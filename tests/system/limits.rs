@@ -1,5 +1,5 @@
-//! Limits of what a volume does in a second, with libiscsi's load generator: through either node, for as long as they hold. And
-//! of what it takes of the pools, told to a host as 07/27/07.
+//! IOPS and bandwidth limits of a volume, measured with libiscsi's load generator through either node. Also quotas and
+//! reserved space, which a host sees as sense code 07/27/07.
 
 use std::process::Command;
 
@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, other};
 use crate::support::initiator::Session;
 
-/// Reads in a second, on the average of so many seconds.
+/// The average read IOPS over `seconds`.
 fn load(cluster: &Cluster, node: &str, target: &str, blocks: u32, seconds: u32) -> u64 {
     let url = format!("iscsi://{}/{target}/0", cluster.portal(node));
     let mut load = Command::new("timeout");
@@ -54,7 +54,7 @@ fn a_volume_keeps_to_its_limits_whichever_node_is_asked_or_serves() {
             cluster.move_volume("data", "b");
         }
         for node in [serving, other(serving)] {
-            // A burst of a second is in it; less comes of a machine that has other things to do.
+            // The result includes a one-second burst, and is lower on a busy machine.
             let limited = load(&cluster, node, &target, 8, 4);
             assert!((50..=300).contains(&limited), "{limited} with a limit of 200, through {node}");
         }
@@ -73,7 +73,7 @@ fn a_volume_keeps_to_its_limits_whichever_node_is_asked_or_serves() {
 /// SPACE ALLOCATION FAILED WRITE PROTECT.
 const FULL: Option<(u8, u8, u8)> = Some((7, 0x27, 7));
 
-/// Writes a mebibyte somewhere. The sense codes when that fails; what tells of other things first is passed over.
+/// Writes 1 MiB, and returns the sense codes if that fails. Unit attentions are skipped.
 fn write(session: &mut Session, mebibyte: u64, value: u8) -> Option<(u8, u8, u8)> {
     loop {
         let data = Bytes::from(vec![value; 1 << 20]);
@@ -95,7 +95,7 @@ fn open(cluster: &Cluster, node: &str, target: &str) -> Session {
     session
 }
 
-/// What `gemel status` says of a kind of matter about a node.
+/// The alert of this kind about a node in `gemel status`.
 fn matter(cluster: &Cluster, kind: &str, node: &str) -> Option<Value> {
     let status = cluster.try_ask("b", &["status"])?;
     let mut items = status["attention"].as_array()?.iter();
@@ -117,12 +117,12 @@ fn a_quota_is_told_to_the_host_and_everything_goes_on_when_there_is_space() {
         assert_eq!(write(&mut session, mebibyte, 1), None);
     }
     assert_eq!(write(&mut session, 16, 1), FULL);
-    assert_eq!(write(&mut session, 3, 2), None, "what has space is overwritten");
-    cluster.wait_until("it is told", || {
+    assert_eq!(write(&mut session, 3, 2), None, "allocated blocks can be overwritten");
+    cluster.wait_until("it is reported", || {
         matter(&cluster, "volume-quota", "a").is_some_and(|matter| matter["severity"] == "error")
-            && cluster.has_event("a", "volume-quota", "has filled its quota of 16M")
+            && cluster.has_event("a", "volume-quota", "has reached its 16M quota")
     });
-    // Whoever serves it next keeps to it.
+    // The next primary also enforces the quota.
     cluster.move_volume("data", "b");
     let mut session = open("b");
     assert_eq!(write(&mut session, 16, 1), FULL);
@@ -131,21 +131,21 @@ fn a_quota_is_told_to_the_host_and_everything_goes_on_when_there_is_space() {
     cluster.wait_until("there is space", || write(&mut session, 16, 1).is_none());
     assert_eq!(cluster.volume("a", "data", "state"), "in-sync");
 
-    // What is kept for one is not there for others.
+    // Space that is reserved for one volume is not available to others.
     let refused = |arguments: &[&str], why: &str| {
         let output = cluster.gemel("a", &[&["volume", "set"], arguments].concat());
         let text = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.code() == Some(65) && text.contains(why), "{text}");
     };
-    refused(&["data", "--reserve", "32M"], "not less than what is reserved");
-    refused(&["critical", "--reserve", "1T"], "would have to be kept");
+    refused(&["data", "--reserve", "32M"], "must not be less than its reserved space");
+    refused(&["critical", "--reserve", "1T"], "the reservations would need");
     cluster.administer("a", &["volume", "set", "data", "--quota", "0"]);
     let pool = cluster.try_ask("b", &["pool", "show"]).unwrap();
     let free = pool["capacity_bytes"].as_u64().unwrap() - pool["used_bytes"].as_u64().unwrap();
     let kept = (free - (8 << 20)) & !0xfffff;
     cluster.administer("a", &["volume", "set", "critical", "--reserve", &kept.to_string()]);
     let mut taken = 0;
-    cluster.wait_until("the rest is kept", || {
+    cluster.wait_until("only reserved space is left", || {
         let outcome = write(&mut session, 17 + taken, 1);
         taken += u64::from(outcome.is_none());
         outcome == FULL
@@ -163,7 +163,7 @@ fn a_host_is_warned_once_when_space_becomes_short() {
     cluster.administer("a", &["volume", "set", "data", "--quota", "16M"]);
     // Through the node that does not serve it.
     let mut session = open(&cluster, "b", &target);
-    // THIN PROVISIONING SOFT THRESHOLD REACHED, in so many commands that the space has been looked at more than once.
+    // Counts THIN PROVISIONING SOFT THRESHOLD REACHED, over enough commands for several space checks.
     let warnings = |session: &mut Session| {
         let is_warned = |_: &u32| session.read(0, 0, 8).unwrap().sense_codes() == Some((6, 0x38, 7));
         (0..200).filter(is_warned).count()
@@ -198,19 +198,19 @@ fn a_full_replica_is_told_to_the_host_and_stays_in_sync() {
     assert_eq!(refused, FULL);
     let left = ["a", "b"].map(free);
     assert!(left[0] > 8 << 20 && left[1] < 8 << 20, "{left:?} after {filled} MiB");
-    assert_eq!(write(&mut session, 3, 2), None, "what has space is overwritten");
+    assert_eq!(write(&mut session, 3, 2), None, "allocated blocks can be overwritten");
     let mut other = open(&cluster, "b", &beside);
-    assert_eq!(write(&mut other, 0, 1), None, "some room is left for what node b serves");
+    assert_eq!(write(&mut other, 0, 1), None, "some space is left for the volumes of node b");
     cluster.wait_until("status names the node that is full", || {
         let matter = matter(&cluster, "pool-filling", "b");
-        matter.is_some_and(|matter| matter["message"].as_str().unwrap().contains("pool of node b is full"))
+        matter.is_some_and(|matter| matter["message"].as_str().unwrap().contains("pool on node b is full"))
     });
 
-    // Zeros give space back.
+    // Writing zeros frees space.
     (0..32).for_each(|mebibyte| assert_eq!(write(&mut session, mebibyte, 0), None));
     cluster.wait_until("there is space", || write(&mut session, filled, 1).is_none());
     for (node, volume) in [("a", "data"), ("b", "beside")] {
         assert_eq!(cluster.volume(node, volume, "state"), "in-sync");
-        assert!(!cluster.has_event(node, "volume-solo", ""), "no node was left behind");
+        assert!(!cluster.has_event(node, "volume-solo", ""), "mirroring was never suspended");
     }
 }

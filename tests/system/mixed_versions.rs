@@ -1,8 +1,9 @@
-//! Scenario 30 on real processes: members whose releases differ, under hosts that have two paths and check every sector.
+//! Scenario 30 on real processes: members of different releases, while multipath hosts verify every sector.
 //!
-//! The members are told to say that they speak other versions of the protocols than they do. What is shown is who lets whom in,
-//! what everybody is told, and that nothing is lost; that a newer message is refused by who does not know it is shown beside
-//! each format. With the programs of an older release in the folder `PREVIOUS` (`make upgrade`) an upgrade begins with those.
+//! The members are made to claim other protocol versions than they have. The tests show which members accept each
+//! other, what they report, and that no data is lost. The tests of each format show that an older reader rejects a
+//! newer message. If `PREVIOUS` names a folder with the programs of an older release (`make upgrade`), an upgrade
+//! starts from those.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +15,10 @@ use crate::support::host::{Host, Load};
 const VOLUME: &str = "data";
 /// XenServer's high availability gives up after 30 s; we never come near.
 const LONGEST_STALL: Duration = Duration::from_secs(8);
-/// Who must not serve is watched for so long: longer than a lease, an election and the patience of everybody.
+/// How long to check that a node does not serve: longer than a lease, an election and all timeouts.
 const WATCHED: Duration = Duration::from_secs(6);
 
-/// A release that still speaks what the present one does, and one that does not.
+/// A release that is still compatible with the current one. [`foreign`] is not.
 fn newer() -> Release {
     Release::Claiming(vec!["control=1..20", "mirror=2..5", "forward=1..4"])
 }
@@ -46,7 +47,7 @@ impl Site {
         Self { cluster, target, load }
     }
 
-    /// Stops a member in order, and starts it as another release.
+    /// Stops a member cleanly, and restarts it with another release.
     fn install(&self, member: &str, release: Release) {
         self.cluster.stop(member);
         self.cluster.install(member, release);
@@ -79,12 +80,12 @@ impl Site {
         assert!(stall < LONGEST_STALL, "{what}: a host waited for {stall:?}");
     }
 
-    /// What a node says has to be looked at.
+    /// A node's active alerts, as text.
     fn attention(&self, node: &str) -> String {
         self.cluster.try_ask(node, &["status"]).unwrap_or_default()["attention"].to_string()
     }
 
-    /// Every block, from both replicas.
+    /// Verifies every block on both replicas.
     fn end(self) {
         self.wait_until_whole();
         let mut hosts = self.load.finish();
@@ -110,14 +111,14 @@ fn scenario_30_a_rolling_upgrade_meets_a_crash_and_is_rolled_back() {
         site.wait_until_whole();
         site.assert_goes_on(&format!("{member} is upgraded"));
     }
-    // The node of the old release is killed in the middle of it, and comes back as it was.
+    // The node with the old release is killed during the upgrade, and restarts with that release.
     assert_eq!(site.cluster.volume("b", VOLUME, "primary"), "a");
     site.cluster.kill("a");
     site.cluster.wait_until("b serves", || site.cluster.volume("b", VOLUME, "primary") == "b");
     site.assert_goes_on("the node of the old release is killed");
     site.cluster.spawn("a");
     site.wait_until_whole();
-    // The upgrade is given up: b, which serves, first.
+    // The upgrade is rolled back, starting with the primary, b.
     for member in ["b", "w"] {
         site.install(member, Release::Present);
         site.wait_until_whole();
@@ -130,56 +131,58 @@ fn scenario_30_a_rolling_upgrade_meets_a_crash_and_is_rolled_back() {
 fn scenario_30_a_node_that_does_not_fit_is_left_out_and_loses_nothing() {
     let site = Site::start();
     site.install("b", foreign());
-    site.assert_goes_on("b does not fit");
-    site.cluster.wait_until("a is alone", || site.cluster.volume("a", VOLUME, "state") == "solo");
+    site.assert_goes_on("b is incompatible");
+    site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
     // Both sides say why.
     for node in NODES {
-        site.cluster.wait_until("it is an event", || {
+        site.cluster.wait_until("the event is logged", || {
             site.cluster.has_event(node, "member-refused", "versions 8 to 9")
         });
-        site.cluster.wait_until("status tells", || {
+        site.cluster.wait_until("the status says why", || {
             let attention = site.attention(node);
-            attention.contains("and this node refuse each other") && attention.contains("versions 8 to 9")
+            attention.contains("and this node refuse to connect to each other")
+                && attention.contains("versions 8 to 9")
         });
     }
-    // It has no vote, and what it has is old: it never serves.
+    // It has no vote and its data is stale, so it never serves.
     site.load.settle();
     let Site { cluster, target, load } = site;
     let hosts = load.finish();
     cluster.kill("a");
     let (mut watching, began) = (host(&cluster, &target, 3, 1), Instant::now());
     while began.elapsed() < WATCHED {
-        assert!(!watching.is_answered(), "b serves what it does not have");
+        assert!(!watching.is_answered(), "b serves stale data");
     }
     cluster.spawn("a");
     let load = Load::start(hosts, || {});
     load.settle();
     let site = Site { cluster, target, load };
-    // Brought to a release that fits it is let in, and gets what it has missed.
+    // With a compatible release it is accepted again, and resyncs.
     site.install("b", newer());
     site.wait_until_whole();
-    site.assert_goes_on("b fits again");
+    site.assert_goes_on("b is compatible again");
     for node in NODES {
         assert!(!site.attention(node).contains("refuse"), "{}", site.attention(node));
     }
     site.end();
 }
 
-/// It takes part in decisions, so it is not missed; but its replica is.
+/// The node still votes, so it counts as reachable, but its replica is out of sync.
 #[test]
 fn scenario_30_a_node_whose_mirrors_do_not_fit_is_said_to_be_behind_and_why() {
     let site = Site::start();
     site.install("b", Release::Claiming(vec!["mirror=8..9"]));
-    site.assert_goes_on("b takes no mirrors");
-    site.cluster.wait_until("a is alone", || site.cluster.volume("a", VOLUME, "state") == "solo");
+    site.assert_goes_on("b refuses mirror connections");
+    site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
     for node in NODES {
-        site.cluster.wait_until("it is an event", || {
+        site.cluster.wait_until("the event is logged", || {
             site.cluster.has_event(node, "member-refused", "versions 8 to 9")
         });
     }
-    site.cluster.wait_until("status tells", || {
+    site.cluster.wait_until("the status says why", || {
         let attention = site.attention("a");
-        attention.contains("refuse each other's mirrors") && attention.contains("versions 8 to 9")
+        attention.contains("the mirror connection to node b was refused")
+            && attention.contains("versions 8 to 9")
     });
     // The witness does not help a replica that is behind.
     site.load.settle();
@@ -188,7 +191,7 @@ fn scenario_30_a_node_whose_mirrors_do_not_fit_is_said_to_be_behind_and_why() {
     cluster.kill("a");
     let (mut watching, began) = (host(&cluster, &target, 3, 1), Instant::now());
     while began.elapsed() < WATCHED {
-        assert!(!watching.is_answered(), "b serves what it does not have");
+        assert!(!watching.is_answered(), "b serves stale data");
     }
     let status = cluster.try_ask("b", &["status"]).unwrap();
     assert!(status["attention"].to_string().contains("bring node a back"), "{status}");
@@ -200,9 +203,9 @@ fn scenario_30_a_node_whose_mirrors_do_not_fit_is_said_to_be_behind_and_why() {
     site.end();
 }
 
-/// Every member is brought from an older release to the present one, and one of them back and forth. Until the last has it,
-/// nothing that the older release can't read comes into being; then all go over to it by themselves, and who comes with
-/// the older one is refused.
+/// Upgrades every member from an older release, and one of them back and forth. Nothing that the older release cannot
+/// read is written until the last member is upgraded. Then all switch to the new format automatically, and a member
+/// with the older release is refused.
 fn upgrade_from(older: &Release) {
     let newest = format!("format {NEWEST_FORMAT}");
     let release = older.clone();
@@ -218,20 +221,17 @@ fn upgrade_from(older: &Release) {
         if (member, is_present) == ("b", true) && matches!(older, Release::Claiming(_)) {
             let refused = set("b");
             let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-            assert!(
-                !refused.status.success() && text.contains("bring all members to the new release"),
-                "{text}"
-            );
+            assert!(!refused.status.success() && text.contains("upgrade all members first"), "{text}");
         }
         let is_raised = NODES.map(|node| site.cluster.has_event(node, "format-raised", &newest));
         assert!(number + 1 == steps.len() || is_raised == [false; 2], "too early");
     }
     for node in NODES {
         site.cluster
-            .wait_until("all have gone over", || site.cluster.has_event(node, "format-raised", &newest));
+            .wait_until("all use the new format", || site.cluster.has_event(node, "format-raised", &newest));
     }
     assert!(set("b").status.success());
-    // The witness alone goes back: it says what to do, and takes no part.
+    // Only the witness is downgraded: it exits and says what to do.
     site.install("w", older.clone());
     assert!(site.cluster.wait_ended("w").contains("use the newer program"));
     site.assert_goes_on("the witness has the older release again");
@@ -259,7 +259,7 @@ fn scenario_30_an_upgrade_from_the_programs_of_an_older_release() {
     }
 }
 
-/// Both releases have the same newest format: every member goes to the present release, and then every member can go back.
+/// Both releases have the same newest format, so all members can be upgraded and then downgraded again.
 fn upgrade_within_a_format(older: &Release) {
     let site = Site::start_with(ClusterSettings { release: older.clone(), ..ClusterSettings::default() });
     for (name, release) in [("the present", Release::Present), ("the older", older.clone())] {

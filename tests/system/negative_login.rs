@@ -1,5 +1,5 @@
-//! What attackers and broken initiators send before they are logged in, against a real `gemeld`: it always goes on
-//! serving others, in bounded memory.
+//! Malicious and broken initiators before login, against a real `gemeld`. It must keep serving others, in bounded
+//! memory.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -133,7 +133,7 @@ fn connections_that_do_not_log_in_are_bounded_in_number_and_time() {
     let mut established = open(&node, NAME, "v").expect("nobody is there yet");
     let mut idle: Vec<TcpStream> = (0..100).map(|_| connect(&node)).collect();
     assert!(established.read(0, 0, 8).expect("a session goes on").is_good());
-    // A byte from time to time does not extend the time.
+    // An occasional byte does not extend the timeout.
     let slow = login_pdu(&keys(&target_name("v")), true);
     let started = Instant::now();
     for byte in slow.chunks(1).take(30) {
@@ -153,12 +153,12 @@ fn connections_that_do_not_log_in_are_bounded_in_number_and_time() {
 fn neither_silence_nor_discovery_keeps_others_out() {
     let (_folder, mut node) = start("max_sessions = 4");
     let silent: Vec<TcpStream> = (0..64).map(|_| connect(&node)).collect();
-    open(&node, NAME, "v").expect("one of the silent ones makes room");
+    open(&node, NAME, "v").expect("an idle connection is dropped for it");
     drop(silent);
     let discover = || Session::open(node.portals[0], LoginSettings::discovery(NAME)).ok();
     let discovering: Vec<Session> = (0..200).map_while(|_| discover()).collect();
     assert!((4..200).contains(&discovering.len()), "{} discovery sessions", discovering.len());
-    open(&node, NAME, "v").expect("discovery sessions take no place of others");
+    open(&node, NAME, "v").expect("discovery sessions do not use up normal sessions");
     drop(discovering);
     assert_serves(&mut node);
 }
@@ -210,7 +210,7 @@ fn an_initiator_sees_and_reaches_only_its_own_targets() {
     let status = refused(open(&node, NAME, "secret"));
     assert!([LoginStatus::NOT_FOUND, LoginStatus::AUTHORIZATION_FAILURE].contains(&status), "{status:?}");
     let missing = refused(open(&node, NAME, "no-such-volume"));
-    assert_eq!(missing, status, "the answer tells apart what exists");
+    assert_eq!(missing, status, "the status reveals which targets exist");
     open(&node, "iqn.2026-11.io.gemel:friend", "secret").expect("the friend may");
 
     let listed = |name: &str| {
@@ -225,20 +225,20 @@ fn an_initiator_sees_and_reaches_only_its_own_targets() {
     assert!(listed(NAME).contains(&target_name("v")) && !listed(NAME).contains("secret"));
     assert!(listed("iqn.2026-11.io.gemel:friend").contains("secret"));
 
-    // The administrator learns who was refused what, and what to do; so too of one who may use nothing.
+    // Events tell the administrator which host was rejected and what to do, also for a host without any access.
     node.administer(&["access", "deny", "v", "*"]);
     let wanted = [
         format!(
-            "host {NAME} at 127.0.0.1 was refused target {}: it is not on the access list",
+            "login of host {NAME} from 127.0.0.1 to target {} was rejected: it is not on the access list",
             target_name("secret")
         ),
         format!("gemel access allow secret {NAME}"),
-        format!("was refused target {}: this node has no such target", target_name("no-such-volume")),
+        format!("to target {} was rejected: this node has no such target", target_name("no-such-volume")),
         "gemel access allow VOLUME iqn.2026-11.io.gemel:stranger".to_owned(),
     ];
     let began = Instant::now();
     let events = loop {
-        // A node that has just begun does not say what it lacks.
+        // A node does not report unknown targets just after it has started.
         refused(open(&node, NAME, "no-such-volume"));
         assert_eq!(listed("iqn.2026-11.io.gemel:stranger"), "");
         let events = node.administer(&["event", "list"]);
@@ -249,7 +249,7 @@ fn an_initiator_sees_and_reaches_only_its_own_targets() {
     };
     assert!(wanted.iter().all(|part| events.contains(part)), "{events}");
     node.administer(&["access", "allow", "v", "*"]);
-    // What is the same is told once.
+    // A repeated rejection is reported only once.
     refused(open(&node, NAME, "secret"));
     let status = node.administer(&["--json", "status"]);
     for name in [NAME, "iqn.2026-11.io.gemel:stranger"] {
@@ -309,8 +309,8 @@ fn login_pdu(text: &str, transits: bool) -> Vec<u8> {
     pdu
 }
 
-/// Reads one answer: true when it is a Login Response with status class 0, false when it is another or the
-/// connection was closed.
+/// Reads one response. Returns true for a Login Response with status class 0, and false for any other response or a
+/// closed connection.
 fn answered_with_success(stream: &mut TcpStream) -> bool {
     let mut header = [0; 48];
     if let Err(error) = stream.read_exact(&mut header) {

@@ -1,5 +1,5 @@
-//! What broken initiators send once they are logged in, against a real `gemeld`: wrong data, wrong digests, wrong
-//! numbers. Nothing wrong reaches the volume, and the node goes on serving others.
+//! Broken initiators after login, against a real `gemeld`: wrong data, digests and sequence numbers. No wrong data
+//! reaches the volume, and the node keeps serving others.
 
 use std::io::{ErrorKind, Read};
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use gemel::iscsi::pdu::{
 use crate::support::initiator::{Session, SessionError, cdb16, read_command, write_command};
 use crate::support::node::{Node, NodeSettings, target_name};
 
-/// Tag of the tasks that the tests make by themselves: the initiator leaves it alone.
+/// The tag of tasks that the tests build by hand. The initiator ignores it.
 const TAG: InitiatorTaskTag = InitiatorTaskTag(0x8000_0001);
 /// Where the tests write to, in sectors, and how much.
 const ADDRESS: u64 = 128;
@@ -220,7 +220,7 @@ fn every_operation_is_answered_whatever_its_fields() {
     assert_serves(&mut node);
 }
 
-/// As a host that has vanished does, too.
+/// A host that has vanished behaves the same way.
 #[test]
 fn who_takes_nothing_of_what_he_reads_holds_the_memory_of_all_for_seconds_only() {
     let (_folder, mut node) = start_with("memory = \"8M\"");
@@ -257,16 +257,16 @@ fn who_is_in_a_host_group_is_let_in_until_he_is_not() {
     let log_in = || Session::open(node.portals[0], LoginSettings::normal(host, &target_name("shared")));
     node.administer(&["access", "group", "change", "hosts", "--add", "iqn.2026-11.io.gemel:other"]);
     node.administer(&["access", "allow", "shared", "group:hosts"]);
-    assert!(log_in().is_err(), "he is not in it yet");
+    assert!(log_in().is_err(), "the host is not in the group yet");
     node.administer(&["access", "group", "change", "hosts", "--add", host]);
-    let mut session = log_in().expect("he is in it");
+    let mut session = log_in().expect("the host is in the group");
     assert!(session.execute(Command::new(&[0; 6])).is_ok());
     node.administer(&["access", "group", "change", "hosts", "--remove", host]);
     let ended = (0..100).any(|_| {
         std::thread::sleep(std::time::Duration::from_millis(20));
         session.execute(Command::new(&[0; 6])).is_err()
     });
-    assert!(ended, "his session ends");
+    assert!(ended, "its session ends");
     assert!(log_in().is_err());
     assert_serves(&mut node);
 }
@@ -278,7 +278,8 @@ fn a_copy_reaches_only_what_its_initiator_may_use() {
     node.administer(&["access", "allow", "secret", "iqn.2026-11.io.gemel:friend"]);
     let naa = |initiator: &str, volume: &str| {
         let settings = LoginSettings::normal(initiator, &target_name(volume));
-        let mut session = Session::open(node.portals[0], settings).expect("who is allowed logs in");
+        let mut session =
+            Session::open(node.portals[0], settings).expect("an initiator that is allowed logs in");
         let inquiry = || Command::new(&[0x12, 1, 0x83, 0, 255, 0]).with_data_in(255);
         let page = session.execute(inquiry()).expect("INQUIRY is always answered").data;
         assert_eq!(page[4..8], [1, 3, 0, 16], "the first designator is the NAA");
@@ -372,7 +373,7 @@ fn write_pdu(session: &mut Session, digests: Digests) -> Vec<u8> {
     bytes
 }
 
-/// Begins a write without data; gives what the node asks for.
+/// Starts a write without data, and returns the node's R2T.
 fn begin_write(session: &mut Session) -> ReadyToTransfer {
     let pdu = write_command_pdu(session, LENGTH as u32);
     inject(session, pdu.emit(), &[]);
@@ -401,7 +402,7 @@ fn inject(session: &mut Session, header: BasicHeader, data: &[u8]) {
     session.connection.inject(&bytes);
 }
 
-/// The node never says GOOD to the tests' own task, and what lies on the volume is what was there before.
+/// Asserts that the hand-built task never gets GOOD, and that the volume is unchanged.
 fn assert_not_written(node: &Node, session: &mut Session, what: &str) {
     for _ in 0..10 {
         match session.next_event_within(Duration::from_millis(300)) {

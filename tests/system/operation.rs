@@ -1,4 +1,4 @@
-//! What an administrator does with a pair: maintenance, a stop, a look at what is at risk, and force, the last resort.
+//! Operating a pair: maintenance, shutdown, the status of data at risk, and forcing a primary as the last resort.
 
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ fn is_in_sync(pair: &Pair, asked: &str) -> bool {
     demo_volume(pair, asked)["state"] == "in-sync"
 }
 
-/// What the status says is the matter, and its exit code.
+/// The active alerts in the status, and its exit code.
 fn attention(pair: &Pair, asked: &str) -> (String, Option<i32>) {
     let output = pair.gemel(asked, &["status"]);
     let status: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -49,15 +49,18 @@ fn a_node_is_freed_for_work_and_taken_back() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || is_in_sync(&pair, "a") && is_served_by(&pair, "a", "a"));
     let status = pair.ask("a", &["status"]);
-    assert!(status["summary"].as_str().unwrap().contains("stops nothing"), "{status}");
-    // From the other node: the state says what is to be done.
+    assert!(
+        status["summary"].as_str().unwrap().contains("Service continues if either node or the witness fails"),
+        "{status}"
+    );
+    // The command works from the other node, through the control state.
     succeed(&pair, "b", &["node", "maintenance", "on", "a"]);
     wait_until("b serves", || is_served_by(&pair, "b", "b"));
     let (text, code) = attention(&pair, "b");
     assert!(text.contains("node a is in maintenance") && code == Some(0), "{text} {code:?}");
     let reason = demo_volume(&pair, "b")["reason"].as_str().unwrap().to_owned();
     assert_eq!(reason, "node a is in maintenance");
-    assert!(events(&pair, "b").contains("it was moved to node b: node a is in maintenance"));
+    assert!(events(&pair, "b").contains("volume demo: moved to node b: node a is in maintenance"));
     succeed(&pair, "b", &["volume", "create", "new", "--size", "16M"]);
     assert_eq!(pair.ask("b", &["volume", "show", "new"])["primary"], "b");
     succeed(&pair, "a", &["node", "maintenance", "off"]);
@@ -73,17 +76,19 @@ fn a_node_is_freed_for_work_and_taken_back() {
     assert_eq!(rooms, ["Building A", "", "Porter's lodge"]);
     succeed(&pair, "a", &["node", "room", "a", ""]);
     assert_eq!(pair.ask("a", &["status"])["nodes"][0]["room"], "");
-    assert!(refused(&pair, "a", &["node", "room", "c", "attic"]).contains("there is no node or witness c"));
+    assert!(
+        refused(&pair, "a", &["node", "room", "c", "attic"]).contains("there is no node or witness named c")
+    );
     assert!(refused(&pair, "a", &["node", "room", "b", "at\ntic"]).contains("text on one line"));
     succeed(&pair, "a", &["cluster", "set", "--resync-limit", "200M"]);
     let cluster = pair.ask("b", &["cluster", "show"]);
     assert_eq!(cluster["resync_limit_bytes_per_second"], 200 << 20);
-    // Who is left alone serves in maintenance, too, and nobody is told to switch it off.
+    // The only remaining node serves even in maintenance, and the status does not say that it can be shut down.
     succeed(&pair, "a", &["node", "maintenance", "on", "b"]);
     pair.kill("a");
-    wait_until("b serves all the same", || is_served_by(&pair, "b", "b"));
+    wait_until("b still serves", || is_served_by(&pair, "b", "b"));
     let (text, _) = attention(&pair, "b");
-    assert!(text.contains("node b is in maintenance: it still serves mirrored volumes"), "{text}");
+    assert!(text.contains("node b is in maintenance but still serves mirrored volumes"), "{text}");
     pair.demo.interrupt();
 }
 
@@ -94,26 +99,26 @@ fn a_volume_whose_only_whole_replica_is_gone_is_had_back_or_forced() {
     let stopped = pair.pid("b");
     succeed(&pair, "b", &["node", "shutdown"]);
     wait_until("b has stopped", || !pair::is_running(stopped));
-    wait_until("a goes on alone", || demo_volume(&pair, "a")["state"] == "solo");
+    wait_until("a runs solo", || demo_volume(&pair, "a")["state"] == "solo");
     let (text, code) = attention(&pair, "a");
-    assert!(text.contains("only node a has all data, node b cannot be reached"), "{text}");
-    assert!(text.contains("node a must not be switched off") && code == Some(1), "{text} {code:?}");
+    assert!(text.contains("only node a has up-to-date data; node b is unreachable"), "{text}");
+    assert!(text.contains("Do not shut down node a") && code == Some(1), "{text} {code:?}");
     assert!(
-        events(&pair, "a").contains("node a goes on alone with it: node b has stopped"),
+        events(&pair, "a").contains("mirroring suspended on node a: node b has stopped"),
         "{}",
         events(&pair, "a")
     );
     let refusal = refused(&pair, "a", &["node", "shutdown"]);
-    assert!(refusal.contains("the only one that has all data of volume demo"), "{refusal}");
+    assert!(refusal.contains("has the only up-to-date copy of volume demo"), "{refusal}");
     let refusal = refused(&pair, "a", &["node", "maintenance", "on"]);
     assert!(refusal.contains("wait until both nodes are in sync"), "{refusal}");
 
-    // Now a is lost, and b comes back: it may lack what was acknowledged.
+    // Node a is lost, and b comes back, possibly without some acknowledged writes.
     pair.kill("a");
     pair.restart("b");
-    wait_until("b says who must come back", || {
+    wait_until("b names the node that must come back", || {
         let (text, code) = attention(&pair, "b");
-        text.contains("node a, which cannot be reached, is the only one that has all that was acknowledged")
+        text.contains("only node a has all acknowledged writes, and it is unreachable")
             && text.contains("gemel force primary demo --on b")
             && code == Some(2)
     });
@@ -122,20 +127,20 @@ fn a_volume_whose_only_whole_replica_is_gone_is_had_back_or_forced() {
     assert!(!is_served_by(&pair, "b", "b"));
     let matters = pair.ask("b", &["status"])["attention"].clone();
     let is_told_why = |item: &Value| {
-        // b was not there when it was decided.
-        item["kind"] == "not-served" && item["why"].to_string().contains("node a goes on alone with it")
+        // Node b was down when this was decided.
+        item["kind"] == "not-served" && item["why"].to_string().contains("mirroring suspended on node a")
     };
     assert!(matters.as_array().unwrap().iter().any(is_told_why), "{matters}");
     succeed(&pair, "b", &["force", "primary", "demo", "--on", "b", "--confirm", "demo"]);
     wait_until("b serves", || is_served_by(&pair, "b", "b"));
     assert!(events(&pair, "b").contains("volume-forced"));
 
-    // What a has is brought to what b has, by itself.
+    // Node a resyncs from b automatically.
     pair.restart("a");
     wait_until("both are in sync again", || is_in_sync(&pair, "b"));
     assert_eq!(attention(&pair, "b").1, Some(0));
     let refusal = refused(&pair, "b", &["force", "primary", "demo", "--on", "b", "--confirm", "demo"]);
-    assert!(refusal.contains("has everything that was acknowledged"), "{refusal}");
+    assert!(refusal.contains("this node has all acknowledged writes"), "{refusal}");
     pair.demo.interrupt();
 }
 
@@ -144,14 +149,14 @@ fn the_cluster_is_switched_off_and_either_room_switched_on_again() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || is_in_sync(&pair, "a") && is_served_by(&pair, "a", "a"));
     let refusal = {
-        // Without b it is refused, and nothing has changed by that.
+        // The shutdown is refused while b is down, and changes nothing.
         let stopped = pair.pid("b");
         succeed(&pair, "b", &["node", "shutdown"]);
         wait_until("b has stopped", || !pair::is_running(stopped));
-        wait_until("a goes on alone", || demo_volume(&pair, "a")["state"] == "solo");
+        wait_until("a runs solo", || demo_volume(&pair, "a")["state"] == "solo");
         refused(&pair, "a", &["cluster", "shutdown"])
     };
-    assert!(refusal.contains("node b cannot be reached: bring it back first"), "{refusal}");
+    assert!(refusal.contains("node b is unreachable: bring it back online first"), "{refusal}");
     assert!(is_served_by(&pair, "a", "a"));
     pair.restart("b");
     wait_until("both are in sync again", || is_in_sync(&pair, "a"));
@@ -162,17 +167,14 @@ fn the_cluster_is_switched_off_and_either_room_switched_on_again() {
     assert_eq!((stopped["nodes"].as_array().unwrap().len(), &stopped["alone"][0]), (2, &Value::Null));
     wait_until("both have stopped", || nodes.iter().all(|pid| !pair::is_running(*pid)));
 
-    // Either room can start it, also the one that did not serve; the other one then needs what it missed.
+    // Either node can start the volume, even the former replica. The other node then resyncs.
     pair.restart("b");
     wait_until("b serves", || is_served_by(&pair, "b", "b"));
-    wait_until("b is alone", || demo_volume(&pair, "b")["state"] == "solo");
+    wait_until("b runs solo", || demo_volume(&pair, "b")["state"] == "solo");
     let (text, _) = attention(&pair, "b");
-    assert!(text.contains("volume demo: started by node b after a stop on purpose"), "{text}");
+    assert!(text.contains("volume demo: started on node b after a planned shutdown"), "{text}");
     let told = events(&pair, "b");
-    assert!(
-        told.contains("node b started it again: node b is there again after a stop on purpose"),
-        "{told}"
-    );
+    assert!(told.contains("restarted on node b: node b is back after a clean shutdown"), "{told}");
     pair.restart("a");
     wait_until("both are in sync again", || is_in_sync(&pair, "b"));
     pair.demo.interrupt();

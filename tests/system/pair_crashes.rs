@@ -1,6 +1,5 @@
-//! A mirrored volume on real processes that are killed, stopped and paused, with hosts that have two paths and check
-//! every sector. The simulator has the same scenarios, under
-//! the same numbers.
+//! A mirrored volume on real processes that are killed, stopped and paused, while multipath hosts verify every sector.
+//! The simulator has the same scenarios, under the same numbers.
 
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use crate::support::initiator::{Session, write_command};
 const VOLUME: &str = "data";
 /// XenServer's high availability gives up after 30 s; we never come near.
 const LONGEST_STALL: Duration = Duration::from_secs(8);
-/// Who must not serve is watched for so long: longer than a lease, an election and the patience of everybody.
+/// How long to check that a node does not serve: longer than a lease, an election and all timeouts.
 const WATCHED: Duration = Duration::from_secs(6);
 
 /// A cluster with a mirrored volume on which hosts work.
@@ -72,7 +71,7 @@ impl Site {
         NODES.iter().for_each(|node| self.cluster.kill(node));
     }
 
-    /// Every block, from both replicas.
+    /// Verifies every block on both replicas.
     fn check_on_both(&self, hosts: &mut [Host]) {
         self.wait_in_sync("a");
         for _ in 0..2 {
@@ -82,12 +81,12 @@ impl Site {
         }
     }
 
-    /// Nobody serves, for as long as something would have to happen otherwise.
+    /// Asserts that the volume stays offline for longer than any timeout.
     fn assert_not_served(&self, node: &str) {
         let mut host = self.host(3, 1);
         let began = std::time::Instant::now();
         while began.elapsed() < WATCHED {
-            assert!(!host.is_answered(), "{node} serves without what the other one has");
+            assert!(!host.is_answered(), "{node} serves stale data");
         }
     }
 }
@@ -124,7 +123,7 @@ fn scenario_01_a_primary_dies_before_the_other_node_has_a_second_write() {
         let (old, new) = (10 * round + 1, 10 * round + 2);
         let mut path = site.path("one", &serving);
         (0..2).for_each(|block| write_block(&mut path, block, old));
-        // The second write of a block finds the other node standing still.
+        // The other node is paused during the second write of a block.
         site.cluster.pause(survivor);
         path.connection.submit(write_command(0, 8, 8, stamped(new)));
         path.flush().unwrap();
@@ -141,7 +140,7 @@ fn scenario_01_a_primary_dies_before_the_other_node_has_a_second_write() {
             if seen == stamped(old) { "not there" } else { "there" }
         );
         assert!([old, new].map(stamped).contains(&seen), "neither the old nor the new");
-        // And never changes again, also when the one that has the other version is back, and serves.
+        // The block never changes again, even when the node with the other version is back and serves it.
         site.cluster.spawn(&serving);
         site.wait_in_sync(survivor);
         assert!(read_block(&mut path, 1) == seen, "it has changed");
@@ -189,7 +188,7 @@ fn a_node_that_stood_still_passes_on_nothing_that_waited_in_its_sockets() {
     over_b.connection.submit(write_command(0, 0, 1, block(2)));
     over_b.flush().unwrap();
     std::thread::sleep(Duration::from_secs(4));
-    // The host has given that path up, and goes on over the other one.
+    // The host has abandoned that path, and continues over the other one.
     write(&mut over_a, 3);
     site.cluster.go_on("b");
     site.wait_in_sync("a");
@@ -208,7 +207,7 @@ fn a_node_that_stood_still_passes_on_nothing_that_waited_in_its_sockets() {
 fn scenario_08_both_rooms_die_and_come_back_one_after_the_other() {
     let site = Site::start();
     let load = site.load();
-    // Hosts stop waiting only when they are answered: the rooms die under load, and A comes back for them.
+    // Hosts block until they get a response, so both nodes die under load and node a comes back to serve them.
     site.kill_both();
     site.cluster.spawn("a");
     load.settle();
@@ -234,7 +233,7 @@ fn scenario_09_only_the_stale_node_comes_back() {
     let status = site.cluster.try_ask("b", &["status"]).unwrap();
     let attention = status["attention"].to_string();
     println!("scenario 9: {status}");
-    assert!(attention.contains("node a"), "it names who has to come back: {status}");
+    assert!(attention.contains("node a"), "it names the node that must come back: {status}");
     site.cluster.spawn("a");
     hosts.iter_mut().for_each(Host::check_all);
     site.check_on_both(&mut hosts);
@@ -271,17 +270,17 @@ fn scenario_11_a_witness_without_its_log_makes_no_majority_with_a_stale_node() {
     site.assert_not_served("b");
     let status = site.cluster.try_ask("b", &["status"]).unwrap();
     println!("scenario 11: {status}");
-    assert!(status["attention"].to_string().contains("majority"), "{status}");
+    assert!(status["attention"].to_string().contains("no quorum"), "{status}");
     // Nor can the stale node accept it.
     let accepted = site.cluster.gemel("b", &["node", "replace", "w"]);
-    assert!(!accepted.status.success(), "the two of them have no majority");
+    assert!(!accepted.status.success(), "the two of them have no quorum");
     assert!(!site.host(3, 1).is_answered());
     site.cluster.spawn("a");
     hosts.iter_mut().for_each(Host::check_all);
     site.wait_in_sync("a");
     site.cluster.administer("a", &["node", "replace", "w"]);
     site.check_on_both(&mut hosts);
-    // It counts again.
+    // The witness votes again.
     let load = Site::work(hosts);
     let serving = site.cluster.volume("b", VOLUME, "primary");
     site.cluster.kill(&serving);
@@ -355,7 +354,7 @@ fn the_loss_of_the_witness_stops_nothing_before_or_after_the_peer() {
     });
     site.cluster.kill("b");
     load.settle();
-    site.cluster.wait_until("a is alone", || site.cluster.volume("a", VOLUME, "state") == "solo");
+    site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
     site.cluster.kill("w");
     load.settle();
     std::thread::sleep(Duration::from_secs(5));
@@ -369,17 +368,17 @@ fn the_loss_of_the_witness_stops_nothing_before_or_after_the_peer() {
     site.check_on_both(&mut load.finish());
 }
 
-/// A node that serves alone goes on without a majority, but nothing is decided there: what hosts were let write beyond the
-/// end of the volume would be gone at its next opening.
+/// A solo node keeps serving without quorum, but cannot commit a resize. If hosts could write beyond the old size, that
+/// data would be lost when the volume is next opened.
 #[test]
 fn a_volume_grows_for_its_hosts_when_that_is_decided_and_not_before() {
     let site = Site::start();
     site.cluster.kill("b");
-    site.cluster.wait_until("a is alone", || site.cluster.volume("a", VOLUME, "state") == "solo");
+    site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
     site.cluster.kill("w");
     let grow = || site.cluster.gemel("a", &["volume", "resize", VOLUME, "--size", "128M"]);
     let refused = grow();
-    assert!(!refused.status.success(), "nobody can have decided that");
+    assert!(!refused.status.success(), "it was committed without quorum");
     let mut path = site.path("grown", "a");
     write_block(&mut path, 0, 1);
     let beyond = (64 << 20) / 4096 + 5;
@@ -389,7 +388,7 @@ fn a_volume_grows_for_its_hosts_when_that_is_decided_and_not_before() {
     site.cluster.spawn("w");
     site.cluster.spawn("b");
     site.wait_in_sync("a");
-    site.cluster.wait_until("it is decided", || grow().status.success());
+    site.cluster.wait_until("the resize is committed", || grow().status.success());
     let mut path = site.path("grown", "a");
     write_block(&mut path, beyond, 3);
     drop(path);

@@ -1,5 +1,5 @@
-//! A mirrored volume on real processes whose disks are damaged, lost and replaced, with hosts that have two paths and
-//! check every sector. The simulator has the same scenarios, under the same numbers.
+//! A mirrored volume on real processes whose disks are damaged, lost and replaced, while multipath hosts verify every
+//! sector. The simulator has the same scenarios, under the same numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -20,9 +20,9 @@ const VOLUME: &str = "data";
 const DISKS: usize = 4;
 /// Blocks at each end of a disk that are left alone: its superblocks are there.
 const SUPERBLOCKS: u64 = 512;
-/// Who must not serve is watched for so long: longer than a lease, an election and the patience of everybody.
+/// How long to check that a node does not serve: longer than a lease, an election and all timeouts.
 const WATCHED: Duration = Duration::from_secs(6);
-/// Bytes a second at which there is time to look at a resync of [`FILLED_BLOCKS`].
+/// Bytes per second: slow enough to observe a resync of [`FILLED_BLOCKS`].
 const RESYNC_LIMIT: u64 = 1 << 20;
 const FILLED_BLOCKS: u64 = 4096;
 
@@ -70,7 +70,7 @@ impl Site {
         NODES.iter().for_each(|node| self.cluster.kill(node));
     }
 
-    /// Every block, from both replicas.
+    /// Verifies every block on both replicas.
     fn check_on_both(&self, hosts: &mut [Host]) {
         self.wait_in_sync("a");
         for _ in 0..2 {
@@ -84,13 +84,13 @@ impl Site {
         let mut host = self.host(3, 1);
         let began = Instant::now();
         while began.elapsed() < WATCHED {
-            assert!(!host.is_answered(), "{node} serves without what the other one has");
+            assert!(!host.is_answered(), "{node} serves stale data");
         }
     }
 
-    /// Flips a bit in every block of a disk that holds anything, but for both ends, where its superblocks are.
+    /// Flips a bit in every non-zero block of a disk, except at both ends, where its superblocks are.
     fn rot(&self, node: &str, disk: usize) -> usize {
-        // Past the page cache, which must not get between the node and its disk.
+        // Bypass the page cache, as the node does.
         let path = self.cluster.disk_path(node, disk);
         let file = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
         let end = file.metadata().unwrap().len() / BLOCK_SIZE as u64 - SUPERBLOCKS;
@@ -125,7 +125,7 @@ fn scenario_19_a_disk_is_dead_and_power_is_lost_in_mid_batch() {
 }
 
 impl Site {
-    /// Takes a disk of a node out, and flips bits in all blocks of the others that are named.
+    /// Fails the `lost` disks of a node, and flips bits in all blocks of the `rotten` ones.
     fn lose_disk_and_rot(&self, node: &str, lost: &[usize], rotten: &[usize]) -> usize {
         for disk in lost {
             let path = self.cluster.disk_path(node, *disk).display().to_string();
@@ -134,18 +134,19 @@ impl Site {
         rotten.iter().map(|disk| self.rot(node, *disk)).sum()
     }
 
-    /// Scrubs a node, to the end; what it found.
+    /// Runs a complete scrub on a node, and returns its result.
     fn scrub(&self, node: &str) -> serde_json::Value {
         let ask =
             |action: &str| self.cluster.try_ask(node, &["pool", "scrub", action, "--node", node]).unwrap();
         ask("start");
-        // With much to heal on a slow machine that takes longer than other things do.
+        // Many repairs on a slow machine take longer than the usual timeout.
         let has_ended = || ask("status")["running"] == false;
         assert!(holds_within(Duration::from_secs(120), has_ended), "{}", ask("status"));
         ask("status")
     }
 
-    /// Scrubs a node until it finds nothing any more that parity can't give back: the peer has given it.
+    /// Scrubs a node until no block is unrecoverable, because the other node has supplied them. Returns the first
+    /// result.
     fn scrub_until_whole(&self, node: &str) -> serde_json::Value {
         let first = self.scrub(node);
         let mut last = first.clone();
@@ -171,18 +172,18 @@ fn scenario_20_what_two_disks_of_a_node_have_lost_comes_from_the_other_one() {
     let mut filled = site.host(2, 4096);
     filled.fill();
     let load = site.load(0..2);
-    // The one that serves: its host reads on without an error.
+    // Damage on the primary: its host keeps reading without errors.
     let flipped = site.lose_disk_and_rot("a", &[1], &[2]);
     println!("scenario 20: {flipped} blocks rot beside a dead disk of a");
     filled.check_all();
     load.wait_for_more();
-    assert_eq!(site.cluster.volume("a", VOLUME, "primary"), "a", "nobody had to take over");
+    assert_eq!(site.cluster.volume("a", VOLUME, "primary"), "a", "there was no failover");
     site.cluster.wait_until("the event is there", || site.has_event("a", "block-from-peer"));
-    // And the other one, which finds out by its scrub.
+    // Damage on the replica, which its scrub finds.
     site.lose_disk_and_rot("b", &[0], &[3]);
     site.scrub_until_whole("b");
     site.cluster.wait_until("the event is there", || site.has_event("a", "block-to-peer"));
-    // New disks, and everything is as it was.
+    // Replacing the disks restores full redundancy.
     for (node, disk) in [("a", "1"), ("b", "0")] {
         site.scrub_until_whole(node);
         let path = site.cluster.disk_path(node, disk.parse().unwrap()).display().to_string();
@@ -199,8 +200,8 @@ fn scenario_20_what_two_disks_of_a_node_have_lost_comes_from_the_other_one() {
     site.check_on_both(&mut hosts);
 }
 
-/// Ten thousand blocks rot on two disks of one node, under load: parity gives none of them back. Some of them only a snapshot
-/// shows.
+/// Ten thousand blocks are corrupted on two disks of one node under load, so parity cannot repair them. Some of them
+/// belong only to a snapshot.
 #[test]
 #[ignore = "takes minutes; make test-full runs it"]
 fn ten_thousand_rotten_blocks_on_two_disks_of_a_node_come_from_the_other_one() {
@@ -220,16 +221,16 @@ fn ten_thousand_rotten_blocks_on_two_disks_of_a_node_come_from_the_other_one() {
     let flipped = site.lose_disk_and_rot("b", &[], &[0, 3]);
     let found = site.scrub_until_whole("b");
     println!("drill: {flipped} blocks flipped on two disks of b; scrub: {found}");
-    assert!(flipped >= 10_000, "the disks hold next to nothing: {flipped}");
+    assert!(flipped >= 10_000, "too few blocks were corrupted: {flipped}");
     assert!(found["unrecoverable"].as_u64().unwrap() > 5000, "{found}");
     load.wait_for_more();
     let mut hosts = load.finish();
     hosts.push(filled);
-    // The node whose disks had rotted serves all of it, also after a restart; the snapshot without the other one's help.
+    // The repaired node serves all data, also after a restart, and serves the snapshot without the other node.
     site.check_on_both(&mut hosts);
     site.cluster.kill("a");
-    site.cluster.wait_until("b serves alone", || site.cluster.volume("b", VOLUME, "state") == "solo");
-    assert!(export("b") == before, "the snapshot is not what it was");
+    site.cluster.wait_until("b runs solo", || site.cluster.volume("b", VOLUME, "state") == "solo");
+    assert!(export("b") == before, "the snapshot has changed");
     site.cluster.spawn("a");
     site.wait_in_sync("b");
     site.kill_both();
@@ -246,7 +247,7 @@ fn scenario_22_rot_on_a_disk_of_each_node_is_repaired() {
     for (node, disk) in [("a", 0), ("b", 2)] {
         let flipped = site.rot(node, disk);
         println!("scenario 22: {flipped} blocks of disk {disk} of {node}");
-        assert!(flipped > 2000, "the disk holds next to nothing");
+        assert!(flipped > 2000, "too few blocks were corrupted");
         load.wait_for_more();
         filled.check_all();
     }
@@ -260,7 +261,7 @@ fn scenario_22_rot_on_a_disk_of_each_node_is_repaired() {
 }
 
 impl Site {
-    /// All of a disk but for both ends, block by block, past the page cache; blocks of zeros are left out.
+    /// Reads all non-zero blocks of a disk, except at both ends, bypassing the page cache.
     fn blocks_of(&self, node: &str, disk: usize) -> (File, BTreeMap<u64, AlignedBuf>) {
         let path = self.cluster.disk_path(node, disk);
         let file = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
@@ -275,8 +276,7 @@ impl Site {
     }
 }
 
-/// A disk that says it has written what it has not, and one that writes to the wrong place: nothing but the checksum, which
-/// is bound to the address and the version, can tell.
+/// Phantom and misdirected writes. Only the checksum, which covers the address and the version, can detect them.
 #[test]
 fn scenario_22_phantom_and_misdirected_writes_are_found_and_repaired() {
     let site = Site::start();
@@ -284,7 +284,7 @@ fn scenario_22_phantom_and_misdirected_writes_are_found_and_repaired() {
     filled.fill();
     for (node, disk) in [("a", 0), ("b", 2)] {
         let (file, before) = site.blocks_of(node, disk);
-        // The same again, by other stamps: what is new on the disk since then is taken away, every other block of it.
+        // Overwrite the volume with new stamps, then revert every second disk block that has changed.
         filled.fill();
         let (_, after) = site.blocks_of(node, disk);
         let put = |number: u64, block: &AlignedBuf| {
@@ -295,7 +295,7 @@ fn scenario_22_phantom_and_misdirected_writes_are_found_and_repaired() {
         let changed = after.iter().filter(|(number, block)| block[..] != was(number)[..]);
         let lost: BTreeSet<u64> = changed.step_by(2).map(|(number, _)| *number).collect();
         lost.iter().for_each(|number| put(*number, was(number)));
-        // Of the others some have got what was meant for another one.
+        // Some of the other blocks get the data of a different block.
         let left: Vec<u64> = after.keys().filter(|number| !lost.contains(number)).copied().collect();
         let pairs = left.chunks_exact(2).step_by(3);
         let misdirected = pairs.map(|pair| put(pair[0], &after[&pair[1]])).count();
@@ -303,7 +303,7 @@ fn scenario_22_phantom_and_misdirected_writes_are_found_and_repaired() {
             "scenario 22: {} phantom and {misdirected} misdirected writes on disk {disk} of {node}",
             lost.len()
         );
-        assert!(lost.len() > 500 && misdirected > 100, "the disk holds next to nothing");
+        assert!(lost.len() > 500 && misdirected > 100, "too few blocks were corrupted");
         filled.check_all();
         let found = site.scrub_until_whole(node);
         println!("scenario 22: the scrub of {node}: {found}");
@@ -316,7 +316,7 @@ fn scenario_22_phantom_and_misdirected_writes_are_found_and_repaired() {
     site.check_on_both(&mut hosts);
 }
 
-/// By a debugger that has one system call of the process fail: no file system here can be made to.
+/// strace makes one system call of the process fail, because no available file system can do that.
 #[test]
 fn scenario_23_a_flush_that_fails_once_costs_the_disk_and_nothing_else() {
     if Command::new("strace").arg("--version").output().is_err() {
@@ -352,7 +352,7 @@ fn scenario_23_a_flush_that_fails_once_costs_the_disk_and_nothing_else() {
         let is_over =
             holds_within(Duration::from_secs(20), || has_failed() || failing.try_wait().unwrap().is_some());
         let ended = failing.try_wait().unwrap();
-        // It lets go of the process when it is told to end.
+        // strace detaches from the process when it is interrupted.
         let _ = Command::new("/bin/kill").args(["-INT", &failing.id().to_string()]).status();
         let output = failing.wait_with_output().unwrap();
         if ended.is_some() && !has_failed() {
@@ -362,9 +362,13 @@ fn scenario_23_a_flush_that_fails_once_costs_the_disk_and_nothing_else() {
         assert!(is_over, "the disk is still in use");
         assert!(site.has_event(node, "disk-failed"));
         load.wait_for_more();
-        assert_eq!(site.cluster.volume(node, VOLUME, "state"), "in-sync", "the pool goes on without it");
+        assert_eq!(
+            site.cluster.volume(node, VOLUME, "state"),
+            "in-sync",
+            "the pool keeps running without it"
+        );
     }
-    // It stays out of use, whatever it says now.
+    // The disk stays out of service, although it works again.
     site.kill_both();
     NODES.iter().for_each(|node| site.cluster.spawn(node));
     load.wait_for_more();
@@ -381,14 +385,14 @@ impl Site {
         self.cluster.administer(asked, &["cluster", "set", "--resync-limit", &limit]);
     }
 
-    /// Waits until `source` copies at no more than [`RESYNC_LIMIT`], and says how far it is and how long the rest takes.
+    /// Waits until `source` resyncs within [`RESYNC_LIMIT`], and checks its reported progress and remaining time.
     fn wait_for_estimate(&self, source: &str) {
         let mut status = serde_json::Value::Null;
         self.cluster.wait_until("the resync keeps to its limit", || {
             status = self.cluster.try_ask(source, &["status"]).unwrap_or_default();
             let volume = &status["volumes"][0];
             let speed = volume["resync"]["bytes_per_second"].as_u64().unwrap_or_default();
-            // The first copy waits for nothing, so at first the mean is above the limit.
+            // The first copy is not throttled, so the average starts above the limit.
             volume["state"] == "resyncing" && (1..=2 * RESYNC_LIMIT).contains(&speed)
         });
         let resync = &status["volumes"][0]["resync"];
@@ -443,7 +447,7 @@ fn what_a_node_cannot_serve_is_said_by_the_other_one_too() {
     assert!(String::from_utf8_lossy(&events.stdout).contains("node b of cluster test is ready"));
 }
 
-/// What the status says is all that has to be done.
+/// Following the action in the status is enough to recover.
 #[test]
 fn a_node_that_loses_two_disks_hands_over_and_is_filled_again() {
     let site = Site::start();
@@ -453,16 +457,19 @@ fn a_node_that_loses_two_disks_hands_over_and_is_filled_again() {
     let disk = |number: usize| site.cluster.disk_path("a", number).display().to_string();
     let ambiguous = site.cluster.gemel("a", &["disk", "fail", "0"]);
     assert!(!ambiguous.status.success(), "both nodes have a disk 0");
-    assert!(String::from_utf8_lossy(&ambiguous.stderr).contains("say which with --node"), "{ambiguous:?}");
+    assert!(
+        String::from_utf8_lossy(&ambiguous.stderr).contains("select the node with --node"),
+        "{ambiguous:?}"
+    );
     site.cluster.administer("a", &["disk", "fail", &disk(0), "--node", "a"]);
     let refused = site.cluster.gemel("a", &["disk", "fail", &disk(1), "--node", "a"]);
-    assert!(!refused.status.success(), "the pool can do without one disk only");
+    assert!(!refused.status.success(), "the pool tolerates only one failed disk");
     site.cluster.administer("a", &["disk", "fail", &disk(1), "--node", "a", "--confirm", &disk(1)]);
     load.settle();
     site.cluster.wait_until("b serves", || site.cluster.volume("b", VOLUME, "primary") == "b");
     let status = site.cluster.gemel("b", &["status"]);
     let said = String::from_utf8_lossy(&status.stdout);
-    assert!(said.contains("put new, blank ones in their places, and start it"), "{said}");
+    assert!(said.contains("replace them with blank disks, and start it again"), "{said}");
     for asked in NODES {
         let is_degraded = || site.cluster.gemel(asked, &["status"]).status.code() == Some(1);
         site.cluster.wait_until("all is served, with less redundancy", is_degraded);
@@ -481,7 +488,7 @@ fn a_node_that_loses_two_disks_hands_over_and_is_filled_again() {
 }
 
 impl Site {
-    /// Ruins on all disks of a node that does not run the rows in which tables of its map end: parity can't give them back.
+    /// On all disks of a stopped node, overwrites the rows in which its map tables end, so parity cannot repair them.
     fn ruin_map(&self, node: &str) -> usize {
         let disks: Vec<_> = (0..DISKS).map(|disk| self.blocks_of(node, disk)).collect();
         let ends_table = |block: &[u8]| {
@@ -499,13 +506,13 @@ impl Site {
     }
 }
 
-/// Nobody types anything.
+/// Recovery needs no command from an administrator.
 #[test]
 fn a_node_whose_map_is_damaged_beyond_parity_is_filled_again_by_itself() {
     let site = Site::start();
     let mut filled = site.host(2, 2048);
     filled.fill();
-    // Each stop leaves a table of what is new; so many are merged at the next start.
+    // Each shutdown writes one new table. This many tables are merged at the next start.
     for _ in 1..TreeOptions::default().tier_runs {
         filled.write(0, 64);
         site.cluster.stop("b");
@@ -527,7 +534,7 @@ fn a_node_whose_map_is_damaged_beyond_parity_is_filled_again_by_itself() {
     let mut hosts = load.finish();
     hosts.push(filled);
     site.check_on_both(&mut hosts);
-    // The new pool is one like any other, and its node ends as it should.
+    // The new pool works normally, and its node shuts down cleanly.
     site.cluster.stop("b");
     site.cluster.spawn("b");
     site.check_on_both(&mut hosts);
@@ -538,7 +545,7 @@ fn a_new_pool_that_a_power_cut_left_half_made_is_finished() {
     let site = Site::start();
     let mut hosts = site.load(0..2).finish();
     site.cluster.kill("b");
-    site.cluster.wait_until("a is alone", || site.cluster.volume("a", VOLUME, "state") == "solo");
+    site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
     // One disk is blank, one in the new pool already, and the others are in the old one.
     let mut bytes = vec![0; SUPERBLOCK_BYTES];
     let disks = [0, 1]
@@ -560,8 +567,8 @@ fn a_new_pool_that_a_power_cut_left_half_made_is_finished() {
 }
 
 impl Site {
-    /// Starts node a, which does not run, without its first two disks and with what `put` puts in their places. Gives why it
-    /// refuses to make a new pool; then it has its old disks again, and runs.
+    /// Starts the stopped node a with its first two disks replaced by whatever `put` creates. Returns why it refuses to
+    /// recreate its pool, after restarting it with its old disks.
     fn refusal(&self, put: impl Fn()) -> String {
         let places = [0, 1].map(|number| self.cluster.disk_path("a", number));
         for place in &places {
@@ -576,7 +583,7 @@ impl Site {
         self.cluster.spawn("a");
         assert!(!log.contains("pool-made-anew"), "{log}");
         let said = log.lines().rfind(|line| line.starts_with("gemeld: ")).unwrap_or_default();
-        said.split_once("It has not done so: ").unwrap_or_else(|| panic!("{said}")).1.to_owned()
+        said.split_once("The pool was not recreated: ").unwrap_or_else(|| panic!("{said}")).1.to_owned()
     }
 
     fn put_blank_disks(&self) {
@@ -590,7 +597,7 @@ fn no_pool_is_made_anew_while_its_disks_may_come_back() {
     let mut hosts = site.load(0..2).finish();
     let kill = || {
         site.cluster.kill("a");
-        site.cluster.wait_until("b is alone", || site.cluster.volume("b", VOLUME, "state") == "solo");
+        site.cluster.wait_until("b runs solo", || site.cluster.volume("b", VOLUME, "state") == "solo");
     };
     kill();
     let said = site.refusal(|| site.cluster.create_disk("a", 0));
@@ -599,11 +606,11 @@ fn no_pool_is_made_anew_while_its_disks_may_come_back() {
     kill();
     let said = site.refusal(|| {
         site.put_blank_disks();
-        // Where btrfs has its own.
+        // The location of the btrfs signature.
         let disk = File::options().write(true).open(site.cluster.disk_path("a", 1)).unwrap();
         disk.write_all_at(b"_BHRfS_M", (64 << 10) + 64).unwrap();
     });
-    assert!(said.contains("disk-1.img: the disk holds something that is not gemel's"), "{said}");
+    assert!(said.contains("disk-1.img: the disk contains non-gemel data"), "{said}");
     site.check_on_both(&mut hosts);
 }
 
@@ -612,32 +619,32 @@ fn no_pool_is_made_anew_that_has_what_the_other_node_lacks() {
     let site = Site::start();
     let load = site.load(0..2);
     site.cluster.kill("b");
-    site.cluster.wait_until("a is alone", || site.cluster.volume("a", VOLUME, "state") == "solo");
+    site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
     load.wait_for_more();
     let mut hosts = load.finish();
     site.cluster.kill("a");
     site.cluster.spawn("b");
     let said = site.refusal(|| site.put_blank_disks());
-    assert!(said.starts_with("node a alone has all data of volume data."), "{said}");
+    assert!(said.starts_with("node a has the only up-to-date copy of volume data."), "{said}");
     hosts.iter_mut().for_each(Host::check_all);
     site.wait_in_sync("a");
-    // And a volume that is to be on this node alone.
+    // The same for a local volume.
     site.cluster
         .administer("a", &["volume", "create", "alone", "--size", "64M", "--local", "--primary", "a"]);
     site.cluster.kill("a");
     let said = site.refusal(|| site.put_blank_disks());
-    assert!(said.starts_with("node a alone has all data of volume alone."), "{said}");
+    assert!(said.starts_with("node a has the only up-to-date copy of volume alone."), "{said}");
     site.check_on_both(&mut hosts);
     assert_eq!(site.cluster.volume("a", "alone", "state"), "in-sync");
 }
 
-/// A slip of the node, or of the moment, costs nothing.
+/// Formatting the wrong node, or at the wrong time, loses nothing.
 #[test]
 fn a_pool_is_made_anew_only_for_who_says_what_goes_with_it() {
     let site = Site::start();
     let mut hosts = site.load(0..2).finish();
     site.cluster.kill("b");
-    site.cluster.wait_until("a is alone", || site.cluster.volume("a", VOLUME, "state") == "solo");
+    site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
     site.cluster.kill("a");
     let refused = |node: &str, more: &[&str]| {
         let output = site.cluster.try_format(node, more);
@@ -646,7 +653,7 @@ fn a_pool_is_made_anew_only_for_who_says_what_goes_with_it() {
     };
     for confirm in [&[][..], &["--confirm", "test/a"]] {
         let said = refused("a", confirm);
-        assert!(said.contains("alone has all data of volume data"), "{said}");
+        assert!(said.contains("has the only up-to-date copy of volume data"), "{said}");
         assert!(said.contains("--confirm test/a/only-copy"), "{said}");
     }
     let said = refused("b", &["--confirm", "test/a"]);
@@ -656,7 +663,7 @@ fn a_pool_is_made_anew_only_for_who_says_what_goes_with_it() {
     site.check_on_both(&mut hosts);
 }
 
-/// Whoever lost his disks was in sync, by the record, with an epoch that has never changed.
+/// The control state lists the node that lost its disks as in sync, in an epoch that has never changed.
 #[test]
 fn a_node_with_new_disks_never_serves_what_only_its_peer_has() {
     for lost in ["b", "a"] {

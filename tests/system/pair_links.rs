@@ -1,5 +1,5 @@
-//! A mirrored volume on real processes in network namespaces whose links are cut, with hosts that have two paths and
-//! check every sector. Skipped, with the reason printed, where namespaces cannot be made.
+//! A mirrored volume on real processes in network namespaces whose links are cut, while multipath hosts verify every
+//! sector. Skipped, with the reason, if namespaces cannot be created.
 
 use std::time::{Duration, Instant};
 
@@ -42,10 +42,10 @@ impl Site {
         self.cluster.volume("b", VOLUME, "primary")
     }
 
-    /// The hosts go on within the limit.
+    /// Asserts that host I/O resumes within the limit.
     fn assert_goes_on(&self, what: &str) {
         self.load.wait_for_more();
-        // What is wrong may show later than the first answers.
+        // A problem may show up only after the first responses.
         std::thread::sleep(Duration::from_secs(4));
         self.load.wait_for_more();
         let stall = self.load.take_longest();
@@ -53,7 +53,7 @@ impl Site {
         assert!(stall < LONGEST_STALL, "{what}: a host waited for {stall:?}");
     }
 
-    /// With all links mended everything heals; every block is right on both replicas.
+    /// Restores all links, waits for the resync, and verifies every block on both replicas.
     fn end(self) {
         for (one, other) in [("a", "b"), ("a", "w"), ("b", "w"), ("a", "h"), ("b", "h")] {
             self.rooms().mend(one, other);
@@ -95,7 +95,7 @@ fn scenario_03_a_primary_that_only_its_hosts_can_reach() {
     assert_eq!(site.serving(), "a");
     site.rooms().cut("a", "b");
     site.rooms().cut("a", "w");
-    // Nothing is read from it any more once its lease is over, though its host still reaches it.
+    // It serves no reads after its lease has expired, although its host still reaches it.
     let enter = site.rooms().host_entrance();
     let portals = [site.cluster.portal("a"); 2];
     let mut alone = Host::new("alone", &site.target, portals, 16_000..16_001);
@@ -118,14 +118,14 @@ fn a_node_that_hears_but_is_not_heard() {
     let Some(site) = Site::start() else { return };
     for (from, to) in [("a", "b"), ("b", "a")] {
         site.rooms().cut_from_to(from, to);
-        site.assert_goes_on(&format!("{from} is not heard by {to}"));
+        site.assert_goes_on(&format!("{to} receives nothing from {from}"));
         site.rooms().mend(from, to);
         site.cluster.wait_in_sync("a", VOLUME);
     }
-    // Nobody hears the primary but its hosts.
+    // Only hosts receive the primary's packets.
     let serving = site.serving();
     [other(&serving), "w"].iter().for_each(|member| site.rooms().cut_from_to(&serving, member));
-    site.assert_goes_on(&format!("nobody hears {serving}"));
+    site.assert_goes_on(&format!("no member receives anything from {serving}"));
     site.end();
 }
 
@@ -139,7 +139,7 @@ fn one_of_two_links_between_the_rooms_is_enough() {
         site.rooms().mend("a", "b");
         site.load.settle();
     }
-    // What node a says of lost links, if it answers.
+    // The alerts of node a about lost links, if it responds.
     let lost = || {
         let status = site.cluster.try_ask("a", &["status"])?;
         let items = status["attention"].as_array()?.iter().filter(|item| item["kind"] == "link-lost");
@@ -161,7 +161,7 @@ fn a_host_that_loses_one_of_its_paths() {
     let Some(site) = Site::start() else { return };
     for node in NODES {
         site.rooms().cut(node, "h");
-        // It has the other path; where that is not the one that serves, the volume is moved to it.
+        // The host still has the other path. Move the volume there if necessary.
         if site.serving() == node {
             site.cluster.move_volume(VOLUME, other(node));
         }
@@ -172,7 +172,7 @@ fn a_host_that_loses_one_of_its_paths() {
     site.end();
 }
 
-/// As Microsoft's clusters do: by every path, and none may refuse.
+/// Microsoft's clusters register through every path, and no path may refuse.
 #[test]
 fn who_registers_by_every_path_that_is_left_succeeds_while_the_nodes_are_cut_off() {
     let Some(site) = Site::start() else { return };
@@ -193,11 +193,11 @@ fn who_registers_by_every_path_that_is_left_succeeds_while_the_nodes_are_cut_off
     let mut useful = open(&serving).unwrap();
     assert!(is_registered(&mut useful).unwrap());
     if let Ok(mut useless) = open(cut_off) {
-        // It refuses, until it is gone.
+        // The path refuses the command until it is dropped.
         let is_gone = || !matches!(is_registered(&mut useless), Ok(false));
-        assert!(holds_within(Duration::from_secs(30), is_gone), "the path stays in the way");
+        assert!(holds_within(Duration::from_secs(30), is_gone), "the refusing path is not dropped");
     }
-    assert!(open(cut_off).is_err(), "it would be in the way again");
+    assert!(open(cut_off).is_err(), "the isolated node accepts a new login");
     assert!(is_registered(&mut useful).unwrap());
     site.rooms().mend("a", "b");
     let is_back = || open(cut_off).is_ok_and(|mut path| matches!(is_registered(&mut path), Ok(true)));
@@ -205,7 +205,7 @@ fn who_registers_by_every_path_that_is_left_succeeds_while_the_nodes_are_cut_off
     site.end();
 }
 
-/// REGISTER AND IGNORE EXISTING KEY, past unit attentions: whether it is GOOD.
+/// Sends REGISTER AND IGNORE EXISTING KEY, skipping unit attentions, and returns whether the status is GOOD.
 fn is_registered(path: &mut Session) -> Result<bool, SessionError> {
     let mut keys = vec![0; 24];
     keys[15] = 1;
@@ -218,7 +218,7 @@ fn is_registered(path: &mut Session) -> Result<bool, SessionError> {
     }
 }
 
-/// A host without multipath, which knows one address: that is where the volume is served.
+/// A host without multipath knows only one address, which must be on the primary.
 #[test]
 fn a_floating_address_follows_the_volume() {
     let rooms = match Rooms::build().and_then(|rooms| rooms.build_lan().map(|()| rooms)) {
@@ -253,7 +253,7 @@ fn a_floating_address_follows_the_volume() {
         assert_eq!(cluster.volume(to, VOLUME, "primary"), to);
         cluster.spawn(&serving);
         cluster.wait_in_sync(to, VOLUME);
-        // And by plan.
+        // A planned move.
         cluster.move_volume(VOLUME, &serving);
         load.wait_for_more();
         let stall = load.take_longest();
@@ -261,8 +261,8 @@ fn a_floating_address_follows_the_volume() {
         assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
         moves.push(stall);
     }
-    // The host is told that the address goes, and does not lose its patience first; now and then the network takes a
-    // second to believe in the new place.
+    // The host is notified that the address moves, so it need not time out first. The network sometimes takes a second
+    // to learn the new location.
     assert!(moves.iter().min().is_some_and(|stall| *stall < Duration::from_secs(2)), "{moves:?}");
     load.finish();
 }

@@ -1,6 +1,6 @@
-//! What most sites have: a Linux host with open-iscsi, dm-multipath and ext4, set up as docs/install.md says. It is a
-//! virtual machine with Debian's kernel (`scripts/linux-host.sh`). Space comes back by `fstrim`, a larger volume is seen,
-//! and killing the node that serves, or cutting it off from the others, loses nothing that `fsync` has promised.
+//! The most common setup: a Linux host with open-iscsi, dm-multipath and ext4, configured as in docs/install.md. It is
+//! a virtual machine with Debian's kernel (`scripts/linux-host.sh`). `fstrim` frees space, the host sees a resize, and
+//! killing or isolating the primary loses nothing that `fsync` has confirmed.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::support::cluster::rooms::Rooms;
 use crate::support::cluster::{Cluster, ClusterSettings, NODES, Network, other};
 
 const VOLUME: &str = "vm";
-/// Without hardware that virtualizes, and with processors that others want, everything takes its time.
+/// Generous, because the machine may be emulated on busy CPUs.
 const PATIENCE: Duration = Duration::from_secs(240);
 
 /// The host: a shell that is given scripts.
@@ -47,13 +47,13 @@ impl LinuxHost {
         Self { machine, input, lines, place, started: Instant::now() }
     }
 
-    /// What it says until a line that begins like this, and the rest of that line.
+    /// Returns the output up to a line that starts with `end`, and the rest of that line.
     fn read_until(&self, end: &str) -> (String, String) {
         let mut text = String::new();
         loop {
             let Ok(line) = self.lines.recv_timeout(PATIENCE) else {
                 let console = std::fs::read(self.place.path().join("console")).unwrap_or_default();
-                panic!("the host is silent: {text}\n{}", String::from_utf8_lossy(&console));
+                panic!("the host is not responding: {text}\n{}", String::from_utf8_lossy(&console));
             };
             if let Some(rest) = line.strip_prefix(end) {
                 return (text, rest.trim().to_owned());
@@ -62,7 +62,7 @@ impl LinuxHost {
         }
     }
 
-    /// Runs a script, of which each command has to succeed, and gives what it prints.
+    /// Runs a script in which every command must succeed, and returns its output.
     fn run(&mut self, script: &str) -> String {
         println!("{:?}: {script}", self.started.elapsed());
         write!(self.input, "(set -e\n{script}\n) </dev/null\necho \"ended $?\"\n").unwrap();
@@ -80,7 +80,7 @@ impl LinuxHost {
         self.read_until("log ended").0
     }
 
-    /// By the commands of docs/install.md, and the files that it shows.
+    /// Logs in with the commands and files of docs/install.md.
     fn log_in(&mut self, cluster: &Cluster) {
         let deploy = |file| std::fs::read_to_string(Path::new("deploy/hosts").join(file)).unwrap();
         self.put("/etc/multipath/conf.d/gemel.conf", &deploy("multipath-gemel.conf"));
@@ -95,7 +95,7 @@ impl LinuxHost {
         let [asked, named] = NODES.map(|node| cluster.portal(node).to_string());
         for command in commands.lines().take_while(|line| *line != "```") {
             match command.replace("192.0.2.1", &asked) {
-                // One node names the other one, too, as soon as that has said where it is.
+                // Discovery returns the other node's portal once that node has published it.
                 asking if asking != command => {
                     self.run(&format!("until {asking} | grep {named}; do sleep 1; done"))
                 }
@@ -105,7 +105,7 @@ impl LinuxHost {
         self.run("until multipath -ll | grep -c 'active ready running' | grep -q 2; do sleep 1; done");
     }
 
-    /// How many files are written for good.
+    /// The number of files that have been written and synced.
     fn written(&mut self) -> usize {
         self.run("wc -l </tmp/written").trim().parse().unwrap()
     }
@@ -161,13 +161,13 @@ fn a_linux_host_uses_both_paths_and_loses_nothing() {
     host.run("yes | head -c 8m >/mnt/large; sync");
     assert!(used_bytes(&cluster) >= empty + (8 << 20));
     host.run("rm /mnt/large; sync; fstrim /mnt");
-    cluster.wait_until("the space is given back", || used_bytes(&cluster) < empty + (2 << 20));
+    cluster.wait_until("the space is freed", || used_bytes(&cluster) < empty + (2 << 20));
 
     cluster.administer("a", &["volume", "resize", VOLUME, "--size", "256M"]);
     host.run("iscsiadm -m session -R; multipathd resize map $(basename $(readlink /volume)); resize2fs /volume 2>&1");
     assert_eq!(host.run("blockdev --getsize64 /volume"), "268435456\n");
 
-    // Reserved as clusters do it, by both paths.
+    // Register and reserve through both paths, as host clusters do.
     host.run("mpathpersist --out --register --param-sark=0x11 /volume");
     host.run("mpathpersist --out --reserve --param-rk=0x11 --prout-type=5 /volume");
     host.run(

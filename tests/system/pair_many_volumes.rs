@@ -1,7 +1,7 @@
-//! Very many clones of one snapshot on real processes. Each is a mirrored volume with epochs of its own, so all of them are taken
-//! over, brought up to date and handed over at once; hosts that check every sector must not notice more than with one.
+//! Many clones of one snapshot on real processes. Each is a mirrored volume with its own epochs, so all of them fail
+//! over, resync and move at once. Hosts that verify every sector must not stall longer than with one volume.
 //!
-//! `CLONES` says how many (`make clones`: thousands). What everything took is printed.
+//! `CLONES` sets their number (`make clones`: thousands). The duration of each step is printed.
 
 use std::time::{Duration, Instant};
 
@@ -56,14 +56,14 @@ fn very_many_clones_are_taken_over_and_brought_up_to_date_together() {
     for member in MEMBERS {
         println!("{member} takes {} MiB", cluster.memory_bytes(member) >> 20);
     }
-    step("b stops in order", &|| _ = cluster.stop("b"), "a", "solo");
+    step("b stops cleanly", &|| _ = cluster.stop("b"), "a", "solo");
     step("b is back", &|| cluster.spawn("b"), "a", "in-sync");
     step("b is killed", &|| cluster.kill("b"), "a", "solo");
     load.finish();
     golden.check_all();
 }
 
-/// How many volumes a node serves that are in this state. It is not asked so often that it does nothing else.
+/// Counts the volumes in this state that a node serves. It sleeps first, so that polling does not overload the node.
 fn volumes_that_are(cluster: &Cluster, primary: &str, state: &str) -> usize {
     std::thread::sleep(Duration::from_millis(200));
     let listed = cluster.gemel(primary, &["volume", "list"]).stdout;

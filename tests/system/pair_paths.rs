@@ -1,5 +1,4 @@
-//! What hosts see of a pair by either path: one logical unit, whichever node serves it, also while the one that serves
-//! goes away.
+//! Both paths to a pair show hosts one logical unit, whichever node is the primary, and also during a failover.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -34,7 +33,7 @@ fn open(pair: &Pair, node: &str, host: &str) -> Session {
     Session::open(pair.portal_of(node), settings(host, 1)).unwrap()
 }
 
-/// Executes a command, again after BUSY, unit attentions and transitions.
+/// Executes a command, and retries it after BUSY, unit attentions and transitions.
 fn settled(session: &mut Session, command: &Command) -> Outcome {
     let began = Instant::now();
     loop {
@@ -68,7 +67,7 @@ fn read(block: u64) -> Command {
     initiator::read_command(0, block * 8, 8, 4096)
 }
 
-/// The states of portal groups 1 and 2, as a session is told.
+/// The states of portal groups 1 and 2, as reported to a session.
 fn states(session: &mut Session) -> (u8, u8) {
     let report = Command::new(&[0xa3, 0x0a, 0, 0, 0, 0, 0, 0, 0, 255, 0, 0]).with_data_in(255);
     let data = settled(session, &report).data;
@@ -97,7 +96,7 @@ fn both_paths_reach_one_unit_and_its_reservations_outlive_the_node() {
     assert_eq!(settled(&mut by_a, &read(3)).data, [7; 4096]);
     assert!(settled(&mut other, &write(4, 8)).is_good());
 
-    // Registered by both paths, reserved by the one that serves: write exclusive, registrants only.
+    // Register through both paths, and reserve through the primary: write exclusive, registrants only.
     assert!(settled(&mut by_a, &reserve_out(6, 0, 0, 0x11)).is_good());
     assert!(settled(&mut by_b, &reserve_out(6, 0, 0, 0x12)).is_good());
     assert!(settled(&mut by_a, &reserve_out(1, 5, 0x11, 0)).is_good());
@@ -120,7 +119,7 @@ fn both_paths_reach_one_unit_and_its_reservations_outlive_the_node() {
     wait_until("the path is usable again", || states(&mut by_a) == (1, 0));
     assert!(settled(&mut by_a, &write(3, 12)).is_good());
     assert_eq!(settled(&mut by_b, &read(3)).data, [12; 4096]);
-    // Preempted through the forwarded path; the victim is told, once, where it is.
+    // Preempt through the forwarded path. The preempted session gets one unit attention, on its own path.
     assert!(settled(&mut by_a, &reserve_out(4, 5, 0x11, 0x12)).is_good());
     let told = by_b.execute(Command::new(&[0; 6])).unwrap();
     assert_eq!((told.status, told.sense[2], &told.sense[12..14]), (2, 6, &[0x2a, 0x05][..]));
@@ -131,20 +130,20 @@ fn both_paths_reach_one_unit_and_its_reservations_outlive_the_node() {
     pair.demo.interrupt();
 }
 
-/// By either path, and back; every session sees the same states, and is told.
+/// Through either path, and back. Every session sees the same states and gets a unit attention.
 #[test]
 fn a_host_moves_the_volume_by_set_target_port_groups() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || is_in_sync(&pair, "a"));
     pair.reconfigure("b", "[iscsi]", "[iscsi]\nexplicit_alua = true");
-    wait_until("both have everything", || is_in_sync(&pair, "a"));
+    wait_until("both are in sync", || is_in_sync(&pair, "a"));
     pair.reconfigure("a", "[iscsi]", "[iscsi]\nexplicit_alua = true");
-    wait_until("both have everything", || is_in_sync(&pair, "b"));
+    wait_until("both are in sync", || is_in_sync(&pair, "b"));
     // The other one has taken over meanwhile.
     if pair.ask("b", &["volume", "show", "demo"])["primary"] == "b" {
         let moved = pair.gemel("b", &["volume", "move", "demo", "--to", "a"]);
         assert!(moved.status.success(), "{}", service::errors(&moved));
-        wait_until("both have everything", || is_in_sync(&pair, "a"));
+        wait_until("both are in sync", || is_in_sync(&pair, "a"));
     }
     let (mut by_a, mut by_b) = (open(&pair, "a", "one"), open(&pair, "b", "one"));
     let mut other = open(&pair, "a", "two");
@@ -166,12 +165,12 @@ fn a_host_moves_the_volume_by_set_target_port_groups() {
         assert_eq!((told.status, told.sense[2], &told.sense[12..14]), (2, 6, &[0x2a, 0x06][..]), "{told:?}");
         assert!(settled(&mut other, &write(5, round)).is_good());
         assert_eq!(settled(&mut by_b, &read(5)).data, [round; 4096]);
-        wait_until("both have everything", || is_in_sync(&pair, node));
+        wait_until("both are in sync", || is_in_sync(&pair, node));
     }
     pair.demo.interrupt();
 }
 
-/// A host that has the path of one node only, and nodes that come and go behind it.
+/// A host with a path to only one node, while the volume moves and the other node restarts.
 #[test]
 fn a_host_with_the_other_nodes_path_alone_loses_nothing() {
     let pair = Pair::start();
@@ -193,28 +192,28 @@ fn a_host_with_the_other_nodes_path_alone_loses_nothing() {
         }
     };
     work(&mut host, 4, 1);
-    // The node that serves the volume has no session, and knows all the same that it is in use.
+    // The primary has no session of its own, but knows that the volume is in use.
     let refused = pair.gemel("a", &["volume", "delete", "demo"]);
-    assert!(service::errors(&refused).contains("in use by 1 sessions"), "{}", service::errors(&refused));
-    // There and back by plan: the session stays, and sees changed states at most.
+    assert!(service::errors(&refused).contains("in use by 1 session:"), "{}", service::errors(&refused));
+    // Planned moves in both directions: the session survives, and sees only state changes.
     for (number, to) in ["b", "a", "b", "a"].into_iter().enumerate() {
         let asked = if to == "b" { "a" } else { "b" };
         let moved = pair.gemel(asked, &["volume", "move", "demo", "--to", to]);
         assert!(moved.status.success(), "{}", service::errors(&moved));
         work(&mut host, 4, 10 + 4 * number as u8);
-        wait_until("both have everything", || is_in_sync(&pair, to));
+        wait_until("both are in sync", || is_in_sync(&pair, to));
     }
     // The node that serves is killed; this one takes over.
     pair.kill("a");
     work(&mut host, 4, 40);
     pair.restart("a");
-    wait_until("both have everything", || is_in_sync(&pair, "b"));
+    wait_until("both are in sync", || is_in_sync(&pair, "b"));
     work(&mut host, 4, 50);
     println!("longest wait of a command: {longest:?}");
     pair.demo.interrupt();
 }
 
-/// The portals of a target, with their groups, that libiscsi is told of at a node.
+/// The portals of a target, with their groups, that libiscsi discovers at a node.
 fn discovered(pair: &Pair, node: &str, target: &str) -> BTreeSet<String> {
     let mut listing = std::process::Command::new("iscsi-ls");
     listing.arg(format!("iscsi://{}", pair.portal_of(node)));
@@ -223,7 +222,7 @@ fn discovered(pair: &Pair, node: &str, target: &str) -> BTreeSet<String> {
     portals.map(|portal| portal.trim().to_owned()).collect()
 }
 
-/// A host that knows one address finds all paths by it, also while the other node is down.
+/// A host discovers all paths from one address, even while the other node is down.
 #[test]
 fn discovery_at_either_node_names_the_portals_of_both() {
     let pair = Pair::start();
@@ -232,7 +231,7 @@ fn discovery_at_either_node_names_the_portals_of_both() {
     for node in ["a", "b"] {
         wait_until("it names both", || discovered(&pair, node, TARGET) == both);
     }
-    // A volume with one copy is found by either, at the node that has it.
+    // Discovery at either node finds a local volume, at the portal of the node that has it.
     pair.create("b", "single");
     let single = "iqn.2026-11.io.gemel:demo:single";
     assert!(discovered(&pair, "a", single).is_empty(), "nobody may use it yet");
@@ -244,11 +243,11 @@ fn discovery_at_either_node_names_the_portals_of_both() {
     pair.kill("b");
     assert_eq!(discovered(&pair, "a", TARGET), both);
     pair.restart("b");
-    wait_until("both have everything", || is_in_sync(&pair, "a"));
+    wait_until("both are in sync", || is_in_sync(&pair, "a"));
     pair.kill("a");
     assert_eq!(discovered(&pair, "b", TARGET), both);
     pair.restart("a");
-    wait_until("both have everything", || is_in_sync(&pair, "b"));
+    wait_until("both are in sync", || is_in_sync(&pair, "b"));
     pair.reconfigure("a", "[iscsi]", "[iscsi]\ndiscover_both_nodes = false");
     wait_until("it names itself alone", || discovered(&pair, "a", TARGET) == BTreeSet::from([a.clone()]));
     assert_eq!(discovered(&pair, "b", TARGET), both);
@@ -274,12 +273,12 @@ fn hosts_without_multipath_are_sent_to_the_node_that_serves() {
     inquiry.arg(format!("iscsi://{b}/{TARGET}/0"));
     let output = service::finish(inquiry);
     assert!(output.status.success(), "{}", service::errors(&output));
-    wait_until("both have everything", || is_in_sync(&pair, "a"));
-    // Where nobody else serves, it is let in.
+    wait_until("both are in sync", || is_in_sync(&pair, "a"));
+    // If no other node serves the volume, the login is accepted.
     pair.kill("a");
     let began = Instant::now();
     while login().is_err() {
-        assert!(began.elapsed() < LONGEST_STALL, "not let in");
+        assert!(began.elapsed() < LONGEST_STALL, "the login is not accepted");
         std::thread::sleep(Duration::from_millis(50));
     }
     let mut session = login().unwrap();

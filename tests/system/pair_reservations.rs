@@ -1,4 +1,4 @@
-//! Reservations of a mirrored volume on real processes, while the node that serves it dies.
+//! Reservations of a mirrored volume on real processes, while its primary dies.
 
 use std::time::{Duration, Instant};
 
@@ -26,11 +26,11 @@ fn open(cluster: &Cluster, target: &str, host: &str, node: &str) -> Session {
         session = Session::open(cluster.portal(node), settings.clone()).ok();
         session.is_some()
     };
-    assert!(holds_within(Duration::from_secs(10), is_open), "{host} does not get in at {node}");
+    assert!(holds_within(Duration::from_secs(10), is_open), "{host} cannot log in at {node}");
     session.unwrap()
 }
 
-/// Repeats a command past unit attentions, and for as long as the unit is not ready.
+/// Retries a command after unit attentions, and while the unit is not ready.
 fn settled(session: &mut Session, command: &Command) -> Outcome {
     let began = Instant::now();
     loop {
@@ -51,7 +51,7 @@ fn reserve_out(action: u8, key: u64, action_key: u64) -> Command {
     Command::new(&[0x5f, action, kind, 0, 0, 0, 0, 0, 24, 0]).with_data_out(list.to_vec().into())
 }
 
-/// What PERSISTENT RESERVE IN says: the keys, or the reservation.
+/// The result of PERSISTENT RESERVE IN: the keys, or the reservation.
 fn reserve_in(session: &mut Session, action: u8) -> Vec<u8> {
     let command = Command::new(&[0x5e, action, 0, 0, 0, 0, 0, 1, 0, 0]).with_data_in(256);
     let data = settled(session, &command).data;
@@ -73,8 +73,8 @@ fn is_served_by(cluster: &Cluster, node: &str) -> bool {
     cluster.volume(node, VOLUME, "primary") == node
 }
 
-/// The command is committed by the node that serves and the witness; its GOOD waits for a write of the old holder, which waits
-/// for the other node, which stands still. Then the one that serves is killed.
+/// The primary and the witness commit the command. Its GOOD status waits for a write of the old holder, which waits for
+/// the paused other node. Then the primary is killed.
 #[test]
 fn scenario_26_preempt_and_abort_commits_and_the_primary_dies_before_good() {
     let cluster = Cluster::start(ClusterSettings::default());
@@ -82,12 +82,12 @@ fn scenario_26_preempt_and_abort_commits_and_the_primary_dies_before_good() {
     cluster.wait_in_sync("a", VOLUME);
     let mut was_met = 0;
     for round in 0..3_u8 {
-        // Whoever leads is not the one that stands still.
+        // The paused node must not be the Raft leader.
         let shown = cluster.try_ask("a", &["cluster", "show"]).unwrap();
         let serving = if shown["leader"] == "b" { "b" } else { "a" };
         let survivor = other(serving);
         cluster.move_volume(VOLUME, serving);
-        // Each registers by both of its paths.
+        // Each host registers through both of its paths.
         for (host, key) in [("old", OLD_KEY), ("new", NEW_KEY)] {
             for node in NODES {
                 let mut path = open(&cluster, &target, host, node);
@@ -128,8 +128,8 @@ fn scenario_26_preempt_and_abort_commits_and_the_primary_dies_before_good() {
             (&NEW_KEY.to_be_bytes()[..], WRITE_EXCLUSIVE_REGISTRANTS_ONLY)
         );
         let refused = settled(&mut old, &write(1, 99));
-        assert_eq!(refused.status, CONFLICT, "the old holder writes on");
-        // What it had under way is there or not, and does not come any more.
+        assert_eq!(refused.status, CONFLICT, "the old holder can still write");
+        // The old holder's write in flight is either stored or not, and never takes effect later.
         let seen = read(&mut new, 1);
         assert!([before, late].contains(&seen[0]) && seen.iter().all(|byte| *byte == seen[0]), "{seen:?}");
         println!(
@@ -145,7 +145,7 @@ fn scenario_26_preempt_and_abort_commits_and_the_primary_dies_before_good() {
         assert!(read(&mut by_other, 1) == seen, "a write of the old holder has landed");
         let mut old = open(&cluster, &target, "old", serving);
         assert_eq!(settled(&mut old, &write(1, 99)).status, CONFLICT);
-        // Begin anew: CLEAR.
+        // Reset for the next round.
         assert!(settled(&mut by_other, &reserve_out(CLEAR, NEW_KEY, 0)).is_good());
     }
     assert!(was_met > 0, "the command was never committed before the node died");

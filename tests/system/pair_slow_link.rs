@@ -35,8 +35,8 @@ fn slow_down(cluster: &Cluster, line: Line) -> Option<SlowLink> {
     SlowLink::new(cluster.rooms(), line).map_err(|reason| gemel_test_support::skip(&reason)).ok()
 }
 
-/// Node b misses what the line carries in `seconds`, and is resynced while a host writes. The share of the line's rate at which
-/// the missed data arrived.
+/// Node b misses as much data as the line carries in `seconds`, and resyncs while a host writes. Returns the resync
+/// rate as a fraction of the line's rate.
 fn resync(line: Line, seconds: u64) -> Option<f64> {
     let (cluster, target) = start()?;
     let blocks = line.bits_per_second / 8 * seconds / 4096;
@@ -86,7 +86,7 @@ fn a_burst_of_writes_is_slowed_down_and_keeps_its_replica() {
         Session::open(cluster.portal("a"), LoginSettings::normal("iqn.2026-11.io.gemel:host", &target))
             .unwrap();
     while !session.read(0, 0, 1).unwrap().is_good() {}
-    // Seven seconds of the line.
+    // This takes seven seconds on the line.
     for number in 0..4 {
         session.connection.submit(write_command(0, number * 2048, 2048, Bytes::from(vec![7; 1 << 20])));
     }
@@ -112,12 +112,12 @@ fn a_mirror_address_that_does_not_answer_is_named_until_it_is_corrected() {
     cluster.spawn("b");
     cluster.wait_until("the address is named", || {
         let alerts = cluster.alerts("a");
-        alerts.contains(&format!("{old}:3263")) && !alerts.contains("\"action\":\"nothing")
+        alerts.contains(&format!("{old}:3263")) && !alerts.contains("\"action\":\"no action")
     });
     for member in ["w", "a"] {
         cluster.stop(member);
         cluster.reconfigure(member, &format!("\"{old}\""), &format!("\"{new}\""));
         cluster.spawn(member);
     }
-    cluster.wait_until("all is well", || cluster.gemel("a", &["status"]).status.success());
+    cluster.wait_until("the status is ok", || cluster.gemel("a", &["status"]).status.success());
 }

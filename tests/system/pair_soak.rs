@@ -1,8 +1,9 @@
-//! A mirrored volume on real processes for as long as one likes (`make soak`): hosts that check every sector, while members
-//! are killed, paused, stopped, and given new disks, disks fail and are replaced, and snapshots come and go, in a random
-//! order. In between are calm times in which nothing is restarted: memory and open files of all processes have to be flat.
+//! A soak test of a mirrored volume on real processes (`make soak`). Hosts verify every sector while, in random order,
+//! members are killed, paused, stopped and given new disks, disks fail and are replaced, and snapshots are created and
+//! deleted. In the calm phases in between nothing is restarted, and the memory and open files of all processes must not
+//! grow.
 //!
-//! `SOAK_MINUTES` says how long; without it, a few steps are made.
+//! `SOAK_MINUTES` sets the duration. Without it, only a few steps run.
 
 use std::time::{Duration, Instant};
 
@@ -19,15 +20,15 @@ const FEW: usize = 4;
 const LONGEST_STALL: Duration = Duration::from_secs(10);
 /// A node's buffers and the map of a small volume.
 const MOST_MEMORY_BYTES: u64 = 512 << 20;
-/// The witness is for the smallest machine.
+/// The witness must fit on a very small machine.
 const MOST_OF_THE_WITNESS_BYTES: u64 = 64 << 20;
 const MOST_OPEN_FILES: usize = 200;
-/// What may come on top in a calm time, after the warm-up: caches that fill, and a session more or less.
+/// Growth allowed in a calm phase after the warm-up, for caches that fill and a varying number of sessions.
 const MOST_GROWTH_BYTES: u64 = 24 << 20;
 const MOST_MORE_FILES: usize = 12;
-/// A calm time, and the part of it before the first look, when nothing else is said.
+/// The length of the calm phase without `SOAK_MINUTES`.
 const SHORT_CALM: Duration = Duration::from_secs(20);
-/// Stormy and calm times take turns, each so long.
+/// Fault phases and calm phases alternate, and each lasts at most this long.
 const LONGEST_SPELL: Duration = Duration::from_secs(600);
 
 /// What can happen.
@@ -58,7 +59,7 @@ const EVENTS: [Event; 10] = [
     Event::Both,
 ];
 
-/// What can happen without that a process ends.
+/// Events in which no process exits.
 const CALM_EVENTS: [Event; 4] = [Event::Pause, Event::Snapshots, Event::Move, Event::DiskFails];
 
 #[test]
@@ -114,7 +115,7 @@ struct Soak<'a> {
 }
 
 impl Soak<'_> {
-    /// Lets one of `events` happen, and waits until everything is well again.
+    /// Injects one of `events`, and waits until the cluster has recovered.
     fn step(&mut self, events: &[Event]) {
         let event = events[self.random.random_range(0..events.len())];
         let node = NODES[self.random.random_range(0..2)];
@@ -150,7 +151,7 @@ impl Soak<'_> {
         });
     }
 
-    /// Nothing is restarted for so long; what the processes take after the first third is what they take in the end.
+    /// Restarts nothing for `length`. Resource usage must not grow after the first third.
     fn be_calm(&mut self, length: Duration) {
         let until = |part: Duration, soak: &mut Self, began: Instant| {
             NODES.iter().for_each(|node| soak.step_at(Event::DiskFails, node));
@@ -176,7 +177,7 @@ impl Soak<'_> {
     }
 }
 
-/// Lets it happen, and ends when all members run again.
+/// Injects an event, and returns when all members run again.
 fn happen(cluster: &Cluster, load: &Load, event: Event, node: &str, pause: Duration) {
     match event {
         Event::DiskFails => {
@@ -233,7 +234,7 @@ fn move_away(cluster: &Cluster, serving: &str) {
     cluster.move_volume(VOLUME, other(serving));
 }
 
-/// What a process takes.
+/// The resource usage of a process.
 struct Usage {
     pid: u32,
     bytes: u64,

@@ -1,5 +1,5 @@
-//! Persistent reservations on a real `gemeld` that is killed: with APTPL they are in force again before the first
-//! host is back, without it they are gone with the process (SPC-4 section 5.13.5.2, on the loss of power).
+//! Persistent reservations on a real `gemeld` that is killed. With APTPL they are in force again before the first host
+//! logs in; without it they are lost with the process (SPC-4 section 5.13.5.2, on the loss of power).
 
 use bytes::Bytes;
 use gemel::iscsi::initiator::{Command, LoginSettings, Outcome};
@@ -35,7 +35,7 @@ fn without_aptpl_nothing_is_left_after_a_kill() {
     assert_eq!(read(&mut Host::Holder.log_in(&node)).data, vec![3; 4096]);
     node.kill();
     node.restart();
-    // Nor does the volume count as one that hosts have registered with, which is deleted by force only.
+    // The volume has no registrations either, so deleting it needs no --force.
     node.administer(&["volume", "delete", "v"]);
 }
 
@@ -59,11 +59,11 @@ fn what_was_released_and_unregistered_does_not_come_back() {
 fn survives_a_kill(kind: ReservationType) {
     let (_folder, mut node) = start();
     reserve(&node, kind, true);
-    // A second kill, because what the first start has read must have been left there.
+    // Kill it twice, to check that the first restart has kept the saved reservations.
     for round in 1..=2 {
         node.kill();
         node.restart();
-        // Before the holder is back: it is the nexus that is registered, not a session.
+        // Before the holder logs in again: a registration belongs to the nexus, not to a session.
         let mut stranger = Host::Stranger.log_in(&node);
         assert_eq!(keys(&mut stranger), [HOLDER_KEY, PARTNER_KEY], "round {round}");
         assert_eq!(reservation(&mut stranger), Some((HOLDER_KEY, kind as u8)), "round {round}");
@@ -138,7 +138,7 @@ fn start() -> (tempfile::TempDir, Node) {
     (folder, node)
 }
 
-/// Executes a command; unit attentions of the login and of what others did come first and are passed over.
+/// Executes a command, skipping the unit attentions caused by the login and by other hosts.
 fn execute(session: &mut Session, command: &Command) -> Outcome {
     const UNIT_ATTENTION: u8 = 6;
     for _ in 0..8 {
@@ -191,12 +191,12 @@ fn reservation(session: &mut Session) -> Option<(u64, u8)> {
     (!body.is_empty()).then(|| (number(&body[..8]), body[13]))
 }
 
-/// REPORT CAPABILITIES: PTPL_A, what is registered now persists through power loss.
+/// REPORT CAPABILITIES: PTPL_A, whether the current registrations persist through power loss.
 fn persists(session: &mut Session) -> bool {
     reserve_in(session, 2)[3] & 1 != 0
 }
 
-/// What follows the header, all of which must have been asked for.
+/// The data after the header, which must not be truncated.
 fn body(data: &[u8]) -> &[u8] {
     let length = u32::from_be_bytes(data[4..8].try_into().expect("four bytes")) as usize;
     assert_eq!(data.len(), 8 + length);

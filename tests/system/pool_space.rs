@@ -1,4 +1,4 @@
-//! How full the pools are: thresholds with their events, and the day on which a pool is full, on real processes.
+//! Pool usage on real processes: thresholds with their events, and the estimated date on which a pool is full.
 
 use std::time::SystemTime;
 
@@ -37,7 +37,7 @@ fn thresholds_are_told_and_the_day_is_foretold() {
         });
     }
 
-    // Nobody can tell yet; nor is a day's growth waited for here.
+    // There is no estimate yet. Write a usage history instead of waiting for a day.
     let pool = |node: &str| cluster.try_ask("a", &["pool", "show", "--node", node]).unwrap();
     assert!(pool("b")["full_ms"].is_null() && pool("b")["growth_bytes_per_day"].is_null());
     let used = pool("b")["used_bytes"].as_u64().unwrap();
@@ -53,7 +53,7 @@ fn thresholds_are_told_and_the_day_is_foretold() {
     cluster.wait_in_sync("a", "data");
     let shown =
         || cluster.try_ask("a", &["pool", "show", "--node", "b"]).filter(|pool| !pool["full_ms"].is_null());
-    cluster.wait_until("the day is foretold", || shown().is_some());
+    cluster.wait_until("the date is estimated", || shown().is_some());
     let shown = shown().unwrap();
     let growth = shown["growth_bytes_per_day"].as_u64().unwrap();
     assert!((used / 3..used).contains(&growth), "{shown}");
@@ -80,7 +80,7 @@ fn a_full_pair_takes_overwrites_although_it_has_to_look_up_what_has_space() {
     cluster.wait_in_sync("b", "data");
     let mut host = Host::new("host", &target, NODES.map(|node| cluster.portal(node)), 0..blocks);
     host.fill();
-    // What was there before a snapshot does not count as space any more, and it is not known when it does again.
+    // After a snapshot, existing blocks stop counting as allocated for overwrites, for an unknown time.
     cluster.administer("a", &["snapshot", "create", "data@short"]);
     cluster.administer("a", &["snapshot", "delete", "data@short"]);
     for primary in ["b", "a"] {
@@ -94,6 +94,6 @@ fn a_full_pair_takes_overwrites_although_it_has_to_look_up_what_has_space() {
         assert_eq!(used, capacity, "it was full all the time");
         assert_eq!(cluster.volume(primary, "data", "state"), "in-sync");
     }
-    assert!(!cluster.has_event("a", "volume-solo", ""), "no node was left behind");
+    assert!(!cluster.has_event("a", "volume-solo", ""), "mirroring was never suspended");
     host.check_all();
 }

@@ -1,4 +1,4 @@
-//! The power goes, in one room and in both, as the real `upsd` with NUT's dummy driver tells two real nodes.
+//! Power failures in one room and in both, reported to two real nodes by a real `upsd` with NUT's dummy driver.
 
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
@@ -49,7 +49,7 @@ impl Nut {
         nut
     }
 
-    /// Debian's own are wrapped so that they do nothing before they are configured for the machine.
+    /// Runs the real binary, because Debian's wrappers do nothing until NUT is configured for the machine.
     fn spawn(&mut self, program: &str, arguments: &[&str]) {
         let user = Command::new("id").arg("-un").output().unwrap().stdout;
         let user = String::from_utf8(user).unwrap();
@@ -66,7 +66,7 @@ impl Nut {
             .push(child.unwrap_or_else(|error| panic!("{program}: {error}: scripts/prerequisites.sh test")));
     }
 
-    /// What the UPS of a node says from now on.
+    /// Sets the state that a node's UPS reports.
     fn set(&self, node: &str, status: &str, charge: u32) {
         let text = format!("ups.status: {status}\nbattery.charge: {charge}\nbattery.runtime: 3600\n");
         let (new, file) = (self.folder.join("new"), self.folder.join(format!("{node}.dev")));
@@ -135,7 +135,7 @@ fn one_room_hands_over_both_stop_together_and_all_comes_back() {
     let added = pair.gemel("a", &["alert", "add", "webhook", "--url", &webhook.url]);
     assert!(added.status.success(), "{}", errors(&added));
     let (hook, told) = (pair.dir.join("stop-hosts"), pair.dir.join("told"));
-    // While there is a file `slow`, hosts take their time.
+    // The host shutdown command blocks while the file `slow` exists.
     let slow = pair.dir.join("slow");
     let script = format!(
         "#!/bin/sh\necho \"$GEMEL_NODE $GEMEL_SECONDS\" >>{}\nwhile [ -e {} ]; do sleep 0.1; done\n",
@@ -161,10 +161,10 @@ fn one_room_hands_over_both_stop_together_and_all_comes_back() {
     pair.gemel("a", &["volume", "move", "demo", "--to", "a"]);
     wait_until("a serves", || demo_volume(&pair, "a")["primary"] == "a" && is_in_sync(&pair, "a"));
 
-    // On battery: it is told, nothing else. Low: the other room serves.
+    // On battery, the node only raises an alert. On low battery, it hands over to the other node.
     nut.set("a", "OB DISCHRG", 80);
     let on_battery = "node a is on battery (80 %, 1h00m left)";
-    wait_until("it is told", || attention(&pair, "b").contains(on_battery));
+    wait_until("it is reported", || attention(&pair, "b").contains(on_battery));
     wait_for("the alert arrives", || webhook.items().iter().any(|item| item["message"] == on_battery));
     assert_eq!(demo_volume(&pair, "a")["primary"], "a");
     let pid = pair.pid("a");
@@ -179,15 +179,19 @@ fn one_room_hands_over_both_stop_together_and_all_comes_back() {
     // Started again at once, it waits for power.
     let starting = start_again(&pair, "a");
     let log = || std::fs::read_to_string(pair.dir.join("a/gemeld.log")).unwrap();
-    wait_until("it waits", || log().contains("it waits until there is some"));
+    wait_until("it waits", || log().contains("shut down for a power failure: waiting for power"));
     std::thread::sleep(Duration::from_secs(2));
-    assert!(!pair.gemel("a", &["status"]).status.success(), "it has begun without power");
+    assert!(!pair.gemel("a", &["status"]).status.success(), "it has started without power");
     nut.set("a", "OL CHRG", 20);
     starting.join().unwrap();
     wait_until("both are in sync again", || is_in_sync(&pair, "b"));
-    assert!(events(&pair, "a").contains("as the power is gone"), "{}", events(&pair, "a"));
+    assert!(
+        events(&pair, "a").contains("shutting down because of a power failure"),
+        "{}",
+        events(&pair, "a")
+    );
 
-    // Both rooms: hosts are warned, once, and both end so that either can start everything.
+    // Both rooms: hosts are warned once, and both nodes shut down so that either can start all volumes.
     let pids = [pair.pid("a"), pair.pid("b")];
     nut.set("a", "OB DISCHRG", 90);
     wait_until("a is on battery", || power(&pair, "b", "a") == "on-battery");
@@ -196,25 +200,25 @@ fn one_room_hands_over_both_stop_together_and_all_comes_back() {
     assert_eq!(std::fs::read_to_string(&told).unwrap(), "b 60\n");
     nut.set("a", "OL CHRG", 50);
     start_again(&pair, "a").join().unwrap();
-    wait_until("a serves alone", || demo_volume(&pair, "a")["state"] == "solo");
+    wait_until("a runs solo", || demo_volume(&pair, "a")["state"] == "solo");
     assert!(attention(&pair, "a").contains("started-after-stop"), "{}", attention(&pair, "a"));
     nut.set("b", "OL CHRG", 20);
     start_again(&pair, "b").join().unwrap();
     wait_until("both are in sync again", || is_in_sync(&pair, "a"));
 
-    // The other room has power again when hosts have been told: it serves on.
+    // Power returns to the other room after hosts have been warned: that node keeps serving.
     std::fs::remove_file(&told).unwrap();
     std::fs::write(&slow, "").unwrap();
     let pids = [pair.pid("a"), pair.pid("b")];
     nut.set("a", "OB DISCHRG", 90);
     wait_until("a is on battery", || power(&pair, "b", "a") == "on-battery");
     nut.set("b", "OB DISCHRG LB", 10);
-    wait_until("hosts are told", || told.exists());
+    wait_until("hosts are warned", || told.exists());
     nut.set("a", "OL CHRG", 90);
     wait_until("a has power", || power(&pair, "a", "a") == "online");
     std::fs::remove_file(&slow).unwrap();
     wait_until("b has ended", || !pair::is_running(pids[1]));
-    wait_until("a serves on", || {
+    wait_until("a keeps serving", || {
         demo_volume(&pair, "a")["primary"] == "a" && demo_volume(&pair, "a")["state"] == "solo"
     });
     assert!(pair::is_running(pids[0]), "both have ended");
@@ -222,8 +226,8 @@ fn one_room_hands_over_both_stop_together_and_all_comes_back() {
     start_again(&pair, "b").join().unwrap();
     wait_until("both are in sync again", || is_in_sync(&pair, "a"));
 
-    // A UPS that says nothing is told at once as an event.
+    // A UPS that does not report its state causes an event immediately.
     nut.set("b", "BYPASS", 50);
-    wait_until("it is told", || events(&pair, "b").contains("ups-silent"));
+    wait_until("it is reported", || events(&pair, "b").contains("ups-silent"));
     pair.demo.interrupt();
 }

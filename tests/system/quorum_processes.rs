@@ -1,4 +1,4 @@
-//! Two nodes and a witness as real processes: they agree, and go on without any one of them.
+//! Two nodes and a witness as real processes: they agree on the control state, and tolerate the loss of any one member.
 
 use crate::support::pair::Pair;
 use crate::support::service::{errors, wait_until};
@@ -11,9 +11,9 @@ fn what_one_node_is_told_the_other_knows_and_two_go_on_without_the_third() {
     wait_until("both know all", || pair.volumes("a") == 3 && pair.volumes("b") == 3);
     let two = pair.ask("a", &["volume", "show", "two"]);
     assert_eq!((&two["primary"], &two["epoch"]), (&"b".into(), &1.into()));
-    // What the other node has to do is passed on to it.
+    // Requests that the other node must handle are forwarded to it.
     assert_eq!(pair.ask("a", &["volume", "resize", "two", "--size", "32M"])["size_bytes"], 32 << 20);
-    // Each volume is being opened for a moment, wherever that is.
+    // New volumes take a moment to come online.
     wait_until("both serve all", || pair.ask("b", &["status"])["health"] == "ok");
     let status = pair.ask("b", &["status"]);
     assert_eq!(status["witness"]["state"], "up");
@@ -24,8 +24,8 @@ fn what_one_node_is_told_the_other_knows_and_two_go_on_without_the_third() {
         let asked = if leader == "a" { "b" } else { "a" };
         pair.kill(&leader);
         pair.create(asked, &format!("without-{round}"));
-        // Redundancy is reduced; of a node, volumes without a mirror are not served besides. What the member of the
-        // last round serves is being opened for a moment yet.
+        // Redundancy is reduced. If the member is a node, its local volumes are also offline. The volumes of the
+        // previous round's member may still be coming online.
         let expected = if leader == "w" { 1 } else { 2 };
         wait_until(&format!("the status is {expected} without {leader}"), || {
             pair.gemel(asked, &["status"]).status.code() == Some(expected)
@@ -54,17 +54,13 @@ fn a_witness_without_its_log_has_no_vote_until_it_is_accepted_anew() {
     assert_eq!(pair.voters("a"), ["a", "b"]);
     let status = pair.ask("a", &["status"]);
     assert!(status["attention"].to_string().contains("gemel node replace w"), "{status}");
-    // With it alone a node has no majority, and says so.
+    // A node and this witness do not form a quorum, and the node says so.
     pair.kill("b");
     let refused = pair.gemel("a", &["volume", "create", "alone", "--size", "16M", "--local"]);
-    assert!(
-        refused.status.code() == Some(65) && errors(&refused).contains("majority"),
-        "{}",
-        errors(&refused)
-    );
+    assert!(refused.status.code() == Some(65) && errors(&refused).contains("quorum"), "{}", errors(&refused));
     assert_eq!(pair.ask("a", &["cluster", "show"])["has_majority"], false);
     pair.restart("b");
-    wait_until("a majority", || pair.ask("a", &["cluster", "show"])["has_majority"] == true);
+    wait_until("there is quorum", || pair.ask("a", &["cluster", "show"])["has_majority"] == true);
     let replaced = pair.gemel("b", &["node", "replace", "w"]);
     assert!(replaced.status.success(), "{}", errors(&replaced));
     assert_eq!(pair.voters("b"), ["a", "b", "w"]);

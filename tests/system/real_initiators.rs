@@ -1,5 +1,5 @@
-//! Initiators that people use, against a real `gemeld` on a real RAID-5 pool: libiscsi's tools, qemu-img and qemu-io;
-//! and SIGKILL at any moment with verification.
+//! Real initiators against a real `gemeld` with a RAID-5 pool: libiscsi's tools, qemu-img and qemu-io. Also verifies
+//! the data after SIGKILL at any moment.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -65,7 +65,7 @@ fn qemu_has_the_array_copy_a_volume() {
     run("qemu-img", &["convert", "-C", "-n", "-f", "raw", "-O", "raw", "-t", "none", &disk, &copy]);
     let moved = moved() - before;
     assert!(moved < f64::from(1 << 20), "{moved} bytes went over the network");
-    // What was shared parts when one of both is written.
+    // Writing to one volume does not change the blocks that it shared with the other.
     run("qemu-io", &["-f", "raw", "-c", "write -P 0x55 1M 5M", &disk]);
     let compared = run("qemu-img", &["compare", "-f", "raw", "-F", "raw", path(&source), &copy]);
     assert!(compared.contains("identical"), "{compared}");
@@ -104,7 +104,7 @@ fn qemu_verifies_mixed_patterns() {
     assert!(!output.contains("verification failed"), "{output}");
 }
 
-/// What one block held before and what a write in flight would make of it.
+/// The acknowledged stamp of a block, and the stamp of a write in flight.
 #[derive(Clone, Copy, Default)]
 struct Expected {
     acknowledged: u64,
@@ -118,7 +118,7 @@ fn nothing_acknowledged_is_lost_by_sigkill() {
     let (_folder, mut node) = start("disk", "64M");
     let mut blocks = vec![Expected::default(); BLOCKS];
     let (mut stamp, mut random) = (0u64, 12_345u64);
-    // `make soak` goes on for longer.
+    // `make soak` runs it for longer.
     let minutes: u64 =
         std::env::var("SOAK_MINUTES").map_or(0, |text| text.parse().expect("a number of minutes"));
     let (started, soak) = (Instant::now(), Duration::from_secs(60 * minutes));
@@ -148,7 +148,7 @@ fn nothing_acknowledged_is_lost_by_sigkill() {
         node.kill();
         drop(session);
         node.restart();
-        // What was in flight is old or new, and from now on what it was found to be.
+        // A block that was in flight is old or new, and must not change after it has been read.
         let mut session = open(&node);
         for (number, expected) in blocks.iter_mut().enumerate() {
             let data = session.execute(read_command(0, number as u64 * 8, 8, 4096)).expect("answered").data;
@@ -212,7 +212,7 @@ fn stamps(length: usize) -> Vec<u8> {
     bytes
 }
 
-/// Runs an initiator and demands success; gives what it printed.
+/// Runs an initiator, asserts success, and returns its output.
 fn run(program: &str, arguments: &[&str]) -> String {
     let output = node::bounded(program, "120")
         .args(arguments)

@@ -1,5 +1,5 @@
-//! What initiators that people use can be told to do, against a real `gemeld`: CHAP and mutual CHAP, digests, IPv6,
-//! 4 KiB sectors, a resize under way; and the thread engine under them.
+//! Options of real initiators against a real `gemeld`: CHAP and mutual CHAP, digests, IPv6, 4 KiB sectors and an online
+//! resize. Also tests the thread-based disk engine.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -25,13 +25,13 @@ fn chap_lets_in_who_knows_the_secret() {
     };
     assert!(succeeded(&inquire(&format!("{USER}%{SECRET}@"))).contains("DIRECT_ACCESS"));
     for login in ["", &format!("{USER}%open-sesame-0124@"), &format!("host-2%{SECRET}@")] {
-        assert!(!inquire(login).status.success(), "{login} was let in");
+        assert!(!inquire(login).status.success(), "{login} was accepted");
     }
     let discovery = format!("iscsi://{USER}%{SECRET}@{}", node.portals[0]);
     assert!(succeeded(&run("iscsi-ls", &["-i", NAME, &discovery])).contains(&target));
     let discovery = format!("iscsi://{}", node.portals[0]);
     assert!(!run("iscsi-ls", &["-i", NAME, &discovery]).status.success(), "discovery without a secret");
-    // Another initiator, which has no secret, is not concerned.
+    // Another initiator, which has no secret, is not affected.
     let url = node.url(0, "disk");
     succeeded(&run("iscsi-inq", &["-i", "iqn.2026-11.io.gemel:other", &url]));
 
@@ -61,7 +61,7 @@ fn mutual_chap_proves_the_array_to_the_host() {
         run("iscsi-inq", &["-i", NAME, &url])
     };
     assert!(succeeded(&inquire(ARRAY_SECRET)).contains("DIRECT_ACCESS"));
-    assert!(!inquire("sesame-closes-98").status.success(), "the host took a wrong proof");
+    assert!(!inquire("sesame-closes-98").status.success(), "the host accepted a wrong secret");
     assert!(!node.log().contains(ARRAY_SECRET), "a secret in the log");
 }
 
@@ -79,7 +79,7 @@ fn headers_are_protected_by_digests() {
 
 #[test]
 fn digests_are_preferred_or_refused_as_configured() {
-    // libiscsi, which qemu uses, knows no data digests; it gets along with a target that wants both.
+    // libiscsi, which qemu uses, has no data digests, but works with a target that prefers both digests.
     let iscsi = "header_digest = \"prefer\"\ndata_digest = \"prefer\"".to_owned();
     let (_folder, node) = start(NodeSettings { iscsi, ..NodeSettings::default() });
     let answer = login_answer(&node, "none-crc32c");
@@ -93,7 +93,7 @@ fn digests_are_preferred_or_refused_as_configured() {
     assert!(answer.contains("HeaderDigest=Reject\0"), "{answer}");
 }
 
-/// What the node says while qemu logs in and looks at the volume, which has to succeed with what was agreed on.
+/// Records what the node sends while qemu logs in and queries the volume, which must succeed.
 fn login_answer(node: &Node, header_digest: &str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = listener.local_addr().expect("a bound socket has an address");
@@ -211,7 +211,7 @@ fn qemu_goes_on_while_its_volume_grows() {
         .expect("setpriv (util-linux) can be run");
     let mut input = qemu.stdin.take().expect("it is piped");
     let mut output = qemu.stdout.take().expect("it is piped");
-    // One step at a time: qemu-io overlooks what it has read ahead.
+    // One step at a time: qemu-io does not process input that it has read ahead.
     let mut say = |step: &str| {
         writeln!(input, "{step}").expect("qemu-io listens");
         until_prompt(&mut output)
@@ -309,7 +309,7 @@ fn run(program: &str, arguments: &[&str]) -> Output {
     output
 }
 
-/// Demands success; gives what was printed.
+/// Asserts success, and returns the output.
 fn succeeded(output: &Output) -> String {
     let text = text_of(output);
     assert!(output.status.success(), "{}: {text}", output.status);

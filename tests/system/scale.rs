@@ -1,7 +1,7 @@
 //! A thousand sessions against a real `gemeld`: ten volumes, fifty hosts, two paths, each session with a full queue.
 //!
-//! The memory of `gemeld` stays below what its configuration says, refusals are TASK SET FULL or BUSY, every command
-//! ends, and what was acknowledged is there.
+//! The memory of `gemeld` stays within its configured limit, refusals are TASK SET FULL or BUSY, every command
+//! completes, and all acknowledged writes are stored.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ const BLOCK_BYTES: usize = 4096;
 
 /// `iscsi.memory` of the node: for commands and their data, beyond the guarantee of each session.
 const MEMORY_BYTES: u64 = 32 << 20;
-/// What the commands of each session may take, whatever the others do.
+/// The memory that is guaranteed to the commands of each session.
 const GUARANTEE_BYTES: u64 = 128 << 10;
 /// A command without its data, with all that refers to it.
 const COMMAND_BYTES: u64 = 1 << 10;
@@ -32,7 +32,7 @@ const SESSION_BYTES: u64 = 24 << 10;
 const PROCESS_BYTES: u64 = 128 << 20;
 /// Commands that are executed and their data, all sessions together.
 const DATA_BYTES: u64 = MEMORY_BYTES + SESSIONS as u64 * GUARANTEE_BYTES;
-/// Everything: what the configuration of this test allows `gemeld` to have resident.
+/// The total resident memory that this test's configuration allows `gemeld`.
 const BOUND_BYTES: u64 =
     PROCESS_BYTES + DATA_BYTES + SESSIONS as u64 * (SESSION_BYTES + QUEUE_DEPTH * COMMAND_BYTES);
 
@@ -68,7 +68,7 @@ fn a_thousand_sessions_with_full_queues_are_served_in_bounded_memory() {
         node.metric("gemel_iscsi_received_bytes_total") >= before + (commands * 48) as f64
     });
     memory.look("full queues");
-    // Whoever comes now is served all the same.
+    // A new session is still served.
     let mut other = open(&node, SESSIONS, Data::Immediate);
     let data = Bytes::from(vec![0x5a; BLOCK_BYTES]);
     assert!(other.execute(write_command(0, last_block(), 8, data)).expect("answered").is_good());
@@ -81,7 +81,7 @@ fn a_thousand_sessions_with_full_queues_are_served_in_bounded_memory() {
         assert!(matches!(session.next_event(), Ok(Event::LoggedOut(_))));
     }
 
-    // More unasked data than there is memory for.
+    // More unsolicited data than fits in memory.
     let mut sessions: Vec<_> = (0..SESSIONS / 4).map(|number| open(&node, number, Data::Immediate)).collect();
     let mut tags = submit_all(&mut sessions, 2);
     let refusals = run(&mut sessions, &mut tags, 2);
@@ -106,7 +106,7 @@ enum Data {
     Immediate,
 }
 
-/// Looks at the resident memory of a node, and holds it to the bound.
+/// Samples the resident memory of a node, and checks it against the bound.
 struct Memory<'a> {
     node: &'a Node,
     before: u64,
@@ -181,7 +181,7 @@ fn submit_all(sessions: &mut [Session], round: u64) -> Outstanding {
     outstanding
 }
 
-/// Goes on until every write is GOOD, repeating those that are refused as others end; gives the number of refusals.
+/// Runs until every write is GOOD, retrying refused writes as others complete. Returns the number of refusals.
 fn run(sessions: &mut [Session], outstanding: &mut Outstanding, round: u64) -> u64 {
     let (deadline, mut refusals) = (Instant::now() + LIMIT, 0);
     let mut refused: Vec<Vec<u64>> = vec![vec![]; sessions.len()];
@@ -227,7 +227,7 @@ fn verify(sessions: &mut [Session], round: u64) {
 fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + LIMIT;
     while !is_so() {
-        assert!(Instant::now() < deadline, "waited in vain: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

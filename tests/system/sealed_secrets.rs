@@ -1,5 +1,6 @@
-//! Secrets in a pair: hosts log in with them at either node, alerts are sent with them, and no file of any member holds them in clear
-//! text, the witness's least of all; also after an upgrade from a release that kept them so. Who can't open them lets nobody in.
+//! Secrets in a pair: hosts log in with them at either node, and alerts are sent with them. No member stores them
+//! unencrypted, in particular not the witness, even after an upgrade from a release that did. A node that cannot
+//! decrypt them rejects the logins that need them.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -14,7 +15,7 @@ const SECRET: &str = "open-sesame-0123";
 const ARRAY_SECRET: &str = "sesame-closes-99";
 const TOKEN: &str = "a-token-of-the-pager";
 const PAGER: &str = "http://127.0.0.1:9";
-/// By which the pager's service knows its user.
+/// The part of the URL that identifies the user to the pager service.
 const PATH: &str = "path-of-the-pager";
 const SECRETS: [&str; 4] = [SECRET, ARRAY_SECRET, TOKEN, PATH];
 
@@ -49,7 +50,7 @@ impl Site {
         self.cluster.administer(node, &["alert", "add", "webhook", "--url", &url, "--token-file", &token]);
     }
 
-    /// Nobody listens there; who could not open the URL and the token would not say that.
+    /// Nothing listens at that URL, but the error shows that the node could decrypt the URL and the token.
     fn assert_pages(&self, node: &str) {
         let tested = self.cluster.gemel(node, &["alert", "test"]);
         let text = String::from_utf8_lossy(&tested.stdout).into_owned();
@@ -59,7 +60,7 @@ impl Site {
         assert!(text.contains(PAGER) && !text.contains(PATH), "{text}");
     }
 
-    /// Both sides prove that they know their secret.
+    /// Logs in with mutual CHAP.
     fn log_in(&self, node: &str, secret: &str) -> Output {
         let portal = self.cluster.portal(node);
         let array = format!("target_user=array&target_password={ARRAY_SECRET}");
@@ -68,14 +69,14 @@ impl Site {
     }
 
     fn assert_logs_in(&self, node: &str) {
-        self.cluster.wait_until("the host is let in", || self.log_in(node, SECRET).status.success());
+        self.cluster.wait_until("the host can log in", || self.log_in(node, SECRET).status.success());
         assert!(!self.log_in(node, "open-sesame-0124").status.success(), "a wrong secret at {node}");
         let nobody = format!("iscsi://{}/{}/0", self.cluster.portal(node), self.target);
         let nobody = Command::new("timeout").args(["20", "iscsi-inq", "-i", HOST, &nobody]).output();
         assert!(!nobody.unwrap().status.success(), "no secret at {node}");
     }
 
-    /// Whether a member has this text in any of its records.
+    /// Whether any file in a member's state directory contains this text.
     fn is_kept(&self, member: &str, text: &str) -> bool {
         holds(&self.cluster.state_directory(member), text.as_bytes())
     }
@@ -108,12 +109,12 @@ fn hosts_log_in_at_either_node_by_secrets_that_the_witness_cannot_read() {
     NODES.iter().for_each(|node| site.assert_logs_in(node));
     NODES.iter().for_each(|node| site.assert_pages(node));
     for member in MEMBERS {
-        site.cluster.wait_until("it has been told", || site.is_kept(member, HOST));
+        site.cluster.wait_until("it has the update", || site.is_kept(member, HOST));
         for secret in SECRETS {
             assert!(!site.is_kept(member, secret), "{member} keeps {secret}");
         }
     }
-    // Though they are sealed, one does not serve in both directions.
+    // Although the secrets are encrypted, using one in both directions is detected.
     let (other, host) = (site.secret_file("other", "another-secret-1"), site.secret_file("again", SECRET));
     let reused =
         ["access", "chap", "set", "iqn.2026-11.io.gemel:host-2", "--user", "x", "--secret-file", &other];
@@ -122,24 +123,24 @@ fn hosts_log_in_at_either_node_by_secrets_that_the_witness_cannot_read() {
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(!refused.status.success() && text.contains("choose two different secrets"), "{text}");
 
-    // A node with another cluster's key lets nobody in who has a secret, and says what to do.
+    // A node with another cluster's key rejects all hosts that have a secret, and says what to do.
     let tls = site.cluster.state_directory("b").parent().unwrap().join("tls");
     let key = std::fs::read(tls.join("ca.key")).unwrap();
     let foreign = Authority::create(gemel::cluster::state::ClusterUuid([9; 16])).unwrap();
     std::fs::write(tls.join("ca.key"), foreign.key_pem()).unwrap();
     site.restart("b", Release::Present);
-    site.cluster.wait_until("it is an event", || {
+    site.cluster.wait_until("the event is logged", || {
         site.cluster.has_event("b", "chap-unreadable", "copy it from the other node")
     });
     assert!(site.cluster.has_event("b", "authority-key-missing", "ca.key"));
     assert!(!site.log_in("b", SECRET).status.success());
     let nobody = format!("iscsi://{}/{}/0", site.cluster.portal("b"), site.target);
     let nobody = Command::new("timeout").args(["20", "iscsi-inq", "-i", HOST, &nobody]).output().unwrap();
-    assert!(!nobody.status.success(), "it was let in without a secret");
+    assert!(!nobody.status.success(), "it logged in without a secret");
     let file = site.secret_file("new", "another-secret-1");
     let set = ["access", "chap", "set", HOST, "--user", USER, "--secret-file", &file];
     let refused = site.cluster.gemel("b", &set);
-    assert!(!refused.status.success(), "it has sealed a secret by the wrong key");
+    assert!(!refused.status.success(), "it has encrypted a secret with the wrong key");
     site.assert_logs_in("a");
     std::fs::write(tls.join("ca.key"), key).unwrap();
     site.restart("b", Release::Present);
@@ -158,12 +159,13 @@ fn secrets_of_an_older_release_are_sealed_when_all_members_have_the_new_one() {
         assert!(site.is_kept("w", SECRET), "too early");
         site.restart(member, Release::Present);
     }
-    site.cluster.wait_until("they are sealed", || {
+    site.cluster.wait_until("they are encrypted", || {
         NODES.iter().any(|node| site.cluster.has_event(node, "secrets-sealed", "change them"))
     });
     for member in MEMBERS {
-        site.cluster
-            .wait_until("its log is cut", || SECRETS.iter().all(|secret| !site.is_kept(member, secret)));
+        site.cluster.wait_until("its log is compacted", || {
+            SECRETS.iter().all(|secret| !site.is_kept(member, secret))
+        });
         assert!(site.is_kept(member, HOST));
     }
     NODES.iter().for_each(|node| site.assert_logs_in(node));

@@ -1,6 +1,5 @@
-//! Snapshots of a mirrored volume on real processes: taken and listed through either node, still there when the node that
-//! took them is gone, protected as long as was said, and taken by schedule; and volumes that are rolled back to them, with the
-//! contents compared by QEMU over iSCSI.
+//! Snapshots of a mirrored volume on real processes: created and listed through either node, kept after a failover,
+//! protected until a date, and taken on a schedule. Also rollbacks, with the contents compared by QEMU over iSCSI.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -42,7 +41,7 @@ fn refused(output: &Output, why: &str) {
     assert!(output.status.code() == Some(65) && text.contains(why), "{:?}: {text}", output.status);
 }
 
-/// A day, as people write it.
+/// The date a year from now, as YYYY-MM-DD.
 fn in_a_year() -> String {
     let then = SystemTime::now() + Duration::from_secs(365 * 86_400);
     humantime::format_rfc3339_seconds(then).to_string()[.."2027-01-31".len()].to_owned()
@@ -59,10 +58,10 @@ fn snapshots_are_known_to_both_nodes_and_outlive_the_one_that_took_them() {
     cluster.administer("b", &["snapshot", "create", "data@two", "--protect-until", until]);
     refused(
         &cluster.gemel("b", &["snapshot", "create", "data@three", "--protect-until", "2999-01-01"]),
-        "10 years at most",
+        "at most 10 years",
     );
-    refused(&cluster.gemel("b", &["snapshot", "create", "data@two"]), "has a snapshot two already");
-    refused(&cluster.gemel("a", &["snapshot", "create", "data@a/b"]), "is no name of a snapshot");
+    refused(&cluster.gemel("b", &["snapshot", "create", "data@two"]), "already has a snapshot named two");
+    refused(&cluster.gemel("a", &["snapshot", "create", "data@a/b"]), "is not a valid snapshot name");
     refused(&cluster.gemel("a", &["snapshot", "create", "nothing"]), "no volume nothing");
     host.write(16, 16);
     for node in NODES {
@@ -94,13 +93,13 @@ fn snapshots_are_known_to_both_nodes_and_outlive_the_one_that_took_them() {
     host.check_all();
 }
 
-/// An operator forces the node that was away when the snapshot was taken.
+/// An administrator forces the node that was down when the snapshot was taken.
 #[test]
 fn a_protected_snapshot_outlives_a_force() {
     let (cluster, mut host) = start();
     host.write(0, 32);
     cluster.kill("b");
-    cluster.wait_until("a goes on alone", || cluster.volume("a", VOLUME, "state") == "solo");
+    cluster.wait_until("a runs solo", || cluster.volume("a", VOLUME, "state") == "solo");
     host.write(0, 16);
     let until = &in_a_year();
     cluster.administer("a", &["snapshot", "create", "data@audit", "--protect-until", until]);
@@ -122,7 +121,7 @@ fn a_protected_snapshot_outlives_a_force() {
     });
     cluster.wait_until("b serves", || cluster.volume("b", VOLUME, "primary") == "b");
     let delete = || cluster.gemel("b", &["volume", "delete", VOLUME, "--force"]);
-    refused(&delete(), "node a, which may keep protected snapshots from before, cannot be asked");
+    refused(&delete(), "node a cannot be queried and may still hold protected snapshots");
     cluster.spawn("a");
     cluster.wait_in_sync("b", VOLUME);
 
@@ -132,15 +131,18 @@ fn a_protected_snapshot_outlives_a_force() {
         "{listed:?}"
     );
     assert!(cluster.has_event("a", "snapshot-set-aside", "data@audit"));
-    refused(&delete(), &format!("node a keeps data@{}, which is protected until {until}", listed[0]));
+    refused(
+        &delete(),
+        &format!("node a holds snapshot data@{}, which is protected until {until}", listed[0]),
+    );
     let snapshot = format!("{VOLUME}@{}", listed[0]);
     refused(&cluster.gemel("b", &["snapshot", "delete", &snapshot]), "has no snapshot");
     cluster.move_volume(VOLUME, "a");
     refused(&cluster.gemel("a", &["volume", "clone", &snapshot, "copy"]), "has no snapshot");
-    assert!(export(&listed[0]) == before, "it is not what it was");
+    assert!(export(&listed[0]) == before, "the snapshot has changed");
 }
 
-/// The node that takes it is killed meanwhile, a little later each time.
+/// The primary is killed during the snapshot, slightly later in each round.
 #[test]
 fn scenario_28_a_snapshot_races_a_failover() {
     let (cluster, mut host) = start();
@@ -170,7 +172,7 @@ fn scenario_28_a_snapshot_races_a_failover() {
         );
         cluster.spawn(&serving);
         cluster.wait_in_sync(survivor, VOLUME);
-        assert_eq!(after(), listed, "what is there stays, what is not does not come");
+        assert_eq!(after(), listed, "the resync changed the list of snapshots");
         // The other replica has the same ones, at the same versions.
         let shown = |asked: &str| cluster.gemel(asked, &["snapshot", "list", VOLUME]).stdout;
         let before = shown(survivor);
@@ -181,7 +183,7 @@ fn scenario_28_a_snapshot_races_a_failover() {
     println!("scenario 28: {} of 6 acknowledged, {there} there", acknowledged.len());
 }
 
-/// The host writes when it is told that a snapshot is to be taken, and that is in it.
+/// The host writes while the pre-snapshot command runs, and the snapshot includes those writes.
 #[test]
 fn hosts_are_asked_to_hold_still_while_a_snapshot_is_taken() {
     let folder = tempfile::tempdir().unwrap();
@@ -199,9 +201,9 @@ fn hosts_are_asked_to_hold_still_while_a_snapshot_is_taken() {
         format!("[snapshots]\nbefore = {}\nafter = {}\n", script("before", &before), script("after", &after));
     let (cluster, mut host) = start_with(ClusterSettings { sections, ..ClusterSettings::default() });
     host.write(0, 32);
-    // Through the other node: the one that serves runs them.
+    // Through the other node: the primary runs the commands.
     let mut taking = cluster.start_gemel("b", &["snapshot", "create", "data@held"]);
-    cluster.wait_until("the host is asked", || file("asked").exists());
+    cluster.wait_until("the pre-snapshot command runs", || file("asked").exists());
     host.write(0, 32);
     std::fs::write(file("still"), "").unwrap();
     assert!(taking.wait().unwrap().success());
@@ -210,26 +212,26 @@ fn hosts_are_asked_to_hold_still_while_a_snapshot_is_taken() {
     assert_eq!(std::fs::read_to_string(file("told")).unwrap(), "a data held yes\n");
 
     std::fs::write(file("broken"), "").unwrap();
-    refused(&cluster.gemel("a", &["snapshot", "create", "data@broken"]), "ended with exit status: 3");
+    refused(&cluster.gemel("a", &["snapshot", "create", "data@broken"]), "failed with exit status: 3");
     assert_eq!(names(&cluster, "a", &[VOLUME]), ["held"]);
     cluster.administer("a", &["snapshot", "create", "data@plain", "--crash-consistent"]);
     let told = std::fs::read_to_string(file("told")).unwrap();
     assert_eq!(told, "a data held yes\na data broken no\n");
-    // A schedule goes on without.
+    // A scheduled snapshot is taken even if the command fails.
     cluster.administer("a", &["snapshot", "schedule", VOLUME, "--every", "1h", "--keep", "1"]);
     cluster.wait_until("one is taken", || names(&cluster, "a", &[VOLUME]).len() == 3);
-    cluster.wait_until("it is an event", || {
+    cluster.wait_until("the event is logged", || {
         cluster.has_event("a", "snapshot-command-failed", "as after a power failure")
     });
-    // A command after that fails is told until one ends well.
+    // A failed post-snapshot command raises an alert until the command succeeds again.
     std::fs::remove_file(file("broken")).unwrap();
     let holds_still = || {
         let status = cluster.try_ask("b", &["status"]).unwrap_or_default();
-        status["attention"].to_string().contains("Hosts may still hold still")
+        status["attention"].to_string().contains("Hosts may still be quiesced")
     };
     std::fs::write(file("after"), "exit 4").unwrap();
     cluster.administer("a", &["snapshot", "create", "data@stuck"]);
-    cluster.wait_until("it is told", holds_still);
+    cluster.wait_until("it is reported", holds_still);
     std::fs::write(file("after"), "true").unwrap();
     cluster.administer("a", &["snapshot", "create", "data@well"]);
     cluster.wait_until("it is over", || !holds_still());
@@ -247,12 +249,12 @@ fn a_schedule_takes_snapshots_by_itself() {
     cluster.administer("b", &["snapshot", "schedule", VOLUME, "--every", "1h", "--keep", "1"]);
     let taken = |of: &str| names(&cluster, "a", &[VOLUME]).into_iter().find(|name| name.starts_with(of));
     cluster.wait_until("the first one is taken", || taken("auto-1h-").is_some());
-    // Another one beside it, whose snapshots nobody deletes.
+    // A second schedule, with protected snapshots.
     let daily = |protect_for: &str| {
         let schedule = ["--every", "1day", "--keep", "1", "--protect-for", protect_for];
         cluster.gemel("b", &[&["snapshot", "schedule", VOLUME], &schedule[..]].concat())
     };
-    refused(&daily("91days"), "for 90 days at most");
+    refused(&daily("91days"), "for at most 90 days");
     assert!(daily("7days").status.success());
     cluster.wait_until("that takes one, too", || taken("auto-1d-").is_some());
     let name = format!("{VOLUME}@{}", taken("auto-1d-").unwrap());
@@ -261,10 +263,10 @@ fn a_schedule_takes_snapshots_by_itself() {
     let shown = show();
     assert_eq!(shown["snapshot_schedule"]["every_seconds"], 3600, "{shown}");
     assert_eq!(shown["snapshot_schedules"][1]["protect_seconds"], 604_800, "{shown}");
-    // Whoever serves goes on with them, and takes no other one before it is due.
+    // The new primary continues the schedules, and takes no snapshot before it is due.
     cluster.move_volume(VOLUME, "b");
     let end = |every: &str| cluster.gemel("a", &["snapshot", "schedule", VOLUME, "--every", every, "--off"]);
-    refused(&end("2h"), "no schedule that takes a snapshot every 2h");
+    refused(&end("2h"), "no snapshot schedule that runs every 2h");
     assert!(end("1h").status.success());
     assert_eq!(show()["snapshot_schedule"]["every_seconds"], 86_400);
     cluster.administer("a", &["snapshot", "schedule", VOLUME, "--off"]);
@@ -283,21 +285,21 @@ fn a_group_is_taken_by_one_node_or_by_both() {
     assert!(taken.status.success(), "{}", String::from_utf8_lossy(&taken.stderr));
     assert_eq!(String::from_utf8(taken.stdout).unwrap().lines().count(), 2);
     assert_eq!(names(&cluster, "a", &[VOLUME]), ["before"]);
-    refused(&create("a", "logs@before"), "has a snapshot before already");
+    refused(&create("a", "logs@before"), "already has a snapshot named before");
     cluster.move_volume("logs", "b");
     for (node, name) in NODES.into_iter().zip(["after", "later"]) {
         let taken = create(node, &format!("logs@{name}"));
         assert!(taken.status.success(), "{}", String::from_utf8_lossy(&taken.stderr));
     }
     cluster.administer("a", &["snapshot", "create", "logs@mine"]);
-    refused(&create("a", "logs@mine"), "has a snapshot mine already");
+    refused(&create("a", "logs@mine"), "already has a snapshot named mine");
     assert_eq!(names(&cluster, "a", &[VOLUME]), ["before", "after", "later"]);
     assert_eq!(names(&cluster, "a", &["logs"]), ["before", "after", "later", "mine"]);
     let wrong = cluster.gemel("a", &["snapshot", "create", "data@one", "logs@two"]);
     assert_eq!(wrong.status.code(), Some(64));
 }
 
-/// Whether a volume, read over iSCSI through a node, is what a file holds.
+/// Whether a volume, read over iSCSI through a node, matches a file.
 fn is_at(cluster: &Cluster, node: &str, target: &str, file: &Path) -> bool {
     let url = format!("iscsi://{}/{target}/0", cluster.portal(node));
     let mut compare = Command::new("timeout");
@@ -307,7 +309,7 @@ fn is_at(cluster: &Cluster, node: &str, target: &str, file: &Path) -> bool {
     compared.status.success()
 }
 
-/// Puts a file on a volume, over iSCSI through a node.
+/// Writes a file to a volume, over iSCSI through a node.
 fn put(cluster: &Cluster, node: &str, target: &str, file: &Path) {
     let url = format!("iscsi://{}/{target}/0", cluster.portal(node));
     let mut convert = Command::new("timeout");
@@ -349,7 +351,7 @@ fn a_volume_is_rolled_back_and_forth_over_the_death_of_a_node() {
     let wrong = cluster.gemel("a", &["snapshot", "rollback", "data@one", "--confirm", "date"]);
     assert_eq!(wrong.status.code(), Some(64));
     for node in NODES {
-        // A session by either node is one.
+        // A session on either node counts.
         let portals = [cluster.portal(node); 2];
         let mut host = Host::new("other", &target, portals, 4096..4100);
         host.check(0);
@@ -367,7 +369,7 @@ fn a_volume_is_rolled_back_and_forth_over_the_death_of_a_node() {
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     let kept: Value = serde_json::from_slice(&done.stdout).unwrap();
     let kept = kept["name"].as_str().unwrap().to_owned();
-    // It need not have ended for that.
+    // The rollback may still be running at the failover.
     cluster.kill("a");
     cluster.wait_until("b serves", || cluster.volume("b", VOLUME, "primary") == "b");
     cluster.wait_until("hosts are served", || is_at(&cluster, "b", &target, &old));
@@ -390,7 +392,7 @@ fn a_volume_is_rolled_back_and_forth_over_the_death_of_a_node() {
     assert!(is_at(&cluster, "a", &target, &new));
     cluster.wait_until("it ends", || is_restored(&cluster, "a"));
     cluster.kill("b");
-    cluster.wait_until("a is alone", || cluster.volume("a", VOLUME, "state") == "solo");
+    cluster.wait_until("a runs solo", || cluster.volume("a", VOLUME, "state") == "solo");
     assert!(is_at(&cluster, "a", &target, &new));
     cluster.spawn("b");
     cluster.wait_in_sync("a", VOLUME);

@@ -1,10 +1,10 @@
-//! `gemel support bundle` of a real node: it has what a helper needs, and nothing that is secret.
+//! `gemel support bundle` on a real node: it contains what support needs, and no secrets.
 
 use std::process::Command;
 
 use crate::support::service::Service;
 
-/// Some services know their users by the path.
+/// Some services identify their users by the URL's path.
 const WEBHOOK: &str = "http://127.0.0.1:1/services/known-by-the-path";
 const SECRETS: [&str; 5] = [
     "a CHAP secret of mine",
@@ -79,7 +79,7 @@ fn a_bundle_has_what_a_helper_needs_and_no_secrets() {
     }
     assert_eq!(std::fs::metadata(&archive).map(|file| file.len() > 500).ok(), Some(true));
 
-    // A node that does not answer is no reason for no bundle.
+    // A bundle is created even if the node does not respond.
     let mut service = service;
     service.end("-KILL");
     let other = service.folder.path().join("other.tar.gz").display().to_string();

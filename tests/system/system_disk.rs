@@ -1,4 +1,4 @@
-//! A system disk that is full or read-only for a while.
+//! A system disk that is temporarily full or read-only.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,7 +7,7 @@ use crate::support::cluster::{Cluster, ClusterSettings, NODES};
 use crate::support::host::Host;
 use crate::support::service::{Service, copy, wait_until};
 
-/// A small file system in the place of a folder, with its contents.
+/// A small file system mounted over a folder, with the folder's contents.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
@@ -68,7 +68,7 @@ fn both_nodes_name_the_full_system_disk_of_one() {
     cluster.wait_in_sync("b", "data");
     let mut host = Host::new("host", &target, NODES.map(|node| cluster.portal(node)), 0..64);
     disk.fill();
-    // Until its Raft log needs more room.
+    // Make changes until its Raft log needs more space.
     let mut number = 0;
     cluster.wait_until("b cannot store decisions", || {
         number += 1;
@@ -80,7 +80,7 @@ fn both_nodes_name_the_full_system_disk_of_one() {
         cluster.wait_until("it is named", || cluster.alerts(node).contains("the state directory of node b"));
     }
     disk.make_room();
-    cluster.wait_until("all is well", || {
+    cluster.wait_until("the status is ok", || {
         NODES.iter().all(|node| cluster.gemel(node, &["status"]).status.success())
     });
     cluster.move_volume("data", "b");

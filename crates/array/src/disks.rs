@@ -1,4 +1,4 @@
-//! Stripes, rows and flushes over the disks that belong, whatever happens to one of them.
+//! Stripe writes, row reads and flushes across the member disks. They tolerate the failure of any one disk.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,6 +16,7 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::{DiskErrorKind, Operation};
+use gemel_message::{Message, ToMessage, message};
 
 use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot, StripeLayout};
 use super::membership::{Membership, OpenDisk};
@@ -23,7 +24,7 @@ use super::parity;
 use super::replacement::Replacement;
 use super::superblock::{Cause, LogKey, PoolRecord, Uuid};
 
-/// An open array. Cheap to clone; all clones are one array.
+/// An open array. Cheap to clone; all clones refer to the same array.
 #[derive(Clone)]
 pub struct Array {
     shared: Rc<Shared>,
@@ -39,67 +40,75 @@ struct Shared {
     stall_limit: Cell<Duration>,
 }
 
-/// Operations that the array has asked of its disks.
+/// Counts of the operations that the array has issued to its disks.
 #[derive(Clone, Debug, Default)]
 pub struct Counters {
     /// Disk reads.
     pub reads: Cell<u64>,
-    /// Disk writes, superblocks apart.
+    /// Disk writes, excluding superblocks.
     pub writes: Cell<u64>,
     /// Flushes of backing devices.
     pub flushes: Cell<u64>,
     /// Bytes written, parity included.
     pub written_bytes: Cell<u64>,
-    /// Rows rebuilt from the other members.
+    /// Rows reconstructed from the other members.
     pub reconstructed_rows: Cell<u64>,
 }
 
 /// Why an array operation failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum ArrayError {
-    /// More disks are gone than parity covers, or the array was closed.
-    #[error("the array is offline")]
+    /// More disks have failed than parity covers, or the array was closed.
     Offline,
-    /// These rows cannot be read from this disk, for now or for good; parity may give them back.
-    #[error("rows are unreadable")]
+    /// The rows cannot be read from this disk, temporarily or permanently. They may be recoverable from parity.
     Unreadable,
 }
 
-/// State of one slot, for people and for `status`.
+impl ToMessage for ArrayError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Offline => message!("array-offline"),
+            Self::Unreadable => message!("array-rows-unreadable"),
+        }
+    }
+}
+
+/// The state of one slot, as `status` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskStatus {
     /// Slot in the array.
     pub slot: Slot,
     /// Identity of the disk.
     pub uuid: Uuid,
-    /// Where it was opened; none when it was not found.
+    /// The disk's path; `None` if it was not found.
     pub path: Option<String>,
-    /// Whether it works.
+    /// The disk's state.
     pub state: DiskState,
-    /// Why it left, when it did.
+    /// Why it was excluded, if it was.
     pub reason: Option<String>,
     /// Reads that failed or had the wrong checksum.
     pub read_errors: u64,
-    /// Blocks that were rebuilt and written back.
+    /// Blocks that were reconstructed and written back.
     pub repairs: u64,
-    /// Operations that completed, and how long they took, added up.
+    /// The number of completed operations, and their total duration.
     pub operations: (u64, Duration),
     /// Size of the disk; 0 when it was not found.
     pub size_bytes: u64,
-    /// Whether what it holds is encrypted; false when it was not found.
+    /// Whether the disk is encrypted; false if it was not found.
     pub is_encrypted: bool,
 }
 
-/// Whether a disk works.
+/// The state of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskState {
     /// In use.
     Ok,
-    /// Failed a write or a flush, stalled, or was failed by an operator; not in use.
+    /// Not in use: it failed a write or a flush, timed out, or was failed by an administrator.
     Failed,
     /// Belongs to the pool but was not found.
     Missing,
-    /// In use, and does not have yet what was written before it joined.
+    /// In use, but still lacks data that was written before it joined.
     Rebuilding,
 }
 
@@ -156,7 +165,7 @@ impl Array {
         self.shared.stall_limit.get()
     }
 
-    /// Sets how long writes wait for a silent disk before it is failed. The default is [`STALL_LIMIT`].
+    /// Sets how long writes wait for an unresponsive disk before it is failed. The default is [`STALL_LIMIT`].
     pub fn set_stall_limit(&self, limit: Duration) {
         self.shared.stall_limit.set(limit);
     }
@@ -165,25 +174,25 @@ impl Array {
         self.write_column(slot, self.shared.geometry.offset(segment, row), vec![data]).await;
     }
 
-    /// Sizes.
+    /// The array's geometry.
     #[must_use]
     pub fn geometry(&self) -> Geometry {
         self.shared.geometry
     }
 
-    /// Whether every disk is there and has all that it should have.
+    /// Whether every disk is present and fully rebuilt.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.shared.membership.whole() == self.shared.geometry.all_slots()
     }
 
-    /// Members that can be written now, and read where they have what is asked for.
+    /// The members that can be written, and can be read where they hold the data.
     #[must_use]
     pub fn live(&self) -> MemberSet {
         self.shared.membership.live()
     }
 
-    /// Whether it is durable of all disks that left that they did.
+    /// Whether the exclusion of every failed disk is durable.
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.shared.membership.failing() == MemberSet::EMPTY
@@ -195,13 +204,13 @@ impl Array {
         self.shared.membership.is_offline()
     }
 
-    /// Whether writes wait because a file system under a disk is full.
+    /// Whether writes are blocked because the file system that holds a disk is full.
     #[must_use]
     pub fn is_starved(&self) -> bool {
         self.shared.membership.is_starved()
     }
 
-    /// Notified when a disk leaves or the array goes offline.
+    /// Notified when a disk fails or the array goes offline.
     #[must_use]
     pub fn changed(&self) -> &Signal {
         self.shared.membership.changed()
@@ -213,19 +222,19 @@ impl Array {
         self.shared.membership.record().pool
     }
 
-    /// What tells the pool's batch headers from those that a host writes as data.
+    /// The secret that distinguishes the pool's batch headers from host data.
     #[must_use]
     pub fn log_key(&self) -> LogKey {
         self.shared.membership.record().log_key
     }
 
-    /// What the store last committed.
+    /// The root that the store last committed.
     #[must_use]
     pub fn root(&self) -> Vec<u8> {
         self.shared.membership.root()
     }
 
-    /// Operations so far.
+    /// The operation counters.
     #[must_use]
     pub fn counters(&self) -> &Counters {
         &self.shared.counters
@@ -256,7 +265,7 @@ impl Array {
                 is_encrypted: disk.as_ref().is_some_and(|disk| disk.properties().is_encrypted),
                 path: disk.map(|disk| disk.properties().path.clone()),
                 state,
-                reason,
+                reason: reason.map(String::from),
                 read_errors: watch.read_errors.get(),
                 repairs: watch.repairs.get(),
                 operations: (watch.operations.get(), watch.busy.get()),
@@ -270,37 +279,38 @@ impl Array {
         self.shared.membership.commit_confirmed(|record| record.root.clone_from(&root)).await
     }
 
-    /// Returns when the superblocks keep releases away that do not know `format`; to be awaited before anything of it is written.
+    /// Returns once the superblocks lock out releases that do not support `format`. Await it before writing anything in
+    /// that format.
     pub async fn require_format(&self, format: u32) -> Result<(), ArrayError> {
         self.shared.membership.require_format(format).await
     }
 
-    /// Stops using a disk, as if it had failed, and returns when that is durable. Refused (`Offline`)
-    /// when the array cannot do without it; then nothing has changed.
+    /// Fails a disk, and returns once its exclusion is durable. If the array cannot run without the disk, returns
+    /// `Offline` and changes nothing.
     pub async fn fail(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
         if !self.can_do_without(slot) {
             return Err(ArrayError::Offline);
         }
-        self.membership().disk_failed(slot, Cause::Failed, reason);
+        self.membership().disk_failed(slot, Cause::Failed, reason.into());
         self.shared.membership.settled().await
     }
 
-    /// Whether a disk is in use, and all others have all that they should have.
+    /// Whether the disk is in use, and all others are present and fully rebuilt.
     pub(super) fn can_do_without(&self, slot: Slot) -> bool {
         let others = self.shared.geometry.all_slots().without(slot);
         let are_whole = others.difference(self.shared.membership.whole()) == MemberSet::EMPTY;
         are_whole && self.live().contains(slot) && self.shared.geometry.disk_count >= 2
     }
 
-    /// Stops using a disk although the array may have to stop for that.
+    /// Fails a disk even if that takes the array offline.
     pub async fn fail_regardless(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
-        self.membership().disk_failed(slot, Cause::Failed, reason);
+        self.membership().disk_failed(slot, Cause::Failed, reason.into());
         self.shared.membership.settled().await
     }
 
-    /// Writes one stripe: `columns[c]` holds the blocks of data column `c`, all columns of equal
-    /// height. Completes when every member that is still in use has it and whoever is not is durably
-    /// excluded; nothing is said of the medium before [`Array::flush`].
+    /// Writes one stripe. `columns[c]` holds the blocks of data column `c`, and all columns have the same height.
+    /// Completes when every member has either written its column or been durably excluded. The stripe is not durable
+    /// before [`Array::flush`].
     pub async fn write_stripe(
         &self,
         segment: SegmentIndex,
@@ -327,7 +337,7 @@ impl Array {
         self.shared.membership.settled().await
     }
 
-    /// Writes to one disk if it is in use; a failure takes it out of use.
+    /// Writes to one disk if it is in use. An error fails the disk.
     async fn write_column(&self, slot: Slot, offset: u64, pieces: Vec<Bytes>) {
         let mut starving = None;
         loop {
@@ -340,8 +350,8 @@ impl Array {
                 Some(Err(error))
                     if error.kind == DiskErrorKind::NoSpace && !mutant::is(Mutant::NoSpaceFailsDisk) =>
                 {
-                    // A full file system is no broken disk. The same bytes go to the same rows, which
-                    // nobody has been told of, once there is space.
+                    // A full file system is not a disk failure. Once there is space, write the same bytes to the same
+                    // rows, which have not been acknowledged.
                     self.membership().await_space(slot, offset, &mut starving).await;
                     if self.is_offline() {
                         return;
@@ -353,8 +363,8 @@ impl Array {
         }
     }
 
-    /// Puts on stable media all that completed before this call. Completes only when every disk in
-    /// use has done so and whoever has not is durably excluded.
+    /// Makes durable all writes that completed before this call. Completes only when every disk has either flushed or
+    /// been durably excluded.
     pub async fn flush(&self) -> Result<(), ArrayError> {
         let mut groups: Vec<(Option<u64>, Vec<Slot>)> = Vec::new();
         for slot in self.live().iter() {
@@ -372,7 +382,7 @@ impl Array {
         self.shared.membership.settled().await
     }
 
-    /// Flushes the one device behind `slots`; its failure is the failure of all of them.
+    /// Flushes the device that backs `slots`. If the flush fails, all of these disks fail.
     async fn flush_device(&self, slots: Vec<Slot>) {
         let Some(disk) = self.shared.membership.disk(slots[0]) else { return };
         add(&self.shared.counters.flushes, 1);
@@ -380,7 +390,7 @@ impl Array {
         if mutant::is(Mutant::RetryFailedFlush) && matches!(flushed, Some(Err(_))) {
             flushed = self.membership().watched(slots[0], Operation::Flush, disk.flush()).await;
         }
-        // When it left meanwhile, the commit that excludes it flushes the others.
+        // If the disk was failed in the meantime, the commit that excludes it flushes the others.
         if let Some(Err(error)) = flushed {
             slots.iter().for_each(|slot| self.membership().disk_error(*slot, &error));
         }
@@ -416,8 +426,8 @@ impl Array {
         }
     }
 
-    /// Whether more disks give nothing at all than parity covers. Damage is in some places of a disk; where it can't be read
-    /// anywhere that passes, or it fails. Until then nothing can be said to be lost.
+    /// Whether more disks are completely unreadable than parity covers. Media damage is local; a disk that is
+    /// unreadable everywhere will either recover or be failed. Until then, no data may be declared lost.
     pub async fn is_silent(&self) -> bool {
         let geometry = self.shared.geometry;
         let gives_something = async |slot| {
@@ -429,7 +439,7 @@ impl Array {
             }
             false
         };
-        // One that hangs is not waited for when the others are enough.
+        // Do not wait for a hung disk if the others are enough.
         let mut needed = geometry.disk_count - usize::from(geometry.disk_count > 1);
         let mut answers: FuturesUnordered<_> =
             self.membership().whole().iter().map(gives_something).collect();
@@ -442,8 +452,8 @@ impl Array {
         false
     }
 
-    /// Rebuilds `count` rows of one column from all other `members`. The caller verifies the result:
-    /// parity cannot tell which of its inputs is wrong.
+    /// Reconstructs `count` rows of one column from all other `members`. The caller verifies the result: parity cannot
+    /// tell which of its inputs is wrong.
     pub async fn reconstruct_rows(
         &self,
         segment: SegmentIndex,
@@ -472,7 +482,7 @@ impl Array {
         sum.ok_or(ArrayError::Unreadable)
     }
 
-    /// Writes back rows that were rebuilt and verified. Does nothing when the disk is not in use.
+    /// Writes back rows that were reconstructed and verified. Does nothing if the disk is not in use.
     pub async fn repair_rows(&self, segment: SegmentIndex, slot: Slot, row: u32, data: Bytes) {
         if self.shared.membership.disk(slot).is_some() && !self.lacks(slot, segment) {
             add(&self.membership().watch(slot).repairs, (data.len() / BLOCK_SIZE) as u64);
@@ -480,12 +490,12 @@ impl Array {
         }
     }
 
-    /// Counts a read whose contents turned out to be wrong.
+    /// Counts a read that returned corrupt data.
     pub fn note_read_error(&self, slot: Slot) {
         add(&self.membership().watch(slot).read_errors, 1);
     }
 
-    /// Tells the disks that a segment's contents are not needed any more.
+    /// Discards a segment on all disks.
     pub async fn discard_segment(&self, segment: SegmentIndex) {
         let offset = self.shared.geometry.offset(segment, 0);
         let length = u64::from(self.shared.geometry.rows) * BLOCK_SIZE as u64;
@@ -493,7 +503,7 @@ impl Array {
             let disk = self.shared.membership.disk(slot)?;
             Some(self.membership().watched(slot, Operation::Discard, disk.discard(offset, length)))
         });
-        // A discard is advice: whether it worked changes nothing.
+        // A discard is advisory, so its result is ignored.
         join_all(discards).await;
     }
 
@@ -508,9 +518,9 @@ fn add(counter: &Cell<u64>, amount: u64) {
     counter.set(counter.get() + amount);
 }
 
-/// How long writes wait for a silent disk before it is failed. Longer than a hard disk's error recovery (7 s or more), and
-/// shorter than the 30 s after which hosts abort a command.
+/// How long writes wait for an unresponsive disk before it is failed. Longer than a hard disk's error recovery (7 s or
+/// more), and shorter than the 30 s after which hosts abort a command.
 pub const STALL_LIMIT: Duration = Duration::from_secs(20);
 const WATCHDOG_PERIOD: Duration = Duration::from_millis(250);
-/// So many places of a disk tell whether it gives anything.
+/// The number of locations probed to decide whether a disk is readable at all.
 const PROBES: u32 = 8;

@@ -1,4 +1,4 @@
-//! Formatting disks into an array, and finding the array again among the disks that are there.
+//! Formats disks as an array, and assembles the array from the disks that are present.
 
 use std::rc::Rc;
 
@@ -10,6 +10,7 @@ use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_disk::{Disk, DiskError, DiskProperties};
+use gemel_message::{Message, ToMessage, message};
 
 use super::disks::Array;
 use super::geometry::{Geometry, MAX_DISKS, MemberSet, Slot};
@@ -22,37 +23,35 @@ use super::superblock::{
 /// How to format.
 #[derive(Clone, Debug, Default)]
 pub struct FormatOptions {
-    /// Bytes of a segment on each disk, a multiple of 4096; chosen by the disks' size when `None`.
+    /// Segment size on each disk, a multiple of 4096. `None` chooses it from the size of the disks.
     pub segment_bytes: Option<u64>,
-    /// Overwrite disks that hold something else, another pool included.
+    /// Overwrite disks that hold other data, including another pool.
     pub overwrite_foreign: bool,
-    /// Bytes of each disk that stay unused, so that a disk with so much less can take its place.
+    /// Bytes left unused on each disk, so that a replacement disk may be that much smaller.
     pub unused_bytes: u64,
 }
 
-/// What was found when an array was opened.
+/// The findings from opening an array.
 #[derive(Clone, Debug, Default)]
 pub struct OpenReport {
-    /// Members that no disk was found for.
+    /// Members for which no disk was found.
     pub missing: Vec<Slot>,
     /// Disks that were given but are not used, and why.
     pub unused: Vec<(String, String)>,
-    /// Members of which only an older copy was found, and its path. They are also in `missing` and `unused`.
+    /// Members of which only an outdated copy was found, and its path. They are also in `missing` and `unused`.
     pub stale: Vec<(Slot, String)>,
 }
 
-/// Why disks could not be formatted or opened as an array. Nothing was written in any of these
-/// cases but `Disk`.
+/// Why disks could not be formatted or opened as an array. Except for `Disk`, nothing was written.
 #[derive(Clone, Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum OpenError {
     /// A disk can't be read or written.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// No disks, or more than an array can have.
-    #[error("{0} disks given; a pool has 1 to {MAX_DISKS}")]
     DiskCount(usize),
-    /// The smallest disk has no room for a pool.
-    #[error("disk {path} has {bytes} bytes; with this segment size a disk needs at least {needed}")]
+    /// The smallest disk is too small for a pool.
     TooSmall {
         /// The disk.
         path: String,
@@ -61,19 +60,16 @@ pub enum OpenError {
         /// Smallest usable size.
         needed: u64,
     },
-    /// A disk holds something that formatting would destroy.
-    #[error("disk {path}: {reason}; to destroy what is on it, format with force")]
+    /// A disk holds data that formatting would destroy.
     NotBlank {
         /// The disk.
         path: String,
-        /// What is there.
+        /// What it holds.
         reason: String,
     },
     /// None of the disks belongs to a pool.
-    #[error("none of the disks belongs to a pool ({}); format them first", describe(.0))]
     NoPool(Vec<(String, String)>),
-    /// A disk can't be used, and going on without it could harm it or hide a mistake.
-    #[error("disk {path}: {reason}")]
+    /// A disk is unusable, and continuing without it could harm it or hide a mistake.
     Refused {
         /// The disk.
         path: String,
@@ -81,48 +77,55 @@ pub enum OpenError {
         reason: String,
     },
     /// Disks of two pools were given together.
-    #[error(
-        "disk {path} belongs to pool {found}, the others to {expected}; remove it from the configuration"
-    )]
     OtherPool {
-        /// The odd disk.
+        /// The disk that does not match.
         path: String,
         /// Its pool.
         found: Uuid,
         /// The pool of the others.
         expected: Uuid,
     },
-    /// Too few members are there to serve the pool's data.
-    #[error(
-        "{missing} disks of the pool are missing and parity covers {tolerated}; not found: {}. Connect them and \
-         start again",
-        slots.iter().map(|slot| format!("slot {}", slot.0)).collect::<Vec<_>>().join(", ")
-    )]
+    /// Too few members are present to serve the pool's data.
     TooFew {
-        /// Members without a disk, those excluded earlier included.
+        /// Members without a disk, including those excluded earlier.
         missing: usize,
         /// How many may be missing.
         tolerated: usize,
         /// Members that were not found.
         slots: Vec<Slot>,
     },
-    /// Too few members are left without those of which only an older copy is there.
-    #[error(
-        "{} an older copy of a disk of the pool, and parity does not cover that here. Put the current disks back and \
-         start again",
-        .0.iter().map(|path| format!("disk {path} is")).collect::<Vec<_>>().join(" and ")
-    )]
+    /// Too few members remain after rejecting outdated copies.
     Stale(Vec<String>),
-    /// With two disks, one alone cannot know whether the other has gone on without it.
-    #[error(
-        "only one disk of a pool of two was found, and nothing on it says that the other one was given up: its data \
-         may be stale. Connect the other disk and start again"
-    )]
+    /// Only one of two disks is present, and it cannot tell whether the other has newer data.
     LoneHalf,
 }
 
-fn describe(disks: &[(String, String)]) -> String {
-    disks.iter().map(|(path, reason)| format!("{path}: {reason}")).collect::<Vec<_>>().join("; ")
+impl ToMessage for OpenError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Disk(error) => error.to_message(),
+            Self::DiskCount(count) => message!("array-disk-count-invalid", count, max = MAX_DISKS),
+            Self::TooSmall { path, bytes, needed } => message!("array-disk-too-small", path, bytes, needed),
+            Self::NotBlank { path, reason } => message!("array-disk-not-blank", path, reason),
+            Self::NoPool(disks) => {
+                let disks = disks.iter().map(|(path, reason)| message!("array-disk-skipped", path, reason));
+                message!("array-no-pool", disks = Message::clauses(disks))
+            }
+            Self::Refused { path, reason } => message!("array-disk-rejected", path, reason),
+            Self::OtherPool { path, found, expected } => {
+                message!("array-disks-of-two-pools", path, found, expected)
+            }
+            Self::TooFew { missing, tolerated, slots } => {
+                let slots = Message::list(slots.iter().map(|slot| message!("array-slot", slot = slot.0)));
+                message!("array-disks-missing", missing, tolerated, slots)
+            }
+            Self::Stale(paths) => {
+                let (count, paths) = (paths.len(), Message::list(paths.iter().map(Message::plain)));
+                message!("array-disks-outdated", count, paths)
+            }
+            Self::LoneHalf => message!("array-one-of-two-disks"),
+        }
+    }
 }
 
 impl Array {
@@ -149,8 +152,8 @@ impl Array {
         Ok(geometry)
     }
 
-    /// Makes a pool of blank `disks`, slot by slot in their order, with an empty root. `log_key` is
-    /// random and secret.
+    /// Creates a pool with an empty root on blank `disks`, assigning slots in their order. `log_key` must be random and
+    /// secret.
     pub async fn format(
         disks: &[Rc<dyn Disk>],
         options: &FormatOptions,
@@ -193,9 +196,9 @@ impl Array {
         Ok(())
     }
 
-    /// Opens the pool that `disks`, in any order, belong to. One member may be missing; it is
-    /// excluded by the first commit. Blank, damaged, unreadable and stale disks are left out and
-    /// reported; foreign and newer ones are refused, since they hint at a mistake.
+    /// Opens the pool on `disks`, which may be in any order. One member may be missing; the first commit excludes it.
+    /// Blank, corrupt, unreadable and stale disks are skipped and reported. Foreign disks and disks with a newer format
+    /// are an error, because they suggest a mistake.
     pub async fn open(
         disks: Vec<Rc<dyn Disk>>,
         runtime: RuntimeHandle,
@@ -207,13 +210,13 @@ impl Array {
         check_enough(&record, &by_slot, &mut report)?;
         let array = Self::new(record, by_slot, runtime, buffers, events);
         for (slot, path) in report.stale.iter().filter(|(slot, _)| report.missing.contains(slot)) {
-            array.membership().explain(*slot, Cause::Failed, format!("{path} is {OLDER_COPY}"));
+            array.membership().explain(*slot, Cause::Failed, message!("array-older-copy-at", path));
         }
         Ok((array, report))
     }
 }
 
-/// Whether `disks` hold every member of a pool, or something that more disks would not change. Nothing is written.
+/// Whether `disks` include every member of a pool, or have a problem that more disks would not solve. Writes nothing.
 pub async fn is_complete(disks: &[Rc<dyn Disk>]) -> bool {
     match elect(disks.to_vec(), &mut OpenReport::default()).await {
         Ok((record, by_slot)) => record.members().iter().all(|slot| by_slot[slot.index()].is_some()),
@@ -221,7 +224,7 @@ pub async fn is_complete(disks: &[Rc<dyn Disk>]) -> bool {
     }
 }
 
-/// Finds the pool that is meant by `disks`, and which of them is in which of its slots.
+/// Determines which pool `disks` belong to, and assigns them to its slots.
 async fn elect(
     disks: Vec<Rc<dyn Disk>>,
     report: &mut OpenReport,
@@ -231,7 +234,7 @@ async fn elect(
         let superblock = match read_superblock(&disk).await {
             Ok(superblock) => superblock,
             Err(error) => {
-                report.unused.push((disk.properties().path.clone(), error.to_string()));
+                report.unused.push((disk.properties().path.clone(), error.to_message().into()));
                 continue;
             }
         };
@@ -240,15 +243,15 @@ async fn elect(
                 found.push((OpenDisk::new(disk, copy), superblock));
             }
             Err(error @ (SuperblockError::Blank | SuperblockError::Damaged)) => {
-                report.unused.push((disk.properties().path.clone(), error.to_string()));
+                report.unused.push((disk.properties().path.clone(), error.to_message().into()));
             }
             Err(error) => {
                 let path = disk.properties().path.clone();
-                return Err(OpenError::Refused { path, reason: error.to_string() });
+                return Err(OpenError::Refused { path, reason: error.to_message().into() });
             }
         }
     }
-    // The pool of most of the disks is the one that is meant; within it the newest generation rules.
+    // Choose the pool that most of the disks belong to, and its newest generation.
     let in_pool = |pool: Uuid| found.iter().filter(|(_, other)| other.record.pool == pool).count();
     let rank = |(_, superblock): &&(OpenDisk, Superblock)| {
         let generation = match superblock.record.generation {
@@ -268,12 +271,13 @@ async fn elect(
     Ok((record, by_slot))
 }
 
-/// The pool that is left on the disks at `places`, which are all that a pool is to have, and its disks, if it is lost for good:
-/// it can't be opened, and a blank disk, large enough, is in the place of each one that is missing. None where it may come back.
-/// `others` are disks that may belong to it besides. Nothing is written.
+/// Detects a permanently lost pool, and returns its identity and those of its disks. A pool is lost if it cannot be
+/// opened and every missing disk has been replaced by a blank one that is large enough. Returns `None` if the pool may
+/// still be recoverable. `places` are all the disks configured for the pool, and `others` are further disks that may
+/// belong to it. Writes nothing.
 ///
 /// # Errors
-/// [`OpenError`], when a disk is neither in use by the pool nor blank, or can't be read.
+/// [`OpenError`] if a disk is neither used by the pool nor blank, or cannot be read.
 pub async fn find_lost(
     places: &[Rc<dyn Disk>],
     others: &[Rc<dyn Disk>],
@@ -303,7 +307,7 @@ pub async fn find_lost(
     Ok((is_short && is_replaced).then_some((record.pool, disks)))
 }
 
-/// Puts each disk into the slot that the ruling record gives it.
+/// Assigns each disk to its slot according to the newest record.
 fn assign_slots(
     found: Vec<(OpenDisk, Superblock)>,
     record: &PoolRecord,
@@ -320,50 +324,48 @@ fn assign_slots(
         let own = superblock.record.disks[slot.index()].uuid;
         match record.disks.get(slot.index()) {
             Some(known) if known.uuid == own && known.member && is_older_copy(&superblock, record) => {
-                report.unused.push((path.clone(), format!("it is {OLDER_COPY}")));
+                report.unused.push((path.clone(), message!("array-older-copy").into()));
                 report.stale.push((slot, path));
             }
             Some(known) if known.uuid == own && known.member => {
                 if let Some(other) = &by_slot[slot.index()] {
-                    let reason = format!("it is a copy of {}", other.disk.properties().path);
+                    let reason =
+                        message!("array-disk-duplicate", other = other.disk.properties().path).into();
                     return Err(OpenError::Refused { path, reason });
                 }
                 if disk.properties().size_bytes < superblock.needed_bytes() {
-                    return Err(OpenError::Refused {
-                        path,
-                        reason: "it is shorter than when it was formatted".into(),
-                    });
+                    return Err(OpenError::Refused { path, reason: message!("array-disk-shrunk").into() });
                 }
                 by_slot[slot.index()] = Some(found);
             }
-            _ => report.unused.push((path, "the pool went on without it, its data is stale".to_owned())),
+            _ => report.unused.push((path, message!("array-disk-excluded").into())),
         }
     }
     Ok(by_slot)
 }
 
-/// Whether a member's superblock is older than the ruling record knows that member to be.
+/// Whether a member's superblock is older than the generation that the newest record confirms for it.
 fn is_older_copy(found: &Superblock, ruling: &PoolRecord) -> bool {
     // A disk that has just joined gets its first generation after the others.
     let is_joining = ruling
         .rebuild
         .is_some_and(|rebuild| rebuild.slot == found.slot && rebuild.before_generation == u64::MAX);
     let confirmed = match ruling.confirmed_generation {
-        // The writer did not record it. Each crash in a commit leaves a member one generation further behind.
+        // The writer did not record it. Each crash during a commit can leave a member one generation further behind.
         0 if ruling.members() == ruling.geometry.all_slots() => ruling.generation.saturating_sub(2),
         confirmed => confirmed,
     };
     found.record.generation < confirmed && !is_joining && !mutant::is(Mutant::OlderCopyUsed)
 }
 
-/// Refuses to open an array whose data parity could not give back.
+/// Refuses to open an array that lacks more disks than parity covers.
 fn check_enough(
     record: &PoolRecord,
     by_slot: &[Option<OpenDisk>],
     report: &mut OpenReport,
 ) -> Result<(), OpenError> {
     let members: MemberSet = record.members();
-    // A disk that does not have everything yet stands in for none that is missing.
+    // A disk that is still being rebuilt provides no redundancy.
     let whole = members.difference(record.rebuilding());
     let present = whole.iter().filter(|slot| by_slot[slot.index()].is_some()).count();
     report.missing = members.iter().filter(|slot| by_slot[slot.index()].is_none()).collect();
@@ -374,8 +376,8 @@ fn check_enough(
     if missing > tolerated {
         return Err(OpenError::TooFew { missing, tolerated, slots: report.missing.clone() });
     }
-    // Of two disks, the newer one may serve alone if the other is there to show that it is older. If a third copy is newer
-    // still, the pool as a whole is an older copy, which [`Array::verify`] finds.
+    // Of two disks, the newer one may serve alone if the other is present and provably older. If a third copy is newer
+    // still, the whole pool is outdated, which [`Array::verify`] detects.
     if by_slot.len() == 2 && !report.missing.is_empty() && report.stale.is_empty() {
         return Err(OpenError::LoneHalf);
     }
@@ -388,8 +390,8 @@ pub async fn pool_of(disk: &Rc<dyn Disk>) -> Option<Uuid> {
     Some(superblock.record.pool)
 }
 
-/// The newer valid copy on a disk and which one it is; when there is none, what is wrong. A disk that ends before a copy
-/// has none there.
+/// The newer valid superblock copy on a disk and its index, or the reason why there is none. A copy that would lie past
+/// the end of the disk counts as absent.
 pub(super) async fn read_superblock(
     disk: &Rc<dyn Disk>,
 ) -> Result<Result<(Superblock, u64), SuperblockError>, DiskError> {
@@ -416,9 +418,9 @@ pub(super) async fn read_superblock(
                 }
             }
             Err(SuperblockError::Blank) => {}
-            // A newer release's copy rules out using the other one: it may be long out of date.
+            // If a newer release wrote one copy, the other must not be used: it may be long out of date.
             Err(error @ SuperblockError::NewerVersion { .. }) => return Ok(Err(error)),
-            // Nobody else's: what a power cut tore comes out of the cipher as random bytes.
+            // Not foreign data: a block torn by a power failure decrypts to random bytes.
             Err(SuperblockError::Foreign) if disk.properties().is_encrypted => {
                 problem = SuperblockError::Damaged;
             }
@@ -432,18 +434,18 @@ pub(super) async fn read_superblock(
     }
 }
 
-/// Refuses a disk that has anything at its beginning.
+/// Rejects a disk that has any data at its beginning.
 ///
 /// # Errors
-/// [`OpenError::NotBlank`], or [`OpenError::Disk`] when it can't be read.
+/// [`OpenError::NotBlank`], or [`OpenError::Disk`] if it cannot be read.
 pub async fn refuse_unless_blank(disk: &Rc<dyn Disk>) -> Result<(), OpenError> {
     let path = disk.properties().path.clone();
     let reason = match read_superblock(disk).await? {
         Ok((Superblock { record: PoolRecord { pool, owner, .. }, .. }, _)) => match owner {
             Some(owner) => {
-                format!("it belongs to pool {pool} of node {} of cluster {}", owner.node, owner.cluster)
+                message!("array-disk-of-node", pool, node = owner.node, cluster = owner.cluster)
             }
-            None => format!("it belongs to pool {pool}"),
+            None => message!("array-disk-of-pool", pool),
         },
         Err(SuperblockError::Blank) => {
             let end = usize::try_from(disk.properties().size_bytes).unwrap_or(usize::MAX);
@@ -451,17 +453,15 @@ pub async fn refuse_unless_blank(disk: &Rc<dyn Disk>) -> Result<(), OpenError> {
             if head.iter().all(|byte| *byte == 0) {
                 return Ok(());
             }
-            SuperblockError::Foreign.to_string()
+            SuperblockError::Foreign.to_message()
         }
-        Err(error) => error.to_string(),
+        Err(error) => error.to_message(),
     };
-    Err(OpenError::NotBlank { path, reason })
+    Err(OpenError::NotBlank { path, reason: reason.into() })
 }
 
-const OLDER_COPY: &str = "an older copy of the disk, and lacks later writes";
-
-/// Bytes at the start of a disk that must be zero for it to count as blank: partition tables and the
-/// signatures of the usual file systems and volume managers lie there.
+/// Bytes at the start of a disk that must be zero for it to count as blank. They cover partition tables and the
+/// signatures of common file systems and volume managers.
 const BLANK_BYTES: usize = 256 << 10;
 const _: () = assert!(BLANK_BYTES as u64 <= Geometry::RESERVED_BYTES);
 
@@ -509,10 +509,10 @@ mod tests {
         };
         assert_eq!(lost(&[&new[0], &new[1], &old[2], &old[3]], &[]).unwrap(), Some((POOL, 4)));
         assert_eq!(lost(&[&old[3], &new[1], &new[2], &new[3]], &[]).unwrap(), Some((POOL, 4)), "one is left");
-        // It can be opened without one, which may be elsewhere.
+        // The pool can be opened with one disk missing, and that disk may be elsewhere.
         assert_eq!(lost(&[&new[0], &old[1], &old[2], &old[3]], &[]).unwrap(), None);
         assert_eq!(lost(&[&new[0], &new[1], &old[2], &old[3]], &[&old[1]]).unwrap(), None);
-        // Nothing is in the place of the other one that is missing.
+        // The other missing disk has not been replaced.
         assert_eq!(lost(&[&new[0], &old[2], &old[3]], &[]).unwrap(), None);
         assert_eq!(lost(&[&new[0], &new[1], &old[3]], &[]).unwrap(), None, "it would be smaller");
         assert!(matches!(lost(&new.each_ref(), &[]), Err(OpenError::NoPool(_))));

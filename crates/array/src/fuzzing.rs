@@ -1,11 +1,10 @@
-//! Entry point for fuzzing what the array reads from disks: must not panic, and what decodes encodes to
-//! what decodes to the same. `store::fuzzing` goes on with the root inside.
+//! Fuzzing entry point for the data that the array reads from disks. Decoding must not panic, and decoded values must
+//! survive a round trip. `store::fuzzing` continues with the root inside the superblock.
 
 use super::geometry::MemberSet;
 use super::superblock::{SUPERBLOCK_BYTES, Superblock, sign};
 
-/// One copy of a superblock, zeros behind `data` up to its size. Gives it a valid checksum if
-/// `repair`. Returns what it decodes to.
+/// Decodes `data`, padded with zeros, as one copy of a superblock. If `repair` is set, corrects its checksum first.
 pub fn superblock(data: &[u8], repair: bool) -> Option<Superblock> {
     let _ = Superblock::decode(data);
     let mut bytes = data[..data.len().min(SUPERBLOCK_BYTES)].to_vec();

@@ -1,11 +1,11 @@
-//! Where things are: slots, segments, rows, and the places that the map points at.
+//! Addressing: slots, segments, rows, and the block locations that the map points to.
 
 use gemel_base::units::BLOCK_SIZE;
 
-/// Most disks in an array.
+/// Maximum number of disks in an array.
 pub const MAX_DISKS: usize = 24;
 
-/// Segments have fewer rows than this: the sector within a column takes 24 bits of a [`Place`].
+/// Exclusive limit on the rows of a segment: a [`Place`] has 24 bits for the sector within a column.
 pub const MAX_ROWS: u32 = 1 << 21;
 
 /// Position of a disk in its array: a column of every segment. Independent of paths and their order.
@@ -32,7 +32,7 @@ impl SegmentIndex {
     }
 }
 
-/// The disks over which a segment's stripes run, a bit a slot.
+/// The disks that a segment is striped across, one bit per slot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct MemberSet(pub u32);
 
@@ -53,7 +53,7 @@ impl MemberSet {
         self.0 & (1 << slot.0) != 0
     }
 
-    /// The set and `slot`.
+    /// The set with `slot` added.
     #[must_use]
     pub fn with(self, slot: Slot) -> Self {
         Self(self.0 | (1 << slot.0))
@@ -65,13 +65,13 @@ impl MemberSet {
         Self(self.0 & !(1 << slot.0))
     }
 
-    /// What is in both sets.
+    /// The slots that are in both sets.
     #[must_use]
     pub fn intersection(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 
-    /// What is in this set and not in `other`.
+    /// The slots that are in this set but not in `other`.
     #[must_use]
     pub fn difference(self, other: Self) -> Self {
         Self(self.0 & !other.0)
@@ -103,8 +103,8 @@ impl std::fmt::Debug for MemberSet {
     }
 }
 
-/// How a stripe's columns lie on the members: data columns in order behind the parity column, which
-/// rotates with `rotation` (the batch number).
+/// Maps a stripe's columns to members. The parity column rotates with `rotation` (the batch number), and the data
+/// columns follow it in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StripeLayout {
     members: MemberSet,
@@ -126,13 +126,13 @@ impl StripeLayout {
         self.members
     }
 
-    /// Number of data columns: one less than members, or the one member itself.
+    /// Number of data columns: one less than the number of members, or 1 for a single member.
     #[must_use]
     pub fn data_columns(&self) -> usize {
         data_columns(self.members)
     }
 
-    /// The slot that holds parity; none when there is but one member.
+    /// The slot that holds parity; `None` for a single member.
     #[must_use]
     pub fn parity_slot(&self) -> Option<Slot> {
         (self.members.width() > 1).then(|| self.members.nth(self.parity_position))
@@ -156,7 +156,7 @@ pub fn data_columns(members: MemberSet) -> usize {
 /// Sizes that are fixed when the pool is formatted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Geometry {
-    /// Disks in the array, those that left included.
+    /// Disks in the array, including excluded ones.
     pub disk_count: usize,
     /// 4 KiB rows in a segment: its height on each disk.
     pub rows: u32,
@@ -165,7 +165,7 @@ pub struct Geometry {
 }
 
 impl Geometry {
-    /// Bytes at the start of each disk that no segment uses: superblocks.
+    /// Bytes at the start of each disk that are reserved for superblocks.
     pub const RESERVED_BYTES: u64 = 1 << 20;
 
     /// The geometry of `disk_count` disks of at least `disk_bytes` each, with segments of
@@ -178,21 +178,22 @@ impl Geometry {
         (segment_count >= Self::MIN_SEGMENTS).then_some(Self { disk_count, rows, segment_count })
     }
 
-    /// Fewest segments that leave the cleaner and the checkpoints room to work.
+    /// Minimum number of segments that leaves the cleaner and checkpoints enough space to work.
     pub const MIN_SEGMENTS: u32 = 24;
 
-    /// Most that a segment of a new pool takes on all of its disks together: whoever cleans, scrubs or rebuilds it has
-    /// that in memory.
+    /// Maximum size of a segment of a new pool, across all its disks. Cleaning, scrubbing and rebuilding hold a whole
+    /// segment in memory.
     pub const MOST_SEGMENT_BYTES: u64 = 48 << 20;
 
-    /// A segment size that suits so many disks of `disk_bytes`: at least 64 segments, 1 to 16 MiB on each disk.
+    /// A suitable segment size for `disk_count` disks of `disk_bytes`: at least 64 segments, of 1 to 16 MiB on each
+    /// disk.
     #[must_use]
     pub fn default_segment_bytes(disk_count: usize, disk_bytes: u64) -> u64 {
         let most = ((Self::MOST_SEGMENT_BYTES >> 20) / disk_count as u64).clamp(1, 16) << 20;
         (disk_bytes / 128).next_power_of_two().clamp(1 << 20, most)
     }
 
-    /// Byte offset on its disk of a row of a segment.
+    /// The byte offset of a segment's row on each disk.
     #[must_use]
     pub fn offset(&self, segment: SegmentIndex, row: u32) -> u64 {
         debug_assert!(segment.0 < self.segment_count && row <= self.rows);
@@ -213,13 +214,13 @@ impl Geometry {
     }
 }
 
-/// Where a block's stored bytes begin: segment, column, and 512-byte sector within the column.
-/// Packed into 64 bits for the map: 32 bits of segment, 8 of slot, 24 of sector.
+/// The location of a block on the array: segment, column, and 512-byte sector within the column. Packed into 64 bits
+/// for the map: 32 bits of segment, 8 of slot, 24 of sector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Place(u64);
 
 impl Place {
-    /// The place of a whole row.
+    /// The location of a row's block on one disk.
     #[must_use]
     pub fn of_row(segment: SegmentIndex, slot: Slot, row: u32) -> Self {
         debug_assert!(row < MAX_ROWS);
@@ -238,37 +239,37 @@ impl Place {
         self.0
     }
 
-    /// The same place in another segment.
+    /// The same slot and row in another segment.
     #[must_use]
     pub fn in_segment(self, segment: SegmentIndex) -> Self {
         Self(u64::from(segment.0) << 32 | self.0 & u64::from(u32::MAX))
     }
 
-    /// The place so many rows further down its column.
+    /// The location `rows` rows further down the same column.
     #[must_use]
     pub fn down(self, rows: u32) -> Self {
         Self(self.0 + u64::from(rows * SECTORS_PER_ROW))
     }
 
-    /// Segment of the place.
+    /// The location's segment.
     #[must_use]
     pub fn segment(self) -> SegmentIndex {
         SegmentIndex((self.0 >> 32) as u32)
     }
 
-    /// Disk of the place.
+    /// The location's disk.
     #[must_use]
     pub fn slot(self) -> Slot {
         Slot((self.0 >> 24) as u8)
     }
 
-    /// Row of the place.
+    /// The location's row.
     #[must_use]
     pub fn row(self) -> u32 {
         (self.0 as u32 & 0xff_ffff) / SECTORS_PER_ROW
     }
 
-    /// Whether the place is a whole row of a segment of this geometry.
+    /// Whether the location is row-aligned and within this geometry.
     #[must_use]
     pub fn is_within(self, geometry: &Geometry) -> bool {
         self.segment().0 < geometry.segment_count

@@ -1,10 +1,13 @@
-//! RAID 5 over equal segments of up to 24 disks: addressing, parity, degraded reads, and the
-//! superblocks that say which disks belong, new ones in the place of lost ones among them.
+//! RAID 5 over equal segments of up to 24 disks: addressing, parity, degraded reads, disk replacement, and the
+//! superblocks that record membership.
 //!
-//! Invariants: in every written row the XOR over the segment's members is zero; a row is written once
-//! between two uses of its segment, but for repair with identical bytes; a disk that failed a write
-//! or a flush is excluded by a superblock generation that is durable on all others before anything
-//! that it missed is acknowledged. What the blocks mean, and their checksums, belong to `store`.
+//! Invariants:
+//! - In every written row, the XOR over the segment's members is zero.
+//! - A row is written once per use of its segment, except for repairs with identical bytes.
+//! - A disk that failed a write or a flush is excluded by a new superblock generation. That generation is durable on
+//!   all other disks before any write that the disk missed is acknowledged.
+//!
+//! The contents of blocks and their checksums belong to `store`.
 
 pub mod disks;
 pub mod fuzzing;
@@ -26,3 +29,5 @@ pub use election::{
 };
 pub use geometry::{Geometry, MemberSet, Place, SegmentIndex, Slot};
 pub use replacement::ReplaceError;
+
+gemel_message::catalog!("array");

@@ -1,9 +1,9 @@
-//! Who belongs to the array now, and the commit of superblock generations.
+//! The array's current membership, and the commit of superblock generations.
 //!
-//! A disk that failed is first *failing*: no more I/O goes to it, and nothing that it missed may be
-//! acknowledged. When a generation that excludes it is durable on all other members it is *excluded*.
-//! When more disks fail than parity covers, before or after, the array goes offline and marks none of
-//! them: a controller that comes back brings its disks back as they were.
+//! A disk that fails is first *failing*: it gets no more I/O, and no write that it missed may be acknowledged. It is
+//! *excluded* once a generation without it is durable on all other members. If more disks fail than parity covers,
+//! before or after that point, the array goes offline without marking any of them. The disks of a failed controller are
+//! therefore usable again when it returns.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -19,6 +19,7 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
 use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, Operation};
+use gemel_message::{Message, ToMessage, message};
 
 use super::disks::ArrayError;
 use super::geometry::{MemberSet, Slot};
@@ -27,24 +28,24 @@ use super::superblock::{
 };
 use super::watch::Watch;
 
-/// The state of membership; shared by the array's operations.
+/// The membership state, shared by the array's operations.
 pub(super) struct Membership {
     disks: RefCell<Vec<Option<OpenDisk>>>,
     state: RefCell<State>,
-    // One commit at a time: a generation is written to every disk before the next is formed.
+    // Serializes commits: a generation is written to every disk before the next is built.
     committing: futures::lock::Mutex<()>,
     offline: Cell<bool>,
     /// Notified at every change of state.
     changed: Signal,
     runtime: RuntimeHandle,
     events: EventSink,
-    /// By slot: writes that wait for space in the file system under the disk.
+    /// Per slot: the number of writes that wait for space in the disk's file system.
     starving: Vec<Cell<u32>>,
-    /// By slot.
+    /// Per slot.
     watches: Vec<Watch>,
 }
 
-/// A disk that was found, and where its superblock is.
+/// A disk that was found, and the position of its superblock.
 #[derive(Clone)]
 pub(super) struct OpenDisk {
     pub(super) disk: Rc<dyn Disk>,
@@ -60,18 +61,18 @@ impl OpenDisk {
 
 struct State {
     record: PoolRecord,
-    /// Highest generation ever tried; a failed attempt's number is not used again.
+    /// The highest generation attempted. The number of a failed attempt is never reused.
     attempted: u64,
     failing: MemberSet,
-    /// The newest generation that every member has on stable media.
+    /// The newest generation that is durable on every member.
     confirmed: u64,
-    /// By slot: why the disk left.
-    reasons: Vec<Option<(Cause, String)>>,
+    /// Per slot: why the disk was excluded.
+    reasons: Vec<Option<(Cause, Message)>>,
 }
 
 impl Membership {
-    /// `disks` by slot; members of `record` without a disk count as failing from the start, so that
-    /// the first commit excludes them.
+    /// `disks` is indexed by slot. Members of `record` without a disk start out as failing, so the first commit
+    /// excludes them.
     pub(super) fn new(
         record: PoolRecord,
         disks: Vec<Option<OpenDisk>>,
@@ -84,16 +85,14 @@ impl Membership {
         for slot in record.geometry.all_slots().iter() {
             if record.disks[slot.index()].member && disks[slot.index()].is_none() {
                 failing = failing.with(slot);
-                reasons[slot.index()] =
-                    Some((Cause::Absent, "it was missing when the pool was opened".to_owned()));
+                reasons[slot.index()] = Some((Cause::Absent, message!("array-disk-absent")));
             } else if let Some(exclusion) =
                 record.exclusion.as_ref().filter(|exclusion| exclusion.slot == slot)
             {
-                reasons[slot.index()] = Some((exclusion.cause, exclusion.reason.clone()));
+                reasons[slot.index()] = Some((exclusion.cause, exclusion.reason.to_message()));
             }
         }
-        // A disk that is not there may have a generation of which the others never heard. Its number must not be
-        // given to another one.
+        // A missing disk may hold a generation that the others never saw. That number must not be reused.
         let attempted = record.generation + if failing == MemberSet::EMPTY { 0 } else { GENERATIONS_UNHEARD };
         let confirmed = record.confirmed_generation;
         let state = RefCell::new(State { record, attempted, failing, confirmed, reasons });
@@ -110,7 +109,7 @@ impl Membership {
         state.members().difference(state.failing)
     }
 
-    /// Members that can be used now and have all that they should have.
+    /// Members that are usable and fully rebuilt.
     pub(super) fn whole(&self) -> MemberSet {
         self.live().difference(self.state.borrow().record.rebuilding())
     }
@@ -142,17 +141,17 @@ impl Membership {
         self.state.borrow().record.clone()
     }
 
-    /// Why the disk in `slot` left.
-    pub(super) fn reason(&self, slot: Slot) -> Option<(Cause, String)> {
+    /// Why the disk in `slot` was excluded.
+    pub(super) fn reason(&self, slot: Slot) -> Option<(Cause, Message)> {
         self.state.borrow().reasons[slot.index()].clone()
     }
 
     /// Replaces the reason why a member was not found.
-    pub(super) fn explain(&self, slot: Slot, cause: Cause, reason: String) {
+    pub(super) fn explain(&self, slot: Slot, cause: Cause, reason: Message) {
         self.state.borrow_mut().reasons[slot.index()] = Some((cause, reason));
     }
 
-    /// The disk in `slot` while it may be used.
+    /// The disk in `slot`, if it is in use.
     pub(super) fn disk(&self, slot: Slot) -> Option<Rc<dyn Disk>> {
         if !self.live().contains(slot) {
             return None;
@@ -160,7 +159,7 @@ impl Membership {
         self.any_disk(slot)
     }
 
-    /// The disk in `slot`, whether it may be used or not.
+    /// The disk in `slot`, even if it is not in use.
     pub(super) fn any_disk(&self, slot: Slot) -> Option<Rc<dyn Disk>> {
         self.open_disk(slot).map(|member| member.disk)
     }
@@ -169,12 +168,12 @@ impl Membership {
         self.disks.borrow()[slot.index()].clone()
     }
 
-    /// The operations of the disk in `slot`.
+    /// The I/O tracker of the disk in `slot`.
     pub(super) fn watch(&self, slot: Slot) -> &Watch {
         &self.watches[slot.index()]
     }
 
-    /// Awaits an operation of the disk in `slot`; `None` when the disk left or the array went offline meanwhile.
+    /// Awaits an operation on the disk in `slot`. Returns `None` if the disk fails or the array goes offline first.
     pub(super) async fn watched<T>(
         &self,
         slot: Slot,
@@ -197,7 +196,8 @@ impl Membership {
         result
     }
 
-    /// Whether the disk in `slot` gives the block at `offset`, whatever is in it. One that has no such place any more has failed.
+    /// Whether the block at `offset` can be read from the disk in `slot`, whatever its contents. Fails the disk if it
+    /// was removed or truncated.
     pub(super) async fn gives_block(&self, slot: Slot, offset: u64) -> bool {
         let Some(disk) = self.disk(slot) else { return false };
         let reading = disk.read(offset, AlignedBuf::zeroed(BLOCK_SIZE));
@@ -211,15 +211,15 @@ impl Membership {
         }
     }
 
-    /// Waits before a write is tried again for which the file system under the disk in `slot` had no space. That counts as waiting
-    /// for as long as `starving` lives.
+    /// Waits before retrying a write that failed because the file system of the disk in `slot` is full. The write
+    /// counts as blocked for as long as `starving` lives.
     pub(super) async fn await_space<'a>(
         &'a self,
         slot: Slot,
         offset: u64,
         starving: &mut Option<Starving<'a>>,
     ) {
-        // Linux says so of a disk that was pulled out, too: that one has nothing to read either.
+        // Linux also reports no space for a disk that was pulled out. Such a disk fails this read too.
         self.gives_block(slot, offset).await;
         if self.live().contains(slot) {
             starving.get_or_insert_with(|| self.starve(slot));
@@ -227,19 +227,19 @@ impl Membership {
         }
     }
 
-    /// Lets go of a disk that is out of use, so that somebody else may open it.
+    /// Closes an excluded disk, so that it can be opened again.
     pub(super) fn let_go(&self, slot: Slot) {
         if !self.state.borrow().members().contains(slot) {
             self.disks.borrow_mut()[slot.index()] = None;
         }
     }
 
-    /// Puts a disk that carries `uuid` into an empty slot: a generation that says so is made durable on all members,
-    /// then the disk is in use, as one of which no segment is proven that was written after batch `has_through_batch`.
-    /// `joined` is called at that moment.
+    /// Adds a disk with `uuid` to an empty slot. A generation that records this is first made durable on all members.
+    /// The disk is then in use, and `joined` is called. Every segment written after batch `has_through_batch` is
+    /// unproven on it.
     ///
-    /// The members come first, so that the new disk never has a generation that the others do not: then it would
-    /// outvote them if it was taken away and brought back.
+    /// The existing members are written first, so that the new disk never has a generation that they lack. Otherwise it
+    /// would override them if it were removed and brought back.
     pub(super) async fn join(
         &self,
         slot: Slot,
@@ -279,8 +279,8 @@ impl Membership {
         if self.live().contains(slot) { Ok(()) } else { Err(ArrayError::Unreadable) }
     }
 
-    /// Makes it durable how far the rebuilding of a disk has come; `None`: it is complete. Changes nothing when another
-    /// disk has come to its place.
+    /// Commits the progress of a rebuild; `None` means that it is complete. Changes nothing if another disk has since
+    /// taken the slot.
     pub(super) async fn commit_rebuild(
         &self,
         (slot, disk): (Slot, Uuid),
@@ -295,21 +295,21 @@ impl Membership {
         .await
     }
 
-    /// Stops using the disk in `slot` because of an error that it has returned.
+    /// Fails the disk in `slot` because of an error that it returned.
     pub(super) fn disk_error(&self, slot: Slot, error: &DiskError) {
         let cause = if error.kind == DiskErrorKind::Gone { Cause::Absent } else { Cause::Failed };
-        self.disk_failed(slot, cause, &error.to_string());
+        self.disk_failed(slot, cause, error.to_message());
     }
 
-    /// Stops using the disk in `slot`. Beyond what parity covers, the array goes offline instead.
-    pub(super) fn disk_failed(&self, slot: Slot, cause: Cause, reason: &str) {
+    /// Fails the disk in `slot`. If parity does not cover the failure, the array goes offline instead.
+    pub(super) fn disk_failed(&self, slot: Slot, cause: Cause, reason: Message) {
         let lost = {
             let mut state = self.state.borrow_mut();
             if !state.members().contains(slot) || state.failing.contains(slot) {
                 return;
             }
             state.failing = state.failing.with(slot);
-            state.reasons[slot.index()] = Some((cause, reason.to_owned()));
+            state.reasons[slot.index()] = Some((cause, reason.clone()));
             let mut whole = state.members().difference(state.failing);
             if !mutant::is(Mutant::RebuildingCountsAsWhole) {
                 whole = whole.difference(state.record.rebuilding());
@@ -322,40 +322,33 @@ impl Membership {
             (self.events)(Event {
                 severity: Severity::Warning,
                 kind: "disk-failed",
-                message: format!(
-                    "disk {} ({path}) failed: {reason}. All data is intact and served; another disk's failure \
-                     would stop this pool. Replace the disk.",
-                    slot.0
-                ),
+                message: message!("array-disk-failed", slot = slot.0, path, reason).into(),
             });
         } else {
-            self.go_offline(&format!("disk {} ({path}) failed too: {reason}", slot.0));
+            self.go_offline(&message!("array-last-disk-failed", slot = slot.0, path, reason));
         }
         self.changed.notify();
         self.watches.iter().for_each(|watch| watch.left.notify());
     }
 
-    /// Stops all I/O until the pool is opened again. No disk is marked as failed by this.
-    pub(super) fn go_offline(&self, reason: &str) {
+    /// Stops all I/O until the pool is opened again. This marks no disk as failed.
+    pub(super) fn go_offline(&self, reason: &Message) {
         if !self.offline.replace(true) {
             (self.events)(Event {
                 severity: Severity::Critical,
                 kind: "pool-offline",
-                message: format!(
-                    "the pool went offline: {reason}. Nothing acknowledged is lost. Bring the disks back, then \
-                     restart this node."
-                ),
+                message: message!("array-went-offline", reason).into(),
             });
             self.changed.notify();
         }
     }
 
-    /// Whether writes wait because a file system under a disk is full.
+    /// Whether writes are blocked because the file system that holds a disk is full.
     pub(super) fn is_starved(&self) -> bool {
         self.starving.iter().any(|waiting| waiting.get() > 0)
     }
 
-    /// Notes that a write to the disk in `slot` waits for space, as long as the result lives.
+    /// Counts a write to the disk in `slot` as waiting for space, until the returned guard is dropped.
     fn starve(&self, slot: Slot) -> Starving<'_> {
         let waiting = &self.starving[slot.index()];
         waiting.set(waiting.get() + 1);
@@ -363,13 +356,7 @@ impl Membership {
             (self.events)(Event {
                 severity: Severity::Critical,
                 kind: "disk-no-space",
-                message: format!(
-                    "the file system under disk {} ({}) is full. Nothing is lost and reads go on; writes wait, and \
-                     those that need new space are refused. Make room in that file system: everything goes on by \
-                     itself",
-                    slot.0,
-                    self.path(slot)
-                ),
+                message: message!("array-file-system-full", slot = slot.0, path = self.path(slot)).into(),
             });
         }
         Starving { membership: self, slot }
@@ -383,8 +370,8 @@ impl Membership {
         self.any_disk(slot).map_or_else(|| "?".to_owned(), |disk| disk.properties().path.clone())
     }
 
-    /// Returns when no member is failing: every exclusion is durable. What a failing disk missed may
-    /// be acknowledged only after this.
+    /// Returns when no member is failing: every exclusion is durable. A write that a failing disk missed may be
+    /// acknowledged only after this.
     pub(super) async fn settled(&self) -> Result<(), ArrayError> {
         while !mutant::is(Mutant::AcknowledgeBeforeExclusion)
             && !self.failing().difference(MemberSet::EMPTY).eq(&MemberSet::EMPTY)
@@ -408,8 +395,8 @@ impl Membership {
         self.commit_change(|record| record.format = record.format.max(format)).await
     }
 
-    /// Makes a new generation durable on every live member, changed as `change` says and without the members that
-    /// are failing by then.
+    /// Commits a new generation to every live member. It applies `change` and excludes the members that are failing by
+    /// then.
     async fn commit_change(&self, change: impl Fn(&mut PoolRecord)) -> Result<(), ArrayError> {
         let _one_at_a_time = self.committing.lock().await;
         loop {
@@ -430,7 +417,7 @@ impl Membership {
         }
     }
 
-    /// The record after the present one, with a change, and whom it newly excludes.
+    /// The next record, with `change` applied, and the members that it newly excludes.
     fn next_record(&self, change: Option<&dyn Fn(&mut PoolRecord)>) -> (PoolRecord, MemberSet) {
         let mut state = self.state.borrow_mut();
         state.attempted += 1;
@@ -440,10 +427,11 @@ impl Membership {
         record.confirmed_generation = state.confirmed;
         for slot in excluded.iter() {
             let (cause, reason) =
-                state.reasons[slot.index()].clone().unwrap_or((Cause::Failed, String::new()));
-            // A disk that was still being rebuilt lacks more than what comes after this.
+                state.reasons[slot.index()].clone().unwrap_or((Cause::Failed, Message::default()));
+            // A disk that was still being rebuilt lacks older data too, not only later writes.
             let cause = if record.rebuilding().contains(slot) { Cause::Failed } else { cause };
-            record.exclusion = Some(Exclusion { slot, cause, generation: state.confirmed, reason });
+            record.exclusion =
+                Some(Exclusion { slot, cause, generation: state.confirmed, reason: reason.into() });
             record.disks[slot.index()].member = false;
             record.rebuild = record.rebuild.filter(|rebuild| rebuild.slot != slot);
         }
@@ -453,12 +441,12 @@ impl Membership {
         (record, excluded)
     }
 
-    /// Makes `record` durable on these disks; those that fail in it have left. Whether none did.
+    /// Makes `record` durable on `targets`, and fails any disk that returns an error. Returns whether all succeeded.
     async fn write_superblocks(&self, targets: MemberSet, record: &PoolRecord) -> bool {
         let write = async |slot| {
             let written = self.write_superblock(slot, record).await;
-            // At once, not when the other disks are done: a flush that fails may have dropped what the log has written,
-            // and the log's own next one succeeds.
+            // Fail it immediately, without waiting for the other disks: a failed flush may have dropped log writes, and
+            // the log's own next flush would succeed.
             written.unwrap_or_else(|error| {
                 self.disk_error(slot, &error);
                 false
@@ -467,8 +455,8 @@ impl Membership {
         join_all(targets.iter().map(write)).await.into_iter().all(|is_written| is_written)
     }
 
-    /// Writes over the older copy on the disk, whatever the generation: the newest that it holds
-    /// stays until this one is whole. False when the disk left meanwhile.
+    /// Overwrites the older copy on the disk, whatever the generation, so the newest copy survives until this one is
+    /// complete. Returns false if the disk was failed in the meantime.
     async fn write_superblock(&self, slot: Slot, record: &PoolRecord) -> Result<bool, DiskError> {
         let Some(member) = self.open_disk(slot) else { return Ok(true) };
         let bytes: Bytes = Superblock { slot, record: record.clone() }.encode().freeze();
@@ -510,14 +498,11 @@ impl Drop for Starving<'_> {
         let waiting = &self.membership.starving[self.slot.index()];
         waiting.set(waiting.get() - 1);
         if waiting.get() == 0 {
+            let path = self.membership.path(self.slot);
             (self.membership.events)(Event {
                 severity: Severity::Info,
                 kind: "disk-space-back",
-                message: format!(
-                    "no write waits for space under disk {} ({}) any more",
-                    self.slot.0,
-                    self.membership.path(self.slot)
-                ),
+                message: message!("array-writes-unblocked", slot = self.slot.0, path).into(),
             });
         }
     }
@@ -530,20 +515,20 @@ impl State {
 }
 
 impl PoolRecord {
-    /// The slots whose disks belong.
+    /// The slots whose disks are members.
     #[must_use]
     pub fn members(&self) -> MemberSet {
         let slots = self.geometry.all_slots().iter();
         slots.filter(|slot| self.disks[slot.index()].member).fold(MemberSet::EMPTY, MemberSet::with)
     }
 
-    /// The member that does not have everything yet.
+    /// The member that is being rebuilt.
     pub(super) fn rebuilding(&self) -> MemberSet {
         self.rebuild.iter().fold(MemberSet::EMPTY, |set, rebuild| set.with(rebuild.slot))
     }
 }
 
-/// More than a commit ever tries: each attempt costs a disk.
+/// More generations than a commit can attempt: each failed attempt costs a disk.
 const GENERATIONS_UNHEARD: u64 = 64;
-/// How often is tried whether a file system has space again.
+/// Interval between retries of a write to a full file system.
 const STARVED_RETRY: Duration = Duration::from_millis(500);

@@ -3,7 +3,7 @@
 use gemel_base::mutant::seeded_bugs;
 
 seeded_bugs! {
-    /// A mistake that a store like this one could make. Each is found by a seed: see docs/simulator.md.
+    /// A plausible bug in a store like this one. A seed finds each of them: see docs/simulator.md.
     #[allow(missing_docs)] // the names say what goes wrong
     pub enum Mutant {
         AcknowledgeBeforeFlush,
@@ -101,8 +101,8 @@ seeded_bugs! {
     }
 }
 
-/// Those that the unit tests of the store have to find: they need a scenario, or a map too large for a simulated pool. The
-/// store's simulated world has to find all others.
+/// The mutants that the store's unit tests must find, because they need a specific scenario or a map too large for a
+/// simulated pool. The store's simulator must find all others.
 pub const FOUND_BY_UNIT_TESTS: &[Mutant] = &[
     Mutant::AcceptOldIncarnation,
     Mutant::KeepIncarnation,
@@ -127,7 +127,7 @@ pub const FOUND_BY_UNIT_TESTS: &[Mutant] = &[
     Mutant::ExtentsCountedInCheckpoint,
 ];
 
-/// Those that the simulator's scenarios of swapped and copied disks find.
+/// The mutants that the simulator's scenarios with swapped and copied disks find.
 pub const FOUND_BY_SCENARIOS: &[Mutant] = &[
     Mutant::OwnerIgnored,
     Mutant::RollbackIgnored,

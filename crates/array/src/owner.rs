@@ -1,11 +1,14 @@
-//! Whether a pool is the one that a node should open.
+//! Checks that a pool is the one that a node should open.
 //!
-//! A pool's superblocks name its cluster and node, and the node remembers its pool and how new that was. [`Array::verify`]
-//! compares the two before anything is written. Left to others: storing [`Expected`], and acting on the [`Verdict`].
+//! A pool's superblocks name its cluster and node, and the node remembers its pool and that pool's generation.
+//! [`Array::verify`] compares the two before anything is written. The caller stores [`Expected`] and acts on the
+//! [`Verdict`].
 
 use super::disks::{Array, ArrayError};
 use super::superblock::{PoolRecord, Uuid};
 use crate::mutant::{self, Mutant};
+
+use gemel_message::message;
 
 /// The node that uses a pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,11 +19,11 @@ pub struct Owner {
     pub cluster: String,
     /// Its name.
     pub node: String,
-    /// No volume that was deleted from the pool had a greater number.
+    /// An upper bound on the ids of the volumes that were deleted from the pool.
     pub last_volume_id: u32,
 }
 
-/// What a node knows about its pool without looking at the disks.
+/// A node's own record of its pool, kept outside the disks.
 #[derive(Clone, Debug)]
 pub struct Expected {
     /// The node itself.
@@ -39,9 +42,9 @@ pub struct Expected {
 pub enum Verdict {
     /// It is the node's pool, or a new one.
     Own,
-    /// It was the node's pool once, and lacks later writes. The text says how that shows.
+    /// It was the node's pool, but lacks later writes. The message gives the evidence.
     Stale(String),
-    /// It is another node's pool. The text says whose.
+    /// It is another node's pool. The message names the owner.
     Foreign(String),
 }
 
@@ -71,7 +74,7 @@ impl Array {
         self.membership().commit_confirmed(|record| record.owner = merged(&record.owner)).await
     }
 
-    /// A generation that every member has on stable media: no later opening of the pool finds an older one.
+    /// A generation that is durable on every member. The pool never opens at an older one afterwards.
     #[must_use]
     pub fn confirmed_generation(&self) -> u64 {
         self.membership().record().confirmed_generation
@@ -102,12 +105,11 @@ fn verify(record: &PoolRecord, expected: &Expected) -> Verdict {
     };
     match (foreign, expected.last_used) {
         (Some(whose), _) => Verdict::Foreign(whose),
-        (None, Some((pool, _))) if pool != record.pool => Verdict::Stale(format!(
-            "the disks hold pool {}, but this node last used pool {pool}",
-            record.pool
-        )),
+        (None, Some((pool, _))) if pool != record.pool => {
+            Verdict::Stale(message!("array-not-last-used-pool", found = record.pool, pool).into())
+        }
         (None, Some((_, reached))) if record.generation < reached && !mutant::is(Mutant::RollbackIgnored) => {
-            Verdict::Stale("the disks hold an older copy of this node's pool".to_owned())
+            Verdict::Stale(message!("array-pool-older-copy").into())
         }
         (None, _) => Verdict::Own,
     }

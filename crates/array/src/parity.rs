@@ -3,12 +3,12 @@
 use crate::mutant::{self, Mutant};
 use gemel_base::units::BLOCK_SIZE;
 
-/// Adds `source` to `target`, bit by bit without carry. Both have the same length, a multiple of 8.
+/// XORs `source` into `target`. Both have the same length, a multiple of 8.
 pub fn xor_into(target: &mut [u8], source: &[u8]) {
     assert_eq!(target.len(), source.len());
     let (target, rest) = target.as_chunks_mut::<8>();
     assert!(rest.is_empty(), "parity works on whole blocks");
-    // Words: eight times as fast as bytes where the compiler makes no vectors, as in tests.
+    // Words are eight times as fast as bytes when the compiler does not vectorize, as in tests.
     for (target, source) in target.iter_mut().zip(source.as_chunks::<8>().0) {
         *target = (u64::from_ne_bytes(*target) ^ u64::from_ne_bytes(*source)).to_ne_bytes();
     }

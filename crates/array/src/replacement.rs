@@ -1,14 +1,13 @@
-//! A new disk in the place of one that left: how it joins, which of its columns are proven, and spares that do
-//! so by themselves.
+//! Disk replacement: adding a new disk to an empty slot, tracking which of its columns are valid, and hot spares.
 //!
-//! A disk that joined takes part in everything that is written from then on. What was written before is *unproven*
-//! on it, segment by segment, until the store has rebuilt it (`store/rebuild`): such a column is neither read nor
-//! used to reconstruct another one. While anything is unproven, no other disk can be done without.
+//! A disk that has joined receives all new writes. Each older segment is *unproven* on it until the store has rebuilt
+//! that segment (`store/rebuild`). An unproven column is neither read nor used to reconstruct another. While any
+//! segment is unproven, the array cannot lose another disk.
 //!
-//! A disk that is *retired* while it still works goes on being read where it has all of a segment, until the disk in its
-//! place has that too. So what another disk can't give, or has wrong, is not lost while there is no parity for it.
+//! A disk can be *retired* while it still works. Its complete segments are then still read until they are rebuilt on
+//! its replacement. This protects against unreadable or corrupt blocks on other disks while there is no redundancy.
 //!
-//! Left to others: which segments there are and what they hold, and how fast they are rebuilt (`store`).
+//! `store` knows which segments are in use and what they hold, and sets the rebuild rate.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -21,6 +20,7 @@ use crate::mutant::{self, Mutant};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::event::{Event, Severity};
 use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskProperties};
+use gemel_message::{Message, ToMessage, message};
 
 use super::disks::{Array, ArrayError};
 use super::election::{OpenError, read_superblock, refuse_unless_blank};
@@ -28,59 +28,70 @@ use super::geometry::{SegmentIndex, Slot};
 use super::membership::{Membership, OpenDisk};
 use super::superblock::{Cause, PoolRecord, RebuildRecord, SUPERBLOCK_BYTES, Superblock, Uuid, copy_offset};
 
-/// What is not proven on the disk that is being rebuilt, and the disks that wait to take a place.
+/// The unproven segments of the disk that is being rebuilt, and the spares.
 #[derive(Default)]
 pub(super) struct Replacement {
-    /// By segment; empty when everything counts as proven.
+    /// Per segment; empty if all are proven.
     unproven: RefCell<Vec<bool>>,
     spares: RefCell<Vec<Spare>>,
     predecessor: RefCell<Option<Predecessor>>,
 }
 
-/// A disk that was retired, and the segments that it has all of.
+/// A retired disk, and the segments that are complete on it.
 struct Predecessor {
     slot: Slot,
     disk: Rc<dyn Disk>,
     has: Vec<bool>,
 }
 
-/// A disk that takes the place of one that fails.
+/// A disk that is ready to replace a failed one.
 #[derive(Clone)]
 struct Spare {
     disk: Rc<dyn Disk>,
     uuid: Uuid,
-    /// Although there is something on it.
+    /// Use it even if it is not blank.
     overwrite_foreign: bool,
 }
 
-/// Why a disk can't take a place in the array. Nothing was changed on it, but for `Disk` and `Array`.
+/// Why a disk cannot join the array. Except for `Disk` and `Array`, the disk was not modified.
 #[derive(Clone, Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum ReplaceError {
-    /// The place is not free.
-    #[error("disk {} is in use", .0.0)]
+    /// The slot is occupied.
     InUse(Slot),
     /// Another disk is being rebuilt.
-    #[error("another disk is being rebuilt; wait until that is done")]
     Rebuilding,
     /// Smaller than the others.
-    #[error("disk {path} has {bytes} bytes, and the pool's disks hold {needed}: it is too small")]
     TooSmall {
         /// The disk.
         path: String,
         /// Its size.
         bytes: u64,
-        /// The least that it must have.
+        /// The minimum size.
         needed: u64,
     },
-    /// There is something on it.
-    #[error("{0}")]
+    /// It is not blank.
     NotBlank(String),
     /// It can't be read or written.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The array is offline, or the disk failed while it joined.
-    #[error("the pool went offline, or the disk failed while it joined")]
     Array,
+}
+
+impl ToMessage for ReplaceError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::InUse(slot) => message!("array-slot-in-use", slot = slot.0),
+            Self::Rebuilding => message!("array-rebuild-in-progress"),
+            Self::TooSmall { path, bytes, needed } => {
+                message!("array-replacement-too-small", path, bytes, needed)
+            }
+            Self::NotBlank(text) => text.to_message(),
+            Self::Disk(error) => error.to_message(),
+            Self::Array => message!("array-disk-join-failed"),
+        }
+    }
 }
 
 impl Replacement {
@@ -88,7 +99,7 @@ impl Replacement {
         self.unproven.borrow().get(segment.index()).copied().unwrap_or(false)
     }
 
-    /// The disk that was in a place and has all of a segment, where the one that is there now has not.
+    /// The disk retired from `slot`, if it has a complete segment that its replacement lacks.
     fn predecessor(&self, slot: Slot, segment: SegmentIndex) -> Option<Rc<dyn Disk>> {
         let known = self.predecessor.borrow();
         let is_it = |known: &&Predecessor| known.slot == slot && known.has[segment.index()];
@@ -101,10 +112,10 @@ impl Replacement {
 }
 
 impl Array {
-    /// Puts a disk into the place of one that left. It is in use when this completes, and lacks what was written
-    /// before: the store rebuilds that. `uuid` becomes the disk's identity.
+    /// Adds a disk to an empty slot, with `uuid` as its identity. On completion the disk is in use but lacks older
+    /// data, which the store rebuilds.
     ///
-    /// The disk must be blank or have belonged to this pool before, unless `overwrite_foreign`.
+    /// Unless `overwrite_foreign` is set, the disk must be blank or a former member of this pool.
     pub async fn replace(
         &self,
         slot: Slot,
@@ -123,28 +134,20 @@ impl Array {
         prepare(&disk, slot, uuid, membership.record()).await?;
         let path = disk.properties().path.clone();
         self.join(slot, OpenDisk::new(disk, 0), (uuid, 0)).await?;
-        membership.tell(
-            Severity::Info,
-            "disk-joined",
-            format!(
-                "disk {path} took place {} of the pool. What is written from now on has its full redundancy; what was \
-                 written before is being rebuilt onto it",
-                slot.0
-            ),
-        );
+        membership.tell(Severity::Info, "disk-joined", message!("array-disk-joined", path, slot = slot.0));
         Ok(())
     }
 
-    /// The empty slot whose disk was only absent or timed out, and which of the two it was.
+    /// The empty slot whose disk was only disconnected or timed out, and which of the two happened.
     #[must_use]
     pub fn awaited_slot(&self) -> Option<(Slot, Cause)> {
         let exclusion = self.membership().record().exclusion?;
         (exclusion.cause != Cause::Failed).then_some((exclusion.slot, exclusion.cause))
     }
 
-    /// Takes back the disk of [`Array::awaited_slot`] with what it has: the store rebuilds only what it missed.
-    /// `has_through_batch` reads, from the root on that disk, through which batch it has the log. False, with nothing
-    /// written, for any other disk, older copies of that one included.
+    /// Readmits the disk of [`Array::awaited_slot`] with its contents, so that the store rebuilds only what it missed.
+    /// `has_through_batch` takes the root on that disk and returns the batch through which the disk has the log.
+    /// Returns false and writes nothing for any other disk, including outdated copies of that one.
     pub async fn readmit(
         &self,
         disk: Rc<dyn Disk>,
@@ -165,8 +168,7 @@ impl Array {
         }
         let path = disk.properties().path.clone();
         self.join(slot, OpenDisk::new(disk, copy), (uuid, has_through_batch(&found.record.root))).await?;
-        let message =
-            format!("disk {path} is back in place {} of the pool. What it missed is being rebuilt", slot.0);
+        let message = message!("array-disk-rejoined", path, slot = slot.0);
         self.membership().tell(Severity::Info, "disk-joined", message);
         Ok(true)
     }
@@ -179,7 +181,7 @@ impl Array {
         self.membership().join(slot, disk, contents, joined).await.map_err(|_| ReplaceError::Array)
     }
 
-    /// Refuses a disk that is too small, or holds what must not be destroyed.
+    /// Rejects a disk that is too small or holds data that must not be destroyed.
     pub async fn refuse_unfit(
         &self,
         disk: &Rc<dyn Disk>,
@@ -198,24 +200,24 @@ impl Array {
         }
         refuse_unless_blank(disk).await.map_err(|error| match error {
             OpenError::Disk(error) => ReplaceError::Disk(error),
-            OpenError::NotBlank { path, reason } => ReplaceError::NotBlank(format!(
-                "disk {path}: {reason}; to destroy what is on it, use --force"
-            )),
-            other => ReplaceError::NotBlank(other.to_string()),
+            OpenError::NotBlank { path, reason } => {
+                ReplaceError::NotBlank(message!("array-replacement-not-blank", path, reason).into())
+            }
+            other => ReplaceError::NotBlank(other.to_message().into()),
         })
     }
 
-    /// Lets go of a disk that is out of use, so that it can be opened anew.
+    /// Closes an excluded disk, so that it can be opened again.
     pub fn let_go(&self, slot: Slot) {
         self.replacement().forget_predecessor(slot);
         self.membership().let_go(slot);
     }
 
-    /// Stops using a disk that still works, as [`Array::fail`] does, for a spare to take its place. Of the segments that
-    /// `has` names it has all that is to be there: these are read from it until they are rebuilt.
+    /// Takes a working disk out of service, as [`Array::fail`] does, so that a spare replaces it. `has` selects the
+    /// segments that are complete on it. They are read from it until they are rebuilt.
     ///
     /// # Errors
-    /// As [`Array::fail`]; and when no spare waits. Nothing has changed then.
+    /// As [`Array::fail`], and if there is no spare. Nothing has changed in either case.
     pub async fn retire(
         &self,
         slot: Slot,
@@ -235,13 +237,13 @@ impl Array {
         self.fail(slot, reason).await
     }
 
-    /// Whether a segment that a disk lacks is read from the one that was retired from its place.
+    /// Whether a segment is read from the disk that was retired from `slot`.
     #[must_use]
     pub fn has_predecessor(&self, slot: Slot, segment: SegmentIndex) -> bool {
         self.replacement().predecessor(slot, segment).is_some()
     }
 
-    /// Reads rows from the disk that was in a place before, where the one that is there now lacks them.
+    /// Reads rows from the disk that was retired from `slot`, because its replacement lacks them.
     pub(super) async fn read_predecessor(
         &self,
         slot: Slot,
@@ -256,7 +258,7 @@ impl Array {
             Either::Left((Err(error), _)) if matches!(error.kind, DiskErrorKind::Io(_)) => {
                 Err(ArrayError::Unreadable)
             }
-            // It is gone, or hangs: nobody should wait for it again.
+            // It was removed or hangs. Do not wait for it again.
             _ => {
                 self.replacement().forget_predecessor(slot);
                 Err(ArrayError::Unreadable)
@@ -264,20 +266,20 @@ impl Array {
         }
     }
 
-    /// The disk that is being rebuilt, and how far that has come durably.
+    /// The disk that is being rebuilt, and its committed progress.
     #[must_use]
     pub fn rebuild(&self) -> Option<RebuildRecord> {
         self.membership().rebuild()
     }
 
-    /// Whether a segment's column on the disk that is being rebuilt is not proven.
+    /// Whether a segment's column on the disk that is being rebuilt is unproven.
     #[must_use]
     pub fn is_unproven(&self, segment: SegmentIndex) -> bool {
-        // A disk that fails as it joins leaves all marked.
+        // If a disk fails while it joins, all segments stay marked.
         self.rebuild().is_some() && self.replacement().is_unproven(segment)
     }
 
-    /// The first segment, from `from` on, that is not proven.
+    /// The first unproven segment at or after `from`.
     #[must_use]
     pub fn next_unproven(&self, from: SegmentIndex) -> Option<SegmentIndex> {
         let unproven = self.replacement().unproven.borrow();
@@ -287,19 +289,19 @@ impl Array {
             .find(|s| unproven[s.index()])
     }
 
-    /// Number of segments that are not proven.
+    /// Number of unproven segments.
     #[must_use]
     pub fn unproven_count(&self) -> usize {
         self.replacement().unproven.borrow().iter().filter(|unproven| **unproven).count()
     }
 
-    /// From now on just these segments are not proven.
+    /// Replaces the set of unproven segments.
     pub fn set_unproven(&self, is_unproven: impl Fn(SegmentIndex) -> bool) {
         let segments = (0..self.geometry().segment_count).map(SegmentIndex);
         *self.replacement().unproven.borrow_mut() = segments.map(is_unproven).collect();
     }
 
-    /// A segment's column was rebuilt, or the segment holds nothing any more.
+    /// Marks a segment as proven: its column was rebuilt, or the segment was freed.
     pub fn proven(&self, segment: SegmentIndex) {
         if let Some(predecessor) = self.replacement().predecessor.borrow_mut().as_mut() {
             predecessor.has[segment.index()] = false;
@@ -309,14 +311,14 @@ impl Array {
         }
     }
 
-    /// The identity of the disk that is being rebuilt. Another one may come to the same place when it fails.
+    /// The identity of the disk that is being rebuilt. If it fails, another disk may take the same slot.
     #[must_use]
     pub fn rebuilding_disk(&self) -> Option<Uuid> {
         let slot = self.rebuild()?.slot;
         Some(self.membership().record().disks[slot.index()].uuid)
     }
 
-    /// Writes a part of the column of a segment to the disk that is being rebuilt. Whether that is still there.
+    /// Writes part of a segment's column to the disk that is being rebuilt. Returns whether that disk is still in use.
     pub async fn write_rebuilt(
         &self,
         (slot, disk): (Slot, Uuid),
@@ -328,12 +330,12 @@ impl Array {
         self.rebuilding_disk() == Some(disk)
     }
 
-    /// Makes it durable how far the rebuilding of this disk has come. What it says must be on stable media.
+    /// Commits the rebuild progress of `disk`. The segments that it reports as rebuilt must already be durable.
     pub async fn commit_rebuild(&self, disk: Uuid, rebuild: RebuildRecord) -> Result<(), ArrayError> {
         self.membership().commit_rebuild((rebuild.slot, disk), Some(rebuild)).await
     }
 
-    /// The disk in `slot`, which is this one, has everything: from now on another one may fail.
+    /// Commits that `disk` in `slot` is fully rebuilt. The array then tolerates another failure.
     pub async fn finish_rebuild(&self, slot: Slot, disk: Uuid) -> Result<(), ArrayError> {
         self.membership().commit_rebuild((slot, disk), None).await?;
         if self.membership().record().rebuild.is_none() {
@@ -343,8 +345,8 @@ impl Array {
         Ok(())
     }
 
-    /// Keeps a disk ready for the place of one that fails: a blank one, unless `overwrite_foreign`. Nothing is written to it
-    /// before. The one that was added last is taken first.
+    /// Adds a hot spare, which must be blank unless `overwrite_foreign` is set. Nothing is written to it until it is
+    /// used. The spare added last is used first.
     pub async fn add_spare(
         &self,
         disk: Rc<dyn Disk>,
@@ -357,12 +359,12 @@ impl Array {
         Ok(())
     }
 
-    /// Writes to a spare what a disk that joins gets first, to see whether it can be written.
+    /// Tests that a spare is writable, with the same write that a joining disk gets first.
     ///
     /// # Errors
-    /// The disk's, if it is there.
+    /// The disk's error, if there is such a spare.
     pub async fn try_spare(&self, path: &str) -> Result<(), DiskError> {
-        // Not among the spares meanwhile: one that joined would lose a superblock by this.
+        // Take it off the list during the test: if it joined in the meantime, this write would destroy a superblock.
         let spares = || self.replacement().spares.borrow_mut();
         let place = spares().iter().position(|spare| spare.disk.properties().path == path);
         let Some(spare) = place.map(|place| spares().remove(place)) else { return Ok(()) };
@@ -376,7 +378,7 @@ impl Array {
         tried
     }
 
-    /// Gives up a spare; whether it was one.
+    /// Removes a spare. Returns whether there was one at `path`.
     pub fn remove_spare(&self, path: &str) -> bool {
         let mut spares = self.replacement().spares.borrow_mut();
         let before = spares.len();
@@ -384,14 +386,14 @@ impl Array {
         spares.len() < before
     }
 
-    /// The spares, as disks.
+    /// The properties of the spares.
     #[must_use]
     pub fn spares(&self) -> Vec<DiskProperties> {
         let describe = |spare: &Spare| spare.disk.properties().clone();
         self.replacement().spares.borrow().iter().map(describe).collect()
     }
 
-    /// Puts a spare into the place of a disk that left, when there are both. Whether it did.
+    /// Puts a spare into an empty slot. Returns whether it attempted to.
     pub(super) async fn use_spare(&self) -> bool {
         let record = self.membership().record();
         let empty = self.geometry().all_slots().difference(record.members());
@@ -409,31 +411,25 @@ impl Array {
             Ok(()) => self.membership().tell(
                 Severity::Warning,
                 "spare-used",
-                format!(
-                    "spare disk {path} took the place of disk {}, which is out of service. If it was the only spare, add another one",
-                    slot.0
-                ),
+                message!("array-spare-used", path, slot = slot.0),
             ),
             Err(error) => self.membership().tell(
                 Severity::Warning,
                 "spare-unusable",
-                format!(
-                    "spare disk {path} cannot take the place of disk {}: {error}. Replace the disk",
-                    slot.0
-                ),
+                message!("array-spare-unusable", path, slot = slot.0, error),
             ),
         }
         true
     }
 
-    /// Whether a column can't be read as its disk is not there, or does not have it yet.
+    /// Whether a column cannot be read because its disk is missing or has not been rebuilt that far.
     #[must_use]
     pub fn lacks_column(&self, slot: Slot, segment: SegmentIndex) -> bool {
         let is_missing = !self.live().contains(slot) || self.lacks(slot, segment);
         is_missing && self.replacement().predecessor(slot, segment).is_none()
     }
 
-    /// What of a live disk is not there: reads of it are answered from the others.
+    /// Whether a live disk still lacks a segment, which must then be read from the other disks.
     pub(super) fn lacks(&self, slot: Slot, segment: SegmentIndex) -> bool {
         self.replacement().is_unproven(segment)
             && self.membership().rebuild().is_some_and(|rebuild| rebuild.slot == slot)
@@ -441,16 +437,16 @@ impl Array {
 }
 
 impl Membership {
-    pub(super) fn tell(&self, severity: Severity, kind: &'static str, message: String) {
-        (self.events())(Event { severity, kind, message });
+    pub(super) fn tell(&self, severity: Severity, kind: &'static str, message: Message) {
+        (self.events())(Event { severity, kind, message: message.into() });
     }
 }
 
-/// How long a disk that was retired may take for a read.
+/// Timeout for a read from a retired disk.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Puts a superblock on a disk that is about to join, one of no generation: it tells whose the disk is, and never
-/// rules. What was there before is no superblock any more.
+/// Writes a superblock of generation 0 to a disk that is about to join. It identifies the disk's pool but never wins an
+/// election. Any previous superblock is erased.
 async fn prepare(
     disk: &Rc<dyn Disk>,
     slot: Slot,

@@ -1,7 +1,7 @@
-//! Disks that are slow or hang.
+//! Slow and hung disks.
 //!
-//! Reads avoid a slow disk within half a second, by parity. Writes need every disk, so they wait. The disk is failed only
-//! after the stall limit, only when another disk works meanwhile, and never when the array needs it.
+//! Within half a second, reads bypass a slow disk by reconstructing from parity. Writes need every disk, so they wait.
+//! The disk is failed only after the stall limit, only if another disk is working, and never if the array needs it.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -13,10 +13,12 @@ use super::geometry::{MemberSet, SegmentIndex, Slot};
 use super::superblock::Cause;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::event::Severity;
+use gemel_message::message;
 
 impl Array {
-    /// Reads `count` rows of one column for somebody who waits: from the disk, or from parity while the disk lags. `members`
-    /// gives those of the segment, and `is_good` verifies what parity gives. The caller verifies what the disk gives.
+    /// A hedged read of `count` rows of one column: from the disk, or from parity while the disk lags. `members`
+    /// returns the segment's members, and `is_good` verifies reconstructed data. The caller verifies data read from the
+    /// disk.
     pub async fn read_rows_hedged(
         &self,
         (segment, slot): (SegmentIndex, Slot),
@@ -45,14 +47,14 @@ impl Array {
             Either::Left((None, from_parity)) => from_parity.await,
             Either::Right((None, direct)) => direct.await,
             Either::Right((Some(rows), direct)) => {
-                // It stays outstanding, so that a disk which never answers is noticed.
+                // Keep the read outstanding, so that a disk that never responds is detected.
                 self.runtime().spawn(Box::pin(async move { drop(direct.await) }));
                 Some(rows)
             }
         }
     }
 
-    /// For how long hosts have waited for a silent disk: one that holds up writes, or reads that parity can't serve.
+    /// How long hosts have been waiting for an unresponsive disk that blocks writes, or reads that parity cannot serve.
     #[must_use]
     pub fn stalled_for(&self) -> Duration {
         let now = self.runtime().now();
@@ -61,7 +63,7 @@ impl Array {
         awaited.map(|watch| watch.silence(now)).max().unwrap_or_default()
     }
 
-    /// The disks that have been silent for several seconds, and for how long.
+    /// The disks that have been unresponsive for several seconds, and for how long.
     #[must_use]
     pub fn stalled_disks(&self) -> Vec<(Slot, Duration)> {
         let now = self.runtime().now();
@@ -69,7 +71,7 @@ impl Array {
         silences.filter(|(_, silence)| *silence >= REPORTED_SILENCE).collect()
     }
 
-    /// To be called several times a second.
+    /// Checks for lagging and stalled disks. Call it several times a second.
     pub(super) fn watch_disks(&self) {
         for slot in self.geometry().all_slots().iter() {
             let watch = self.membership().watch(slot);
@@ -81,7 +83,8 @@ impl Array {
         self.live().iter().for_each(|slot| self.check_stall(slot));
     }
 
-    /// Whether a disk is far behind all others. A long queue on every disk is load, which reading from parity would add to.
+    /// Whether a disk is far behind all others. Long queues on every disk mean high load, which reconstruction would
+    /// increase.
     fn is_lagging(&self, slot: Slot) -> bool {
         let now = self.runtime().now();
         let wait = |slot| self.membership().watch(slot).longest_wait(now);
@@ -99,7 +102,7 @@ impl Array {
         if silence < REPORTED_SILENCE {
             watch(slot).is_stall_reported.set(false);
             if watch(slot).longest_wait(now) >= REPORTED_SILENCE {
-                // A disk that does this read first has left something undone; one that does not has a long queue.
+                // If the disk completes this read first, it has a stuck operation. Otherwise it has a long queue.
                 self.probe(slot);
             }
             return;
@@ -110,35 +113,34 @@ impl Array {
         }
         let is_needed = !self.can_do_without(slot);
         if !watch(slot).is_stall_reported.replace(true) {
-            let consequence = match is_needed {
-                true => "The pool has no redundancy without it, so it stays in use and hosts wait for it",
-                false => "Reads are served from parity. The disk is failed if it stays silent",
-            };
             let (path, seconds) = (self.membership().path(slot), silence.as_secs());
-            let message = format!("disk {} ({path}) has not answered for {seconds} s. {consequence}", slot.0);
+            let message = match is_needed {
+                true => message!("array-needed-disk-slow", slot = slot.0, path, seconds),
+                false => message!("array-disk-slow", slot = slot.0, path, seconds),
+            };
             self.membership().tell(Severity::Warning, "disk-slow", message);
         }
-        // While only reads are outstanding, nobody waits for the disk.
+        // While only reads are outstanding, no host waits for the disk.
         let limit = self.stall_limit() * if watch(slot).is_writing() { 1 } else { READ_STALL_FACTOR };
         if silence >= limit && !is_needed {
-            let reason = format!("an operation on it hung for more than {} s", limit.as_secs());
-            self.membership().disk_failed(slot, Cause::Stalled, &reason);
+            let reason = message!("array-disk-timed-out", seconds = limit.as_secs());
+            self.membership().disk_failed(slot, Cause::Stalled, reason);
         }
     }
 
-    /// Reads a block of a disk, so that what it does can be compared with what is left undone.
+    /// Reads a block from a disk, to compare a fresh operation with the outstanding ones.
     fn probe(&self, slot: Slot) {
         let array = self.clone();
         self.runtime().spawn(Box::pin(async move {
-            // Only that it completes matters: the watch notes it.
+            // Only the completion matters, and the tracker records it.
             let _ = array.read_rows(SegmentIndex(0), slot, 0, 1).await;
         }));
     }
 }
 
-/// Wait from which a disk may count as lagging.
+/// Minimum wait before a disk can count as lagging.
 const LAG: Duration = Duration::from_millis(250);
-/// Silence from which a disk is reported.
+/// How long a disk must be unresponsive before it is reported.
 const REPORTED_SILENCE: Duration = Duration::from_secs(5);
-/// How many stall limits a disk gets while no write waits for it.
+/// Multiplies the stall limit while no write waits for the disk.
 const READ_STALL_FACTOR: u32 = 3;

@@ -1,12 +1,13 @@
-//! The superblock: which pool and slot a disk belongs to, who else belongs, and the store's root.
+//! The superblock: a disk's pool and slot, the pool's membership, and the store's root.
 //!
-//! Two copies a disk, at byte 0 and byte 512 KiB. A new generation goes over the older copy of that
-//! disk, so that a torn write leaves the one before. The highest valid generation among the disks rules: membership and the
-//! store's root switch together, in one generation. Layout in docs/on-disk-format.md.
+//! Each disk has two copies, at byte 0 and at 512 KiB. A new generation overwrites the disk's older copy, so a torn
+//! write leaves the previous generation intact. The highest valid generation on any disk wins, so the membership and
+//! the store's root change atomically. docs/on-disk-format.md has the layout.
 
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
+use gemel_message::{Message, ToMessage, message};
 
 use super::geometry::{Geometry, MAX_DISKS, MAX_ROWS, Slot};
 use super::owner::Owner;
@@ -14,18 +15,18 @@ use super::owner::Owner;
 /// Bytes of one copy.
 pub const SUPERBLOCK_BYTES: usize = 8192;
 
-/// Version of the superblock and of everything under it. A disk with a newer one is refused.
+/// Format version of the superblock and of the whole pool. A disk with a newer one is rejected.
 ///
-/// Version 1 had no [`LogKey`]; its pools are read, and go on with a key of zeros. Version 2 knew no disk that is
-/// being rebuilt; its pools are read, and have none.
+/// Version 1 has no [`LogKey`]; such pools use a key of zeros. Version 2 has no rebuild record; such pools have no disk
+/// that is being rebuilt.
 pub const FORMAT_VERSION: u32 = 4;
 
-/// Version of a pool that holds nothing that an older release would misread. The next one is that of pools with entries for
-/// shared and for unreadable blocks, and comes with the first of them: so the way back to the release before stays open until
-/// then.
+/// Format version of a pool that holds nothing that an older release would misread. A pool moves to the next version
+/// when its first entry for shared or unreadable blocks is written. Until then, a downgrade to the previous release is
+/// possible.
 pub const LEAST_FORMAT: u32 = 3;
 
-/// Most bytes that the store's root may take.
+/// Maximum size of the store's root.
 pub const MAX_ROOT_BYTES: usize = 6144;
 
 /// Byte offset of copy 0 or 1.
@@ -34,7 +35,7 @@ pub fn copy_offset(copy: u64) -> u64 {
     COPY_OFFSETS[(copy % 2) as usize]
 }
 
-/// Where the two copies lie on each disk.
+/// Byte offsets of the two copies on each disk.
 pub const COPY_OFFSETS: [u64; 2] = [0, 512 << 10];
 
 /// A universally unique identifier of a pool or of a disk.
@@ -43,11 +44,8 @@ pub struct Uuid(pub [u8; 16]);
 
 impl std::fmt::Display for Uuid {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for (index, byte) in self.0.iter().enumerate() {
-            let dash = if matches!(index, 4 | 6 | 8 | 10) { "-" } else { "" };
-            write!(f, "{dash}{byte:02x}")?;
-        }
-        Ok(())
+        let text = hex::encode(self.0);
+        write!(f, "{}-{}-{}-{}-{}", &text[..8], &text[8..12], &text[12..16], &text[16..20], &text[20..])
     }
 }
 
@@ -57,8 +55,8 @@ impl std::fmt::Debug for Uuid {
     }
 }
 
-/// A secret that every batch header of the pool carries and that no host ever sees: what a host
-/// writes as data can't pass for a header. Drawn at random when the pool is formatted.
+/// A secret in every batch header of the pool. Hosts never see it, so host data cannot be mistaken for a header. It is
+/// generated randomly when the pool is formatted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct LogKey(pub [u8; 16]);
 
@@ -68,29 +66,29 @@ impl std::fmt::Debug for LogKey {
     }
 }
 
-/// What all disks of a pool agree on, at one generation.
+/// The pool's state at one generation, which is the same on all its disks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoolRecord {
     /// Identity of the pool.
     pub pool: Uuid,
-    /// What the pool's batch headers carry.
+    /// The secret in the pool's batch headers.
     pub log_key: LogKey,
-    /// What a release must know to read this pool, from [`LEAST_FORMAT`] to [`FORMAT_VERSION`].
+    /// The format version that a release must support to read this pool, from [`LEAST_FORMAT`] to [`FORMAT_VERSION`].
     pub format: u32,
-    /// Counts every change; the highest rules.
+    /// Increases with every change. The highest generation wins.
     pub generation: u64,
     /// Sizes, fixed at formatting.
     pub geometry: Geometry,
-    /// By slot: identity of the disk and whether it belongs.
+    /// Per slot: the identity of the disk and whether it is a member.
     pub disks: Vec<DiskRecord>,
-    /// The member that does not have all that it should have yet, if there is one.
+    /// The member that is being rebuilt, if any.
     pub rebuild: Option<RebuildRecord>,
-    /// What the store keeps here, opaque to the array.
+    /// The store's root, opaque to the array.
     pub root: Vec<u8>,
-    /// A generation that every member had on stable media before this one was written. A member with an older one is
-    /// stale. Zero where the writer did not record it.
+    /// A generation that was durable on every member before this one was written. A member with an older one is stale.
+    /// Zero if the writer did not record it.
     pub confirmed_generation: u64,
-    /// Why the disk of the empty slot left, if there is one.
+    /// Why the disk of the empty slot was excluded, if there is such a slot.
     pub exclusion: Option<Exclusion>,
     /// The node that uses the pool. None until a node has opened it.
     pub owner: Option<Owner>,
@@ -103,38 +101,39 @@ pub struct Exclusion {
     pub slot: Slot,
     /// The kind of failure.
     pub cause: Cause,
-    /// A generation that the disk had on stable media when it left.
+    /// A generation that was durable on the disk when it was excluded.
     pub generation: u64,
-    /// For people; at most [`MAX_REASON_BYTES`] are stored.
+    /// A message for the administrator. At most [`MAX_REASON_BYTES`] are stored.
     pub reason: String,
 }
 
-/// How a disk left. It decides what the disk needs when it comes back.
+/// Why a disk was excluded. This determines how much must be rebuilt if it returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Its contents are not to be trusted: it needs a full rebuild.
+    /// Its contents are unreliable, so it needs a full rebuild.
     Failed = 1,
-    /// It timed out. It needs only what it missed, when an administrator adds it again.
+    /// It timed out. When an administrator adds it again, it needs only the writes that it missed.
     Stalled = 2,
-    /// It was disconnected. It needs only what it missed, and rejoins by itself.
+    /// It was disconnected. It rejoins automatically, and needs only the writes that it missed.
     Absent = 3,
 }
 
 /// Bytes of an [`Exclusion::reason`] that are stored.
 pub const MAX_REASON_BYTES: usize = 255;
 
-/// A disk that took the place of one that left, and how far it has got what that one had. There is at most one:
-/// while it is incomplete, no other disk may be missing.
+/// A replacement disk and the progress of its rebuild. There is at most one, and no other disk may be missing until it
+/// is complete.
 ///
-/// A segment's column on it is *proven* when the segment was opened after the disk had joined (its generation is
-/// at least `before_generation`), or when it was rebuilt (its number is less than `cursor`).
+/// A segment's column on it is *proven* if the segment was opened after the disk joined (its generation is at least
+/// `before_generation`), or has been rebuilt (its number is less than `cursor`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebuildRecord {
-    /// Its place.
+    /// Its slot.
     pub slot: Slot,
-    /// Segments of an older generation may lack their column on it; all of them while that is not known.
+    /// Segments of an older generation may lack their column on this disk. Until the generation is known, that applies
+    /// to all segments.
     pub before_generation: u64,
-    /// Segments with a lower number have their column.
+    /// Segments with a lower number have been rebuilt.
     pub cursor: u32,
     /// The disk was a member before and has every log segment whose last batch is at most this one. Zero for a new disk.
     pub has_through_batch: u64,
@@ -145,44 +144,49 @@ pub struct RebuildRecord {
 pub struct DiskRecord {
     /// Identity of the disk.
     pub uuid: Uuid,
-    /// False from the generation on that excluded it: it lacks data and must not be read.
+    /// False once a generation has excluded the disk: it lacks data and must not be read.
     pub member: bool,
 }
 
 /// A valid superblock as found on a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Superblock {
-    /// Which slot this disk is.
+    /// The slot of this disk.
     pub slot: Slot,
-    /// What it says of the pool.
+    /// The pool's state.
     pub record: PoolRecord,
 }
 
-/// Why bytes are not a superblock that we can use.
+/// Why a superblock could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum SuperblockError {
-    /// Nothing there: all zeros.
-    #[error("the disk is blank")]
+    /// All zeros.
     Blank,
-    /// Something else's data.
-    #[error("the disk holds something that is not gemel's")]
+    /// Foreign data.
     Foreign,
     /// Written by a newer release.
-    #[error(
-        "the disk has format version {found}, this release reads versions up to {FORMAT_VERSION}: \
-         upgrade gemeld on this node, or remove the disk"
-    )]
     NewerVersion {
         /// Version found.
         found: u32,
     },
-    /// Ours, but damaged.
-    #[error("the superblock is damaged")]
+    /// The superblock is corrupt.
     Damaged,
 }
 
+impl ToMessage for SuperblockError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Blank => message!("superblock-blank"),
+            Self::Foreign => message!("superblock-foreign"),
+            Self::NewerVersion { found } => message!("superblock-too-new", found, max = FORMAT_VERSION),
+            Self::Damaged => message!("superblock-damaged"),
+        }
+    }
+}
+
 impl Superblock {
-    /// The bytes of one copy.
+    /// Encodes one copy.
     #[must_use]
     pub fn encode(&self) -> AlignedBuf {
         let record = &self.record;
@@ -236,7 +240,7 @@ impl Superblock {
         Self::decode_body(&mut reader, version).map_err(damaged)?.ok_or(SuperblockError::Damaged)
     }
 
-    /// The fields behind the checksum; `None` when they contradict each other.
+    /// Decodes the fields after the checksum; `None` if they are inconsistent.
     fn decode_body(reader: &mut Reader<'_>, version: u32) -> Result<Option<Self>, CutShort> {
         let pool = Uuid(reader.array()?);
         let generation = reader.u64()?;
@@ -287,8 +291,7 @@ impl Superblock {
         Ok(Some(Self { slot, record }))
     }
 
-    /// Bytes that a disk of this pool must at least have; the most there can be where a damaged record
-    /// asks for more than that.
+    /// The minimum size of a disk of this pool. Saturates if a corrupt record would overflow it.
     #[must_use]
     pub fn needed_bytes(&self) -> u64 {
         let geometry = &self.record.geometry;
@@ -363,7 +366,7 @@ fn read_owner(reader: &mut Reader<'_>) -> Result<Option<Owner>, CutShort> {
     }))
 }
 
-/// A length byte, then the text, cut to what that can count.
+/// Appends a length byte and the text, truncated to fit that length.
 fn put_text(bytes: &mut Vec<u8>, text: &str) {
     let length = (0..=MAX_REASON_BYTES).rfind(|length| text.is_char_boundary(*length)).unwrap_or(0);
     bytes.put_u8(length as u8);
@@ -375,7 +378,7 @@ fn read_text(reader: &mut Reader<'_>) -> Result<String, CutShort> {
     Ok(String::from_utf8_lossy(reader.bytes(length)?).into_owned())
 }
 
-/// Puts the checksum of a whole copy into it.
+/// Computes and stores the checksum of a copy.
 pub(super) fn sign(bytes: &mut [u8]) {
     bytes[CHECKSUM_AT..CHECKSUM_AT + 4].fill(0);
     let checksum = Crc32::of(bytes).0.to_le_bytes();
@@ -471,7 +474,7 @@ mod tests {
 
     #[test]
     fn older_versions_are_read() {
-        // Version 1 ended with the root, version 2 with the key; zeros behind.
+        // Version 1 ends with the root, version 2 with the key. Zeros follow.
         for version in [1, 2] {
             let mut older = sample().encode().to_vec();
             let key = older.windows(16).rposition(|bytes| bytes == [7; 16]).unwrap();

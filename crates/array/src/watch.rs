@@ -1,8 +1,8 @@
-//! What a disk was asked and has not done yet, and for how long it has been silent.
+//! Tracks a disk's outstanding operations, and how long it has been unresponsive.
 //!
-//! A disk is silent while it completes nothing, though asked, and also when it leaves something undone and does what it
-//! was asked long after that. The age of its oldest operation says less: where many wait in a queue, it is high on a disk
-//! that is only slow.
+//! A disk is unresponsive (*silent*) while it has outstanding operations and completes none. It also counts as
+//! unresponsive if one operation is stuck while much later ones complete. The age of the oldest operation is a worse
+//! measure: with a long queue, it is high on a disk that is merely slow.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,33 +12,35 @@ use gemel_base::runtime::Instant;
 use gemel_base::signal::Signal;
 use gemel_disk::Operation;
 
-/// What is known of the operations of the disk in a slot.
+/// The I/O state of the disk in a slot.
 #[derive(Default)]
 pub(super) struct Watch {
-    /// When those began that are outstanding, by number. None for a discard: it is advice, and may take its time.
+    /// The start times of outstanding operations, by sequence number. `None` for a discard, which is advisory and may
+    /// be slow.
     outstanding: RefCell<BTreeMap<u64, Option<Instant>>>,
     begun: Cell<u64>,
-    /// Last time an operation completed, or the first one began after none was outstanding.
+    /// When an operation last completed, or when the disk last stopped being idle.
     progress: Cell<Instant>,
-    /// When the newest of those began that have completed.
+    /// The latest start time of any completed operation.
     newest_done: Cell<Instant>,
     pub(super) read_errors: Cell<u64>,
     pub(super) repairs: Cell<u64>,
     pub(super) operations: Cell<u64>,
     pub(super) busy: Cell<Duration>,
-    /// Notified when a disk, this one or another, left.
+    /// Notified when any disk fails.
     pub(super) left: Signal,
     /// Writes and flushes that are outstanding.
     writing: Cell<u32>,
-    /// Whether the disk is far behind the others, so that reads go to parity.
+    /// Whether the disk is so far behind the others that reads are reconstructed from parity.
     pub(super) is_lagging: Cell<bool>,
     /// Notified when it begins to lag.
     pub(super) lags: Signal,
-    /// Whether its present stall was reported.
+    /// Whether its current stall has been reported.
     pub(super) is_stall_reported: Cell<bool>,
 }
 
-/// An operation that is outstanding for as long as this lives: who gives up waiting for it blames nobody.
+/// Marks an operation as outstanding until it is dropped. An abandoned operation therefore does not count against the
+/// disk.
 pub(super) struct Outstanding<'a> {
     watch: &'a Watch,
     number: u64,
@@ -65,12 +67,12 @@ impl Watch {
         self.writing.get() > 0
     }
 
-    /// Whether nothing is awaited of the disk, discards apart.
+    /// Whether the disk has no outstanding operations other than discards.
     pub(super) fn is_idle(&self) -> bool {
         self.oldest().is_none()
     }
 
-    /// For how long the disk has been silent.
+    /// How long the disk has been unresponsive.
     pub(super) fn silence(&self, now: Instant) -> Duration {
         if self.is_idle() {
             return Duration::ZERO;
@@ -79,17 +81,17 @@ impl Watch {
         overtaken.saturating_sub(SLOW).max(now.since(self.progress.get()))
     }
 
-    /// For how long the oldest operation has been outstanding.
+    /// How long the oldest operation has been outstanding.
     pub(super) fn longest_wait(&self, now: Instant) -> Duration {
         self.oldest().map_or(Duration::ZERO, |oldest| now.since(oldest))
     }
 
-    /// Whether the disk did something within `limit`, and left nothing undone for longer.
+    /// Whether the disk made progress within `limit`, and has no operation that has been stuck for longer.
     pub(super) fn works(&self, now: Instant, limit: Duration) -> bool {
         now.since(self.progress.get()) < limit && self.silence(now) < limit
     }
 
-    /// Errors of the disk that was in this slot before are not those of the one that is there now.
+    /// Resets the counters, so that a new disk does not inherit the errors of the previous one in its slot.
     pub(super) fn reset_counts(&self) {
         self.read_errors.set(0);
         self.repairs.set(0);
@@ -103,7 +105,7 @@ impl Watch {
 }
 
 impl Outstanding<'_> {
-    /// The disk has done it, or has left.
+    /// Records that the operation completed or the disk failed.
     pub(super) fn end(self, now: Instant) {
         let watch = self.watch;
         watch.progress.set(now);
@@ -120,7 +122,7 @@ impl Drop for Outstanding<'_> {
     }
 }
 
-/// For so long a disk that works may leave something undone while it does the rest: the flush of a full cache.
+/// How long a healthy disk may take for one operation while it completes others, such as the flush of a full cache.
 const SLOW: Duration = Duration::from_secs(9);
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
-//! Page-aligned buffers for direct input and output, reused while hot.
+//! Page-aligned buffers for direct I/O, reused while they are still in the CPU cache.
 //!
-//! An [`AlignedBuf`] is owned by one operation at a time and is writable; [`AlignedBuf::freeze`]
-//! turns it into [`Bytes`], shared and immutable, which keep the alignment of their origin when they
-//! are sliced at block boundaries. Memory goes back to its pool when the last holder drops it. How
-//! much may be in use at a time is the business of whoever admits work (the iSCSI budgets); a pool
-//! bounds only what it keeps for reuse.
+//! An [`AlignedBuf`] is writable and is owned by one operation at a time. [`AlignedBuf::freeze`] turns it into shared,
+//! immutable [`Bytes`], which stay aligned when sliced at block boundaries. The memory returns to its pool when the
+//! last holder drops it. A pool limits only the memory that it keeps for reuse. Admission control (the iSCSI budgets)
+//! limits the memory in use.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ops::{Deref, DerefMut};
@@ -36,12 +35,12 @@ impl AlignedBuf {
         buffer
     }
 
-    /// Shortens the buffer to its first `length` bytes; longer lengths change nothing.
+    /// Shortens the buffer to its first `length` bytes. A greater length has no effect.
     pub fn truncate(&mut self, length: usize) {
         self.length = self.length.min(length);
     }
 
-    /// Ends writing: the buffer becomes shared and immutable.
+    /// Makes the buffer shared and immutable.
     #[must_use]
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
@@ -75,17 +74,17 @@ impl std::fmt::Debug for AlignedBuf {
     }
 }
 
-/// Whether `data` can be handed to a direct disk write as it is.
+/// Whether `data` is aligned for a direct disk write.
 #[must_use]
 pub fn is_block_aligned(data: &[u8]) -> bool {
     data.as_ptr().addr().is_multiple_of(BLOCK_SIZE) && data.len().is_multiple_of(BLOCK_SIZE)
 }
 
-/// Keeps released buffers for reuse, up to a limit of bytes, in power-of-two size classes.
+/// Keeps released buffers for reuse in power-of-two size classes, up to a byte limit.
 #[derive(Clone)]
 pub struct BufferPool {
-    // A lock because a buffer may be dropped on another thread (a mirror stream holds a slice of
-    // it); on the data path it is never contended.
+    // A lock because a buffer may be dropped on another thread (a mirror stream holds a slice of it). It is never
+    // contended on the data path.
     shelves: Arc<Mutex<Shelves>>,
 }
 
@@ -97,8 +96,8 @@ impl BufferPool {
         Self { shelves: Arc::new(Mutex::new(shelves)) }
     }
 
-    /// A buffer of `length` bytes. Its contents are unspecified (zeros, or what it last held), so
-    /// the caller overwrites it before it shows it to anyone.
+    /// A buffer of `length` bytes. Its contents are unspecified (zeros, or its previous contents), so the caller must
+    /// overwrite it before exposing it.
     #[must_use]
     pub fn get(&self, length: usize) -> AlignedBuf {
         let capacity = capacity_for(length);
@@ -128,7 +127,7 @@ impl std::fmt::Debug for BufferPool {
     }
 }
 
-/// Released regions by size class: class `n` holds regions of `BLOCK_SIZE << n` bytes.
+/// Free lists by size class: class `n` holds regions of `BLOCK_SIZE << n` bytes.
 struct Shelves {
     classes: [Vec<Region>; CLASSES],
     kept_bytes: usize,
@@ -143,11 +142,11 @@ impl Shelves {
     }
 }
 
-/// One allocation. Its memory is zeros at the start, so a recycled one is safe to read.
+/// One allocation. It is zeroed when allocated, so a recycled one is safe to read.
 struct Region {
     address: NonNull<u8>,
     capacity: usize,
-    /// Where the memory goes when it is released; none while it lies on a shelf.
+    /// The pool that the memory returns to when it is released; `None` while it is on a free list.
     home: Option<Arc<Mutex<Shelves>>>,
 }
 
@@ -180,8 +179,8 @@ impl Drop for Region {
                 return;
             }
         }
-        // SAFETY: `address` came from `alloc` with this same layout and is released only here: a
-        // region put on a shelf above has returned before this line.
+        // SAFETY: `address` came from `alloc` with this same layout and is freed only here: if the region was put on a
+        // free list above, the function has already returned.
         unsafe { dealloc(self.address.as_ptr(), layout_of(self.capacity)) };
     }
 }
@@ -205,7 +204,7 @@ fn layout_of(capacity: usize) -> Layout {
 }
 
 fn lock(shelves: &Mutex<Shelves>) -> std::sync::MutexGuard<'_, Shelves> {
-    // The shelves are consistent between any two statements, so a panic elsewhere spoils nothing.
+    // The free lists are consistent between any two statements, so a poisoned lock is safe to use.
     shelves.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -18,7 +18,7 @@ impl Crc32 {
         Self(crc32fast::hash(data))
     }
 
-    /// Checksum of what `pieces` hold one after the other.
+    /// Checksum of the concatenation of `pieces`.
     #[must_use]
     pub fn of_pieces<T: AsRef<[u8]>>(pieces: &[T]) -> Self {
         let mut hasher = crc32fast::Hasher::new();
@@ -26,8 +26,7 @@ impl Crc32 {
         Self(hasher.finalize())
     }
 
-    /// This checksum of a block's data, bound to the block's identity. Binding twice gives the
-    /// data's own checksum back.
+    /// Binds the checksum of a block's data to the block's identity. Binding twice restores the original checksum.
     #[must_use]
     pub fn bind(self, identity: &BlockIdentity) -> Self {
         let mut bytes = [0u8; IDENTITY_BYTES];
@@ -40,15 +39,15 @@ impl Crc32 {
     }
 }
 
-/// Does [`Crc32::bind`] for one block after the other: neighbours of one version cost one look at a table, not 24.
+/// A faster [`Crc32::bind`] for consecutive blocks: adjacent blocks of one version cost one table lookup instead of 24.
 #[derive(Default)]
 pub struct Binder {
-    /// The last identity without the low byte of its address, and what binding to that adds.
+    /// The last identity with the low byte of its address cleared, and its contribution to a checksum.
     last: Option<(BlockIdentity, Crc32)>,
 }
 
 impl Binder {
-    /// What `checksum.bind(identity)` gives.
+    /// The same result as `checksum.bind(identity)`.
     #[inline]
     pub fn bind(&mut self, checksum: Crc32, identity: &BlockIdentity) -> Crc32 {
         let near = BlockIdentity { address: BlockAddress(identity.address.0 & !0xff), ..*identity };
@@ -61,11 +60,12 @@ impl Binder {
 }
 
 const IDENTITY_BYTES: usize = 24;
-/// Where the address stands in them.
+/// Offset of the address in an encoded identity.
 const ADDRESS_AT: usize = 8;
 
-/// What each value of each byte adds to the checksum of an identity; those of the first byte have that of zeros in them.
-/// A CRC is affine, so none depends on another; `crc32fast` takes so few bytes one after the other, several times as long.
+/// The contribution of each value of each byte to the checksum of an identity. The first byte's entries include the
+/// checksum of all zeros. A CRC is affine, so the lookups are independent of each other. `crc32fast` processes so short
+/// an input serially, which takes several times as long.
 static IDENTITY_SHARES: LazyLock<[[u32; 256]; IDENTITY_BYTES]> = LazyLock::new(|| {
     let of = |position: usize, value: usize| {
         let mut bytes = [0; IDENTITY_BYTES];
@@ -89,7 +89,7 @@ impl Crc32c {
         Self(crc32c::crc32c(data))
     }
 
-    /// Digest of what this digest covered, followed by `data`.
+    /// Extends the digest with `data`.
     #[must_use]
     pub fn append(self, data: &[u8]) -> Self {
         Self(crc32c::crc32c_append(self.0, data))

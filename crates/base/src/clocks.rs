@@ -1,33 +1,34 @@
-//! What a node knows of the time, whose clock may be wrong, and may be set by anybody who gets at it.
+//! Timekeeping on a node whose wall clock may be wrong, or may be set by anyone with access to it.
 //!
-//! Guarantees: [`SteadyTime`] never goes faster than time passes, so that nothing which is to last until a date ends sooner because a clock
-//! was set forward; [`CertainPast`] makes nothing older than it is for that reason. Left to others: reading the clocks, and keeping
-//! the steady time over restarts.
+//! Guarantees: [`SteadyTime`] never advances faster than real time, so setting the clock forward cannot end a retention
+//! period early. For the same reason, [`CertainPast`] never overestimates an age. The caller reads the clocks and
+//! persists the steady time across restarts.
 
 /// The clocks of a node, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Clocks {
-    /// Since 1970, as the machine has it.
+    /// Wall-clock time since 1970.
     pub unix_ms: u64,
-    /// Since 1970, by a clock that is never set forward: behind the machine's by as much as that was, or as the machine was off.
+    /// Time since 1970 by a clock that is never set forward. It lags the wall clock by that clock's forward jumps and
+    /// by the time that the machine was off.
     pub steady_ms: u64,
-    /// Since the machine was started.
+    /// Time since boot.
     pub uptime_ms: u64,
 }
 
-/// A clock that follows the machine's, but never goes faster than time passes, as it was when it was last read.
+/// The last reading of a clock that follows the wall clock but never advances faster than real time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SteadyTime {
-    /// It, in milliseconds since 1970.
+    /// The steady time, in milliseconds since 1970.
     pub unix_ms: u64,
-    /// Time since the machine was started.
+    /// Time since boot.
     pub uptime_ms: u64,
-    /// What the clock was when it was begun; less if it was put back further since.
+    /// The clock's initial value, or the lowest value that it has been set back to since.
     pub began_ms: u64,
 }
 
 impl SteadyTime {
-    /// The clock now.
+    /// The clock, advanced to the present.
     #[must_use]
     pub fn advanced(self, wall_ms: u64, uptime_ms: u64) -> Self {
         let passed_ms = uptime_ms.saturating_sub(self.uptime_ms);
@@ -35,24 +36,26 @@ impl SteadyTime {
         Self { unix_ms, uptime_ms, began_ms: self.began_ms.min(unix_ms) }
     }
 
-    /// The clock for a promise that was made at `made_ms`.
+    /// The current time, for checking a deadline that was set at `made_ms`.
     #[must_use]
     pub fn since(self, made_ms: u64) -> u64 {
         if made_ms < self.began_ms { made_ms + (self.unix_ms - self.began_ms) } else { self.unix_ms }
     }
 }
 
-/// What is old enough for certain. Who begins to look after something begins with a new one.
+/// Computes the cutoff before which data has certainly expired. Create a new one on taking over responsibility for that
+/// data.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CertainPast {
-    /// By how much the steady clock is behind, and since when.
+    /// How far the steady clock lags the wall clock, and since when.
     behind_ms: u64,
     behind_since_ms: Option<u64>,
 }
 
 impl CertainPast {
-    /// What is from before this time is older than `kept_ms`. When the machine's clock has run away from the steady one, what
-    /// was there before is younger than it says: until that is past `kept_ms` for certain the steady one counts.
+    /// The time before which everything is older than `kept_ms`. After the wall clock has jumped ahead of the steady
+    /// clock, existing data is younger than the wall clock says. The steady clock is then used until `kept_ms` has
+    /// certainly elapsed.
     pub fn before_ms(&mut self, clocks: Clocks, kept_ms: u64) -> u64 {
         let behind_ms = clocks.unix_ms.saturating_sub(clocks.steady_ms);
         if behind_ms > self.behind_ms + CLOCK_TOLERANCE_MS {
@@ -66,5 +69,5 @@ impl CertainPast {
     }
 }
 
-/// The clocks are not read at the same time.
+/// Allows for the clocks not being read at the same instant.
 const CLOCK_TOLERANCE_MS: u64 = 1000;

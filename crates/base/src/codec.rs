@@ -1,14 +1,14 @@
-//! Little-endian fields in byte strings: the encoding of every format on disk.
+//! Little-endian fields in byte strings: the encoding of every on-disk format.
 
-/// Takes fields from the front of a byte string. Running out is an error, never a panic.
+/// Reads fields from the front of a byte string. Truncated input is an error, never a panic.
 #[derive(Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
 }
 
-/// The byte string ended before the field did.
+/// The byte string ended in the middle of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the record is cut short")]
+#[error("the record is truncated")]
 pub struct CutShort;
 
 impl<'a> Reader<'a> {
@@ -61,7 +61,7 @@ impl<'a> Reader<'a> {
 
 /// Appends fields to a byte string.
 pub trait Writer {
-    /// Appends bytes as they are.
+    /// Appends raw bytes.
     fn put(&mut self, bytes: &[u8]);
 
     /// Appends one byte.

@@ -1,13 +1,13 @@
-//! What an administrator must be able to read later: decisions and state changes, each with its reason.
+//! Events for the administrator's event log: decisions and state changes, each with its reason.
 
 use std::rc::Rc;
 
 /// How urgent an event is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// A change worth knowing.
+    /// A change worth recording.
     Info,
-    /// Redundancy or space is reduced; nothing is lost and service goes on.
+    /// Redundancy or space is reduced. No data is lost and service continues.
     Warning,
     /// Service or data is affected.
     Critical,
@@ -16,15 +16,15 @@ pub enum Severity {
 /// One entry for the event log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// How urgent.
+    /// The severity.
     pub severity: Severity,
     /// Stable name of the kind of event, such as `disk-failed`.
     pub kind: &'static str,
-    /// One sentence: what happened, what is safe, what to do.
+    /// The message: what happened, what is safe, what to do.
     pub message: String,
 }
 
-/// Where layers below the daemon put their events.
+/// Receives the events of the layers below the daemon.
 pub type EventSink = Rc<dyn Fn(Event)>;
 
 /// A sink for tests and tools that have no event log.

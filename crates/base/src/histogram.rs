@@ -1,17 +1,16 @@
-//! Histogram of bounded size for latencies and sizes: logarithmic octaves of linear buckets.
+//! A fixed-size log-linear histogram for latencies and sizes: each octave is divided into linear buckets.
 //!
-//! Guarantees: recording touches one counter, and allocates the first time only, so that the many that stay empty cost nothing
-//! to keep and to copy; a value falls into a bucket whose
-//! width is at most a sixteenth of its lower bound; merging loses nothing. Values of [`LIMIT`] and
-//! more are counted in the last bucket, while sum and maximum stay exact.
+//! Guarantees: recording updates one bucket and allocates only the first time, so the many empty histograms cost
+//! nothing to keep or copy. A bucket's width is at most a sixteenth of its lower bound. Merging is lossless. Values of
+//! [`LIMIT`] and more are counted in the last bucket, but the sum and the maximum stay exact.
 
-/// Values from here on share the last bucket: about 73 minutes, in nanoseconds.
+/// This and all greater values share the last bucket. About 73 minutes, in nanoseconds.
 pub const LIMIT: u64 = 1 << (TOP_OCTAVE + 1);
 
 /// Counts of values by magnitude.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Histogram {
-    /// None, or [`BUCKETS`].
+    /// Empty, or [`BUCKETS`] long.
     buckets: Vec<u64>,
     count: u64,
     sum: u64,
@@ -36,7 +35,7 @@ impl Histogram {
         self.maximum = self.maximum.max(value);
     }
 
-    /// Adds everything that `other` has counted.
+    /// Adds the counts of `other`.
     pub fn merge(&mut self, other: &Self) {
         self.buckets.resize(self.buckets.len().max(other.buckets.len()), 0);
         for (mine, theirs) in self.buckets.iter_mut().zip(&other.buckets) {
@@ -59,14 +58,13 @@ impl Histogram {
         self.sum
     }
 
-    /// Largest value, zero when there is none.
+    /// The largest value; zero if the histogram is empty.
     #[must_use]
     pub fn maximum(&self) -> u64 {
         self.maximum
     }
 
-    /// The value that a share of `quantile` (from 0 to 1) of all values does not exceed, rounded up
-    /// to the end of its bucket; zero when there is none.
+    /// The value at `quantile` (from 0 to 1), rounded up to the end of its bucket; zero if the histogram is empty.
     #[must_use]
     pub fn quantile(&self, quantile: f64) -> u64 {
         // Counts are far below 2^52, where a float is still exact.
@@ -75,15 +73,15 @@ impl Histogram {
         for (index, count) in self.buckets.iter().enumerate() {
             seen += count;
             if seen >= rank {
-                // The last bucket has no end of its own.
+                // The last bucket has no upper bound.
                 return if index == BUCKETS - 1 { self.maximum } else { last_of(index).min(self.maximum) };
             }
         }
         self.maximum
     }
 
-    /// How many values are certainly not greater than `bound`: those in buckets that end at or below
-    /// it. Exact for bounds of the form `2^n - 1`, and otherwise low by less than a bucket.
+    /// The number of values that are certainly at most `bound`: those in buckets that end at or below it. Exact for
+    /// bounds of the form `2^n - 1`, and otherwise low by less than one bucket.
     #[must_use]
     pub fn count_at_most(&self, bound: u64) -> u64 {
         if bound >= self.maximum {
@@ -130,7 +128,7 @@ fn last_of(index: usize) -> u64 {
 /// Linear buckets in an octave: 2^4.
 const LINEAR_BITS: u32 = 4;
 const LINEAR: u64 = 1 << LINEAR_BITS;
-/// The last octave told apart: values of 2^41 to 2^42 - 1.
+/// The highest octave with its own buckets: values of 2^41 to 2^42 - 1.
 const TOP_OCTAVE: u32 = 41;
 const BUCKETS: usize = (TOP_OCTAVE - LINEAR_BITS + 2) as usize * LINEAR as usize;
 

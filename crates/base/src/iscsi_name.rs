@@ -1,19 +1,21 @@
-//! iSCSI names (RFC 7143 section 4.2.7): checked once, then compared byte by byte.
+//! iSCSI names (RFC 7143 section 4.2.7): validated once, then compared byte by byte.
 
 use std::rc::Rc;
 
-/// Longest iSCSI name in bytes.
+use gemel_message::{Message, ToMessage, message};
+
+/// Maximum length of an iSCSI name in bytes.
 pub const MAXIMUM_NAME_LENGTH: usize = 223;
 
-/// A valid iSCSI name in the normal form that comparison needs (lower case). Cheap to clone.
+/// A valid iSCSI name, normalised to lower case for comparison. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct IscsiName(Rc<str>);
 
 impl IscsiName {
-    /// Checks and normalises a name.
+    /// Validates and normalises a name.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// If the name is invalid.
     pub fn new(name: &str) -> Result<Self, NameError> {
         if name.len() > MAXIMUM_NAME_LENGTH {
             return Err(NameError::TooLong);
@@ -33,7 +35,7 @@ impl IscsiName {
         if is_valid { Ok(Self(normal.into())) } else { Err(NameError::Format) }
     }
 
-    /// The name as it goes to the wire.
+    /// The name as it is sent on the wire.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -52,21 +54,29 @@ impl std::fmt::Debug for IscsiName {
     }
 }
 
-/// Why a text is not an iSCSI name.
+/// Why a string is not a valid iSCSI name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum NameError {
     /// More than 223 bytes.
-    #[error("an iSCSI name has at most {MAXIMUM_NAME_LENGTH} bytes")]
     TooLong,
     /// A character that the stringprep profile of RFC 3722 prohibits.
-    #[error("an iSCSI name has letters, digits, '-', '.' and ':' only")]
     Character,
-    /// Neither iqn., eui. nor naa. in their forms.
-    #[error("an iSCSI name has the form iqn.YYYY-MM.REVERSED.DOMAIN:NAME, eui.16HEX or naa.16HEX")]
+    /// Not in the iqn., eui. or naa. format.
     Format,
 }
 
-/// `yyyy-mm.` and something behind it, up to a colon at least one byte long.
+impl ToMessage for NameError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::TooLong => message!("iscsi-name-too-long", max = MAXIMUM_NAME_LENGTH),
+            Self::Character => message!("iscsi-name-invalid-character"),
+            Self::Format => message!("iscsi-name-invalid-format"),
+        }
+    }
+}
+
+/// Whether `rest` is `yyyy-mm.` followed by a naming authority: at least one byte before any colon.
 fn is_dated_authority(rest: &str) -> bool {
     let bytes = rest.as_bytes();
     let digits = |range: std::ops::Range<usize>| {
@@ -76,9 +86,8 @@ fn is_dated_authority(rest: &str) -> bool {
     is_dated && bytes.get(8).is_some_and(|first| *first != b':')
 }
 
-/// ASCII as RFC 3722 leaves it, and the underscore, which initiators made from host names use in
-/// spite of it. Beyond ASCII everything but control characters and spaces passes: such a name is
-/// compared as it is.
+/// Accepts the ASCII characters that RFC 3722 allows, plus the underscore, which occurs in initiator names derived from
+/// host names. Accepts all non-ASCII characters except control characters and spaces; they are not normalised.
 fn is_permitted(character: char) -> bool {
     match character {
         'a'..='z' | '0'..='9' | '-' | '.' | ':' | '_' => true,

@@ -1,5 +1,5 @@
-//! Vocabulary shared by every layer: units, versions, checksums, buffers, and the runtime trait that
-//! keeps clocks, randomness and task scheduling out of the layers above. No input or output here.
+//! Types shared by every layer: units, versions, checksums, buffers, and the runtime trait that keeps clocks,
+//! randomness and task scheduling out of the layers above. This crate does no I/O.
 
 pub mod buffer;
 pub mod checksum;
@@ -12,3 +12,5 @@ pub mod mutant;
 pub mod runtime;
 pub mod signal;
 pub mod units;
+
+gemel_message::catalog!("base");

@@ -1,16 +1,16 @@
 //! Seeded bugs (mutants), which prove that the simulators find such bugs.
 //!
-//! A component lists its own with [`seeded_bugs`], and asks `is` where the mistake would be made. Without this crate's feature
-//! `mutants`, which only the dev-dependencies of tests enable, the answer is the constant `false`. A mutant is switched on for
-//! one thread, because a simulated world runs on one.
+//! A component lists its mutants with [`seeded_bugs`], and calls `is` at the point where each bug would be. Without
+//! this crate's `mutants` feature, which only dev-dependencies enable, `is` is the constant `false`. A mutant is
+//! enabled per thread, because a simulation runs on one thread.
 
 pub use crate::seeded_bugs;
 
-/// Whether this build can switch mutants on. An optimized build of the programs or benchmarks fails to compile if it can.
+/// Whether this build can enable mutants. An optimized build of the programs or benchmarks fails to compile if it can.
 pub const ENABLED: bool = cfg!(feature = "mutants");
 
-/// Defines the seeded bugs of a component: an enum `Mutant`, whether one of them is on (`is`), and for tests
-/// a way to run with one (`with`).
+/// Defines the seeded bugs of a component: the enum `Mutant`, the function `is`, which checks whether one is enabled,
+/// and for tests the function `with`, which runs code with one enabled.
 #[macro_export]
 macro_rules! seeded_bugs {
     ($(#[$about:meta])* pub enum Mutant { $($(#[$what:meta])* $name:ident,)* }) => {
@@ -32,7 +32,7 @@ macro_rules! seeded_bugs {
 #[macro_export]
 macro_rules! mutant_switch {
     () => {
-        /// Whether the present thread is to make this mistake: no.
+        /// Whether the mutant is enabled: always false in this build.
         #[inline(always)]
         #[must_use]
         pub const fn is(_: Mutant) -> bool {
@@ -46,14 +46,14 @@ macro_rules! mutant_switch {
 #[macro_export]
 macro_rules! mutant_switch {
     () => {
-        /// Whether the present thread is to make this mistake.
+        /// Whether the mutant is enabled on the current thread.
         #[inline]
         #[must_use]
         pub fn is(mutant: Mutant) -> bool {
             ACTIVE.get() == Some(mutant)
         }
 
-        /// Runs `work` on this thread with one mistake switched on.
+        /// Runs `work` on this thread with one mutant enabled.
         pub fn with<T>(mutant: Mutant, work: impl FnOnce() -> T) -> T {
             struct Off;
             impl Drop for Off {

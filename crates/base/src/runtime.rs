@@ -1,7 +1,7 @@
-//! What storage code asks of the world besides disks: time, timers, tasks and randomness.
+//! The services that storage code needs besides disks: time, timers, tasks and randomness.
 //!
-//! Production answers from the daemon's event loop, the simulator from virtual time and a seed; so
-//! the layers below the daemon are the same code in both and never see a clock or a thread.
+//! Production implements them with the daemon's event loop, and the simulator with virtual time and a seed. The layers
+//! below the daemon therefore run the same code in both, and never use a real clock or a thread.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,34 +13,34 @@ pub use futures::future::LocalBoxFuture;
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// Time from `earlier` to this instant, zero when `earlier` is later.
+    /// Time from `earlier` to this instant; zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Clock, timers, tasks and randomness of one single-threaded world.
+/// The clock, timers, tasks and randomness of one single-threaded executor.
 pub trait Runtime {
-    /// The present on the monotonic clock.
+    /// The current time on the monotonic clock.
     fn now(&self) -> Instant;
     /// Completes when `duration` has passed.
     fn sleep(&self, duration: Duration) -> LocalBoxFuture<'static, ()>;
-    /// Runs `task` to its end beside the caller, on the same thread.
+    /// Runs `task` to completion, concurrently with the caller and on the same thread.
     fn spawn(&self, task: LocalBoxFuture<'static, ()>);
     /// Sixty-four random bits; not for secrets.
     fn random(&self) -> u64;
-    /// As [`yield_now`], and what the network and the disks have brought meanwhile has its turn too: for work in the
-    /// background, behind which hosts would wait.
+    /// Like [`yield_now`], but also lets pending network and disk completions run. For background work that would
+    /// otherwise delay host I/O.
     fn give_way(&self) -> LocalBoxFuture<'static, ()> {
         Box::pin(yield_now())
     }
 }
 
-/// The handle that objects keep of their runtime.
+/// A shared handle to a runtime.
 pub type RuntimeHandle = Rc<dyn Runtime>;
 
-/// Lets the other tasks of the thread have their turn.
+/// Yields to the other tasks of the thread.
 pub async fn yield_now() {
     let mut yielded = false;
     std::future::poll_fn(|context| {

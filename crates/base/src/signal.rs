@@ -1,4 +1,4 @@
-//! A condition that tasks of one thread wait for: like a condition variable without a lock.
+//! A notification for tasks on one thread: a condition variable without a lock.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
 
-/// Wakes all who wait for it. Who waits checks its own condition again.
+/// Wakes all of its waiters. Each waiter rechecks its own condition.
 #[derive(Clone, Default)]
 pub struct Signal {
     waiters: Rc<RefCell<Waiters>>,
@@ -21,7 +21,7 @@ struct Waiters {
 }
 
 impl Signal {
-    /// Wakes everyone who waits now.
+    /// Wakes all current waiters.
     pub fn notify(&self) {
         let wakers = {
             let mut waiters = self.waiters.borrow_mut();
@@ -54,11 +54,11 @@ impl std::fmt::Debug for Signal {
     }
 }
 
-/// Future of [`Signal::wait`]. Costs its waiters' list a place from its first poll until it is dropped.
+/// The future of [`Signal::wait`]. It occupies an entry in the waiter list from its first poll until it is dropped.
 pub struct Wait {
     waiters: Rc<RefCell<Waiters>>,
     round: u64,
-    /// Place in the list of this round.
+    /// Its key in the waiter list of this round.
     key: Option<usize>,
 }
 
@@ -82,7 +82,7 @@ impl Future for Wait {
 impl Drop for Wait {
     fn drop(&mut self) {
         let mut waiters = self.waiters.borrow_mut();
-        // A later round has a list of its own, in which the place is somebody else's.
+        // A later round has a new list, in which this key belongs to another waiter.
         if let Some(key) = self.key.filter(|_| waiters.round == self.round) {
             waiters.wakers.remove(key);
         }

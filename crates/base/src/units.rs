@@ -1,11 +1,11 @@
-//! Units and identities: what a number counts is part of its type.
+//! Units and identifiers, as distinct types so that they cannot be mixed up.
 
 use serde::{Deserialize, Serialize};
 
 /// Bytes in a block, the unit of the map, of checksums and of thin provisioning.
 pub const BLOCK_SIZE: usize = 4096;
 
-/// Number of a volume inside a cluster. Never reused after the volume's deletion.
+/// Identifies a volume within a cluster. Never reused after the volume is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct VolumeId(pub u32);
@@ -22,42 +22,42 @@ impl BlockAddress {
     }
 }
 
-/// When a block was written: epoch first, then the volume's sequence number; compared in that order.
+/// Orders the writes of a volume: compared by epoch first, then by sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Version {
     /// Epoch of the configuration under which the write was accepted.
     pub epoch: u32,
-    /// Sequence number that the volume's primary gave to the write.
+    /// Sequence number that the volume's primary assigned to the write.
     pub sequence: u64,
 }
 
 impl Version {
-    /// Not older than any other.
+    /// The greatest version.
     pub const GREATEST: Self = Self { epoch: u32::MAX, sequence: u64::MAX };
 
-    /// Whether a replica that has everything through `point` has this. Sequence numbers grow along a
-    /// volume's whole history, so a version of an older epoch with a greater number than the point's is
-    /// *not* covered: it was given away beside the history, though it compares as less.
+    /// Whether a replica that has everything through `point` has this version. Sequence numbers increase across epochs.
+    /// A version with an older epoch but a greater sequence number than `point` is therefore *not* covered, although it
+    /// compares as less: it was assigned on a divergent branch of the history.
     #[must_use]
     pub fn is_covered_by(self, point: Self) -> bool {
         self.epoch <= point.epoch && self.sequence <= point.sequence
     }
 
-    /// The point that covers everything before this.
+    /// The point that covers everything before this version.
     #[must_use]
     pub fn before(self) -> Self {
         Self { epoch: self.epoch, sequence: self.sequence.saturating_sub(1) }
     }
 
-    /// The newest point that both cover.
+    /// The newest point that both versions cover.
     #[must_use]
     pub fn common_with(self, other: Self) -> Self {
         Self { epoch: self.epoch.min(other.epoch), sequence: self.sequence.min(other.sequence) }
     }
 }
 
-/// What a block's checksum is bound to: the volume, address and version of its first writing.
-/// Copies made by cleaning, cloning or copying keep the identity of the original.
+/// The identity that a block's checksum is bound to: the volume, address and version of its original write. Copies made
+/// by cleaning, cloning or copying keep the identity of the original.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BlockIdentity {
     /// Volume that the block was first written to.

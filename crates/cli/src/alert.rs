@@ -1,4 +1,4 @@
-//! `gemel alert`: from the grammar to messages, and what is printed.
+//! `gemel alert`: builds the requests and formats the results.
 
 use super::args::{AlertChannel, AlertSeverity, AlertTimes, MailProtection};
 use super::commands::read_secret;
@@ -8,14 +8,14 @@ use gemel_cluster::state::alert::without_credentials;
 use gemel_rpc::management::{Alert, AlertTest, MailAlert, MailSecurity, Severity, WebhookAlert};
 use gemel_rpc::time::show as show_time;
 
-/// Port of submission with STARTTLS (RFC 6409).
+/// The submission port, with STARTTLS (RFC 6409).
 const SUBMISSION: u32 = 587;
-/// Port of submission with TLS from the first byte (RFC 8314).
+/// The submission port with implicit TLS (RFC 8314).
 const SUBMISSIONS: u32 = 465;
-/// Port between mail servers.
+/// The SMTP relay port.
 const SMTP: u32 = 25;
 
-/// What is asked for.
+/// Builds an alert recipient from the arguments.
 pub fn alert(channel: AlertChannel) -> Result<Alert, CliError> {
     Ok(match channel {
         AlertChannel::Mail { server, from, to, security, user, password_file, when } => {
@@ -60,7 +60,7 @@ fn when_told(when: AlertTimes, usual_name: &str) -> Alert {
     }
 }
 
-/// HOST, HOST:PORT, or an IPv6 address in brackets with a port.
+/// Splits HOST, HOST:PORT, or a bracketed IPv6 address with a port.
 fn split(server: &str, usual_port: u32) -> Result<(String, u32), CliError> {
     let (host, port) = match server.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((host, port)) => (host, port.strip_prefix(':')),
@@ -71,15 +71,16 @@ fn split(server: &str, usual_port: u32) -> Result<(String, u32), CliError> {
         None => (server, None),
     };
     let port = port.map_or(Ok(usual_port), str::parse);
-    let port = port.map_err(|_| CliError::Usage(format!("{server:?} is not HOST or HOST:PORT")))?;
+    let port =
+        port.map_err(|_| CliError::Usage(format!("invalid server {server:?}: use HOST or HOST:PORT")))?;
     Ok((host.to_owned(), port))
 }
 
-/// Who is told, as a table.
+/// A table of alert recipients.
 pub fn alerts(alerts: &[Alert]) -> String {
     let rows = alerts.iter().map(|alert| {
         let to = match (&alert.mail, &alert.webhook) {
-            (Some(mail), _) => format!("{} through {}:{}", mail.to.join(", "), mail.server, mail.port),
+            (Some(mail), _) => format!("{} via {}:{}", mail.to.join(", "), mail.server, mail.port),
             (None, Some(webhook)) => without_credentials(&webhook.url),
             (None, None) => String::new(),
         };
@@ -88,7 +89,7 @@ pub fn alerts(alerts: &[Alert]) -> String {
             hours => format!("{hours}h"),
         };
         let delivery = match (alert.delivered_ms, alert.trouble.as_str()) {
-            (_, trouble) if !trouble.is_empty() => format!("FAILS: {trouble}"),
+            (_, trouble) if !trouble.is_empty() => format!("FAILING: {trouble}"),
             (0, _) => "nothing sent yet".to_owned(),
             (time, _) => format!("delivered {}", show_time(time)),
         };
@@ -96,10 +97,10 @@ pub fn alerts(alerts: &[Alert]) -> String {
         let severity = gemel_rpc::json::name::<Severity>(alert.severity);
         vec![alert.name.clone(), severity, repeat, summary, to, delivery]
     });
-    table(&["ALERT", "FROM", "AGAIN", "SUMMARY", "TO", "DELIVERY"], rows)
+    table(&["ALERT", "SEVERITY", "REPEAT", "SUMMARY", "TO", "DELIVERY"], rows)
 }
 
-/// How tests went, as a table.
+/// A table of test results.
 pub fn tests(tests: &[AlertTest]) -> String {
     let rows = tests.iter().map(|test| {
         let result =

@@ -1,7 +1,8 @@
 //! The connection to a node's management service.
 //!
-//! A node of this machine is asked by its socket file, which the file system guards; any node by its address, with mutual
-//! TLS, which takes an administrator's identity. An identity that is named is used, whatever the address.
+//! A local node is reached through its Unix socket, which file permissions protect. Any node can be reached by its
+//! address with mutual TLS, which requires an administrator's identity. If an identity is given explicitly, TLS is used
+//! even for a local address.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,10 +19,10 @@ use gemel_rpc::MANAGEMENT_PORT;
 use gemel_rpc::management::GetClusterRequest;
 use gemel_rpc::management::management_client::ManagementClient;
 
-/// How long a node gets to accept a connection.
+/// The timeout for connecting to a node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A client of the first of `endpoints` that accepts a connection.
+/// Connects to the first of `endpoints` that accepts a connection.
 pub async fn connect(
     endpoints: &[String],
     identity: Option<&Path>,
@@ -48,11 +49,11 @@ pub async fn connect(
     let failures = failures.join(", ");
     if is_distrusted {
         return Err(CliError::Refused(format!(
-            "cannot reach {failures}; name the identity of that cluster with --identity"
+            "cannot reach {failures}; pass that cluster's identity file with --identity"
         )));
     }
     Err(CliError::Unreachable(format!(
-        "cannot reach {failures}; check that gemeld is running there (systemctl status gemeld), or name another \
+        "cannot reach {failures}; check that gemeld is running there (systemctl status gemeld), or choose another \
          endpoint with --cluster HOST:PORT"
     )))
 }
@@ -68,7 +69,7 @@ async fn connect_locally(path: &Path) -> Result<Channel, Failure> {
         Failure { text: format!("{} ({cause})", path.display()), is_distrust: false }
     };
     if rustix::fs::access(path, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ACCESS) {
-        let reason = "it is for root and for whose user gemeld runs as; others use --identity";
+        let reason = "only root and gemeld's own user can use this socket; other users need --identity";
         return Err(Failure { text: format!("{} ({reason})", path.display()), is_distrust: false });
     }
     let endpoint =
@@ -76,30 +77,31 @@ async fn connect_locally(path: &Path) -> Result<Channel, Failure> {
     endpoint.connect_timeout(CONNECT_TIMEOUT).connect().await.map_err(|error| failure(&error))
 }
 
-/// The outer error is one that no other endpoint would mend.
+/// The outer error is fatal: trying another endpoint would not help.
 async fn connect_remotely(
     endpoint: &str,
     identity: Option<&Path>,
 ) -> Result<Result<Channel, Failure>, CliError> {
     let address = with_port(endpoint, MANAGEMENT_PORT);
     let parsed = Endpoint::from_shared(format!("https://{address}"))
-        .map_err(|_| CliError::Usage(format!("{endpoint:?} is not an endpoint; write HOST or HOST:PORT")))?;
+        .map_err(|_| CliError::Usage(format!("invalid endpoint {endpoint:?}: use HOST or HOST:PORT")))?;
     let Some(path) = identity.map(Path::to_owned).or_else(usual_identity) else {
         if local_socket::loopback(endpoint).is_some() {
-            let text =
-                format!("{address} (this user has no node there; that of another one takes --identity)");
+            let text = format!(
+                "{address} (no local socket found for this user; another user's node requires --identity)"
+            );
             return Ok(Err(Failure { text, is_distrust: false }));
         }
         return Err(CliError::Usage(format!(
-            "{address} is asked over the network, which takes an identity: copy admin.pem from the first node \
-             (/etc/gemel/admin.pem), and name it with --identity or GEMEL_IDENTITY"
+            "connecting to {address} requires an identity file: copy /etc/gemel/admin.pem from the first node, \
+             and pass it with --identity or GEMEL_IDENTITY"
         )));
     };
     let keys = AdministratorKeys::load(&path).map_err(|error| CliError::Usage(error.to_string()))?;
     let tls = parsed.tls_config(keys.client()).map_err(|error| CliError::Local(root_cause(&error)))?;
     let tls = tls.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true);
     let failed = |reason: String, is_distrust| Failure { text: format!("{address} ({reason})"), is_distrust };
-    let distrust = || failed(format!("it is not of the cluster of {}", path.display()), true);
+    let distrust = || failed(format!("{} is for a different cluster", path.display()), true);
     Ok(match tokio::time::timeout(CONNECT_TIMEOUT, tls.connect()).await {
         Ok(Ok(channel)) => match probe(&channel).await {
             Ok(()) => Ok(channel),
@@ -108,22 +110,22 @@ async fn connect_remotely(
         },
         Ok(Err(error)) if is_distrust(&error) => Err(distrust()),
         Ok(Err(error)) => Err(failed(root_cause(&error), false)),
-        Err(_) => Err(failed("no answer".to_owned(), false)),
+        Err(_) => Err(failed("timed out".to_owned(), false)),
     })
 }
 
-/// Whether the node takes commands now: it may still be starting, and only an answer shows that it took our certificate
-/// (TLS 1.3). What it refuses otherwise is for the command to find out.
+/// Checks that the node accepts requests. It may still be starting, and with TLS 1.3 only a response shows that it
+/// accepted our certificate. Other errors are left for the command to report.
 async fn probe(channel: &Channel) -> Result<(), tonic::Status> {
     let mut client = ManagementClient::new(channel.clone());
     match tokio::time::timeout(CONNECT_TIMEOUT, client.get_cluster(GetClusterRequest {})).await {
-        Err(_) => Err(tonic::Status::deadline_exceeded("no answer")),
+        Err(_) => Err(tonic::Status::deadline_exceeded("timed out")),
         Ok(Err(status)) if status.code() == tonic::Code::Unavailable || is_distrust(&status) => Err(status),
         Ok(_) => Ok(()),
     }
 }
 
-/// The identity that is used when none is named.
+/// The default identity file.
 fn usual_identity() -> Option<PathBuf> {
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".config/gemel/admin.pem"));
     let usual = PathBuf::from("/etc/gemel/admin.pem");

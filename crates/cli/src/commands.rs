@@ -1,4 +1,4 @@
-//! What each command asks of the node and what it prints.
+//! Runs each command: sends its request to the node and prints the result.
 
 use std::io::{BufRead, IsTerminal, Write};
 use std::path::Path;
@@ -30,13 +30,13 @@ use gemel_rpc::management::{
     TestAlertsRequest,
 };
 
-/// A connected command.
+/// A connection to a node, and the output format.
 struct Session {
     client: ManagementClient<Channel>,
     output: Output,
 }
 
-/// Runs a command; the result is the exit code of one that succeeded.
+/// Runs a command. Returns the exit code, unless the command failed with an error.
 pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> {
     let output = Output { json: arguments.json };
     if let Noun::Setup(wanted) = arguments.noun {
@@ -103,7 +103,7 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
             let request = CreateAdministratorRequest { name };
             let made = session.client.create_administrator(request).await?.into_inner();
             cluster::backup::keep(&file, &made.identity)?;
-            output.done("kept", &file.display().to_string())?;
+            output.saved(&file)?;
         }
         Noun::Cluster(ClusterVerb::Administrator(AdministratorVerb::Revoke { name })) => {
             session.client.revoke_administrator(RevokeAdministratorRequest { name: name.clone() }).await?;
@@ -112,7 +112,7 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
         Noun::Cluster(ClusterVerb::Backup { file }) => {
             let backup = session.client.get_backup(GetBackupRequest {}).await?.into_inner();
             cluster::backup::keep(&file, &backup.contents)?;
-            output.done("kept", &file.display().to_string())?;
+            output.saved(&file)?;
         }
         Noun::Node(NodeVerb::List) => {
             let status = session.client.get_status(GetStatusRequest {}).await?.into_inner();
@@ -139,13 +139,17 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
                 ..ShutdownNodeRequest::default()
             };
             session.client.shutdown_node(request).await?;
-            output.done("stops", node.as_deref().unwrap_or("the node"))?;
+            let text = match &node {
+                Some(node) => format!("node {node} is shutting down"),
+                None => "the node is shutting down".to_owned(),
+            };
+            output.done_with_text("stops", node.as_deref().unwrap_or("the node"), &text)?;
         }
         Noun::Force(ForceVerb::Primary { volume, on, confirm }) => {
             confirm_by_name(&volume, confirm, || {
                 format!(
-                    "Node {on} lacks the newest writes of volume {volume}: they are lost for good by this, also when the node \
-                     that has them comes back.\nThat node must be switched off now, or hosts may use both."
+                    "Node {on} is missing the latest writes to volume {volume}. They will be permanently lost, even if \
+                     the node that has them comes back.\nThat node must be powered off now, or hosts may write to both."
                 )
             })?;
             let request = ForcePrimaryRequest { name: volume, node: on };
@@ -234,10 +238,12 @@ impl Session {
                 return image::import(&mut self.client, self.output, arguments).await;
             }
             VolumeVerb::Delete { name, force, confirm } => {
-                // Scripts have made up their minds.
+                // Scripts are not prompted.
                 if confirm.is_some() || std::io::stdin().is_terminal() {
                     confirm_by_name(&name, confirm, || {
-                        format!("Everything on volume {name} is lost for good by this, its snapshots too.")
+                        format!(
+                            "All data on volume {name}, including its snapshots, will be permanently lost."
+                        )
                     })?;
                 }
                 self.client.delete_volume(DeleteVolumeRequest { name: name.clone(), force }).await?;
@@ -272,8 +278,8 @@ impl Session {
         }
     }
 
-    /// The node that is to do something with a disk: the one that is named, else the one that has the disk; empty for the
-    /// one that is asked. Nodes look for it too, but older ones take their own of two that are called the same.
+    /// The node to send a disk operation to: the given one, or else the one that has the disk; empty for the connected
+    /// node. Nodes do this lookup too, but older releases pick their own disk if both nodes have one with that name.
     async fn node_with(&mut self, disk: &str, node: Option<String>) -> Result<String, CliError> {
         if node.is_some() || disk.is_empty() {
             return Ok(node.unwrap_or_default());
@@ -398,7 +404,7 @@ impl Session {
         }
     }
 
-    /// The exit code is that of the tests: 65 when one could not be delivered.
+    /// Returns exit code 65 if a test alert could not be delivered.
     async fn alert(&mut self, verb: AlertVerb) -> Result<u8, CliError> {
         match verb {
             AlertVerb::Add(channel) => {
@@ -406,7 +412,7 @@ impl Session {
                 let made = self.client.set_alert(request).await?.into_inner();
                 self.output.one(&made, |made| {
                     format!(
-                        "{}  try it with: gemel alert test {}\n",
+                        "{}  test it with: gemel alert test {}\n",
                         alert::alerts(std::slice::from_ref(made)),
                         made.name
                     )
@@ -441,8 +447,8 @@ impl Session {
         let answered = self.client.stream_events(request).await?;
         if let Some(node) = node.filter(|_| !answered.metadata().contains_key(HEEDS_NODE)) {
             return Err(CliError::Refused(format!(
-                "the node that was asked has an older release, which knows its own events only: ask node {node} itself, \
-                 with --cluster and without --node"
+                "the connected node runs an older release, which can show only its own events: connect to node {node} \
+                 with --cluster, and omit --node"
             )));
         }
         let mut events = answered.into_inner();
@@ -453,7 +459,7 @@ impl Session {
     }
 }
 
-/// Refuses unless the volume's name was given once more: what follows loses data.
+/// Requires the volume's name as confirmation before an operation that loses data.
 fn confirm_by_name(
     volume: &str,
     given: Option<String>,
@@ -462,7 +468,7 @@ fn confirm_by_name(
     let given = match given {
         Some(given) => given,
         None => {
-            eprintln!("{}\nType the volume's name to go on:", warning());
+            eprintln!("{}\nType the volume name to continue:", warning());
             let mut line = String::new();
             let read = std::io::stdin().lock().read_line(&mut line);
             read.map_err(|error| CliError::Local(format!("cannot read from standard input: {error}")))?;
@@ -472,7 +478,7 @@ fn confirm_by_name(
     if given == volume {
         return Ok(());
     }
-    Err(CliError::Usage(format!("the name does not match: nothing was done; it is {volume}")))
+    Err(CliError::Usage(format!("the name does not match {volume}: nothing was done")))
 }
 
 /// The first line of `file`, or of standard input.
@@ -489,7 +495,9 @@ pub(super) fn read_secret(file: Option<&Path>) -> Result<String, CliError> {
     result.map_err(|error| CliError::Local(format!("cannot read the secret from {source}: {error}")))?;
     let secret = line.trim_end_matches(['\r', '\n']);
     if secret.is_empty() {
-        return Err(CliError::Usage(format!("the first line of {source} is empty: it must hold the secret")));
+        return Err(CliError::Usage(format!(
+            "the first line of {source} is empty: it must contain the secret"
+        )));
     }
     Ok(secret.to_owned())
 }
@@ -516,18 +524,25 @@ impl Output {
         items.iter().try_for_each(|item| print(&format!("{}\n", to_json(item)?)))
     }
 
-    /// Says that a command without a result has worked.
-    pub(super) fn done(self, what: &str, whom: &str) -> Result<(), CliError> {
-        if self.json {
-            print(&format!("{}\n", to_json(&serde_json::json!({ "result": what, "name": whom }))?))
-        } else {
-            print(&format!("{what} {whom}\n"))
-        }
+    /// Confirms a command that has no result. Scripts depend on `result`, so its values must not change.
+    pub(super) fn done(self, result: &str, name: &str) -> Result<(), CliError> {
+        self.done_with_text(result, name, &format!("{result} {name}"))
+    }
+
+    fn saved(self, file: &Path) -> Result<(), CliError> {
+        let file = file.display().to_string();
+        self.done_with_text("kept", &file, &format!("saved {file}"))
+    }
+
+    /// Like [`Self::done`], with different text for human-readable output.
+    fn done_with_text(self, result: &str, name: &str, text: &str) -> Result<(), CliError> {
+        self.one(&serde_json::json!({ "result": result, "name": name }), |_| format!("{text}\n"))
     }
 }
 
 fn to_json<T: Serialize>(item: &T) -> Result<String, CliError> {
-    serde_json::to_string(item).map_err(|error| CliError::Local(format!("cannot print the answer: {error}")))
+    serde_json::to_string(item)
+        .map_err(|error| CliError::Local(format!("cannot encode the result as JSON: {error}")))
 }
 
 fn print(text: &str) -> Result<(), CliError> {

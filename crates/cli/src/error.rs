@@ -1,30 +1,30 @@
-//! What a command can fail with, and its exit code.
+//! Command errors and their exit codes.
 
-/// Exit code: the command was not understood.
+/// Exit code: usage error.
 pub const USAGE: u8 = 64;
 /// Exit code: the node understood the command and refused it.
 pub const REFUSED: u8 = 65;
 /// Exit code: no node could be reached.
 pub const UNREACHABLE: u8 = 69;
-/// Exit code: something on this machine did not work: a file, a process, the network.
+/// Exit code: a local error, with a file, a process or the network.
 pub const LOCAL: u8 = 74;
 
-/// Why a command failed. The text is for people and ends with what to do.
+/// Why a command failed. The message ends with what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// Arguments that no node needs to be asked about.
+    /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
     /// A node refused.
     #[error("{0}")]
     Refused(String),
-    /// No node answered.
+    /// No node responded.
     #[error("{0}")]
     Unreachable(String),
-    /// Something on this machine.
+    /// A local operation failed.
     #[error("{0}")]
     Local(String),
-    /// Standard output does not take any more.
+    /// Writing to standard output failed.
     #[error("cannot write to standard output: {0}")]
     Output(std::io::Error),
 }
@@ -41,7 +41,7 @@ impl CliError {
         }
     }
 
-    /// Whether whoever reads the output has read enough (`gemel event follow | head`).
+    /// Whether the reader closed standard output, as in `gemel event follow | head`.
     #[must_use]
     pub fn is_closed_output(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == std::io::ErrorKind::BrokenPipe)
@@ -50,13 +50,13 @@ impl CliError {
 
 impl From<tonic::Status> for CliError {
     fn from(status: tonic::Status) -> Self {
-        let message = status.message().to_owned();
+        let message = String::from(gemel_rpc::error::message(&status));
         match status.code() {
             tonic::Code::Unavailable | tonic::Code::Cancelled | tonic::Code::DeadlineExceeded => {
-                Self::Unreachable(format!("the node stopped answering: {message}; is gemeld still running?"))
+                Self::Unreachable(format!("the node stopped responding: {message}; is gemeld still running?"))
             }
             tonic::Code::Unimplemented => Self::Refused(
-                "the node does not know this command: its gemeld is older than this gemel; upgrade it"
+                "the node does not support this command because it runs an older release; upgrade it"
                     .to_owned(),
             ),
             _ => Self::Refused(message),

@@ -1,8 +1,8 @@
-//! The command line `gemel`: everything an administrator does, and `gemel demo`.
+//! The `gemel` command line: all administration commands, and `gemel demo`.
 //!
-//! Commands are `NOUN VERB`. With `--json` a command prints one object, or one a line for lists and
-//! streams, whose fields are those of `proto/management.proto`. Errors go to standard error and say
-//! what to do next; see [`error::CliError`] for the exit codes.
+//! Commands have the form `NOUN VERB`. With `--json` a command prints one object, or one object per line for lists and
+//! streams, with the fields of `proto/management.proto`. Errors go to standard error and say what to do next; see
+//! [`error::CliError`] for the exit codes.
 
 mod alert;
 mod args;
@@ -28,6 +28,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use futures::future::LocalBoxFuture;
+use gemel_message::Message;
 
 use self::error::CliError;
 use self::setup_args::SetupArguments;
@@ -35,14 +36,14 @@ use self::setup_args::SetupArguments;
 /// Runs `gemel setup`. The program passes it in, so that this crate does not depend on the console.
 pub type RunSetup = fn(SetupArguments) -> LocalBoxFuture<'static, Result<(), CliError>>;
 
-/// Runs the command line of this process and gives its exit code.
+/// Runs the command line of this process and returns its exit code.
 #[must_use]
 pub fn run(setup: RunSetup) -> ExitCode {
     let arguments = match args::Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(message) => {
             let code = if message.use_stderr() { error::USAGE } else { 0 };
-            // Nothing can be done about a standard output that does not take the help text.
+            // Nothing can be done if the help text cannot be written.
             let _ = message.print();
             return ExitCode::from(code);
         }
@@ -50,7 +51,7 @@ pub fn run(setup: RunSetup) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("gemel: cannot set up an event loop: {error}");
+            print_error(&format!("cannot start the event loop: {error}"));
             return ExitCode::from(error::LOCAL);
         }
     };
@@ -58,8 +59,18 @@ pub fn run(setup: RunSetup) -> ExitCode {
         Ok(code) => ExitCode::from(code),
         Err(error) if error.is_closed_output() => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("gemel: {error}");
+            print_error(&error.to_string());
             ExitCode::from(error.exit_code())
         }
+    }
+}
+
+/// Prints an error, with the operating system's error number on a line of its own.
+fn print_error(text: &str) {
+    // Unlike `Message::plain`, this also finds the number in an error that came from a node or from another crate.
+    let message = Message::from(text);
+    eprintln!("gemel: {message}");
+    if let Some(number) = message.os_error() {
+        eprintln!("  os error: {number}");
     }
 }

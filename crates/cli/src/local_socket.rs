@@ -1,9 +1,8 @@
-//! Socket files of nodes on this machine.
+//! The Unix sockets of nodes on this machine.
 //!
-//! An installed node has one well-known socket. Nodes of demos, of which there may be several at a time, have sockets in a
-//! folder of the user's own, named by the address and port that they would be asked at from other machines. So
-//! `--cluster 127.0.0.2:3261` means the same node whether it is asked on its own machine, by whom the file system
-//! lets, or from elsewhere, with an identity.
+//! An installed node has one well-known socket. Demo nodes, of which several may run at once, have sockets in a
+//! per-user directory, named after their management address and port. `--cluster 127.0.0.2:3261` therefore means the
+//! same node whether the connection is local (authorized by file permissions) or over TCP (authorized by an identity).
 
 use std::fs::{self, DirBuilder};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,7 +12,7 @@ use std::path::{Path, PathBuf};
 use gemel_peer::settings::with_port;
 use gemel_rpc::{MANAGEMENT_PORT, MANAGEMENT_SOCKET};
 
-/// The socket file of the node that has this endpoint, where that is one of this machine's own addresses.
+/// The socket of the node at `endpoint`, if that is a loopback address and the socket exists.
 pub fn find(endpoint: &str) -> Option<PathBuf> {
     let address = loopback(endpoint)?;
     let own = folders().into_iter().filter(|folder| is_safe(folder)).map(|folder| folder.join(name(address)));
@@ -22,10 +21,10 @@ pub fn find(endpoint: &str) -> Option<PathBuf> {
     own.chain(usual).find(|path| path.exists())
 }
 
-/// Where a node of this user, with this endpoint, is to have its socket file.
+/// The socket path for a node that this user runs at `address`.
 ///
 /// # Errors
-/// Why there is no folder for it.
+/// Why no directory could be used.
 pub fn of_own_node(address: SocketAddr) -> Result<PathBuf, String> {
     let mut reasons = Vec::new();
     for folder in folders() {
@@ -33,14 +32,16 @@ pub fn of_own_node(address: SocketAddr) -> Result<PathBuf, String> {
             Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
                 reasons.push(format!("{}: {error}", folder.display()));
             }
-            _ if !is_safe(&folder) => reasons.push(format!("{} is not this user's alone", folder.display())),
+            _ if !is_safe(&folder) => {
+                reasons.push(format!("{} is not private to this user", folder.display()))
+            }
             _ => return Ok(folder.join(name(address))),
         }
     }
     Err(reasons.join("; "))
 }
 
-/// An endpoint that means this machine.
+/// Parses an endpoint, if it is a loopback address.
 pub fn loopback(endpoint: &str) -> Option<SocketAddr> {
     let text = with_port(endpoint, MANAGEMENT_PORT);
     let address = match text.strip_prefix("localhost:") {
@@ -54,14 +55,14 @@ fn name(address: SocketAddr) -> String {
     format!("{address}.sock")
 }
 
-/// Folders for sockets of this user, the best one first.
+/// This user's socket directories, preferred first.
 fn folders() -> Vec<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     let first = if user == 0 { "/run".to_owned() } else { format!("/run/user/{user}") };
     vec![Path::new(&first).join("gemel-demo"), format!("/tmp/gemel-demo-{user}").into()]
 }
 
-/// Whether nobody else can put a socket there.
+/// Whether only this user can create a socket in `folder`.
 fn is_safe(folder: &Path) -> bool {
     let user = rustix::process::geteuid().as_raw();
     let is_own =

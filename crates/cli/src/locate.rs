@@ -1,32 +1,32 @@
-//! `gemel disk locate`: by what a disk is found in its machine.
+//! `gemel disk locate`: how to find a disk physically.
 
 use super::error::CliError;
 use gemel_rpc::json::name;
 use gemel_rpc::management::{Disk, DiskState};
 
-/// The disk of that identity, path or place.
+/// Finds a disk by its ID, path or slot.
 pub fn find<'a>(disks: &'a [Disk], wanted: &str, node: Option<&str>) -> Result<&'a Disk, CliError> {
     let is_it = |disk: &&Disk| node.is_none_or(|node| disk.node == node) && disk.is_called(wanted);
     let found: Vec<&Disk> = disks.iter().filter(is_it).collect();
     match found.as_slice() {
         [disk] => Ok(disk),
-        [] => Err(CliError::Usage(format!("there is no disk {wanted}: `gemel disk list` shows them"))),
+        [] => Err(CliError::Usage(format!("disk {wanted} not found: see `gemel disk list`"))),
         [first, ..] if found.iter().all(|disk| disk.node == first.node) => {
-            Err(CliError::Usage(format!("{wanted} may be several disks: name it by its identity")))
+            Err(CliError::Usage(format!("{wanted} matches several disks: specify the disk by its ID")))
         }
-        _ => Err(CliError::Usage(format!("both nodes have a disk {wanted}: say which with --node"))),
+        _ => Err(CliError::Usage(format!("both nodes have a disk {wanted}: specify the node with --node"))),
     }
 }
 
-/// What to look for.
+/// Instructions for finding the disk.
 pub fn text(disk: &Disk) -> String {
     let Disk { id, node, path, .. } = disk;
     let state = name::<DiskState>(disk.state);
-    let place = disk.slot.map_or_else(String::new, |place| format!(", place {place}"));
-    let mut text = format!("disk {id} of node {node}{place}: {state}\n");
+    let slot = disk.slot.map_or_else(String::new, |slot| format!(", slot {slot}"));
+    let mut text = format!("disk {id} of node {node}{slot}: {state}\n");
     if path.is_empty() {
         text.push_str(
-            "  It is not there, and nobody knows where it was. Look for the one that none of these is:\n",
+            "  The disk is missing and its last path is unknown. Look for the disk that is not listed by:\n",
         );
         text.push_str("  gemel disk list\n");
         return text;
@@ -34,17 +34,19 @@ pub fn text(disk: &Disk) -> String {
     let is_there = !matches!(disk.state(), DiskState::Missing);
     text.push_str(&format!("  {}   {path}\n", if is_there { "path" } else { "last path" }));
     if path.starts_with("/dev/disk/by-id/") {
-        text.push_str("  The path ends with the serial number that is on the disk's label.\n");
+        text.push_str("  The path ends with the serial number printed on the disk's label.\n");
     } else if is_there && path.starts_with("/dev/") {
-        text.push_str(&format!("  Its serial number, as on its label, on node {node}: smartctl -i {path}\n"));
+        text.push_str(&format!(
+            "  To show the serial number on its label, run on node {node}: smartctl -i {path}\n"
+        ));
     }
     if is_there && path.starts_with("/dev/") {
         text.push_str(&format!(
-            "  To light its lamp, where the enclosure has one, on node {node}: ledctl locate={path} (locate_off={path} ends it)\n  \
-             Without one, to have its lamp flicker: dd if={path} of=/dev/null bs=1M count=20000\n"
+            "  To turn on its locate LED, run on node {node}: ledctl locate={path} (locate_off={path} turns it off)\n  \
+             If the enclosure has none, make the activity LED blink: dd if={path} of=/dev/null bs=1M count=20000\n"
         ));
     } else if !is_there {
-        text.push_str("  It is not there: its lamp is dark, or its place empty.\n");
+        text.push_str("  The disk is missing: look for a dark LED or an empty bay.\n");
     }
     text
 }
@@ -77,17 +79,17 @@ mod tests {
         }
         assert!(find(&disks, "0", None).unwrap_err().to_string().contains("--node"));
         assert_eq!(find(&disks, "0", Some("b")).unwrap().id, "b-0");
-        assert!(find(&disks, "7", None).unwrap_err().to_string().contains("there is no disk 7"));
+        assert!(find(&disks, "7", None).unwrap_err().to_string().contains("disk 7 not found"));
     }
 
     #[test]
     fn it_is_said_what_to_look_for() {
         let there = text(&disk("a", 1, "/dev/disk/by-id/ata-X_123", DiskState::Failed));
         assert!(
-            there.contains("place 1: failed") && there.contains("ledctl locate=/dev/disk/by-id/ata-X_123")
+            there.contains("slot 1: failed") && there.contains("ledctl locate=/dev/disk/by-id/ata-X_123")
         );
         let gone = text(&disk("a", 1, "/dev/disk/by-id/ata-X_123", DiskState::Missing));
         assert!(gone.contains("last path") && gone.contains("dark") && !gone.contains("ledctl"), "{gone}");
-        assert!(text(&disk("a", 1, "", DiskState::Missing)).contains("nobody knows"));
+        assert!(text(&disk("a", 1, "", DiskState::Missing)).contains("last path is unknown"));
     }
 }

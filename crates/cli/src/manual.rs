@@ -1,4 +1,4 @@
-//! Manual pages and completions of shells, made of the command line's own grammar.
+//! Manual pages and shell completions, generated from the command definitions.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Tables and pages for people, from the messages that `--json` prints.
+//! Human-readable tables and pages, built from the same messages that `--json` prints.
 
 use std::fmt::Write;
 
@@ -12,12 +12,12 @@ use gemel_rpc::management::{
 use gemel_rpc::size::show as size;
 use gemel_rpc::time::show_duration;
 
-/// One page: is it healthy, what must I do, what is there.
+/// The status page: health, problems with their remedies, then nodes, pools and volumes.
 pub fn status(status: &Status) -> String {
     let health = match status.health() {
         Health::Ok => "ok",
-        Health::Degraded => "degraded: data is served, redundancy is reduced",
-        Health::Down | Health::Unspecified => "down: data is not served",
+        Health::Degraded => "degraded: data is available, but redundancy is reduced",
+        Health::Down | Health::Unspecified => "down: data is unavailable",
     };
     let mut page = format!("Cluster {}: {health}\n", status.cluster);
     for attention in &status.attention {
@@ -26,7 +26,7 @@ pub fn status(status: &Status) -> String {
         for event in &attention.why {
             let _ = writeln!(page, "    why: {}", event.line());
         }
-        // An older node does not say it.
+        // Older releases do not send this field.
         if !attention.safe.is_empty() {
             let _ = writeln!(page, "    safe: {}", attention.safe);
         }
@@ -65,11 +65,11 @@ pub fn nodes(nodes: &[Node]) -> String {
     table(&["NAME", "STATE", "VERSION", "UP", "SESSIONS", "DISK I/O", "ROOM", "PORTALS"], rows)
 }
 
-/// A join token.
+/// The command for joining with a token.
 pub fn join_token(token: &JoinToken) -> String {
-    let disks = if token.kind == "node" { " --disk /dev/disk/by-id/… (once for each disk)" } else { "" };
+    let disks = if token.kind == "node" { " --disk /dev/disk/by-id/… (repeat for each disk)" } else { "" };
     format!(
-        "On {} {}, within {}, once:\n    gemel cluster join {}{disks}\n",
+        "On {} {}, within {} (the token can be used once):\n    gemel cluster join {}{disks}\n",
         token.kind,
         token.name,
         humantime::format_duration(std::time::Duration::from_secs(token.valid_seconds)),
@@ -94,24 +94,24 @@ pub fn snapshots(snapshots: &[Snapshot]) -> String {
     table(&["SNAPSHOT", "TAKEN", "BY", "PROTECTED UNTIL", "CLONES"], rows)
 }
 
-/// A size, if it is any.
+/// A size, or an empty string for zero.
 fn some_size(bytes: u64) -> String {
     if bytes == 0 { String::new() } else { size(bytes) }
 }
 
-/// Back to when it can be looked at.
+/// A volume's retention window, and its oldest recovery point.
 fn window_of(volume: &Volume) -> String {
     let Volume { retention_seconds: seconds, kept_since_ms, .. } = *volume;
     match (seconds, kept_since_ms) {
         (0, _) => String::new(),
-        (_, None) => format!("{}, nothing in it yet", show_duration(seconds)),
+        (_, None) => format!("{}, no recovery points yet", show_duration(seconds)),
         (_, Some(since)) => {
             let steps = match gemel_volume::seconds_between_moments(seconds) {
                 1 => String::new(),
-                step => format!(", in steps of {step} seconds (up to 8h it has each second)"),
+                step => format!(", one every {step} seconds (windows up to 8h have one every second)"),
             };
             format!(
-                "{}: as it was at any time since {}{steps}",
+                "{}: recovery points since {}{steps}",
                 show_duration(seconds),
                 gemel_rpc::time::show_seconds(since)
             )
@@ -119,49 +119,50 @@ fn window_of(volume: &Volume) -> String {
     }
 }
 
-/// What a volume does in a second at most.
+/// A volume's IOPS and bandwidth limits.
 fn limits_of(volume: &Volume) -> String {
-    let operations = (volume.iops_limit > 0).then(|| format!("{} operations", volume.iops_limit));
-    let bytes = (volume.bytes_per_second_limit > 0).then(|| size(volume.bytes_per_second_limit));
+    let operations = (volume.iops_limit > 0).then(|| format!("{} IOPS", volume.iops_limit));
+    let bytes = volume.bytes_per_second_limit;
+    let bytes = (bytes > 0).then(|| format!("{}/s", size(bytes)));
     let limits: Vec<String> = operations.into_iter().chain(bytes).collect();
-    if limits.is_empty() { String::new() } else { format!("{} a second", limits.join(" and ")) }
+    limits.join(", ")
 }
 
-/// What a volume's snapshots take, and when they are taken by themselves.
+/// The number and size of a volume's snapshots, its schedules, and the progress of a rollback.
 fn snapshots_of(volume: &Volume) -> String {
     let count = match volume.snapshots {
         0 => String::new(),
-        count => format!("{count}, which keep {}", size(volume.snapshot_bytes)),
+        count => format!("{count}, using {}", size(volume.snapshot_bytes)),
     };
     let schedules = volume.schedules().iter().map(ToString::to_string);
-    let rollback = volume.rollback_percent.map(|percent| format!("a rollback is {percent} % done"));
+    let rollback = volume.rollback_percent.map(|percent| format!("rollback {percent} % done"));
     let all = std::iter::once(count).chain(schedules).chain(rollback);
     all.filter(|text| !text.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
-/// What becomes of a cluster that is switched off.
+/// The result of a cluster shutdown.
 pub fn cluster_shutdown(stopped: &ShutdownClusterResponse) -> String {
     let mut text = format!("Stopped: {}\n", stopped.nodes.join(", "));
     if !stopped.on_both.is_empty() {
         let volumes = stopped.on_both.join(", ");
-        let _ = writeln!(text, "The same on both nodes, so that either can start them: {volumes}");
+        let _ = writeln!(text, "In sync, so either node can bring them online: {volumes}");
     }
     for AloneVolume { volume, node } in &stopped.alone {
-        let _ = writeln!(text, "Only node {node} has all data of {volume}: start it first");
+        let _ = writeln!(text, "Only node {node} has the current data of {volume}: start that node first");
     }
     if !stopped.witness_reachable {
-        text.push_str("The witness cannot be reached: without it both nodes have to be started\n");
+        text.push_str("The witness is unreachable: without it, both nodes must be started\n");
     }
     text
 }
 
 /// A cluster and its members.
 pub fn cluster(cluster: &Cluster) -> String {
-    let leader = if cluster.leader.is_empty() { "nobody" } else { &cluster.leader };
+    let leader = if cluster.leader.is_empty() { "none" } else { &cluster.leader };
     let majority = match (cluster.members.is_empty(), cluster.has_majority) {
-        (true, _) => "a single node",
-        (false, true) => "in contact with a majority",
-        (false, false) => "NOT in contact with a majority: what is shown may be old",
+        (true, _) => "single node",
+        (false, true) => "has quorum",
+        (false, false) => "NO QUORUM: this information may be out of date",
     };
     let rows = cluster.members.iter().map(|member| {
         let since = match member.since_ms {
@@ -182,11 +183,11 @@ pub fn cluster(cluster: &Cluster) -> String {
         ]
     });
     let limit = match cluster.resync_limit_bytes_per_second {
-        0 => "no limit".to_owned(),
+        0 => "unlimited".to_owned(),
         limit => format!("{}/s", size(limit)),
     };
     format!(
-        "Cluster {} ({}): {majority}\nLeader {leader}, term {}, applied through {}\nResync {limit}, space warning at \
+        "Cluster {} ({}): {majority}\nLeader {leader}, term {}, applied index {}\nResync {limit}, space warning at \
          {} %, error at {} %\n\nMembers\n{}",
         cluster.name,
         cluster.uuid,
@@ -214,7 +215,7 @@ fn pools(pools: &[Pool]) -> String {
             ),
         ]
     });
-    table(&["NODE", "STATE", "CAPACITY", "USED", "PROVISIONED", "FULL ON", "DISKS"], rows)
+    table(&["NODE", "STATE", "CAPACITY", "USED", "PROVISIONED", "FULL BY", "DISKS"], rows)
 }
 
 /// A pool and its disks.
@@ -222,7 +223,7 @@ pub fn pool(pool: &Pool) -> String {
     let scrubbed = pool.scrub.as_ref().map_or_else(String::new, scrub);
     let rebuild = &pool.rebuild_priority;
     let unused = pool.unused_disks.iter();
-    let unused = unused.map(|disk| format!("looks unused: {} ({})\n", disk.path, size(disk.size_bytes)));
+    let unused = unused.map(|disk| format!("appears unused: {} ({})\n", disk.path, size(disk.size_bytes)));
     let unused: String = unused.collect();
     format!(
         "{}\n{}\nDisks\n{}{unused}\nrebuild priority {rebuild}\n{scrubbed}",
@@ -232,38 +233,38 @@ pub fn pool(pool: &Pool) -> String {
     )
 }
 
-/// What is to be expected of a pool.
+/// A pool's growth rate, and when it will be full.
 fn forecast(pool: &Pool) -> String {
     let full = pool.full_ms.map(day);
     match (pool.growth_bytes_per_day, full) {
-        (None, _) => "growth: not known yet\n".to_owned(),
-        (Some(0), _) => "growth: none lately\n".to_owned(),
+        (None, _) => "growth: not yet known\n".to_owned(),
+        (Some(0), _) => "growth: none recently\n".to_owned(),
         (Some(growth), Some(full)) => {
-            format!("growth: {} a day; at that rate it is full on {full}\n", size(growth))
+            format!("growth: {} per day; at this rate the pool will be full by {full}\n", size(growth))
         }
         (Some(growth), None) => {
-            format!("growth: {} a day; that fills it in no foreseeable time\n", size(growth))
+            format!("growth: {} per day; the pool will not fill up in the foreseeable future\n", size(growth))
         }
     }
 }
 
-/// The day of a time.
+/// The date of a timestamp.
 fn day(unix_ms: u64) -> String {
     gemel_rpc::time::show(unix_ms).chars().take("2027-01-31".len()).collect()
 }
 
-/// How the scrub of a pool is, and what it found.
+/// The progress and results of a pool's scrub.
 pub fn scrub(scrub: &Scrub) -> String {
     let state = match (scrub.running, scrub.started_ms) {
-        (_, 0) => return format!("scrub on {}: never so far\n", scrub.node),
+        (_, 0) => return format!("scrub on {}: never run\n", scrub.node),
         (true, at) => format!("running since {}, {} %", gemel_rpc::time::show(at), scrub.percent),
         (false, at) if scrub.finished_ms >= at => {
-            format!("ended at {}", gemel_rpc::time::show(scrub.finished_ms))
+            format!("finished at {}", gemel_rpc::time::show(scrub.finished_ms))
         }
-        (false, at) => format!("begun at {}, and stopped", gemel_rpc::time::show(at)),
+        (false, at) => format!("started at {}, then stopped", gemel_rpc::time::show(at)),
     };
     let mut text = format!(
-        "scrub on {}: {state}; {} blocks looked at, {} damaged, {} repaired, {} beyond what parity gives back\n",
+        "scrub on {}: {state}; {} blocks checked, {} damaged, {} repaired, {} not recoverable from parity\n",
         scrub.node, scrub.checked_blocks, scrub.found, scrub.repaired, scrub.unrecoverable
     );
     for block in &scrub.first_unrecoverable {
@@ -291,7 +292,7 @@ pub fn volumes(volumes: &[Volume]) -> String {
     table(&head, rows)
 }
 
-/// Whether a volume is to be on both nodes; empty where that is not known.
+/// Whether a volume is mirrored; empty if unknown.
 fn mirrored(volume: &Volume) -> &'static str {
     match volume.mirrored {
         Some(true) => "yes",
@@ -300,13 +301,13 @@ fn mirrored(volume: &Volume) -> &'static str {
     }
 }
 
-/// The sector size, as `volume create` takes it.
+/// The sector size, in the form that `volume create` accepts.
 fn sector(volume: &Volume) -> String {
     let is_native = volume.sector_bytes == 512 && volume.physical_sector_bytes == 512;
     if is_native { "512n".to_owned() } else { volume.sector_bytes.to_string() }
 }
 
-/// One volume with everything about it.
+/// The details of one volume.
 pub fn volume(volume: &Volume) -> String {
     let facts = [
         ("name", volume.name.clone()),
@@ -327,9 +328,9 @@ pub fn volume(volume: &Volume) -> String {
         ("id", volume.id.to_string()),
         ("sessions", volume.sessions.to_string()),
         ("created", gemel_rpc::time::show(volume.created_ms)),
-        ("since", volume.reason.clone()),
+        ("reason", volume.reason.clone()),
         ("home", volume.home.clone()),
-        ("trouble", volume.trouble.clone()),
+        ("problem", volume.trouble.clone()),
     ];
     facts
         .iter()
@@ -343,7 +344,7 @@ pub fn disks(disks: &[Disk]) -> String {
         vec![
             disk.id.clone(),
             disk.node.clone(),
-            disk.slot.map_or_else(String::new, |place| place.to_string()),
+            disk.slot.map_or_else(String::new, |slot| slot.to_string()),
             name::<DiskState>(disk.state),
             size(disk.size_bytes),
             if disk.encrypted { "yes" } else { "no" }.to_owned(),
@@ -357,20 +358,20 @@ pub fn disks(disks: &[Disk]) -> String {
         &[
             "ID",
             "NODE",
-            "PLACE",
+            "SLOT",
             "STATE",
             "SIZE",
             "ENCRYPTED",
             "ERRORS (READ/WRITE/CHECKSUM)",
             "HEALTH",
             "PATH",
-            "REMARK",
+            "DETAILS",
         ],
         rows,
     )
 }
 
-/// What there is to say of a disk: how far it is rebuilt, why it is out of service, or what it says of itself.
+/// A disk's rebuild progress, why it is out of service, or its self-reported health.
 fn disk_remark(disk: &Disk) -> String {
     match &disk.rebuild {
         Some(progress) => rebuild(progress),

@@ -1,4 +1,4 @@
-//! `gemel snapshot`: its grammar, and what it asks of the node.
+//! `gemel snapshot` and `gemel clone`: their options and requests.
 
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
@@ -21,71 +21,80 @@ use gemel_rpc::time::show_seconds;
 /// `gemel snapshot`
 #[derive(Debug, Subcommand)]
 pub enum SnapshotVerb {
-    /// Take a snapshot of a volume: its contents as they are now. Or of several volumes, all at the same moment.
+    /// Take a snapshot of a volume, or of several volumes at the same instant.
     Create {
-        /// The volume, and the snapshot's name; without one it is called by the time. Several volumes have to be served by
-        /// one node; their snapshots have the name that is given with the last one.
+        /// Volume and snapshot name (default name: the current time). With several volumes, give the snapshot name
+        /// with the last one.
         #[arg(value_name = "VOLUME[@NAME]", required = true)]
         snapshots: Vec<String>,
-        /// Nobody can delete it before that day (2027-01-31) or time ('2027-01-31 12:00'), in UTC unless an offset follows (+01:00).
+        /// Prevent deletion until this date (2027-01-31) or time ('2027-01-31 12:00'), in UTC unless an offset follows
+        /// (+01:00).
         #[arg(long, value_name = "DATE", value_parser = date)]
         protect_until: Option<SystemTime>,
-        /// Without the commands before and after snapshots that the node's configuration has: as after a power failure.
+        /// Skip the pre- and post-snapshot commands configured on the node. The snapshot is then like a disk after a
+        /// power failure.
         #[arg(long)]
         crash_consistent: bool,
     },
-    /// List the snapshots of a volume, or of all.
+    /// List snapshots.
     List {
-        /// The volume.
+        /// Show only this volume.
         volume: Option<String>,
     },
     /// Delete a snapshot.
     Delete {
-        /// Which.
+        /// Snapshot to delete.
         #[arg(value_name = "VOLUME@NAME")]
         snapshot: SnapshotName,
     },
-    /// Have a volume be what it was at a snapshot, or at a time, at once. What it is now becomes another snapshot, so that this
-    /// can be undone.
+    /// Roll a volume back to a snapshot or a point in time.
+    ///
+    /// The rollback takes effect immediately. The current contents are saved as a new snapshot, so it can be undone.
     Rollback {
-        /// The snapshot; with --at, the volume alone.
+        /// Snapshot to roll back to; with --at, only the volume name.
         #[arg(value_name = "VOLUME@NAME")]
         source: String,
-        /// What it was then, if that is in its window: a time in UTC (2027-01-31T14:03:05), or how long ago (25min).
+        /// Point in time within the retention window: a UTC time (2027-01-31T14:03:05) or an age (25min).
         #[arg(long, value_name = "TIME", value_parser = moment)]
         at: Option<SystemTime>,
-        /// The volume's name once more.
+        /// Repeat the volume name to confirm.
         #[arg(long, value_name = "VOLUME")]
         confirm: String,
-        /// Although hosts are logged in to it, which do not expect that.
+        /// Roll back even if hosts are logged in (may corrupt their file systems).
         #[arg(long)]
         force: bool,
     },
-    /// List the ranges in which two snapshots of a volume may differ: offset and length in bytes.
+    /// List the ranges that may differ between two snapshots of a volume, as offset and length in bytes.
     Diff(DiffArguments),
-    /// Keep a volume as it was at any second of the last hours: `volume clone --at` and `snapshot rollback --at` go back there.
+    /// Set a volume's retention window for point-in-time recovery.
+    ///
+    /// Use `volume clone --at` or `snapshot rollback --at` to return to any time within the window.
     Window {
-        /// The volume.
+        /// Volume name.
         volume: String,
-        /// How far back, such as 8h or 2days; `off` for not at all. Up to 8h each second is kept, of a day every third.
+        /// Length of the window, such as 8h or 2days, or `off`. Windows up to 8h keep a recovery point every second; a
+        /// one-day window keeps one every 3 seconds.
         #[arg(value_name = "TIME|off", value_parser = window)]
         window: Duration,
     },
-    /// Have snapshots of a volume taken by themselves, and the oldest of these deleted. Others are left alone. A volume may have up
-    /// to 8 schedules, each with another interval: hourly and daily ones, for example.
+    /// Schedule automatic snapshots of a volume.
+    ///
+    /// A schedule deletes its own oldest snapshots, and no others. A volume can have up to 8 schedules with different
+    /// intervals, such as hourly and daily.
     Schedule {
-        /// The volume.
+        /// Volume name.
         volume: String,
-        /// How often, such as 15min, 1h or 1day. A schedule of the same interval is changed.
+        /// Interval, such as 15min, 1h or 1day. An existing schedule with this interval is updated.
         #[arg(long, value_name = "TIME", value_parser = gemel_rpc::time::parse_duration, required_unless_present = "off")]
         every: Option<Duration>,
-        /// How many are kept.
+        /// Number of snapshots to keep.
         #[arg(long, value_name = "COUNT", required_unless_present = "off")]
         keep: Option<u32>,
-        /// Nobody can delete one for so long after it was taken, such as 7days, also when more are kept by that; 90 days at most.
+        /// Prevent deletion of each snapshot for this long, such as 7days (at most 90 days), even if that exceeds
+        /// --keep.
         #[arg(long, value_name = "TIME", value_parser = gemel_rpc::time::parse_duration)]
         protect_for: Option<Duration>,
-        /// No more: by the schedule of --every, or by all of them. The snapshots that there are stay.
+        /// Remove the schedule given by --every, or all schedules. Existing snapshots are kept.
         #[arg(long, conflicts_with_all = ["keep", "protect_for"])]
         off: bool,
     },
@@ -94,25 +103,25 @@ pub enum SnapshotVerb {
 /// `gemel clone`
 #[derive(Debug, Subcommand)]
 pub enum CloneVerb {
-    /// Make a volume that begins as another one is now, or as a snapshot shows it, at once and without copying.
+    /// Create a volume from another volume or a snapshot, instantly and without copying data.
     Create(CloneArguments),
 }
 
-/// What a clone is made of, and called.
+/// The source and name of a clone.
 #[derive(Debug, Args)]
 pub struct CloneArguments {
-    /// The snapshot; of a volume alone one is taken, called clone-NAME.
+    /// Snapshot to clone. If only a volume is given, a snapshot named clone-NAME is taken first.
     #[arg(value_name = "VOLUME[@SNAPSHOT]")]
     source: String,
     /// Name of the new volume.
     name: String,
-    /// As the volume was then, if that is in its window: a time in UTC (2027-01-31T14:03:05), or how long ago (25min).
+    /// Clone the volume as of a point in its retention window: a UTC time (2027-01-31T14:03:05) or an age (25min).
     #[arg(long, value_name = "TIME", value_parser = moment)]
     at: Option<SystemTime>,
 }
 
 impl CloneArguments {
-    /// As a request.
+    /// Builds the request.
     pub(super) fn request(self) -> CloneVolumeRequest {
         let Self { source, name, at } = self;
         let (volume, snapshot) = source.split_once('@').unwrap_or((&source, ""));
@@ -124,9 +133,9 @@ impl CloneArguments {
 /// A snapshot, as VOLUME@NAME.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotName {
-    /// The volume.
+    /// The volume's name.
     pub volume: String,
-    /// The snapshot's name in it.
+    /// The snapshot's name within the volume.
     pub name: String,
 }
 
@@ -138,12 +147,12 @@ impl FromStr for SnapshotName {
             Some((volume, name)) if !volume.is_empty() && !name.is_empty() => {
                 Ok(Self { volume: volume.to_owned(), name: name.to_owned() })
             }
-            _ => Err("a snapshot is named VOLUME@NAME".to_owned()),
+            _ => Err("specify a snapshot as VOLUME@NAME".to_owned()),
         }
     }
 }
 
-/// Asks the node, and prints what it says.
+/// Sends the request and prints the response.
 pub(super) async fn run(
     client: &mut ManagementClient<Channel>,
     output: Output,
@@ -157,7 +166,7 @@ pub(super) async fn run(
             let (volume, name) = (volume.to_owned(), name.to_owned());
             if snapshots.iter().any(|volume| volume.contains('@')) {
                 return Err(CliError::Usage(
-                    "the snapshots of several volumes have one name, which is given with the last one: VOLUME VOLUME@NAME"
+                    "snapshots of several volumes share one name; give it with the last volume: VOLUME VOLUME@NAME"
                         .to_owned(),
                 ));
             }
@@ -188,7 +197,7 @@ pub(super) async fn run(
                 Some(_) if !source.contains('@') => SnapshotName { volume: source, name: String::new() },
                 Some(_) => {
                     return Err(CliError::Usage(
-                        "with --at name the volume alone, without a snapshot".to_owned(),
+                        "with --at, specify only the volume, without a snapshot".to_owned(),
                     ));
                 }
                 None => source.parse().map_err(CliError::Usage)?,
@@ -202,7 +211,7 @@ pub(super) async fn run(
             let kept = client.roll_back_snapshot(request).await?.into_inner();
             output.one(&kept, |kept| {
                 format!(
-                    "volume {} is what it was at {shown}; what it was before that is {}@{}\n",
+                    "rolled back volume {} to {shown}; its previous contents are in {}@{}\n",
                     kept.volume, kept.volume, kept.name
                 )
             })
@@ -217,15 +226,15 @@ pub(super) async fn run(
             let every_seconds = every.map_or(0, |every| every.as_secs());
             let protect_seconds = protect_for.map_or(0, |length| length.as_secs());
             let schedule = keep.map(|keep| SnapshotSchedule { every_seconds, keep, protect_seconds });
-            // Zero stands for all of them.
+            // Zero means all schedules.
             let ended = every.filter(|_| schedule.is_none()).map_or(0, |every| every.as_secs().max(1));
             let request = SetSnapshotScheduleRequest { volume, schedule, every_seconds: ended };
             let volume = client.set_snapshot_schedule(request).await?.into_inner();
-            // An older release takes what it knows of a request.
+            // An older release ignores the fields that it does not know.
             if schedule.is_some_and(|schedule| !volume.schedules().contains(&schedule)) {
                 return Err(CliError::Refused(format!(
-                    "the node runs an older release, which protects nothing by schedule: snapshots of volume {} are taken and kept as \
-                     asked, but anybody who may can delete them. Bring all members to the new release, then repeat this",
+                    "the node runs an older release, which cannot protect scheduled snapshots: snapshots of volume {} will \
+                     be taken and kept as requested, but can be deleted. Upgrade all members, then run this command again",
                     volume.name
                 )));
             }
@@ -239,14 +248,13 @@ fn since_epoch_ms(time: SystemTime) -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A time, or how long ago it was.
+/// Parses a time, or an age such as `25min`.
 fn moment(text: &str) -> Result<SystemTime, String> {
     if let Ok(ago) = gemel_rpc::time::parse_duration(text.trim().trim_end_matches(" ago")) {
         return SystemTime::now().checked_sub(ago).ok_or_else(|| "that is too long ago".to_owned());
     }
-    date(text).map_err(|_| {
-        "a time is written 2027-01-31T14:03:05 (UTC), or as how long ago it was: 25min".to_owned()
-    })
+    date(text)
+        .map_err(|_| "expected a UTC time such as 2027-01-31T14:03:05, or an age such as 25min".to_owned())
 }
 
 fn window(text: &str) -> Result<Duration, String> {

@@ -1,9 +1,9 @@
-//! `gemel support bundle`: everything that a helper needs to see what is the matter, in one file, and no secrets.
+//! `gemel support bundle`: collects diagnostic information into one file, without secrets.
 //!
-//! What the nodes say comes without secrets already. What this machine says besides (its configuration, its log) is looked
-//! through: whatever has the form of a token, a password's hash, a link's key or a private key is taken out, and of each URL
-//! what comes with its host, as some services know their users by that. What cannot be had is noted in its place, so a bundle
-//! can be made of a cluster in any state.
+//! Responses from the nodes contain no secrets. Local information (configuration files, logs) is redacted: anything
+//! that looks like a token, a password hash, a sign-in link's key or a private key is removed, and URLs are reduced to
+//! their host, because some services put credentials in the URL. If an item cannot be collected, the reason is stored
+//! instead, so a bundle can be created whatever state the cluster is in.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,42 +25,47 @@ use gemel_rpc::management::{
 /// `gemel support`
 #[derive(Debug, Subcommand)]
 pub enum SupportVerb {
-    /// Collect what a helper needs, without secrets: how things are, events, and of this machine configuration and log.
-    /// Best run on both nodes.
+    /// Create a support bundle, with secrets removed.
+    ///
+    /// It contains the cluster's status and events, and this machine's configuration and logs. Run it on both nodes.
     Bundle {
-        /// The file, a compressed tar archive; gemel-support-TIME.tar.gz when not given.
+        /// Output file, a compressed tar archive (default: gemel-support-TIME.tar.gz).
         file: Option<PathBuf>,
     },
 }
 
-/// What was made.
+/// The result of creating a bundle.
 #[derive(Debug, Serialize)]
 pub struct Made {
     file: PathBuf,
     parts: Vec<String>,
-    /// Of which there is nothing but the reason why.
+    /// The items that could not be collected.
     missing: Vec<String>,
 }
 
 impl Made {
-    /// For people.
+    /// The human-readable output.
     pub fn text(&self) -> String {
         let missing = match self.missing.as_slice() {
             [] => String::new(),
-            missing => format!("not to be had, as noted in it: {}\n", missing.join(", ")),
+            missing => format!("could not collect (the bundle says why): {}\n", missing.join(", ")),
         };
-        format!("{} has {} parts, without secrets\n{missing}", self.file.display(), self.parts.len())
+        format!(
+            "created {} with {} files; secrets were removed\n{missing}",
+            self.file.display(),
+            self.parts.len()
+        )
     }
 }
 
-/// A bundle while it is put together.
+/// A bundle being assembled.
 struct Bundle {
     folder: PathBuf,
     parts: Vec<String>,
     missing: Vec<String>,
 }
 
-/// Makes a bundle. The node may be out of reach: then it says why, and has what this machine knows.
+/// Creates a bundle. If no node is reachable, the bundle contains the reason and the local information.
 pub async fn run(
     connected: Result<ManagementClient<Channel>, CliError>,
     file: Option<PathBuf>,
@@ -74,14 +79,17 @@ pub async fn run(
         |what: &str, error: &dyn std::error::Error| CliError::Local(format!("cannot {what}: {error}"));
     let mut builder = fs::DirBuilder::new();
     std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-    builder.recursive(true).create(&folder).map_err(|error| failed("make a folder", &error))?;
+    builder
+        .recursive(true)
+        .create(&folder)
+        .map_err(|error| failed("create a temporary directory", &error))?;
     let mut bundle = Bundle { folder, parts: Vec::new(), missing: Vec::new() };
     let gathered = bundle.gather(connected).await;
     let packed = match gathered {
         Ok(()) => pack(&place, &name, &file).await,
         Err(error) => Err(error),
     };
-    // What is left in the folder for temporary files is nobody else's to read.
+    // If this fails, the leftover files are readable only by this user.
     let _ = fs::remove_dir_all(&place);
     packed?;
     Ok(Made { file, parts: bundle.parts, missing: bundle.missing })
@@ -179,7 +187,7 @@ async fn events(client: &mut ManagementClient<Channel>) -> Result<String, tonic:
     Ok(text)
 }
 
-/// What a command of this machine says.
+/// Runs a local command and returns its output.
 async fn output(words: &[&str]) -> Result<String, String> {
     let [program, arguments @ ..] = words else { return Err("no command".to_owned()) };
     let running = Command::new(program).args(arguments).kill_on_drop(true).output();
@@ -187,7 +195,7 @@ async fn output(words: &[&str]) -> Result<String, String> {
         Ok(Ok(output)) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         Ok(Ok(output)) => Err(format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr))),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("it took too long".to_owned()),
+        Err(_) => Err("timed out".to_owned()),
     }
 }
 
@@ -204,7 +212,7 @@ async fn pack(place: &Path, name: &str, file: &Path) -> Result<(), CliError> {
     }
 }
 
-/// The text without what has the form of a secret.
+/// Redacts everything that looks like a secret.
 fn without_secrets(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     let mut is_in_key = false;
@@ -251,12 +259,12 @@ fn line_without_secrets(line: &str) -> String {
     clean + rest
 }
 
-/// A URL has what ends other words.
+/// The length of a URL, which may contain characters that end other words.
 fn length_of_url(text: &str) -> usize {
     text.find(|letter: char| letter.is_whitespace() || "\"`<>".contains(letter)).unwrap_or(text.len())
 }
 
-/// Place and length of the first word.
+/// The offset and length of the first word.
 fn next_word(text: &str, is_end: impl Fn(char) -> bool) -> Option<(usize, usize)> {
     let at = text.find(|letter| !is_end(letter))?;
     let length = text[at..].find(&is_end).unwrap_or(text.len() - at);
@@ -265,18 +273,18 @@ fn next_word(text: &str, is_end: impl Fn(char) -> bool) -> Option<(usize, usize)
 
 fn is_secret(word: &str) -> bool {
     let is_token = word.contains("gemel-join-") || word.contains("$argon2");
-    // Keys of links and tokens are 64 hexadecimal digits; so are digests, which nobody misses.
+    // Link keys and API tokens have 64 hexadecimal digits. So do digests, but redacting one does no harm.
     let digits = word.split(|letter: char| !letter.is_ascii_hexdigit()).map(str::len).max().unwrap_or(0);
     is_token || digits >= 64 && (word.starts_with("gemel_") || word.starts_with("key="))
 }
 
 const WITHHELD: &str = "(withheld)";
 const WITHHELD_LINE: &str = "(withheld)\n";
-/// Events that are asked for.
+/// The number of events to collect.
 const EVENTS: u32 = 10_000;
-/// How long a command of this machine may take.
+/// The timeout for a local command.
 const LONGEST_COMMAND: Duration = Duration::from_secs(30);
-/// What is asked of this machine.
+/// The local commands to run, and the file for the output of each.
 const COMMANDS: &[(&str, &[&str])] = &[
     (
         "log.txt",

@@ -1,4 +1,4 @@
-//! Commands that documents and messages tell people to give are ones that the command line takes.
+//! Checks that the commands quoted in documents and messages are valid.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -9,7 +9,7 @@ use gemel_test_support::sources::{self, files, root};
 
 use super::args::Arguments;
 
-/// Words as a shell takes them, where quotes are around whole words.
+/// Splits a command into words like a shell, assuming that quotes enclose whole words.
 fn words(command: &str) -> Vec<String> {
     let parts = command.split('\'').enumerate();
     let words = parts.flat_map(|(index, part)| match index % 2 {
@@ -19,7 +19,7 @@ fn words(command: &str) -> Vec<String> {
     words.collect()
 }
 
-/// Each of the commands that `on|off` stands for.
+/// Expands alternatives such as `on|off` into separate commands.
 fn alternatives(words: &[String]) -> Vec<Vec<String>> {
     match words.iter().position(|word| word.contains('|')) {
         None => vec![words.to_vec()],
@@ -34,12 +34,12 @@ fn alternatives(words: &[String]) -> Vec<Vec<String>> {
     }
 }
 
-/// Whether it stands for something that whoever gives the command knows.
+/// Whether a word is a placeholder for the user to fill in.
 fn is_placeholder(word: &str) -> bool {
     word.contains(['{', '…']) || word.starts_with(|first: char| first.is_ascii_uppercase())
 }
 
-/// Why the command line does not take a command. One that is only mentioned may lack its arguments.
+/// Why a command is invalid. A command that is only mentioned may omit its arguments.
 fn problem(command: &str, is_mentioned: bool) -> Option<String> {
     let plain = command.replace(['[', ']', '\\'], "");
     alternatives(&words(&plain)).into_iter().find_map(|words| {
@@ -62,7 +62,7 @@ fn problem(command: &str, is_mentioned: bool) -> Option<String> {
     })
 }
 
-/// What of a shell's line is the command that begins it.
+/// The first command of a shell line.
 fn first_command(line: &str) -> &str {
     let ends = [" #", " | ", " > ", " && ", " || ", ") ", "; "];
     ends.iter().fold(line, |line, end| line.split(end).next().unwrap_or(line)).trim_end_matches(')')
@@ -91,7 +91,7 @@ fn documents_name_commands_that_there_are() {
                 check(&document, first_command(&format!("gemel {command}")), false);
             }
         }
-        // What is no command of the command line is a key's name on disks.
+        // The strings in `KEYS` look like commands, but are on-disk constants.
         let quoted = prose.split('`').skip(1).step_by(2).filter(|quoted| quoted.starts_with("gemel "));
         quoted.filter(|quoted| !KEYS.contains(quoted)).for_each(|quoted| check(&document, quoted, true));
     }
@@ -99,27 +99,41 @@ fn documents_name_commands_that_there_are() {
     assert!(count > 150, "only {count} commands were found");
 }
 
+/// The name and text of every source file and English catalogue, without comments.
+fn texts_with_messages() -> Vec<(String, String)> {
+    let mut texts = Vec::new();
+    for source in sources::all() {
+        let lines = source.code().lines().map(str::trim_start).filter(|line| !line.starts_with("//"));
+        // Join strings that continue on the next line.
+        texts.push((source.name(), lines.collect::<Vec<_>>().join("\n").replace("\\\n", "")));
+    }
+    for catalog in files(&root().join("locales/en"), "ftl") {
+        let text = std::fs::read_to_string(&catalog).unwrap();
+        let lines: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        // Make each variable one word.
+        texts.push((catalog.display().to_string(), lines.join("\n").replace("{ $", "{").replace(" }", "}")));
+    }
+    texts
+}
+
 #[test]
 fn messages_name_commands_that_there_are() {
     let (mut problems, mut count) = (Vec::new(), 0);
-    for source in sources::all() {
-        let lines = source.code().lines().map(str::trim_start).filter(|line| !line.starts_with("//"));
-        // A string that goes on in the next line.
-        let code = lines.collect::<Vec<_>>().join("\n").replace("\\\n", "");
+    for (name, code) in texts_with_messages() {
         for (place, _) in code.match_indices("gemel ") {
             let (before, rest) = code.split_at(place);
             let end = match before.ends_with('`') {
-                // A release is no command.
+                // A version, not a command.
                 _ if rest.starts_with("gemel {") => continue,
                 true => rest.find('`'),
                 false if BEFORE.iter().any(|known| before.ends_with(known)) => {
-                    rest.find(['"', '\\', ',', ';', ')', '`'])
+                    rest.find(['"', '\\', ',', ';', ')', '`', '\n'])
                 }
                 false => continue,
             };
             count += 1;
             let command = &rest[..end.unwrap_or(rest.len())];
-            problems.extend(problem(command, true).map(|problem| format!("{}: {problem}", source.name())));
+            problems.extend(problem(command, true).map(|problem| format!("{name}: {problem}")));
         }
     }
     assert!(problems.is_empty(), "{}", problems.join("\n"));
@@ -136,7 +150,7 @@ fn a_command_that_there_is_not_is_found() {
     assert!(problem("gemel volume resize {name} --size SIZE", false).is_none());
 }
 
-/// What stands before a command in a message, besides quotes.
+/// The strings that can precede a command in a message, other than a backtick.
 const BEFORE: [&str; 5] = [": ", "; ", "then ", " (", "\\n    "];
-/// Texts from which keys are made.
+/// On-disk magic and key derivation strings.
 const KEYS: [&str; 2] = ["gemel encrypted", "gemel pool key 1"];

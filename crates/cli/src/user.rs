@@ -1,4 +1,4 @@
-//! `gemel user`: who may sign in to the console and the REST API.
+//! `gemel user`: the users of the console and the REST API.
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -20,40 +20,42 @@ use gemel_rpc::time::show_seconds;
 /// `gemel user`
 #[derive(Debug, Subcommand)]
 pub enum UserVerb {
-    /// List who may sign in.
+    /// List the users.
     List,
-    /// Let somebody sign in. The password is typed, or read from a file or from standard input.
+    /// Add a user.
+    ///
+    /// The password is prompted for, or read from a file or standard input.
     Add {
-        /// The user's name.
+        /// User name.
         name: String,
-        /// What the user may do.
+        /// Role of the user.
         #[arg(long)]
         role: UserRole,
         /// Where the password comes from.
         #[command(flatten)]
         password: PasswordSource,
     },
-    /// Let somebody sign in no more; API tokens of that user end too.
+    /// Remove a user, and revoke the user's API tokens.
     Remove {
-        /// The user's name.
+        /// User name.
         name: String,
     },
-    /// Change what somebody may do.
+    /// Change a user's role.
     Role {
-        /// The user's name.
+        /// User name.
         name: String,
-        /// What the user may do.
+        /// Role of the user.
         role: UserRole,
     },
-    /// Set somebody's password, which ends the sessions of that user.
+    /// Set a user's password, and end the user's sessions.
     Password {
-        /// The user's name.
+        /// User name.
         name: String,
         /// Where the password comes from.
         #[command(flatten)]
         password: PasswordSource,
     },
-    /// Tokens by which scripts use the REST API in a user's name.
+    /// Manage API tokens, which let scripts use the REST API as a user.
     #[command(subcommand)]
     Token(TokenVerb),
 }
@@ -61,29 +63,29 @@ pub enum UserVerb {
 /// `gemel user token`
 #[derive(Debug, Subcommand)]
 pub enum TokenVerb {
-    /// Make a token. It is shown once.
+    /// Create an API token; it is shown only once.
     Create {
-        /// The user's name.
+        /// User name.
         user: String,
-        /// What it is for, in a word.
+        /// Token name: one word that describes its purpose.
         name: String,
-        /// What it is good for; the user's role when not given, and never more.
+        /// Role of the token; cannot exceed the user's role (default: the user's role).
         #[arg(long)]
         role: Option<UserRole>,
-        /// How long it is good, such as 90days; for ever when not given.
+        /// Token lifetime, such as 90days (default: no expiry).
         #[arg(long, value_parser = gemel_rpc::time::parse_duration)]
         valid: Option<Duration>,
     },
-    /// List a user's tokens, without what is secret of them.
+    /// List a user's API tokens, without their secrets.
     List {
-        /// The user's name.
+        /// User name.
         user: String,
     },
-    /// Remove a token.
+    /// Revoke an API token.
     Remove {
-        /// The user's name.
+        /// User name.
         user: String,
-        /// The token's name.
+        /// Token name.
         name: String,
     },
 }
@@ -91,22 +93,22 @@ pub enum TokenVerb {
 /// Where a password comes from.
 #[derive(Debug, Args)]
 pub struct PasswordSource {
-    /// None: print a link, good for a day and once, by which the user sets a password.
+    /// Instead of setting a password, print a one-time link, valid for a day, at which the user sets one.
     #[arg(long, conflicts_with = "password_file")]
     link: bool,
-    /// File with the password in its first line.
+    /// File whose first line is the password.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
 }
 
-/// What a user may do.
+/// A user's role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum UserRole {
-    /// See everything.
+    /// Read-only access.
     Viewer,
-    /// Do what loses nothing: create, enlarge, move, take snapshots, let hosts in, replace disks.
+    /// Non-destructive operations: create, grow and move volumes, take snapshots, grant access, replace disks.
     Operator,
-    /// Do everything.
+    /// Full access.
     Administrator,
 }
 
@@ -121,7 +123,7 @@ impl UserRole {
     }
 }
 
-/// Asks the node, and prints what it says.
+/// Sends the request and prints the response.
 pub(super) async fn run(
     client: &mut ManagementClient<Channel>,
     output: Output,
@@ -166,7 +168,7 @@ async fn token(
             let made = client.create_api_token(request).await?.into_inner();
             output.one(&made, |made: &ApiToken| {
                 format!(
-                    "{}\n\nIt is not shown again. To be sent as \"Authorization: Bearer TOKEN\".\n",
+                    "{}\n\nThis token will not be shown again. Send it as \"Authorization: Bearer TOKEN\".\n",
                     made.token
                 )
             })
@@ -174,9 +176,8 @@ async fn token(
         TokenVerb::List { user } => {
             let listed = client.list_users(ListUsersRequest {}).await?.into_inner();
             let found = listed.users.into_iter().find(|known| known.name == user);
-            let found = found.ok_or_else(|| {
-                CliError::Refused(format!("there is no user {user}: `gemel user list` shows who may sign in"))
-            })?;
+            let found = found
+                .ok_or_else(|| CliError::Refused(format!("user {user} not found: see `gemel user list`")))?;
             output.list(&found.tokens, tokens)
         }
         TokenVerb::Remove { user, name } => {
@@ -203,12 +204,12 @@ fn typed() -> Result<String, CliError> {
         rpassword::prompt_password(prompt)
             .map_err(|error| CliError::Local(format!("cannot read the password: {error}")))
     };
-    let password = ask("Password (10 characters or more): ")?;
-    if password != ask("Once more: ")? {
-        return Err(CliError::Usage("the two passwords are not the same: nothing was done".to_owned()));
+    let password = ask("Password (at least 10 characters): ")?;
+    if password != ask("Repeat password: ")? {
+        return Err(CliError::Usage("the passwords do not match: nothing was done".to_owned()));
     }
     if password.is_empty() {
-        return Err(CliError::Usage("the password is empty; --link makes a link instead".to_owned()));
+        return Err(CliError::Usage("the password is empty; use --link to let the user set one".to_owned()));
     }
     Ok(password)
 }
@@ -217,7 +218,7 @@ fn users(users: &[User]) -> String {
     let rows = users.iter().map(|user| {
         let password = match (user.has_password, user.invited_until_ms) {
             (true, _) => "set".to_owned(),
-            (false, Some(until)) => format!("by link until {}", show_seconds(until)),
+            (false, Some(until)) => format!("link valid until {}", show_seconds(until)),
             (false, None) => "none".to_owned(),
         };
         vec![user.name.clone(), user.role.clone(), password, user.tokens.len().to_string()]
@@ -227,10 +228,10 @@ fn users(users: &[User]) -> String {
 
 fn tokens(tokens: &[ApiTokenFacts]) -> String {
     let rows = tokens.iter().map(|token| {
-        let until = token.until_ms.map_or_else(|| "for ever".to_owned(), show_seconds);
+        let until = token.until_ms.map_or_else(|| "never".to_owned(), show_seconds);
         vec![token.name.clone(), token.role.clone(), show_seconds(token.created_ms), until]
     });
-    table(&["TOKEN", "ROLE", "MADE", "GOOD UNTIL"], rows)
+    table(&["TOKEN", "ROLE", "CREATED", "EXPIRES"], rows)
 }
 
 fn access(access: &UserAccess) -> String {
@@ -238,11 +239,11 @@ fn access(access: &UserAccess) -> String {
     let shown =
         |path: &str| consoles.iter().map(|console| format!("  {console}{path}\n")).collect::<String>();
     if consoles.is_empty() {
-        return format!("{name} may sign in, once this node has a console (console.listen)\n");
+        return format!("{name} can sign in once the console is enabled on this node (console.listen)\n");
     }
     if link.is_empty() {
-        return format!("{name} may sign in at\n{}", shown("/"));
+        return format!("{name} can sign in at\n{}", shown("/"));
     }
     let until = show_seconds(*until_ms);
-    format!("{name} sets a password here, once, until {until}:\n{}", shown(link))
+    format!("{name} can set a password at this one-time link, valid until {until}:\n{}", shown(link))
 }

@@ -1,4 +1,4 @@
-//! The commands that hosts send, as CDBs with their data, and what they learn from the answers.
+//! Builds the SCSI commands that hosts send (CDB and data) and decodes the responses.
 
 use bytes::Bytes;
 
@@ -43,7 +43,7 @@ pub(super) const PREEMPT_AND_ABORT: u8 = 5;
 /// Write exclusive, registrants only.
 const TYPE: u8 = 5;
 
-/// PERSISTENT RESERVE OUT, through power loss; registrations are for the ports of both nodes.
+/// PERSISTENT RESERVE OUT. A registration persists through power loss and covers the ports of both nodes.
 pub(super) fn reserve_out(action: u8, key: u64, action_key: u64) -> Command {
     let mut list = Vec::new();
     list.extend(key.to_be_bytes());
@@ -62,7 +62,7 @@ pub(super) fn read_reservation() -> Command {
     Command::new(&[0x5e, 1, 0, 0, 0, 0, 0, 4, 0, 0], 1024)
 }
 
-/// The keys in an answer to one of these; of several registrations with one key, one.
+/// The distinct keys in a PERSISTENT RESERVE IN response.
 pub(super) fn keys_in(data: &[u8], entry_bytes: usize) -> Vec<u64> {
     let mut keys: Vec<u64> = data[8..].chunks_exact(entry_bytes).map(|entry| be_u64(&entry[..8])).collect();
     keys.sort_unstable();
@@ -84,14 +84,14 @@ pub(super) fn sense(response: &Response) -> Option<(u8, u16)> {
     is_fixed.then(|| (response.sense[2] & 0xf, u16::from_be_bytes([response.sense[12], response.sense[13]])))
 }
 
-/// Where COMPARE AND WRITE found another sector, counted from its first one.
+/// The first sector that did not match in a COMPARE AND WRITE, relative to the start of the command.
 pub(super) fn miscompare(response: &Response) -> Option<usize> {
     let (key, _) = sense(response)?;
     let offset = u32::from_be_bytes(response.sense[3..7].try_into().unwrap());
     (key == 0xe).then_some(offset as usize / SECTOR)
 }
 
-/// What the sectors from `first` on are after these writes; zeros for number zero.
+/// The contents of the sectors from `first` on after the writes with these numbers. Number zero gives zeros.
 pub(super) fn sectors(volume: VolumeId, first: u64, numbers: &[u64]) -> Bytes {
     let mut data = AlignedBuf::zeroed((numbers.len() * SECTOR).next_multiple_of(4096));
     for (index, number) in numbers.iter().enumerate().filter(|(_, number)| **number > 0) {
@@ -119,14 +119,17 @@ fn word_of(volume: VolumeId, sector: u64, number: u64, word: usize) -> u64 {
     }
 }
 
-/// The numbers of the writes that the sectors from `first` on show.
+/// The write number stored in each sector from `first` on.
 pub(super) fn numbers_in(volume: VolumeId, first: u64, data: &[u8]) -> Result<Vec<u64>, String> {
     let number_of = |(index, bytes): (usize, &[u8])| {
         let number = be_u64(&bytes[..8]);
         let expected = sectors(volume, first + index as u64, &[number]);
         match bytes == expected {
             true => Ok(number),
-            false => Err(format!("sector {} shows what nobody wrote there: {number}", first + index as u64)),
+            false => Err(format!(
+                "sector {} holds data that was never written there: {number}",
+                first + index as u64
+            )),
         }
     };
     data.chunks(SECTOR).enumerate().map(number_of).collect()

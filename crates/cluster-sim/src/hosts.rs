@@ -1,5 +1,5 @@
-//! Hosts: initiators with a session on each node, which read and write through whichever path serves, give up
-//! what hangs, come again, and reserve.
+//! Simulated hosts: initiators with a session on each node. They read and write through the active path, abort commands
+//! that hang, log in again, and use persistent reservations.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,9 +24,9 @@ use gemel_scsi::identity::{InitiatorPort, Nexus, NexusId};
 use gemel_scsi::task_set::TaskAttribute;
 
 pub(super) const HOSTS: usize = 3;
-/// Commands that a host has open at a time, on one volume.
+/// Queue depth of one host on one volume.
 const DEPTH: usize = 2;
-/// Parts of a volume that are used, in blocks of eight sectors: first, and how many.
+/// The ranges of a volume that hosts use, as first block and block count. A block has eight sectors.
 pub(super) const USED: [(u64, u64); 2] = [(0, 12), (1500, 12)];
 
 const UNIT_ATTENTION: u8 = 6;
@@ -44,11 +44,11 @@ pub(super) struct Host {
     index: usize,
     pub volume: VolumeId,
     sessions: [RefCell<Option<Rc<Session>>>; 2],
-    /// The key that it has registered last.
+    /// The key that the host registered last.
     key: Cell<u64>,
-    /// Commands that were answered GOOD.
+    /// The number of commands that completed with GOOD.
     pub answered: Cell<u64>,
-    /// How long it waits, when that is not left to chance.
+    /// A fixed command timeout. Without one, each command draws a random timeout.
     pub patience: Cell<Option<Duration>>,
 }
 
@@ -57,10 +57,10 @@ struct Session {
     life: Rc<Life>,
     unit: Rc<Unit>,
     nexus: NexusId,
-    /// The host has left it.
+    /// The host has abandoned the session.
     is_left: Cell<bool>,
     open: RefCell<BTreeMap<u64, Rc<Operation>>>,
-    /// The node has acknowledged its end.
+    /// The node has acknowledged the end of the session.
     is_over: Cell<bool>,
     over: Signal,
 }
@@ -87,12 +87,12 @@ impl Hosts {
         Self { is_ending, working }
     }
 
-    /// Starts something else that ends with the hosts.
+    /// Starts another task that stops together with the hosts.
     pub(super) fn beside(&self, start: impl FnOnce(&Rc<Cell<bool>>, &Rc<Cell<usize>>)) {
         start(&self.is_ending, &self.working);
     }
 
-    /// Lets them end what they do. Whether all have ended.
+    /// Asks the hosts to stop. Returns whether all have stopped.
     pub(super) fn stop(&self) -> bool {
         self.is_ending.set(true);
         self.working.get() == 0
@@ -112,7 +112,7 @@ impl Host {
         })
     }
 
-    /// The path that serves, as far as this host knows; now and then another one.
+    /// Usually the node that serves the volume, sometimes a random one.
     fn choose_node(&self) -> usize {
         let random = &self.cluster.random;
         match self.cluster.server(self.volume).filter(|_| random.below(8) > 0) {
@@ -125,7 +125,7 @@ impl Host {
         let random = &self.cluster.random;
         let node = self.choose_node();
         let (first_block, blocks) = USED[usize::from(random.below(4) == 0)];
-        // Some blocks are wanted by all.
+        // A few hot blocks make the hosts contend.
         let blocks = if random.below(3) == 0 { 3 } else { blocks };
         let block = random.below(blocks - 1);
         let (first, count) = match random.below(3) {
@@ -143,7 +143,7 @@ impl Host {
         }
     }
 
-    /// Reads; the numbers that the sectors show, if they were read.
+    /// Reads a range. Returns the write number in each sector, or `None` if the read failed.
     pub(super) async fn read(self: &Rc<Self>, node: usize, range: (u64, u64)) -> Option<Vec<u64>> {
         let operation = self.begin(node, range, Kind::Read);
         let response = self.send(&operation, read(range.0, range.1)).await?;
@@ -159,7 +159,7 @@ impl Host {
                 Some(numbers)
             }
             Ok(_) => {
-                self.cluster.fail(format!("a read is short: {operation:?}"));
+                self.cluster.fail(format!("short read: {operation:?}"));
                 None
             }
             Err(problem) => {
@@ -169,7 +169,7 @@ impl Host {
         }
     }
 
-    /// Writes. Whether that was acknowledged.
+    /// Writes a range. Returns whether the write was acknowledged.
     pub(super) async fn write(self: &Rc<Self>, node: usize, range: (u64, u64)) -> bool {
         let operation = self.begin(node, range, Kind::Write);
         let command = write(self.volume, operation.number, range.0, range.1);
@@ -186,15 +186,15 @@ impl Host {
         self.change(&operation, unmap(range.0, range.1), "unmaps").await
     }
 
-    /// COMPARE AND WRITE with what is read before.
+    /// Reads a range, then sends COMPARE AND WRITE with that data as the expected contents.
     pub(super) async fn exchange(self: &Rc<Self>, node: usize, range: (u64, u64)) -> bool {
         let Some(mut from) = self.read(node, range).await else { return false };
         if self.cluster.random.below(10) == 0 {
-            from[0] += 1; // nobody has written this
+            from[0] += 1; // force a miscompare
         }
         let operation = self.begin(node, range, Kind::Exchange(from.clone()));
         let command = compare_and_write(self.volume, &from, operation.number, range.0);
-        self.change(&operation, command, "exchanges").await
+        self.change(&operation, command, "compare-and-writes").await
     }
 
     async fn change(
@@ -270,14 +270,14 @@ impl Host {
         self.preempt_key(node, victim).await;
     }
 
-    /// PREEMPT AND ABORT; whether it was answered GOOD.
+    /// Sends PREEMPT AND ABORT. Returns whether it completed with GOOD.
     pub(super) async fn preempt_key(self: &Rc<Self>, node: usize, victim: u64) -> bool {
         let Some(preempt) = self.begin_preempt(node, victim).await else { return false };
         self.look_at_fence(node, &preempt).await;
         true
     }
 
-    /// PREEMPT AND ABORT, when it was answered GOOD.
+    /// Sends PREEMPT AND ABORT. Returns its history entry if it completed with GOOD.
     pub(super) async fn begin_preempt(self: &Rc<Self>, node: usize, victim: u64) -> Option<Rc<Entry>> {
         let action = Action::Preempt(self.key.get(), victim);
         let entry = self.cluster.begin_reservation(self.volume, self.index, node, action);
@@ -291,7 +291,7 @@ impl Host {
         })
     }
 
-    /// Sees who holds the reservation behind a PREEMPT AND ABORT: its key.
+    /// Reads the reservation after a PREEMPT AND ABORT. Returns the holder's key.
     pub(super) async fn look_at_fence(self: &Rc<Self>, node: usize, preempt: &Entry) -> Option<u64> {
         let holder = self.read_reservation(node).await.and_then(|keys| keys.first().copied())?;
         self.cluster.fence(self.volume, preempt, holder);
@@ -346,7 +346,7 @@ impl Host {
 
     // Sessions.
 
-    /// The session with a node: logs in when there is none.
+    /// Returns the session with a node, and logs in if there is none.
     async fn session(self: &Rc<Self>, node: usize) -> Option<Rc<Session>> {
         let life = self.cluster.life(node)?;
         let known = self.sessions[node].borrow().clone();
@@ -361,7 +361,7 @@ impl Host {
             (format!("iqn.2007-10.test:host-{}", self.index), self.index as u8, self.volume);
         let at = life.clone();
         life.world.spawn(Box::pin(async move {
-            // A session is reinstated when what the old one had begun is over.
+            // Session reinstatement waits until the commands of the old session have ended.
             if let Some(before) = before {
                 before.leave();
                 before.over.until(|| before.is_over.get()).await;
@@ -385,7 +385,7 @@ impl Host {
         };
         let other = self.sessions[node].borrow().clone();
         match other {
-            // Another command of this host was quicker.
+            // Another command of this host logged in first.
             Some(other) if other.life.number == life.number && !other.is_left.get() => {
                 session.leave();
                 Some(other)
@@ -397,7 +397,7 @@ impl Host {
         }
     }
 
-    /// Loses the session with a node.
+    /// Drops the session with a node.
     pub(super) fn leave(&self, node: usize) {
         if let Some(session) = &*self.sessions[node].borrow() {
             self.cluster.meet("sessions lost");
@@ -405,14 +405,14 @@ impl Host {
         }
     }
 
-    /// Sends a command, again after unit attentions. None without an answer.
+    /// Sends a command and retries it after unit attentions. Returns `None` if there is no response.
     async fn send(self: &Rc<Self>, operation: &Rc<Operation>, command: Command) -> Option<Response> {
         for _ in 0..8 {
             let response = self.send_once(operation, command.clone()).await?;
             match command::sense(&response) {
                 Some((UNIT_ATTENTION, _)) => {}
                 Some((MEDIUM_ERROR, _)) => {
-                    self.cluster.fail(format!("a host gets an error of the medium: {operation:?}"));
+                    self.cluster.fail(format!("a host got a medium error: {operation:?}"));
                     return None;
                 }
                 _ => return Some(response),
@@ -421,7 +421,7 @@ impl Host {
         None
     }
 
-    /// Waits for an answer as long as a host does.
+    /// Sends a command and waits for the response until the host's timeout.
     async fn send_once(self: &Rc<Self>, operation: &Rc<Operation>, command: Command) -> Option<Response> {
         let node = operation.node;
         let session = self.session(node).await?;
@@ -430,7 +430,7 @@ impl Host {
         let patience = self.cluster.clock.sleep(patience);
         let given_up = select(session.life.ended.wait(), patience);
         match select(answer, given_up).await {
-            // What comes over a session that the host has left is not heard.
+            // Responses on an abandoned session are ignored.
             Either::Left((answer, _)) => answer.ok().filter(|_| !session.is_left.get()),
             Either::Right((Either::Left(_), _)) => None,
             Either::Right((Either::Right(_), answer)) => {
@@ -441,10 +441,10 @@ impl Host {
         }
     }
 
-    /// Aborts a command that hangs, or leaves the session.
+    /// Aborts a command that has timed out, or abandons the session.
     async fn give_up(&self, session: &Rc<Session>, operation: &Rc<Operation>) {
         if self.cluster.random.coin() {
-            self.cluster.meet("sessions left");
+            self.cluster.meet("sessions abandoned");
             return session.leave();
         }
         self.cluster.meet("commands aborted");
@@ -472,7 +472,7 @@ impl Session {
             self.life.world.sleep(self.delay()).await;
             self.open.borrow_mut().remove(&operation.number);
             if let Some(response) = response {
-                // The host may wait no more.
+                // The host may have stopped waiting.
                 let _ = sender.send(response);
             }
         }));
@@ -491,7 +491,7 @@ impl Session {
             Ok(task) => task,
             Err(response) => return Some(response),
         };
-        // Its data is still on its way.
+        // The command's data is still in transit.
         if random.below(8) == 0 {
             self.life.world.sleep(micros(random.below(500))).await;
         }
@@ -505,7 +505,7 @@ impl Session {
         .await
     }
 
-    /// ABORT TASK, until it is answered.
+    /// Sends ABORT TASK. The receiver completes when the node has responded.
     fn abort(self: Rc<Self>, operation: &Rc<Operation>) -> oneshot::Receiver<()> {
         let (sender, answer) = oneshot::channel();
         let operation = operation.clone();
@@ -524,7 +524,7 @@ impl Session {
         answer
     }
 
-    /// The host is gone: the node finds out, and ends what the host had begun.
+    /// Abandons the session. The node notices after a delay and ends the session's commands.
     fn leave(self: &Rc<Self>) {
         if self.is_left.replace(true) {
             return;

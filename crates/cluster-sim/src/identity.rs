@@ -1,5 +1,5 @@
-//! Whose pool the disks hold, and how new it is: what the daemon checks at a start and reports to the cluster, and the faults
-//! that swap, clone and roll back pools.
+//! Pool identity: the owner and generation checks that the daemon makes at startup and reports to the cluster, and the
+//! faults that swap, clone and roll back pools.
 
 use std::rc::Rc;
 
@@ -37,7 +37,7 @@ impl Room {
 }
 
 impl Life {
-    /// Refuses a pool that is not to be opened. Whether it is an older copy of the node's own.
+    /// Rejects a pool that must not be opened. Returns whether it is an older copy of the node's own pool.
     pub(super) fn verify_pool(&self, array: &Array) -> Result<bool, String> {
         let seen = &self.cluster.rooms[self.index].pool_seen;
         let expected = Expected {
@@ -85,7 +85,7 @@ impl Life {
 }
 
 impl Data {
-    /// Reports the pool whenever the control state has to hear of a copy in it.
+    /// Reports the pool's inventory whenever the control state needs an update about one of its replicas.
     pub(super) async fn report_pool(self: Rc<Self>) {
         let life = self.life();
         let own = name(life.index);
@@ -107,7 +107,7 @@ impl Data {
     }
 }
 
-/// A node is switched off, and starts with a clone of the other node's pool, or with an older copy of its own.
+/// Powers a node off and starts it with a clone of the other node's pool, or with an older copy of its own.
 pub(super) async fn mix_up_pool(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
     let room = &cluster.rooms[node];
     cluster.crash(node);
@@ -125,12 +125,12 @@ pub(super) async fn mix_up_pool(cluster: &Rc<Cluster>, node: usize) -> Result<()
     cluster.start(node)?;
     cluster.clock.sleep(micros(cluster.random.below(80_000))).await;
     cluster.crash(node);
-    // With the only copy of a volume or of a clone in it, the pool would wait for an administrator.
+    // If the pool held the only copy of a volume or a clone, the node would wait for an administrator.
     let is_not_needed = |volume: &_| cluster.serves(1 - node, *volume) && cluster.in_sync(*volume) == 1;
     let holds_only_copy =
         || cluster.newest_state.borrow().volumes().any(|record| record.in_sync.iter().eq([&name(node)]));
     let can_be_lost = || VOLUMES.iter().all(is_not_needed) && !holds_only_copy();
-    if cluster.until("the other node is alone", 60, can_be_lost).await.is_ok() {
+    if cluster.until("the other node runs solo", 60, can_be_lost).await.is_ok() {
         cluster.tell(|| format!("the pool of {} is rolled back", NAMES[node]));
         room.put_pool(&own);
     }

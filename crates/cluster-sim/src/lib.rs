@@ -1,16 +1,19 @@
-//! The whole cluster in one process, on one thread, by one seed: two nodes with their disks, stores, mirrors, drivers
-//! and logical units, the witness, the real consensus of all three with its logs on simulated files, the network
-//! between them, their clocks, and hosts that use both nodes.
+//! A deterministic simulation of the whole cluster in one process, on one thread, from one seed. It has two nodes
+//! (disks, stores, mirrors, pair drivers and logical units), the witness, the real consensus code with its logs on
+//! simulated files, the network, the clocks, and hosts that use both nodes.
 //!
-//! Time runs a hundred times faster than on a local network: a millisecond of the cluster is ten microseconds
-//! here. Nothing in the world tells the product's code what to do but what tells it in production: messages,
-//! connections that come and go, ticks, disks, commands. What `daemon` and `peer` do around that code is here in
-//! small: [`member`] (the thread of the quorum), [`network`] (links and mirror connections), [`room`] (a machine),
-//! [`unit`] (logical units that get and lose their device).
+//! Time runs a hundred times faster than on a LAN: one millisecond of cluster time is ten microseconds here. The
+//! product's code gets only the inputs that it gets in production: messages, connection changes, ticks, disk I/O and
+//! commands. Small stand-ins replace the code around it in `daemon` and `peer`: [`member`] (the quorum thread),
+//! [`network`] (quorum and mirror connections), [`room`] (a machine) and [`unit`] (logical units whose device is
+//! attached and detached).
 //!
-//! Oracles: [`oracle`] (each sector's history is linearizable, and no write takes effect after it was over; who
-//! serves), [`reservations`] (those of hosts), [`snapshots`] (one cut, which stays), and in the end everything heals by itself, is served, and both
-//! replicas are equal.
+//! The oracles:
+//! - [`oracle`]: each sector's history is linearizable, no write takes effect after it has ended, and at most one node
+//!   serves a volume;
+//! - [`reservations`]: persistent reservations are linearizable and fence preempted hosts;
+//! - [`snapshots`]: a snapshot shows one point in time and never changes;
+//! - at the end of a run, the cluster recovers unaided, every volume is served, and both replicas are equal.
 
 #![cfg(test)]
 
@@ -50,14 +53,14 @@ use gemel_cluster::state::{Command, ControlState};
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::random::Random;
 
-/// As in `gemeld`: simulated worlds allocate all the time.
+/// The allocator of `gemeld`. Simulations allocate heavily.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The members: two nodes and the witness.
 const NAMES: [&str; 3] = ["a", "b", "w"];
 const WITNESS: usize = 2;
-/// The volumes, the home of each on another node.
+/// The volumes. Each has a different home node.
 const VOLUMES: [VolumeId; 2] = [VolumeId(1), VolumeId(2)];
 const SIZE_BYTES: u64 = 12 << 20;
 
@@ -73,32 +76,32 @@ fn micros(count: u64) -> Duration {
     Duration::from_micros(count)
 }
 
-/// What is so in a whole run.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 struct Setting {
-    /// Nothing goes wrong by chance, so that a scenario is what it says.
+    /// No random faults or delays, so that a scenario runs as written.
     is_orderly: bool,
     /// Volumes are rolled back now and then.
     rolls_back: bool,
-    /// Clones are made of snapshots.
+    /// Snapshots are cloned.
     has_clones: bool,
     /// Volumes have a retention window.
     has_window: bool,
-    /// The first volume has schedules of snapshots.
+    /// The first volume has snapshot schedules.
     has_schedules: bool,
-    /// All members begin with an older release, and are brought to the present one now and then.
+    /// All members start on an older release and are upgraded at random times.
     is_upgraded: bool,
-    /// Longest that a message takes, in microseconds.
+    /// Maximum message latency, in microseconds.
     latency: u64,
-    /// Longest that the thread of the data takes to see what the thread of the quorum says, in microseconds.
+    /// Maximum delay between the quorum thread and the data plane, in microseconds.
     handling: u64,
 }
 
-/// Everything around the machines, and what is known of a run.
+/// The machines, their environment, and the record of a run.
 struct Cluster {
     executor: Rc<Executor>,
     random: Random,
-    /// What never crashes: hosts, the network, whoever does the damage.
+    /// Runs the tasks that never crash: hosts, the network and fault injection.
     clock: Rc<World>,
     rooms: [Room; 3],
     network: Network,
@@ -106,17 +109,17 @@ struct Cluster {
     reservations: Reservations,
     snapshots: Snapshots,
     setting: Setting,
-    /// How long what this node proposes next lies in its own queue.
+    /// By node: how long its next epoch proposal is delayed.
     hold_next_proposal: [Cell<Option<Duration>>; 2],
-    /// The same for what it proposes next for the first volume.
+    /// The same, for the first volume only.
     hold_next_of_first: [Cell<Option<Duration>>; 2],
-    /// How long this node's data takes to see the next control state.
+    /// By node: how long its data plane takes to see the next control state.
     hold_next_state: [Cell<Option<Duration>>; 2],
-    /// How long this node takes to save the next promise for the first volume.
+    /// By node: how long it takes to save the next promise for the first volume.
     hold_next_promise: [Cell<Option<Duration>>; 2],
-    /// What is cut off, from whom to whom, when the first node has proposed a change of the first volume's epoch.
+    /// Links (from, to) to cut as soon as the first node proposes a new epoch for the first volume.
     cut_after_proposal: Cell<&'static [(usize, usize)]>,
-    /// Records by volume and epoch, as anybody has applied them.
+    /// The volume records that any member has applied, by volume and epoch.
     records: RefCell<BTreeMap<(VolumeId, u32), VolumeRecord>>,
     newest_state: RefCell<ControlState>,
     lives: Cell<u64>,
@@ -170,7 +173,7 @@ impl Cluster {
         cluster
     }
 
-    /// Switches all machines on for the first time, founds the cluster and makes the volumes.
+    /// Starts all machines for the first time, and creates the cluster and the volumes.
     async fn found(self: &Rc<Self>) -> Result<(), String> {
         for member in 0..3 {
             self.start(member)?;
@@ -185,7 +188,7 @@ impl Cluster {
             let state = self.newest_state.borrow();
             state.nodes().count() == 2 && state.witness().is_some()
         };
-        self.until("all are seated", 2000, || (0..3).all(is_seated) && is_named()).await?;
+        self.until("all members have a vote", 2000, || (0..3).all(is_seated) && is_named()).await?;
         for (home, volume) in ["x", "y"].into_iter().enumerate() {
             let create = Command::CreateVolume {
                 name: volume.parse().unwrap(),
@@ -193,17 +196,17 @@ impl Cluster {
                 sector: SectorSize::Emulated512,
                 redundancy: Redundancy::Mirrored,
                 primary: name(home),
-                // Whatever the wall clock says, and wherever it jumps: nothing depends on it.
+                // A random value: nothing may depend on the wall clock.
                 created_unix_ms: self.random.next() >> 20,
             };
-            let life = self.life(0).ok_or("nobody")?;
+            let life = self.life(0).ok_or("the first node is down")?;
             drop(life.member.propose(create));
         }
         let is_served = |volume: &VolumeId| self.server(*volume).is_some();
         self.until("volumes are served", 2000, || VOLUMES.iter().all(is_served)).await
     }
 
-    /// Waits, so many milliseconds at most.
+    /// Waits until `condition` holds, for at most `millis` milliseconds.
     async fn until(&self, what: &str, millis: u64, condition: impl Fn() -> bool) -> Result<(), String> {
         for _ in 0..millis * 4 {
             if condition() {
@@ -213,7 +216,7 @@ impl Cluster {
             self.check()?;
         }
         let show = |volume: &VolumeId| self.record(*volume).map(|record| describe(&record));
-        Err(format!("in vain until {what}: {:?}", VOLUMES.each_ref().map(show)))
+        Err(format!("timed out waiting until {what}: {:?}", VOLUMES.each_ref().map(show)))
     }
 
     // Machines.
@@ -230,21 +233,21 @@ impl Cluster {
         Life::start(self, member)
     }
 
-    /// The power fails, with what was not on stable media.
+    /// Cuts a member's power. Data that is not on stable media may be lost.
     fn crash(&self, member: usize) {
         if self.rooms[member].end(room::End::PowerFails) {
-            self.tell(|| format!("{} loses its power", NAMES[member]));
+            self.tell(|| format!("{} loses power", NAMES[member]));
             self.meet("power failures");
         }
     }
 
-    /// The power fails, and of the log of consensus nothing is left that was not synced.
+    /// Cuts a member's power and discards all of its consensus log that was not synced.
     fn crash_hard(&self, member: usize) {
         self.rooms[member].file.forget_unsynced();
         self.crash(member);
     }
 
-    /// The process is killed; the machine lives.
+    /// Kills the process. The machine stays up.
     fn kill(&self, member: usize) {
         if self.rooms[member].end(room::End::Killed) {
             self.tell(|| format!("{} is killed", NAMES[member]));
@@ -252,7 +255,8 @@ impl Cluster {
         }
     }
 
-    /// The log of a member can be written again. If that has failed, it takes part again when its process starts anew.
+    /// Makes a member's log writable again. A member whose log has failed is killed, because only a restart lets it
+    /// vote again.
     fn mend_log(&self, member: usize) {
         self.rooms[member].file.set_broken(false);
         if self.life(member).is_some_and(|life| life.member.view().failure.is_some()) {
@@ -260,7 +264,7 @@ impl Cluster {
         }
     }
 
-    /// A machine stands still, or goes on.
+    /// Pauses or resumes a machine.
     fn set_paused(&self, member: usize, is_paused: bool) {
         let life = self.life(member).filter(|life| life.world.is_paused() != is_paused);
         let Some(life) = life else { return };
@@ -283,10 +287,10 @@ impl Cluster {
         }
     }
 
-    /// Whether what one member sends arrives at the other.
+    /// Opens or cuts the link from one member to another, in that direction only.
     fn set_passes(&self, from: usize, to: usize, passes: bool) {
         if self.network.set_passes(from, to, passes) != passes {
-            self.tell(|| format!("from {} to {} passes: {passes}", NAMES[from], NAMES[to]));
+            self.tell(|| format!("link from {} to {} is up: {passes}", NAMES[from], NAMES[to]));
             if !passes {
                 self.meet("cuts");
             }
@@ -304,9 +308,9 @@ impl Cluster {
         }
     }
 
-    // What is so.
+    // Queries.
 
-    /// The newest record of a volume that anybody has applied.
+    /// The newest record of a volume that any member has applied.
     fn record(&self, volume: VolumeId) -> Option<VolumeRecord> {
         self.newest_state.borrow().volume_by_id(volume).cloned()
     }
@@ -324,7 +328,7 @@ impl Cluster {
         self.life(node).and_then(|life| life.data()).is_some_and(|data| data.node.may_serve(volume))
     }
 
-    /// Somebody has applied this state.
+    /// Checks and records a control state that a member has applied.
     fn saw(&self, member: usize, state: &ControlState) {
         for record in state.volumes() {
             let key = (record.id, record.epoch);
@@ -334,17 +338,18 @@ impl Cluster {
                     let is_equal = (&known.primary, &known.in_sync) == (&record.primary, &record.in_sync);
                     if !is_equal {
                         drop(records);
-                        return self.fail(format!("two records of one epoch: {} (I4)", describe(record)));
+                        return self
+                            .fail(format!("two different records for one epoch: {} (I4)", describe(record)));
                     }
                 }
                 None => {
                     self.meet(match record.began_by {
-                        Some(Transition::TakeOver) => "take-overs",
+                        Some(Transition::TakeOver) => "failovers",
                         Some(Transition::Shrink) => "shrinks",
                         Some(Transition::Expand) => "expansions",
                         Some(Transition::Move) => "moves",
                         Some(Transition::Restart) => "restarts",
-                        Some(Transition::Stop) => "stops of volumes",
+                        Some(Transition::Stop) => "volume stops",
                         Some(Transition::Start) => "starts from a certificate",
                         _ => "other epochs",
                     });
@@ -358,7 +363,7 @@ impl Cluster {
         }
     }
 
-    // What is noted.
+    // Failures, coverage counters and the trace.
 
     fn fail(&self, problem: String) {
         self.tell(|| format!("PROBLEM {problem}"));
@@ -385,7 +390,7 @@ impl Cluster {
         self.history.borrow_mut().push(line);
     }
 
-    /// Ends everything: machines and the cluster hold each other.
+    /// Shuts everything down, which breaks the reference cycles between the machines and the cluster.
     fn end(&self) {
         for room in &self.rooms {
             room.end(room::End::PowerFails);
@@ -401,8 +406,7 @@ fn describe(record: &VolumeRecord) -> String {
     format!("epoch {epoch} of volume {id} by {began_by:?}: {} in {in_sync:?}", record.primary)
 }
 
-/// Whether what happens is kept for whoever looks into a seed: `HISTORY=1` prints it for a seed that fails, `LIVE=1` as
-/// it comes.
+/// Whether tracing is on. `HISTORY=1` prints the trace of a failing seed, and `LIVE=1` prints each line as it happens.
 fn is_told() -> bool {
     thread_local! {
         static IS_TOLD: bool = std::env::var("HISTORY").is_ok() || std::env::var("LIVE").is_ok();

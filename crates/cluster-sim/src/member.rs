@@ -1,5 +1,5 @@
-//! A member of the quorum at work, as `peer::quorum` runs it: its clock, its log on a file that a power failure
-//! cuts, its ticks, what it says to the rest of its machine.
+//! A quorum member, driven as `peer::quorum` drives it: its clock, its ticks, its log on a file that a power failure
+//! truncates, and its notifications to the rest of the node.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,9 +24,9 @@ use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_testkit::executor::World;
 use gemel_testkit::random::Random;
 
-/// A tick of consensus: a tenth of a second.
+/// One consensus tick: a tenth of a second of cluster time.
 const TICK: Duration = micros_const(1000);
-/// How many nanoseconds here are a millisecond of the cluster.
+/// Simulated nanoseconds per millisecond of cluster time.
 const NANOS_A_MILLI: u64 = 10_000;
 const CLUSTER: [u8; 16] = [7; 16];
 
@@ -45,7 +45,7 @@ pub(super) struct File {
 struct FileState {
     bytes: Vec<u8>,
     synced: usize,
-    /// Fails from now on.
+    /// Writes fail.
     is_broken: bool,
 }
 
@@ -54,7 +54,7 @@ impl File {
         Self { state: Rc::default(), random: Rc::new(random.fork()) }
     }
 
-    /// Of what was not synced, a first part is kept, and its last sector may be torn.
+    /// Keeps a random prefix of the unsynced data. Its last sector may be torn.
     pub(super) fn lose_power(&self) {
         let state = &mut *self.state.borrow_mut();
         let unsynced = state.bytes.len() - state.synced;
@@ -67,18 +67,18 @@ impl File {
         state.synced = state.bytes.len();
     }
 
-    /// Nothing that was not synced will be kept.
+    /// Discards all unsynced data.
     pub(super) fn forget_unsynced(&self) {
         let state = &mut *self.state.borrow_mut();
         state.bytes.truncate(state.synced);
     }
 
-    /// All of it, as a snapshot of a virtual machine keeps it.
+    /// The whole file, as a snapshot of a virtual machine would capture it.
     pub(super) fn contents(&self) -> Vec<u8> {
         self.state.borrow().bytes.clone()
     }
 
-    /// Nothing can be written any more, as when the file system is full or read-only; or it can again.
+    /// Makes writes fail, as on a full or read-only file system, or succeed again.
     pub(super) fn set_broken(&self, is_broken: bool) {
         self.state.borrow_mut().is_broken = is_broken;
     }
@@ -119,9 +119,9 @@ impl Medium for File {
     }
 }
 
-/// The clock of a machine: it drifts within the bounds, and starts anywhere.
+/// A machine's clock. It starts at a random value and drifts within the allowed bounds.
 pub(super) struct Clock {
-    /// Parts in a thousand.
+    /// Drift in parts per thousand.
     rate: i64,
     offset_ms: u64,
 }
@@ -137,12 +137,12 @@ impl Clock {
     }
 }
 
-/// What goes over a link.
+/// A frame on a quorum connection.
 pub(super) enum Frame {
-    /// A message of the quorum.
+    /// An encoded quorum message.
     Message(Vec<u8>),
-    /// The sender's store is like this, and whether it has a link to a node other than the receiver; older releases neither
-    /// say nor heed that.
+    /// The health of the sender's store, and whether the sender has a link to a node other than the receiver. Older
+    /// releases neither send nor use the second field.
     Ping(StoreHealth, Option<bool>),
 }
 
@@ -150,19 +150,19 @@ const PING_TICKS: u32 = 3;
 
 type Answer = Result<Outcome, ProposalError>;
 
-/// One life of a member.
+/// One incarnation of a member.
 pub(super) struct Member {
     index: usize,
-    /// Its random number, under which it proposes.
+    /// The random incarnation number that its proposals carry.
     pub life: u64,
     cluster: Rc<Cluster>,
     world: Rc<World>,
     quorum: RefCell<Quorum<File>>,
     lease: Cell<Lease>,
     state: RefCell<Arc<ControlState>>,
-    /// The state, the lease or a link is another one.
+    /// Signals a change of the control state, the lease or a link.
     pub changed: Signal,
-    /// How the node's store is, and those of the others as was last heard.
+    /// The health of this node's store, and the last reported health of the other members' stores.
     pub store: Cell<StoreHealth>,
     pub peer_stores: [Cell<StoreHealth>; 3],
     waiting: RefCell<BTreeMap<u64, oneshot::Sender<Answer>>>,
@@ -170,10 +170,11 @@ pub(super) struct Member {
 }
 
 impl Member {
-    /// Goes on with its log, or begins a new life: the first one of the first node founds the cluster.
+    /// Starts a member from its log, or as a new member if the log is blank. The first start of the first node creates
+    /// the cluster.
     pub(super) fn start(cluster: &Rc<Cluster>, index: usize, world: &Rc<World>) -> Result<Rc<Self>, String> {
         let room = &cluster.rooms[index];
-        // Whoever starts it has made room for its log.
+        // The administrator has freed space for the log before the start.
         room.file.set_broken(false);
         let timing = Timing { election_ticks: 10 + 3 * index, heartbeat_ticks: 2 };
         let identity = || Identity { member: MemberId(cluster.random.next().max(1)), cluster: CLUSTER };
@@ -246,7 +247,7 @@ impl Member {
         self.cluster.network.newest_format(self.index) < NEWEST_FORMAT
     }
 
-    /// The present by this machine's clock, in milliseconds of the cluster.
+    /// The current time on this machine's clock, in milliseconds of cluster time.
     pub(super) fn now_ms(&self) -> u64 {
         self.cluster.rooms[self.index].clock.now_ms(&self.world)
     }
@@ -294,18 +295,18 @@ impl Member {
         let message = match message {
             Ok(message) => message,
             Err(error) => {
-                return self.cluster.fail(format!("a message of the quorum cannot be read: {error}"));
+                return self.cluster.fail(format!("cannot decode a quorum message: {error}"));
             }
         };
         let now_ms = self.now_ms();
         let taken = self.quorum.borrow_mut().handle_message(now_ms, &name(from), message);
         if let Err(error) = taken {
-            self.cluster.fail(format!("a message of consensus cannot be read: {error}"));
+            self.cluster.fail(format!("cannot decode a consensus message: {error}"));
         }
         if self.cluster.setting.is_orderly || self.cluster.random.below(8) > 0 {
             return self.take_effects();
         }
-        // What comes meanwhile shares the sync of the log, or a crash comes before it.
+        // Defer the effects: later messages share the log sync, or a crash happens before it.
         let (member, later) = (self.clone(), self.world.sleep(micros(self.cluster.random.below(100))));
         self.world.spawn(Box::pin(async move {
             later.await;
@@ -313,7 +314,7 @@ impl Member {
         }));
     }
 
-    /// What came of a proposal is told when this life lasts so long.
+    /// Proposes a command. The receiver gets the outcome unless this incarnation ends first.
     pub(super) fn propose(&self, command: Command) -> oneshot::Receiver<Answer> {
         let (sender, receiver) = oneshot::channel();
         let now_ms = self.now_ms();
@@ -335,7 +336,7 @@ impl Member {
     }
 
     fn send(&self, to: usize, frame: Frame) {
-        // Its machine is not known yet while it starts; nobody is linked then.
+        // During startup the incarnation is not registered yet, and there are no links.
         let life = self.cluster.life(self.index);
         if let Some(life) = life.filter(|life| Rc::ptr_eq(&life.world, &self.world)) {
             self.cluster.network.send(&life, to, frame);
@@ -361,23 +362,23 @@ impl Member {
                 }
                 Some(Effect::Decided { number, result }) => {
                     if matches!(result, Err(ProposalError::Unknown)) {
-                        self.cluster.meet("proposals of unknown fate");
+                        self.cluster.meet("proposals with unknown outcome");
                     }
                     if let Some(waiting) = self.waiting.borrow_mut().remove(&number) {
-                        // Who proposes an epoch does not wait.
+                        // The proposer of an epoch does not wait for the outcome.
                         let _ = waiting.send(result);
                     }
                 }
             }
         }
         if let Some(failure) = self.quorum.borrow().view().failure {
-            self.cluster.tell(|| format!("{} takes no part: {failure}", super::NAMES[self.index]));
+            self.cluster.tell(|| format!("{} has no vote: {failure}", super::NAMES[self.index]));
         }
     }
 }
 
 impl Life {
-    /// Proposes what the data asks for, which lies in a queue for a moment.
+    /// Proposes a command for the data plane, after a queueing delay.
     pub(super) async fn propose(self: Rc<Self>, command: Command) -> Option<Answer> {
         let cluster = &self.cluster;
         let mut delay = micros(cluster.random.below(cluster.setting.handling));

@@ -1,5 +1,5 @@
-//! Proof that the random lives find bugs: each seeded one, of the driver of the pair, of the SCSI layer, of the mirror
-//! and of the control plane, by some seed.
+//! Mutation testing of the simulator: some seed or scenario must detect each seeded bug in the pair driver, the SCSI
+//! layer, the mirror, the volume layer and the control plane.
 
 use std::fmt::{self, Debug, Formatter};
 
@@ -22,8 +22,9 @@ enum Mutant {
 }
 
 impl Mutant {
-    /// Those that this world has to find. Of the mirror and the control plane, those that show in what hosts see. All of
-    /// these two are found in worlds of their own; here a vote that is forgotten, for one, shows too rarely.
+    /// The mutants that this simulator must find. Of the mirror's and the control plane's, only those that hosts can
+    /// observe are included. Those two crates find all of theirs in their own simulations; a forgotten vote, for
+    /// example, has an effect too rarely here.
     fn all() -> Vec<Self> {
         let pair = pair::Mutant::ALL.into_iter().map(Self::Pair);
         let scsi = scsi::FOUND_IN_CLUSTER_WORLD.into_iter().map(Self::Scsi);
@@ -52,7 +53,7 @@ impl Mutant {
         }
     }
 
-    /// What finds it.
+    /// Searches for a scenario or a seed that detects the mutant.
     fn find(self, seeds: u64) -> Option<Found> {
         let directed: Option<fn() -> Result<(), String>> = match self {
             Self::Pair(pair::Mutant::LeaseForNewerRecord) => {

@@ -1,8 +1,8 @@
-//! The network between the members: connections of the quorum, and those that carry mirrors.
+//! The network between the members: quorum connections and mirror connections.
 //!
-//! A connection keeps its order and loses nothing while it lives; what a cut holds up arrives when the cut ends in
-//! time, and is lost with the connection otherwise. Each end learns of the end of a connection by itself, and there may
-//! be two between the same members for a while; so messages of different connections overtake each other.
+//! A connection is ordered and lossless while it is open. A message delayed by a partition arrives if the partition
+//! ends in time; otherwise it is lost with the connection. Each end detects a closed connection independently, and two
+//! members may briefly have two connections, so messages on different connections can overtake each other.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -19,20 +19,20 @@ use gemel_cluster::state::format;
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY, Protocol, Spoken};
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
 
-/// Who hears whom, and the connections.
+/// The state of the links, and the open connections.
 #[derive(Default)]
 pub(super) struct Network {
     is_cut: [[Cell<bool>; 3]; 3],
     channels: RefCell<Vec<Rc<Channel>>>,
     wires: RefCell<Vec<Rc<Wire>>>,
-    /// Nothing of the quorum passes between the nodes: mirrors have a network of their own, which is whole.
+    /// Quorum traffic between the two nodes is blocked, while the separate mirror network works.
     are_members_apart: Cell<bool>,
-    /// What the program of each member speaks.
+    /// The protocol versions that each member's release supports.
     speaks: [Cell<Spoken>; 3],
 }
 
 impl Network {
-    /// Gives back what was so before.
+    /// Returns the previous setting.
     pub(super) fn set_passes(&self, from: usize, to: usize, passes: bool) -> bool {
         !self.is_cut[from][to].replace(!passes)
     }
@@ -45,7 +45,7 @@ impl Network {
         !self.are_members_apart.get() || one.max(other) == 2
     }
 
-    /// Connections and machines hold each other.
+    /// Breaks the reference cycles between connections and machines.
     pub(super) fn clear(&self) {
         self.channels.take();
         self.wires.take();
@@ -55,17 +55,17 @@ impl Network {
         !self.is_cut[from][to].get()
     }
 
-    /// Gives a member, which does not run, another release.
+    /// Installs another release on a stopped member.
     pub(super) fn install(&self, member: usize, speaks: Spoken) {
         self.speaks[member].set(speaks);
     }
 
-    /// The newest format of the control state that a member's program knows.
+    /// The newest control state format that a member's release supports.
     pub(super) fn newest_format(&self, member: usize) -> u32 {
         format::of_version(self.speaks[member].get().of(Protocol::Control).newest())
     }
 
-    /// Whether two members have a version of a protocol in common that each still speaks.
+    /// Whether two members have a common version of a protocol that both still accept.
     fn fit(&self, one: &Life, other: &Life, protocol: Protocol) -> bool {
         self.agreed(one, other, protocol).is_some()
     }
@@ -82,7 +82,7 @@ impl Network {
         self.passes(one, other) && self.passes(other, one)
     }
 
-    /// Sends something of the quorum over the newest connection, or now and then over an older one.
+    /// Sends a quorum frame over the newest connection, or occasionally over an older one.
     pub(super) fn send(&self, life: &Life, to: usize, frame: Frame) {
         let channels = self.channels.borrow();
         let mut usable = channels.iter().filter_map(|channel| channel.end_of(life, to)).rev();
@@ -90,13 +90,13 @@ impl Network {
         let older = usable.next().filter(|_| life.cluster.random.below(3) == 0);
         if let Some((channel, end)) = older.or(newest) {
             let at = channel.lanes[1 - end].arrival(life);
-            // An end that is no more takes nothing.
+            // The receiving end may be gone.
             let _ = channel.lanes[1 - end].sender.unbounded_send((at, frame));
         }
     }
 }
 
-/// One direction of a connection: what arrives keeps its order.
+/// One direction of a connection. Messages arrive in order.
 struct Lane<T> {
     sender: UnboundedSender<(Instant, T)>,
     last: Cell<Instant>,
@@ -117,15 +117,15 @@ impl<T> Lane<T> {
     }
 }
 
-/// A connection of the quorum between two machines.
+/// A quorum connection between two machines.
 struct Channel {
     ends: [Rc<Life>; 2],
-    /// Whether each end has it.
+    /// Whether the connection is open at each end.
     is_open: [Cell<bool>; 2],
     /// Towards each end.
     lanes: [Lane<Frame>; 2],
     held_up_since: Cell<Option<Instant>>,
-    /// Its end has begun.
+    /// The connection is closing.
     is_ending: Cell<bool>,
 }
 
@@ -161,7 +161,7 @@ impl Channel {
         }
     }
 
-    /// Hands over what arrives at one end.
+    /// Delivers the frames that arrive at one end.
     async fn carry(&self, end: usize, mut arriving: UnboundedReceiver<(Instant, Frame)>) {
         let (life, from) = (&self.ends[end], self.ends[1 - end].index);
         while let Some((at, frame)) = arriving.next().await {
@@ -173,7 +173,7 @@ impl Channel {
         }
     }
 
-    /// Lets both ends find out, each in its own time.
+    /// Closes the connection. Each end notices after its own delay.
     fn end(self: &Rc<Self>, cluster: &Cluster) {
         if self.is_ending.replace(true) {
             return;
@@ -197,7 +197,7 @@ impl Channel {
     }
 }
 
-/// Waits until what was sent has arrived at `life`; what is cut off in between waits for the end of the cut.
+/// Waits until a message arrives at `life`. A partition delays it until the link is restored.
 async fn until_arrived(life: &Life, from: usize, at: Instant, is_open: &Cell<bool>) {
     let now = life.world.now();
     if at > now {
@@ -208,13 +208,13 @@ async fn until_arrived(life: &Life, from: usize, at: Instant, is_open: &Cell<boo
     }
 }
 
-/// A connection that carries mirrors from one node to the other.
+/// A mirror connection from one node to the other.
 pub(super) struct Wire {
     ends: [Rc<Life>; 2],
     to_replica: Lane<ToReplica>,
     /// Nothing more is sent.
     is_broken: Cell<bool>,
-    /// It is open at the receiving ends; what was under way when it broke may still arrive until it is not.
+    /// The receiving ends are open. Messages in flight when the connection broke may arrive until this is false.
     is_open: Cell<bool>,
     broken: Signal,
     held_up_since: Cell<Option<Instant>>,
@@ -241,7 +241,7 @@ impl ReplicaLink for Wire {
 }
 
 impl Wire {
-    /// Whether both ends know this version of the protocol.
+    /// Whether both ends support this protocol version.
     fn speaks(&self, version: u32) -> bool {
         let [one, other] = &self.ends;
         let agreed = one.cluster.network.agreed(one, other, Protocol::Mirror);
@@ -250,14 +250,14 @@ impl Wire {
 
     fn end(&self, cluster: &Cluster) {
         if !self.is_broken.replace(true) {
-            // What is under way arrives late, or not at all.
+            // Messages in flight arrive late or never.
             self.is_open.set(cluster.random.coin());
             self.broken.notify();
         }
     }
 }
 
-/// Calls the other node whenever there is no connection for this node's mirrors.
+/// Connects to the other node whenever this node has no mirror connection.
 pub(super) async fn call(data: Rc<Data>) {
     let (life, cluster) = (data.life(), data.cluster.clone());
     let other = 1 - life.index;
@@ -325,7 +325,7 @@ fn connect(data: &Rc<Data>, life: &Rc<Life>, peer_data: &Rc<Data>, peer: &Rc<Lif
             if !carried.is_open.get() {
                 return;
             }
-            at.cluster.tell(|| format!("{} hears {}", NAMES[at.index], short(&answer)));
+            at.cluster.tell(|| format!("{} receives {}", NAMES[at.index], short(&answer)));
             data.node.received(answer);
         }
     }));
@@ -336,7 +336,7 @@ fn short(answer: &FromReplica) -> String {
     format!("{answer:?}").chars().take(120).collect()
 }
 
-/// Opens connections between machines that live, and ends those whose ends do not hear each other.
+/// Opens connections between running machines, and closes those whose ends cannot reach each other.
 pub(super) async fn keep(cluster: Rc<Cluster>) {
     loop {
         cluster.clock.sleep(micros(700 + cluster.random.below(600))).await;
@@ -375,7 +375,7 @@ pub(super) async fn keep(cluster: Rc<Cluster>) {
             if is_wanted && can_connect && fit && cluster.network.passes_both_ways(one, other) {
                 Channel::open(&cluster, [near, far]);
             } else if count > 1 && cluster.random.below(30) == 0 {
-                // The elder of two goes.
+                // Close the older of the two.
                 if let Some(elder) = channels.iter().find(between) {
                     elder.end(&cluster);
                 }
@@ -388,7 +388,7 @@ fn both_live(cluster: &Cluster, ends: &[Rc<Life>; 2]) -> bool {
     ends.iter().all(|end| cluster.life(end.index).is_some_and(|life| life.number == end.number))
 }
 
-/// Whether a connection is at its end: a machine is gone, or nothing has passed for too long.
+/// Whether a connection must close: a machine is down, or traffic has been blocked for too long.
 fn is_over(cluster: &Cluster, ends: &[Rc<Life>; 2], held_up_since: &Cell<Option<Instant>>) -> bool {
     if !both_live(cluster, ends) {
         return true;
@@ -398,7 +398,7 @@ fn is_over(cluster: &Cluster, ends: &[Rc<Life>; 2], held_up_since: &Cell<Option<
     let now = cluster.clock.now();
     let since = held_up_since.get().unwrap_or(now);
     held_up_since.set(is_held_up.then_some(since));
-    // Keep-alives are missed for a second or so.
+    // Keep-alives time out after about a second of cluster time.
     is_held_up && now.since(since) > micros(6000 + cluster.random.below(6000))
 }
 

@@ -1,12 +1,14 @@
-//! What hosts may see, sector by sector, and who may serve.
+//! Checks what hosts observe, sector by sector, and which node may serve a volume.
 //!
-//! Each write has a number of its own, and each sector that it writes says which write, which volume and which
-//! sector it is; so a read of a sector is a read of that number (zero where there is no data). In the end the history
-//! of each sector has to be linearizable. A command without an answer may take effect once or never, and not later
-//! than one of these (I15, I16):
-//! - the next turn of service of its volume begins, wherever: what is in doubt is settled before;
-//! - the loss of its nexus, or its abort, has been acknowledged;
-//! - PREEMPT AND ABORT against its host was answered GOOD.
+//! Each write has a unique number. It stamps every sector with that number, the volume and the sector address, so
+//! reading a sector yields a write number (zero if there is no data). At the end of a run, each sector's history must
+//! be linearizable.
+//!
+//! A *service period* lasts from the time a node attaches a volume for hosts until any node next does so. A command
+//! without a response may take effect once or never, and not after any of these (I15, I16):
+//! - the volume's next service period begins on either node, because writes in doubt are settled before that;
+//! - the node has acknowledged the loss of its nexus, or its abort;
+//! - a PREEMPT AND ABORT against its host has completed with GOOD.
 //!
 //! A command that has never reached a device has no effect at all.
 
@@ -24,24 +26,24 @@ use gemel_cluster::state::volume::Transition;
 use gemel_mirror::FromReplica;
 use gemel_testkit::linearizability::{Action, Event, first_contradiction};
 
-/// Everything that hosts did.
+/// The history of all host commands.
 #[derive(Default)]
 pub(super) struct Oracle {
     now: Cell<u64>,
     operations: RefCell<Vec<Rc<Operation>>>,
-    /// When each turn of service of each volume began.
+    /// The start time of each service period, by volume.
     services: RefCell<BTreeMap<VolumeId, Vec<u64>>>,
     executing: RefCell<Option<Rc<Operation>>>,
-    /// By node and volume: the newest epoch that it has promised, as others may know.
+    /// By node and volume: the newest epoch whose promise other members may have seen.
     promised: RefCell<BTreeMap<(usize, VolumeId), u32>>,
-    /// Which life has served an epoch of a volume.
+    /// The incarnation that served each epoch of each volume.
     served: RefCell<BTreeMap<(VolumeId, u32), u64>>,
 }
 
 /// One command of a host.
 #[derive(Debug)]
 pub(super) struct Operation {
-    /// The number of the command, and what its writes leave behind.
+    /// The command's number, which a write also stores in its sectors.
     pub number: u64,
     pub host: usize,
     pub node: usize,
@@ -50,20 +52,20 @@ pub(super) struct Operation {
     pub count: u64,
     pub kind: Kind,
     called: u64,
-    /// The turn of service in which it has reached the device; zero while it has not.
+    /// The service period in which the command reached the device, or zero if it has not.
     turn: Cell<u64>,
-    /// How often it is in the device now.
+    /// The number of its device operations in progress.
     pub uses: Cell<u64>,
-    /// From when on it can't take effect any more.
+    /// The time after which it must not take effect.
     limit: Cell<u64>,
-    /// Its end was acknowledged by the node that it was sent to.
+    /// The node that received the command has acknowledged its end.
     is_over: Cell<bool>,
     pub has_arrived: Cell<bool>,
     pub had_conflict: Cell<bool>,
     pub outcome: RefCell<Outcome>,
 }
 
-/// What happened to a sector, and of which commands that is: of none, what snapshots have shown.
+/// A sector's events, and the command behind each. Events from snapshots have no command.
 type History<'a> = (Vec<Event>, Vec<Option<&'a Operation>>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,21 +73,21 @@ pub(super) enum Kind {
     Read,
     Write,
     Unmap,
-    /// COMPARE AND WRITE with what each sector is to be.
+    /// COMPARE AND WRITE, with the expected number for each sector.
     Exchange(Vec<u64>),
-    /// Nothing about sectors.
+    /// A command that accesses no sectors.
     Other,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// Nobody knows.
+    /// The outcome is unknown.
     Open,
-    /// GOOD, then.
+    /// GOOD, at this time.
     Good(u64),
     /// GOOD, with these values.
     Read(u64, Vec<u64>),
-    /// The first sector that differs, of those that were compared.
+    /// A miscompare, with the index of the first sector that differs.
     Differs(u64, usize),
 }
 
@@ -129,19 +131,19 @@ impl Oracle {
         *operation.outcome.borrow_mut() = outcome(self.tick());
     }
 
-    /// From now on the command can't take effect.
+    /// Records that the command must not take effect after this time.
     pub(super) fn rule_out(&self, operation: &Operation) {
         operation.limit.set(operation.limit.get().min(self.tick()));
     }
 
-    /// Commands without an answer that fit.
+    /// The commands without a response that match `fits`.
     pub(super) fn open(&self, fits: impl Fn(&Operation) -> bool) -> Vec<Rc<Operation>> {
         let operations = self.operations.borrow();
         let open = operations.iter().filter(|operation| *operation.outcome.borrow() == Outcome::Open);
         open.filter(|operation| fits(operation)).cloned().collect()
     }
 
-    /// A node lets hosts in: the number of this turn of service.
+    /// Records that a node starts serving hosts. Returns the number of the new service period.
     pub(super) fn begin_service(&self, volume: VolumeId) -> u64 {
         let now = self.tick();
         let mut services = self.services.borrow_mut();
@@ -154,14 +156,14 @@ impl Oracle {
         self.services.borrow().get(&volume).map_or(0, |services| services.len() as u64)
     }
 
-    /// When the turn of service after this one began.
+    /// The start time of the next service period after `turn`.
     pub(super) fn end_of_turn(&self, volume: VolumeId, turn: u64) -> u64 {
         let services = self.services.borrow();
         let next = services.get(&volume).and_then(|services| services.get(turn as usize));
         next.copied().unwrap_or(u64::MAX)
     }
 
-    /// The newest epoch that a node has promised, as others may know.
+    /// The newest epoch whose promise by this node other members may have seen.
     pub(super) fn promised_by(&self, node: usize, volume: VolumeId) -> u32 {
         self.promised.borrow().get(&(node, volume)).copied().unwrap_or(0)
     }
@@ -175,7 +177,7 @@ impl Oracle {
         *self.executing.borrow_mut() = operation;
     }
 
-    /// Looks at the histories of all sectors.
+    /// Checks the histories of all sectors.
     pub(super) fn check(&self, snapshots: &Snapshots) -> Result<(), String> {
         let operations = self.operations.borrow();
         let mut sectors: BTreeMap<(VolumeId, u64), History<'_>> = BTreeMap::new();
@@ -202,7 +204,7 @@ impl Oracle {
                 let mut near: Vec<_> = events.iter().filter(near).collect();
                 near.sort_by_key(|event| event.called);
                 return Err(format!(
-                    "sector {sector} of volume {} is no register: {event:?} of {operation:?} contradicts {near:#?}",
+                    "sector {sector} of volume {} is not linearizable: {event:?} of {operation:?} contradicts {near:#?}",
                     volume.0
                 ));
             }
@@ -210,7 +212,7 @@ impl Oracle {
         Ok(())
     }
 
-    /// What a command means for one of its sectors.
+    /// The event that a command adds to the history of one of its sectors.
     fn event(&self, operation: &Operation, index: usize) -> Option<Event> {
         let Operation { number, called, .. } = *operation;
         let outcome = operation.outcome.borrow();
@@ -251,8 +253,8 @@ impl Operation {
 }
 
 impl Cluster {
-    /// A node answers a stream: that promises the epoch of the stream, and no older one is answered from then on, not
-    /// even by a later life (I6).
+    /// A node that responds to a stream promises the stream's epoch. It must never respond to an older epoch again, not
+    /// even in a later incarnation (I6).
     pub(super) fn check_promise(&self, node: usize, answer: &FromReplica) {
         let (volume, stream) = answer.belongs_to();
         let mut promised = self.oracle.promised.borrow_mut();
@@ -274,7 +276,7 @@ impl Cluster {
         }
     }
 
-    /// A node proposes itself in the place of the primary: it has promised the epoch.
+    /// Records that a node has promised an epoch by proposing to take over as primary.
     pub(super) fn note_promise(&self, node: usize, command: &Command) {
         if let Command::BeginEpoch { volume, expected_epoch, transition: Transition::TakeOver, .. } = command
         {
@@ -284,7 +286,8 @@ impl Cluster {
         }
     }
 
-    /// All records were rolled back. Epochs in which nothing was written leave no trace, and may come again.
+    /// Forgets all epochs after the control state was rolled back. Epochs without writes leave no trace and may be
+    /// reused.
     pub(super) fn forget_epochs(&self) {
         self.records.take();
         self.newest_state.replace(gemel_cluster::state::ControlState::new());
@@ -292,7 +295,7 @@ impl Cluster {
         self.oracle.served.take();
     }
 
-    /// A life lets hosts in, or begins a stream, in an epoch: no other one ever does in the same (I8).
+    /// Checks that only one incarnation ever serves hosts or begins a stream in an epoch (I8).
     pub(super) fn check_epoch(&self, life: &Life, volume: VolumeId, epoch: u32) {
         let mut served = self.oracle.served.borrow_mut();
         let first = *served.entry((volume, epoch)).or_insert(life.number);
@@ -300,13 +303,13 @@ impl Cluster {
         if first != life.number {
             let node = NAMES[life.index];
             self.fail(format!(
-                "{node} serves epoch {epoch} of volume {}, as another life has (I8)",
+                "{node} serves epoch {epoch} of volume {}, which another incarnation has served (I8)",
                 volume.0
             ));
         }
     }
 
-    /// The node has acknowledged that a command is over: nothing of it follows (I16).
+    /// Records that the node has acknowledged the end of a command, which must have no further effect (I16).
     pub(super) fn acknowledge_end(&self, operation: &Operation) {
         operation.is_over.set(true);
         self.oracle.rule_out(operation);
@@ -317,7 +320,7 @@ impl Cluster {
         }
     }
 
-    /// A command reaches the device of a turn of service.
+    /// Records that a command reaches the device of a service period.
     pub(super) fn begin_use(&self, operation: &Operation, volume: VolumeId, turn: u64) {
         operation.uses.set(operation.uses.get() + 1);
         if operation.turn.get() == 0 {
@@ -336,7 +339,7 @@ impl Cluster {
     }
 }
 
-/// Looks that one node at most may serve a volume (I5).
+/// Checks continuously that at most one node may serve a volume (I5).
 pub(super) async fn watch(cluster: Rc<Cluster>) {
     loop {
         cluster.clock.sleep(micros(100 + cluster.random.below(900))).await;

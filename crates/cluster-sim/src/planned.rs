@@ -1,4 +1,4 @@
-//! What administrators ask for, at bad moments: moves, and switching everything off.
+//! Planned operations at awkward times: volume moves and cluster shutdowns.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -14,17 +14,17 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::{Transition, VolumeRecord};
 
 const VOLUME: VolumeId = VOLUMES[0];
-/// The node that serves at first, and the other one.
+/// The initial primary and the initial secondary.
 const P: usize = 0;
 const S: usize = 1;
 
-/// Has `node` hand the volume over; whether it takes that.
+/// Asks `node` to hand the volume over. Returns whether it accepted.
 fn hand_over(cluster: &Cluster, node: usize) -> bool {
     let data = cluster.life(node).and_then(|life| life.data());
-    data.is_some_and(|data| data.node.hand_over(VOLUME, "it was asked for"))
+    data.is_some_and(|data| data.node.hand_over(VOLUME, "an administrator requested it"))
 }
 
-/// Waits finely, for moments that are over soon.
+/// Polls at short intervals, for conditions that hold only briefly.
 async fn until(cluster: &Rc<Cluster>, what: &str, condition: impl Fn() -> bool) {
     for _ in 0..200_000 {
         if condition() {
@@ -32,18 +32,19 @@ async fn until(cluster: &Rc<Cluster>, what: &str, condition: impl Fn() -> bool) 
         }
         cluster.clock.sleep(micros(5)).await;
     }
-    panic!("in vain until {what}");
+    panic!("timed out waiting until {what}");
 }
 
 #[test]
 fn a_move_is_not_forgotten_while_the_new_primarys_stream_begins() {
     let run = |cluster: Rc<Cluster>| async move {
         assert!(hand_over(&cluster, P));
-        until(&cluster, "it is decided", || cluster.record(VOLUME).unwrap().primary == name(S)).await;
-        // The former primary answers late: what the new one begins to send it is without an answer for a while.
+        until(&cluster, "the change is committed", || cluster.record(VOLUME).unwrap().primary == name(S))
+            .await;
+        // The former primary responds late, so the new primary's stream gets no response for a while.
         cluster.set_paused(P, true);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
-        assert!(hand_over(&cluster, S), "both are in sync by the record");
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
+        assert!(hand_over(&cluster, S), "the volume record lists both as in sync");
         cluster.clock.sleep(micros(2000)).await;
         cluster.set_paused(P, false);
         until(&cluster, "it is back", || cluster.serves(P, VOLUME)).await;
@@ -57,7 +58,7 @@ fn a_move_that_could_not_be_drained_in_time_is_tried_again() {
     planned(|cluster| async move {
         let one = host(&cluster, 0);
         assert!(one.write(P, (0, 8)).await);
-        // What is on its way to the disks takes longer than hosts are to wait for a move.
+        // The disk writes in flight take longer than hosts may wait for a move.
         cluster.rooms[P].stall(Instant(cluster.clock.now().0 + 25_000_000));
         let writes = one.clone();
         cluster.clock.spawn(Box::pin(async move {
@@ -66,15 +67,15 @@ fn a_move_that_could_not_be_drained_in_time_is_tried_again() {
         cluster.clock.sleep(micros(500)).await;
         let before = cluster.record(VOLUME).unwrap().epoch;
         assert!(hand_over(&cluster, P));
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         let record = cluster.record(VOLUME).unwrap();
         assert_eq!(record.began_by, Some(Transition::Move));
-        assert!(record.epoch > before + 1, "the first try was given up, in an epoch of its own");
+        assert!(record.epoch > before + 1, "the first attempt was abandoned, in an epoch of its own");
         heals(&cluster).await;
     });
 }
 
-/// An hour of the cluster: longer than any scenario.
+/// An hour of cluster time, which is longer than any scenario.
 const FOR_GOOD: Duration = Duration::from_secs(36);
 const BOTH: [usize; 2] = [P, S];
 
@@ -88,13 +89,13 @@ fn all(cluster: &Cluster, is_so: impl Fn(&VolumeRecord) -> bool) -> bool {
     VOLUMES.iter().all(|volume| cluster.record(*volume).is_some_and(|record| is_so(&record)))
 }
 
-/// The cluster is switched off, as `gemel cluster shutdown` does it, in the middle of anything. Whoever asks for it may go
-/// away before it is done; then the processes end in order, or not at all, or the power fails.
+/// Shuts the cluster down at an arbitrary point, as `gemel cluster shutdown` does. The client may disappear before the
+/// shutdown is complete. After a complete one, the processes exit cleanly, keep running, or lose power.
 pub(super) async fn switch_off_at_any_moment(cluster: &Rc<Cluster>) {
     let random = &cluster.random;
     let is_well = |node: &usize| cluster.life(*node).is_some_and(|life| !life.world.is_paused());
     cluster.tell(|| "the cluster is switched off".to_owned());
-    cluster.meet("stops of the cluster asked for");
+    cluster.meet("cluster shutdowns requested");
     for _ in 0..random.below(80) {
         let there: Vec<usize> = BOTH.into_iter().filter(is_well).collect();
         stop_on_purpose(cluster, &there, Duration::from_millis(50));
@@ -106,7 +107,7 @@ pub(super) async fn switch_off_at_any_moment(cluster: &Rc<Cluster>) {
     if !all(cluster, VolumeRecord::is_certified) {
         return;
     }
-    cluster.meet("stops of the cluster");
+    cluster.meet("cluster shutdowns");
     match random.below(4) {
         0 => BOTH.into_iter().for_each(|node| cluster.crash(node)),
         1 => {}
@@ -123,7 +124,7 @@ pub(super) async fn switch_off_at_any_moment(cluster: &Rc<Cluster>) {
     }
 }
 
-/// A node is to be free of what it serves, or may serve again.
+/// Puts a node into maintenance mode, or takes it out.
 pub(super) fn set_maintenance(cluster: &Cluster, node: usize, is_on: bool) {
     let lives = (0..3).filter_map(|member| cluster.life(member));
     if let Some(life) = lives.into_iter().find(|life| !life.world.is_paused()) {
@@ -132,10 +133,10 @@ pub(super) fn set_maintenance(cluster: &Cluster, node: usize, is_on: bool) {
     }
 }
 
-/// Both processes end, one after the other, when every volume is stopped.
+/// Stops every volume, then ends both processes in turn.
 async fn switch_off(cluster: &Rc<Cluster>) {
     stop_on_purpose(cluster, &BOTH, FOR_GOOD);
-    until(cluster, "all is stopped", || all(cluster, VolumeRecord::is_certified)).await;
+    until(cluster, "all volumes are stopped", || all(cluster, VolumeRecord::is_certified)).await;
     for node in [S, P] {
         let data = cluster.life(node).and_then(|life| life.data()).unwrap();
         data.is_leaving.set(true);
@@ -143,7 +144,7 @@ async fn switch_off(cluster: &Rc<Cluster>) {
         cluster.clock.sleep(micros(2000)).await;
         cluster.kill(node);
     }
-    assert!(all(cluster, VolumeRecord::is_certified), "and nobody has begun anything since");
+    assert!(all(cluster, VolumeRecord::is_certified), "no epoch has begun since");
 }
 
 fn host(cluster: &Rc<Cluster>, index: usize) -> Rc<Host> {
@@ -163,7 +164,7 @@ fn planned<F: Future<Output = ()>>(run: impl Fn(Rc<Cluster>) -> F) {
     try_all(run).unwrap_or_else(|problem| panic!("{problem}"));
 }
 
-/// Runs it with a few seeds.
+/// Runs a scenario with a few seeds.
 pub(super) fn try_all<F: Future<Output = ()>>(run: impl Fn(Rc<Cluster>) -> F) -> Result<(), String> {
     (1..4).try_for_each(|seed| try_scenario(seed, &run).map_err(|problem| format!("seed {seed}: {problem}")))
 }
@@ -176,13 +177,11 @@ fn after_a_stop_on_purpose_either_room_starts_with_the_witness_alone() {
             assert!(one.write(P, (0, 8)).await);
             switch_off(&cluster).await;
             cluster.start(first).unwrap();
-            until(&cluster, "it goes on alone", || {
-                cluster.serves(first, VOLUME) && cluster.in_sync(VOLUME) == 1
-            })
-            .await;
+            until(&cluster, "it runs solo", || cluster.serves(first, VOLUME) && cluster.in_sync(VOLUME) == 1)
+                .await;
             assert!(other.read(first, (0, 8)).await.is_some());
             assert!(other.write(first, (8, 8)).await);
-            // The certificate is consumed: the other room alone does not serve what it has.
+            // The shutdown certificate is consumed, so the other room must not serve its replica alone.
             cluster.crash(first);
             cluster.start(1 - first).unwrap();
             cluster.clock.sleep(Duration::from_millis(100)).await;
@@ -203,7 +202,7 @@ fn after_a_stop_on_purpose_both_go_on_together_without_a_resync() {
         cluster.start(P).unwrap();
         let is_started = |record: &VolumeRecord| record.began_by == Some(Transition::Start);
         let is_served = || VOLUMES.iter().all(|volume| cluster.server(*volume).is_some());
-        until(&cluster, "all is served", is_served).await;
+        until(&cluster, "all volumes are served", is_served).await;
         until_level(&cluster, VOLUME).await.unwrap();
         assert!(all(&cluster, |record| is_started(record) && record.in_sync.len() == 2));
         heals(&cluster).await;
@@ -215,14 +214,14 @@ fn a_volume_with_one_whole_replica_is_started_by_its_node_only() {
     planned(|cluster| async move {
         let one = host(&cluster, 0);
         cluster.crash(S);
-        until(&cluster, "the first one is alone", || cluster.in_sync(VOLUME) == 1).await;
+        until(&cluster, "the first node runs solo", || cluster.in_sync(VOLUME) == 1).await;
         assert!(one.write(P, (0, 8)).await);
         stop_on_purpose(&cluster, &[P], FOR_GOOD);
         cluster.clock.sleep(Duration::from_millis(20)).await;
         assert_eq!(
             cluster.record(VOLUME).unwrap().began_by,
             Some(Transition::Shrink),
-            "no certificate for one"
+            "a solo volume gets no certificate"
         );
         cluster.kill(P);
         cluster.start(S).unwrap();
@@ -239,9 +238,9 @@ fn a_stop_on_purpose_that_is_given_up_ends_by_itself() {
     planned(|cluster| async move {
         let one = host(&cluster, 0);
         assert!(one.write(P, (0, 8)).await);
-        // Whoever asked for it goes away: nobody repeats it.
+        // The client disappears and does not renew the request.
         stop_on_purpose(&cluster, &BOTH, Duration::from_millis(50));
-        until(&cluster, "all is stopped", || all(&cluster, VolumeRecord::is_certified)).await;
+        until(&cluster, "all volumes are stopped", || all(&cluster, VolumeRecord::is_certified)).await;
         assert!(cluster.server(VOLUME).is_none());
         until(&cluster, "it is served again", || cluster.serves(P, VOLUME)).await;
         assert!(one.write(P, (8, 8)).await);
@@ -265,7 +264,7 @@ fn a_node_that_dies_in_the_middle_of_a_stop_costs_nothing() {
                 cluster.clock.sleep(micros(after)).await;
                 cluster.crash(dies);
                 let other = 1 - dies;
-                until(&cluster, "the other one serves", || cluster.serves(other, VOLUME)).await;
+                until(&cluster, "the other node serves", || cluster.serves(other, VOLUME)).await;
                 assert!(host(&cluster, 1).read(other, (0, 8)).await.is_some());
                 heals(&cluster).await;
             });
@@ -273,15 +272,15 @@ fn a_node_that_dies_in_the_middle_of_a_stop_costs_nothing() {
     }
 }
 
-/// The epoch that begins from a certificate consumes it: what its primary alone had when it fell over is in doubt, and is
-/// not read before it is settled.
+/// The epoch that begins from a shutdown certificate consumes it. After a crash, writes that only the primary has are
+/// in doubt and must not be read before they are settled.
 pub(super) async fn a_certificate_that_was_used(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     assert!(one.write(P, (0, 8)).await);
     switch_off(&cluster).await;
     cluster.start(P).unwrap();
     cluster.start(S).unwrap();
-    until(&cluster, "the first one serves", || cluster.serves(P, VOLUME) && cluster.in_sync(VOLUME) == 2)
+    until(&cluster, "the first node serves", || cluster.serves(P, VOLUME) && cluster.in_sync(VOLUME) == 2)
         .await;
     until_level(&cluster, VOLUME).await.unwrap();
     cluster.set_link(P, S, false);
@@ -291,14 +290,14 @@ pub(super) async fn a_certificate_that_was_used(cluster: Rc<Cluster>) {
     cluster.clock.sleep(micros(1000)).await;
     cluster.kill(P);
     cluster.start(P).unwrap();
-    until(&cluster, "the first one serves again", || cluster.serves(P, VOLUME)).await;
+    until(&cluster, "the first node serves again", || cluster.serves(P, VOLUME)).await;
     let is_both = cluster.in_sync(VOLUME) == 2;
     assert!(other.read(P, (0, 8)).await.is_some());
     cluster.crash(P);
     assert_ne!(in_doubt.get(), Some(true));
     cluster.mend_network();
     if is_both {
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         assert!(other.read(S, (0, 8)).await.is_some());
     }
     heals(&cluster).await;

@@ -1,8 +1,7 @@
 //! The model of persistent reservations (write exclusive, registrants only) as hosts see them.
 //!
-//! Each PERSISTENT RESERVE command is a step on what is registered and who holds the reservation; the history of a
-//! volume has to be linearizable, over every change of the serving node. And who was preempted, and has not asked to be
-//! registered again, never writes.
+//! Each PERSISTENT RESERVE command is a step on the set of registrations and the reservation holder. A volume's history
+//! must be linearizable across every failover and move. A preempted host must not write until it registers again.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,16 +21,16 @@ pub(super) struct Reservations {
     next_key: Cell<u64>,
 }
 
-/// One command, from its call on.
+/// One reservation command in the history.
 #[derive(Debug)]
 pub(super) struct Entry {
     host: usize,
     node: usize,
     action: Action,
     called: u64,
-    /// When it was answered, and how.
+    /// The time and content of the response.
     answer: RefCell<Option<(u64, Answer)>>,
-    /// The turn of service in which it was given up.
+    /// The service period in which the host stopped waiting.
     given_up_in: Cell<Option<u64>>,
 }
 
@@ -54,8 +53,8 @@ pub(super) enum Answer {
     Keys(Vec<u64>),
 }
 
-/// What each host has registered, 0 for nothing, and who holds the reservation: host and node. The search for an order of
-/// the commands has very many of these.
+/// Each host's registered key (0 for none), and the reservation holder as host and node. The linearizability search
+/// keeps very many of these.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
     keys: [u64; HOSTS],
@@ -95,7 +94,7 @@ impl Step for Taken {
 }
 
 impl State {
-    /// None when it conflicts.
+    /// The state after `action`, or `None` for a reservation conflict.
     fn after(&self, host: usize, node: usize, action: Action) -> Option<Self> {
         let mut after = *self;
         let is_of = |host: usize, key: u64| key != 0 && self.keys[host] == key;
@@ -147,7 +146,7 @@ fn host_of(key: u64) -> usize {
 }
 
 impl Action {
-    /// Whether it may let a host write that could not.
+    /// Whether the action may give write access to a host that lacked it.
     fn lets_write(self, action_host: usize, host: usize) -> bool {
         match self {
             Self::Register(_) => action_host == host,
@@ -179,7 +178,7 @@ impl Cluster {
         entry
     }
 
-    /// It was answered; or nobody knows what came of it.
+    /// Records the response, or that the outcome is unknown.
     pub(super) fn end_reservation(&self, volume: VolumeId, entry: &Entry, answer: Option<Answer>) {
         match answer {
             Some(answer) => *entry.answer.borrow_mut() = Some((self.oracle.tick(), answer)),
@@ -187,14 +186,14 @@ impl Cluster {
         }
     }
 
-    /// A host was preempted by `preempt`, and somebody has seen since that the reservation is held by another one: its
-    /// writes are over, and none comes any more until it asks to be registered.
+    /// Marks the victim of `preempt` as fenced, once another host has been seen holding the reservation. The victim's
+    /// writes must have ended, and it must not write again until it registers.
     ///
-    /// Unless the reservation that was seen may be that of a command which has no answer yet. While there is none, a host
-    /// that is not registered may write, also after it was preempted; and when a reservation takes effect for commands
-    /// that are in the task set already is left to the target by SPC-4 (section 5.13.1): what says that it is established
-    /// is that the command which makes it has ended with GOOD. I17 wants the drain before GOOD, not before PERSISTENT
-    /// RESERVE IN shows what is in force for new commands.
+    /// There is one exception: the observed reservation may come from a command that has not completed. Without a
+    /// reservation, an unregistered host may write, even after a preemption. SPC-4 (section 5.13.1) leaves it to the
+    /// target when a reservation applies to commands already in the task set; it is established only when its command
+    /// completes with GOOD. I17 requires the drain before GOOD, not before PERSISTENT RESERVE IN shows the reservation
+    /// that applies to new commands.
     pub(super) fn fence(&self, volume: VolumeId, preempt: &Entry, holder: u64) {
         let Action::Preempt(_, victim) = preempt.action else { return };
         let host = host_of(victim);
@@ -226,7 +225,7 @@ impl Cluster {
         self.reservations.fenced.borrow_mut().insert((volume, host));
         for operation in self.oracle.open(|operation| operation.volume == volume && operation.host == host) {
             if operation.uses.get() > 0 && operation.is_in_turn(self.oracle.turn(volume)) {
-                self.fail(format!("a preempted host's command is not over (I17): {operation:?}"));
+                self.fail(format!("a preempted host's command is still running (I17): {operation:?}"));
             }
             self.oracle.rule_out(&operation);
         }
@@ -239,7 +238,7 @@ impl Cluster {
         debug_assert_ne!(*operation.outcome.borrow(), Outcome::Good(0));
     }
 
-    /// Looks at the histories of all volumes.
+    /// Checks the reservation histories of all volumes.
     pub(super) fn check_reservations(&self) -> Result<(), String> {
         for (volume, entries) in self.reservations.histories.borrow().iter() {
             let event = |entry: &Rc<Entry>| {
@@ -266,7 +265,7 @@ impl Cluster {
                     events.iter().filter(|event| event.called <= events[index].ended).collect();
                 before.sort_by_key(|event| event.called);
                 let near = &before[before.len().saturating_sub(24)..];
-                return Err(format!("reservations of volume {} contradict each other: {near:#?}", volume.0));
+                return Err(format!("reservations of volume {} are not linearizable: {near:#?}", volume.0));
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! A machine in its room: what outlives it (disks, the log's file, promises, the clock), and its present life.
+//! A machine in its room: its persistent state (disks, consensus log, promises, clock) and its running incarnation.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,33 +32,33 @@ use gemel_volume::snapshot::SnapshotRecord;
 const DISKS: usize = 3;
 const DISK_BYTES: u64 = 33 << 20;
 
-/// What outlives a machine.
+/// The state of a machine that survives a restart.
 pub(super) struct Room {
     pub media: Vec<Rc<SimulatedMedium>>,
     pub file: File,
     pub clock: Clock,
     pub was_started: Cell<bool>,
-    /// Disks have a pool.
+    /// The options with which the store is opened.
     options: StoreOptions,
     is_formatted: Cell<bool>,
     has_disks: Cell<bool>,
     stalled_until: Cell<Instant>,
     pub promised: RefCell<BTreeMap<VolumeId, u32>>,
-    /// The pool that it used last, and a generation that this had reached.
+    /// The pool that the node used last, and a generation that the pool had reached.
     pub pool_seen: Cell<Option<(Uuid, u64)>>,
     life: RefCell<Option<Rc<Life>>>,
 }
 
-/// How the life of a machine ends.
+/// How an incarnation ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     PowerFails,
     Killed,
 }
 
-/// One life of a machine.
+/// One incarnation of a machine's process, from start to crash.
 pub(super) struct Life {
-    /// No other one has it.
+    /// Unique among all incarnations.
     pub number: u64,
     pub index: usize,
     pub cluster: Rc<Cluster>,
@@ -69,21 +69,21 @@ pub(super) struct Life {
     pub ended: Signal,
 }
 
-/// The data of a node: its pool, its part in the volumes, what hosts see of them.
+/// A node's data plane: its pool, its replicas and its exported LUNs.
 pub(super) struct Data {
     pub cluster: Rc<Cluster>,
     life: Weak<Life>,
     pub store: Rc<Store>,
     pub node: Node<Store>,
-    /// Through which index of the control state the parts know it.
+    /// The control state index up to which the replicas have been updated.
     pub seen_index: Rc<Cell<u64>>,
     pub faces: Rc<RefCell<BTreeMap<VolumeId, Face>>>,
-    /// The node is about to stop: its store counts as gone.
+    /// The node is about to stop, so its store is reported as gone.
     pub is_leaving: Cell<bool>,
     has_given_back: Cell<bool>,
-    /// Something in the state could not be presented yet.
+    /// A volume in the control state could not be exported yet.
     pub is_awaiting: Cell<bool>,
-    /// Volumes with which the node is in sync by the state, and that its disks do not have.
+    /// Volumes that the control state lists as in sync on this node, but that are missing from its disks.
     lost: RefCell<BTreeSet<VolumeId>>,
 }
 
@@ -110,7 +110,7 @@ impl Room {
         self.life.borrow().clone()
     }
 
-    /// Whether there was a life to end.
+    /// Ends the running incarnation. Returns whether there was one.
     pub(super) fn end(&self, how: End) -> bool {
         let Some(life) = self.life.take() else { return false };
         life.world.crash();
@@ -128,7 +128,7 @@ impl Room {
         true
     }
 
-    /// The disks confirm what they do not keep from now on, or keep again what they confirm.
+    /// Makes the disks acknowledge writes without storing them, or work correctly again.
     pub(super) fn set_lying(&self, are_lying: bool) {
         for medium in &self.media {
             medium.clear_faults();
@@ -138,7 +138,7 @@ impl Room {
         }
     }
 
-    /// All disks stand still for a while: a grey failure.
+    /// Stalls all disks for a while: a grey failure.
     pub(super) fn stall(&self, until: Instant) {
         self.stalled_until.set(until);
         self.media.iter().for_each(|medium| medium.stall_until(until));
@@ -148,12 +148,12 @@ impl Room {
         self.stalled_until.get()
     }
 
-    /// Whether all disks of the node are there.
+    /// Whether the node's disks are connected.
     pub(super) fn has_disks(&self) -> bool {
         self.has_disks.get()
     }
 
-    /// All disks of the node go away, or come back.
+    /// Disconnects or reconnects all disks of the node.
     pub(super) fn set_disks(&self, are_there: bool) {
         self.has_disks.set(are_there);
         for medium in &self.media {
@@ -161,7 +161,7 @@ impl Room {
         }
     }
 
-    /// New, empty disks take the place of all that there were.
+    /// Replaces all disks with new, empty ones.
     pub(super) fn replace_disks(&self) {
         assert!(self.life().is_none(), "the machine is on");
         for medium in &self.media {
@@ -179,7 +179,7 @@ impl Room {
         };
         if !self.is_formatted.get() {
             let options = FormatOptions {
-                // Tables take segments of their own.
+                // Map tables need segments of their own.
                 segment_bytes: Some(if self.options.map_memory_bytes == 0 { 1 << 17 } else { 1 << 20 }),
                 overwrite_foreign: true,
                 ..FormatOptions::default()
@@ -200,13 +200,13 @@ impl Room {
     }
 }
 
-/// A hundredth of the second for which a disk may complete nothing.
+/// How long a disk may complete no I/O: one second of cluster time.
 const LONGEST_SILENCE: Duration = Duration::from_millis(10);
 
-/// A hundredth of the second between two records of what was acknowledged.
+/// The interval between watermark updates: one second of cluster time.
 const WATERMARK_PERIOD: Duration = Duration::from_millis(10);
 
-/// A hundredth of what a local network gets.
+/// The LAN timeouts, scaled to simulated time.
 const PATIENCE: Patience = Patience {
     replica: hundredth(Patience::LAN.replica),
     primary: hundredth(Patience::LAN.primary),
@@ -298,9 +298,9 @@ impl Data {
         Ok(())
     }
 
-    /// The life that it belongs to; for tasks of it, which end with it.
+    /// The owning incarnation. Only for its own tasks, which end with it.
     pub(super) fn life(&self) -> Rc<Life> {
-        self.life.upgrade().expect("a task of a life outlives it")
+        self.life.upgrade().expect("a task outlived its incarnation")
     }
 
     /// Follows the control state, the lease and the reachability of the peer.
@@ -331,7 +331,7 @@ impl Data {
         }
     }
 
-    /// Tells everybody how the store is. When it is gone the lease is given back.
+    /// Publishes the store's health, and releases the lease if the store is gone.
     pub(super) fn tell_health(&self) {
         let is_ending = self.is_leaving.get() || self.store.is_offline();
         let health = if is_ending || !self.lost.borrow().is_empty() {
@@ -351,8 +351,8 @@ impl Data {
         }
     }
 
-    /// Makes a volume known to the pool. What is new to a pool that joins an older volume lacks everything; a clone is made
-    /// where that of which it is made is whole.
+    /// Creates a volume's replica in the pool. A new replica of an existing volume starts out empty. A clone is created
+    /// only where its origin is complete.
     pub(super) async fn create_replica(
         &self,
         state: &ControlState,
@@ -362,13 +362,13 @@ impl Data {
         let created = self.create(state, record).await;
         let is_whole = recorded_coverage(&self.store, record.id) == Coverage::Whole;
         if !is_whole && !is_decreed && record.in_sync.contains(&name(self.life().index)) {
-            self.cluster.meet("volumes that the disks have not any more");
+            self.cluster.meet("volumes missing from the disks");
             self.lost.borrow_mut().insert(record.id);
         }
         created
     }
 
-    /// What was lost is no matter any more once the other node goes on without this one.
+    /// Forgets a lost replica once the other node has removed it from the in-sync set.
     pub(super) fn forget_lost(&self, state: &ControlState) {
         let own = name(self.life().index);
         let is_in_sync =
@@ -393,7 +393,7 @@ impl Data {
                 let is_whole = state.volume_by_id(origin.volume).is_some_and(is_member)
                     && recorded_coverage(&self.store, origin.volume) == Coverage::Whole;
                 if !is_whole {
-                    return Err("what it is a clone of is not up to date on this node".to_owned());
+                    return Err("the clone's origin is not in sync on this node".to_owned());
                 }
                 self.cluster.meet("clones made");
                 self.store.clone_volume(record.id, version, &coverage, origin.volume, origin.version()).await
@@ -403,7 +403,7 @@ impl Data {
     }
 }
 
-/// The cluster as a node's data sees it.
+/// The cluster as a node's data plane sees it.
 struct Around {
     life: Weak<Life>,
     seen_index: Rc<Cell<u64>>,
@@ -442,7 +442,7 @@ impl Surroundings for Around {
     }
 
     fn peer_trouble(&self) -> String {
-        "is away".to_owned()
+        "is unreachable".to_owned()
     }
 
     fn promised(&self, volume: VolumeId) -> u32 {
@@ -467,12 +467,12 @@ impl Surroundings for Around {
 
     fn event(&self, _volume: &VolumeRecord, message: String) {
         if let Some(life) = self.life.upgrade() {
-            life.cluster.tell(|| format!("{} says: {message}", NAMES[life.index]));
+            life.cluster.tell(|| format!("{} reports: {message}", NAMES[life.index]));
         }
     }
 }
 
-/// What a replica keeps in its store.
+/// The metadata that a replica keeps in its store.
 struct Kept {
     store: Rc<Store>,
     life: Weak<Life>,
@@ -485,7 +485,7 @@ pub(super) fn recorded_coverage(store: &Store, volume: VolumeId) -> Coverage {
 }
 
 impl Kept {
-    /// What the control state says of a volume, as it is known here.
+    /// The volume's record in this node's copy of the control state.
     fn record(&self, volume: VolumeId) -> Option<VolumeRecord> {
         self.life.upgrade()?.member.state().volume_by_id(volume).cloned()
     }

@@ -1,7 +1,8 @@
-//! Random lives of the cluster: faults, then healing, then the check that nothing was lost and all is equal.
+//! Random runs of the cluster: inject faults, let the cluster recover, then check that nothing was lost and that the
+//! replicas are equal.
 //!
-//! `SEEDS=n` says how many, `SEED=n` runs one, `FIRST=n` says with which to begin, `HISTORY=1` prints what happened in
-//! a seed that fails.
+//! `SEEDS=n` sets the number of seeds, `FIRST=n` the first one, and `SEED=n` runs a single seed. `HISTORY=1` prints the
+//! trace of a failing seed.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -24,10 +25,10 @@ use gemel_store_api::BlockStore;
 use gemel_store_sim::TREE_SEEDS;
 use gemel_testkit::fault::{Effect, Fault, Frequency};
 
-/// No run takes longer.
+/// The time limit of a run.
 const LONGEST: Duration = Duration::from_secs(30);
 
-/// What a run met, by name, and its trace.
+/// How often a run reached each named situation.
 type Met = BTreeMap<&'static str, u64>;
 
 pub(super) fn run(seed: u64) -> Result<(Met, u64), String> {
@@ -47,7 +48,7 @@ pub(super) fn run_with<F: Future<Output = Result<(), String>>>(
     let outcome = outcome.map_err(|panic| format!("assertion: {}", message(&*panic))).and_then(|ended| {
         match ended.map_err(|stuck| stuck.to_string())? {
             Either::Left((outcome, _)) => outcome,
-            Either::Right(_) => Err("something waits for ever".to_owned()),
+            Either::Right(_) => Err("the run hangs".to_owned()),
         }
     });
     let outcome = cluster.check().and(outcome);
@@ -56,7 +57,7 @@ pub(super) fn run_with<F: Future<Output = Result<(), String>>>(
     }
     let met = cluster.met.borrow().clone();
     if catch_unwind(AssertUnwindSafe(|| cluster.end())).is_err() && outcome.is_ok() {
-        return Err(format!("seed {seed}: a panic at the end"));
+        return Err(format!("seed {seed}: panic during shutdown"));
     }
     outcome.map_err(|problem| format!("seed {seed}: {problem}"))?;
     Ok((met, executor.trace_hash()))
@@ -72,7 +73,7 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
     let hosts = Hosts::start(&cluster);
     hosts.beside(|is_ending, working| snapshots::keep(&cluster, is_ending, working));
     let random = &cluster.random;
-    // One disk of one node at most, in a third of the runs; all disks of one node in some others.
+    // In a third of the runs, one disk of one node may fail. In the others, all disks of a node may disappear.
     let failing = (random.below(3) == 0).then(|| random.index(2));
     for _ in 0..12 + random.below(10) {
         cluster.clock.sleep(micros(random.below(40_000))).await;
@@ -83,7 +84,7 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
     cluster.tell(|| "heal".to_owned());
     heal(&cluster).await?;
     cluster.tell(|| "stop".to_owned());
-    cluster.until("hosts end", 4000, || hosts.stop()).await?;
+    cluster.until("the hosts stop", 4000, || hosts.stop()).await?;
     for index in 0..HOSTS {
         for volume in VOLUMES {
             look_at_all(&cluster, &Host::new(&cluster, HOSTS + index, volume)).await?;
@@ -104,7 +105,7 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
     cluster.check_reservations()
 }
 
-/// Something goes wrong.
+/// Injects one random fault.
 async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), String> {
     let random = &cluster.random;
     let (node, member) = (random.index(2), random.index(3));
@@ -115,13 +116,13 @@ async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), Str
         3..5 => cluster.crash(node),
         5 => cluster.kill(node),
         6 => {
-            // A node does not hear the others, or is not heard.
+            // A member can only send, or only receive.
             let sends = random.coin();
             cluster.set_isolated(member, sends, !sends);
         }
         7 => cluster.set_isolated(member, false, false),
         8 => {
-            // A node is cut off from everything, for longer than a lease and a take-over take.
+            // A node is isolated for longer than lease expiry and failover take.
             cluster.set_isolated(node, false, false);
             cluster.clock.sleep(micros(40_000 + random.below(60_000))).await;
             cluster.check()?;
@@ -144,16 +145,16 @@ async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), Str
         }
         21 => {
             // All disks of a node are slow at once.
-            cluster.meet("disks that stand still");
+            cluster.meet("stalls of all disks");
             let millis = [2, 8, 30, 100][random.index(4)];
-            cluster.tell(|| format!("the disks of {} stand still", NAMES[node]));
+            cluster.tell(|| format!("the disks of {} stall", NAMES[node]));
             cluster.rooms[node].stall(Instant(cluster.clock.now().0 + millis * 1_000_000));
             if random.coin() {
                 hand_over(cluster);
             }
         }
         22..24 => {
-            // A node that falls over again and again, perhaps cut off from its peer.
+            // A node crashes repeatedly, possibly while cut off from its peer.
             if random.coin() {
                 cluster.set_link(0, 1, false);
             }
@@ -169,7 +170,7 @@ async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), Str
                 cluster.clock.sleep(micros(random.below(40_000))).await;
             }
             if random.coin() {
-                // And the other one goes on.
+                // The other node has to take over.
                 cluster.crash(node);
                 cluster.set_link(0, 1, true);
             }
@@ -189,8 +190,8 @@ async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), Str
             }
         }
         28 => {
-            cluster.tell(|| format!("the log of {} takes nothing any more", NAMES[member]));
-            cluster.meet("logs that take nothing");
+            cluster.tell(|| format!("the log of {} becomes unwritable", NAMES[member]));
+            cluster.meet("unwritable logs");
             cluster.rooms[member].file.set_broken(true);
         }
         29 if failing.is_none() => identity::mix_up_pool(cluster, node).await?,
@@ -199,7 +200,7 @@ async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), Str
     Ok(())
 }
 
-/// Something gets well again.
+/// Repairs some of the faults.
 fn repair_some(cluster: &Rc<Cluster>) -> Result<(), String> {
     let random = &cluster.random;
     let often = || random.below(3) > 0;
@@ -224,7 +225,7 @@ fn repair_some(cluster: &Rc<Cluster>) -> Result<(), String> {
     Ok(())
 }
 
-/// All disks of a node are there again, and its process starts anew.
+/// Reconnects a node's disks, and kills its process so that it restarts.
 fn bring_disks_back(cluster: &Rc<Cluster>, node: usize) {
     if !cluster.rooms[node].has_disks() {
         cluster.kill(node);
@@ -235,20 +236,20 @@ fn bring_disks_back(cluster: &Rc<Cluster>, node: usize) {
 pub(super) fn hand_over(cluster: &Rc<Cluster>) {
     let volume = VOLUMES[cluster.random.index(2)];
     for data in (0..2).filter_map(|node| cluster.life(node)?.data()) {
-        if data.node.hand_over(volume, "it was asked for") {
+        if data.node.hand_over(volume, "an administrator requested it") {
             cluster.meet("moves begun");
         }
     }
 }
 
-/// A node is stopped as a service is: it hands over what it serves, gives its lease back, and ends.
+/// Stops a node as the service manager does: the node hands over its volumes, releases its lease and exits.
 pub(super) async fn stop_cleanly(cluster: &Rc<Cluster>, node: usize) {
     let Some(life) = cluster.life(node) else { return };
     let Some(data) = life.data().filter(|_| !life.world.is_paused()) else { return };
     cluster.tell(|| format!("{} stops", NAMES[node]));
     cluster.meet("clean stops");
     let leaving: Vec<VolumeId> =
-        VOLUMES.into_iter().filter(|volume| data.node.hand_over(*volume, "it stops")).collect();
+        VOLUMES.into_iter().filter(|volume| data.node.hand_over(*volume, "the node is stopping")).collect();
     let is_primary =
         |volume: &VolumeId| cluster.record(*volume).is_some_and(|record| record.primary == name(node));
     let _ = cluster.until("handed over", 10, || !leaving.iter().any(is_primary)).await;
@@ -263,16 +264,16 @@ pub(super) async fn stop_cleanly(cluster: &Rc<Cluster>, node: usize) {
     cluster.kill(node);
 }
 
-/// One disk goes wrong, in one of many ways; parity covers it.
+/// Injects a random fault into one disk. Parity covers it.
 fn fail_disk(cluster: &Rc<Cluster>, node: usize) {
     let random = &cluster.random;
     let medium = &cluster.rooms[node].media[0];
     let failure = Effect::Fail(DiskErrorKind::Io(libc::EIO));
     let area = 0..medium.size_bytes();
-    cluster.tell(|| format!("a disk of {} goes wrong", NAMES[node]));
+    cluster.tell(|| format!("a disk of {} gets a fault", NAMES[node]));
     match random.below(7) {
         0 => {
-            cluster.meet("disks that take no writes");
+            cluster.meet("disks that fail writes");
             medium.inject(Fault::always(Operation::Write, failure));
         }
         1 => {
@@ -305,7 +306,7 @@ fn fail_disk(cluster: &Rc<Cluster>, node: usize) {
     }
 }
 
-/// Faults are over: everything is served and in sync again, without anybody's help.
+/// Removes all faults, and waits until every volume is served and in sync again without intervention.
 pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
     cluster.mend_network();
     for member in 0..3 {
@@ -331,12 +332,12 @@ pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
     }
     let is_well = |volume: &VolumeId| cluster.in_sync(*volume) == 2 && cluster.server(*volume).is_some();
     cluster
-        .until("everything heals", 3000, || VOLUMES.iter().all(is_well) && network::is_whole(cluster))
+        .until("the cluster recovers", 3000, || VOLUMES.iter().all(is_well) && network::is_whole(cluster))
         .await?;
     upgrade::until_upgraded(cluster).await
 }
 
-/// Reads everything through whoever serves, as a host that was not there before.
+/// Reads all used blocks through the serving node, as a new host.
 pub(super) async fn look_at_all(cluster: &Rc<Cluster>, host: &Rc<Host>) -> Result<(), String> {
     for (first, count) in USED {
         for block in first..first + count {
@@ -352,7 +353,7 @@ pub(super) async fn look_at_all(cluster: &Rc<Cluster>, host: &Rc<Host>) -> Resul
                 cluster.check()?;
                 tries += 1;
                 if tries > 500 {
-                    return Err(format!("nobody serves volume {}", host.volume.0));
+                    return Err(format!("no node serves volume {}", host.volume.0));
                 }
             }
         }
@@ -365,15 +366,15 @@ pub(super) async fn until_level(cluster: &Rc<Cluster>, volume: VolumeId) -> Resu
         let mut nodes = (0..2).filter_map(|node| cluster.life(node)?.data());
         cluster.in_sync(volume) == 2 && nodes.any(|data| data.node.is_level(volume))
     };
-    cluster.until("both replicas are level", 2000, is_level).await
+    cluster.until("both replicas have the same version", 2000, is_level).await
 }
 
-/// I24.
+/// Checks that both replicas are equal (I24).
 pub(super) async fn compare(cluster: &Rc<Cluster>, volume: VolumeId) -> Result<(), String> {
     for (first, count) in USED {
         let mut contents = Vec::new();
         for node in 0..2 {
-            let data = cluster.life(node).and_then(|life| life.data()).ok_or("a node is not there")?;
+            let data = cluster.life(node).and_then(|life| life.data()).ok_or("a node is down")?;
             let pieces = data.store.read(volume, BlockAddress(first), count).await;
             let runs = data.store.allocation(volume, BlockAddress(first), count, 1000).await;
             contents.push((
@@ -382,7 +383,10 @@ pub(super) async fn compare(cluster: &Rc<Cluster>, volume: VolumeId) -> Result<(
             ));
         }
         if contents[0] != contents[1] {
-            return Err(format!("the replicas of volume {} differ behind block {first} (I24)", volume.0));
+            return Err(format!(
+                "the replicas of volume {} differ in the range from block {first} (I24)",
+                volume.0
+            ));
         }
     }
     cluster.compare_snapshots(volume).await
@@ -392,35 +396,35 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
-/// What a full run has to meet.
+/// The situations that a full set of seeds must reach at least once.
 const SOMETIMES: [&str; 53] = [
     "foreign pools refused",
     "pools that were rolled back",
-    "logs that take nothing",
+    "unwritable logs",
     "members upgraded",
     "clones read",
     "writes to clones",
     "rollbacks",
-    "moments taken",
-    "moments dropped",
+    "recovery points taken",
+    "recovery points dropped",
     "snapshots taken",
     "snapshots dropped",
     "snapshots taken by schedule",
-    "snapshots let go by schedule",
+    "snapshots expired by schedule",
     "snapshots read",
-    "snapshots in doubt that are there",
-    "snapshots in doubt that are not there",
+    "snapshots in doubt that exist",
+    "snapshots in doubt that do not exist",
     "writes",
     "reads",
     "unmaps",
-    "exchanges",
+    "compare-and-writes",
     "miscompares",
     "reservation changes",
     "reservation conflicts",
     "preemptions",
     "hosts fenced",
     "sessions lost",
-    "sessions left",
+    "sessions abandoned",
     "commands aborted",
     "power failures",
     "kills",
@@ -430,22 +434,22 @@ const SOMETIMES: [&str; 53] = [
     "broken connections",
     "late mirror messages",
     "late proposals",
-    "proposals of unknown fate",
-    "take-overs",
+    "proposals with unknown outcome",
+    "failovers",
     "shrinks",
     "expansions",
     "moves",
     "restarts",
-    "stops of volumes",
+    "volume stops",
     "starts from a certificate",
-    "stops of the cluster",
+    "cluster shutdowns",
     "nodes in maintenance",
     "reservations seen before they were answered",
-    "disks that take no writes",
+    "disks that fail writes",
     "flushes that fail once",
     "pools lost for a while",
     "stalls",
-    "disks that stand still",
+    "stalls of all disks",
     "streams fenced",
 ];
 
@@ -458,7 +462,7 @@ fn random_lives_of_the_cluster_lose_nothing() {
             number("SEEDS").unwrap_or(CI_SEEDS),
         ),
     };
-    // Pools of a usual size have their maps on their disks: so have those of two lives in seven, unless seeds are named.
+    // Pools of a typical size keep their map on disk. So do two runs in seven, unless specific seeds are requested.
     let is_mixed = number("SEED").or(number("FIRST")).is_none();
     let (next, all, failed) = (AtomicU64::new(first), Mutex::new(Met::new()), Mutex::new(Vec::new()));
     let work = || {
@@ -491,12 +495,12 @@ fn random_lives_of_the_cluster_lose_nothing() {
     let never: Vec<_> = SOMETIMES.iter().filter(|what| !all.contains_key(*what)).collect();
     println!("cluster: {count} seeds, {} failed", failed.len());
     assert!(failed.is_empty(), "failing seeds: {failed:?}");
-    assert!(count < COVERAGE_SEEDS || never.is_empty(), "never met: {never:?}");
+    assert!(count < COVERAGE_SEEDS || never.is_empty(), "never reached: {never:?}");
 }
 
-/// Seeds of a run without `SEEDS`, as in `make test`.
+/// The number of seeds if `SEEDS` is not set, as in `make test`.
 const CI_SEEDS: u64 = 100;
-/// A run of this many seeds, as in `make test-full`, has to meet all of [`SOMETIMES`].
+/// With at least this many seeds, as in `make test-full`, all of [`SOMETIMES`] must be reached.
 const COVERAGE_SEEDS: u64 = 200;
 
 #[test]

@@ -1,10 +1,10 @@
-//! Snapshots in the world: taken, dropped and read through whoever serves, and what they may show.
+//! The snapshot workload and its oracle. Snapshots are taken, dropped and read through the serving node.
 //!
-//! What a snapshot shows of a sector counts as a read of that sector between the moment at which the snapshot was asked
-//! for and the one at which it was acknowledged; so it takes part in the sector's history ([`super::oracle`]), whenever it
-//! was looked at. What was seen once stays. One that was acknowledged is there until somebody wants it dropped, on both
-//! nodes at the same cut; one without an acknowledgement is there or not, and that stays so once somebody has looked
-//! (I19), unless the node that was asked is still about to do it: one that stands still does so when it goes on.
+//! A sector in a snapshot counts as a read of that sector between the snapshot's request and its acknowledgement. It is
+//! therefore part of the sector's history ([`super::oracle`]), no matter when it is read. A snapshot's contents never
+//! change. An acknowledged snapshot exists on both nodes, with the same contents, until it is dropped. An
+//! unacknowledged one may or may not exist, and once that has been observed it stays so (I19). The exception is a
+//! request that is still pending on its node: a paused node executes it when it resumes.
 
 mod clones;
 mod moments;
@@ -30,7 +30,7 @@ use gemel_testkit::linearizability::{Action, Event};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 use gemel_volume::{SnapshotError, Surplus, Volume};
 
-/// All snapshots that anybody wanted.
+/// All snapshots that were ever requested.
 #[derive(Default)]
 pub(super) struct Snapshots {
     known: RefCell<Vec<Rc<Known>>>,
@@ -39,7 +39,7 @@ pub(super) struct Snapshots {
     schedules: schedules::Schedules,
 }
 
-/// A rollback that somebody wanted: of each sector, a write of what the snapshot shows.
+/// A requested rollback. For each sector it counts as a write of the snapshot's contents.
 struct RolledBack {
     volume: VolumeId,
     asked: u64,
@@ -54,33 +54,33 @@ pub(super) struct Known {
     volume: VolumeId,
     name: String,
     asked: u64,
-    /// The turn of service in which it was asked for.
+    /// The service period in which it was requested.
     turn: u64,
     acknowledged: Cell<Option<u64>>,
     state: Cell<State>,
-    /// A clone of it is there, or may come.
+    /// A clone of it exists or has been requested.
     is_cloned: Cell<bool>,
-    /// How many that it be taken or dropped are still to be done by the node that was asked.
+    /// The number of pending requests to take or drop it.
     under_way: Cell<u32>,
     /// How many such requests have ended. A list that was read across the end of one may be outdated.
     ended_requests: Cell<u64>,
-    /// In which turn of service that was asked last.
+    /// The service period of the latest request.
     asked_in: Cell<u64>,
     version: Cell<Option<Version>>,
-    /// What it shows, by sector.
+    /// The contents observed so far, by sector.
     seen: RefCell<BTreeMap<u64, u64>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// It may come about.
+    /// It was requested but not acknowledged.
     InDoubt,
     There,
     DropAsked,
     Gone,
 }
 
-/// Something that was asked is still to be done, until this is dropped; with the node it is over.
+/// Marks a request as pending until this guard is dropped, which also happens when the node crashes.
 struct UnderWay(Rc<Known>);
 
 impl UnderWay {
@@ -98,7 +98,7 @@ impl Drop for UnderWay {
     }
 }
 
-/// A volume where it is served, and the turn of service.
+/// A volume on its serving node, with the service period.
 pub(super) struct Served {
     node: usize,
     turn: u64,
@@ -112,7 +112,7 @@ impl Snapshots {
         wanted.cloned().collect()
     }
 
-    /// What snapshots have shown, for the histories of the sectors.
+    /// The events that snapshots and rollbacks add to the sector histories.
     pub(super) fn events(&self, end_of_turn: impl Fn(VolumeId, u64) -> u64) -> Vec<(VolumeId, u64, Event)> {
         let mut events = Vec::new();
         for known in &*self.known.borrow() {
@@ -146,7 +146,7 @@ impl Cluster {
         Some(Served { node, turn: device.turn(), volume: device.volume().clone() })
     }
 
-    /// Does something with a volume on the node that serves it; none when that takes too long, or the node is gone.
+    /// Runs `work` on the serving node. Returns `None` if it times out or the node is down.
     async fn with_served<T: 'static, F: Future<Output = Result<T, SnapshotError>> + 'static>(
         &self,
         served: &Served,
@@ -158,7 +158,7 @@ impl Cluster {
         let world = life.world.clone();
         life.world.spawn(Box::pin(async move {
             world.sleep(micros(world.random() % 100)).await;
-            // Nobody may be waiting any more.
+            // The caller may have stopped waiting.
             let _ = sender.send(work.await);
         }));
         match select(done, self.clock.sleep(PATIENCE)).await {
@@ -167,12 +167,12 @@ impl Cluster {
         }
     }
 
-    /// Takes a snapshot; its version, when that was acknowledged.
+    /// Takes a snapshot. Returns its version if it was acknowledged.
     pub(super) async fn take_snapshot(&self, volume: VolumeId) -> Option<Version> {
         self.take_snapshot_as(volume, |record| record).await
     }
 
-    /// The same, with a record that `change` makes of that of a manual one.
+    /// The same, but `change` modifies the record of a manual snapshot first.
     async fn take_snapshot_as(
         &self,
         volume: VolumeId,
@@ -196,7 +196,7 @@ impl Cluster {
         Some(version)
     }
 
-    /// A snapshot of which nobody knows yet whether it comes about, and its record.
+    /// Registers a new snapshot as in doubt, and builds its record.
     fn want_snapshot(&self, volume: VolumeId, served: &Served) -> (Rc<Known>, SnapshotRecord) {
         let mut all = self.snapshots.known.borrow_mut();
         let known = Rc::new(Known {
@@ -225,7 +225,7 @@ impl Cluster {
         (known, record)
     }
 
-    /// Rolls a volume back to one of its snapshots, once everything of that has been seen. Whether that was acknowledged.
+    /// Reads all of a snapshot, then rolls the volume back to it. Returns whether the rollback was acknowledged.
     pub(super) async fn roll_back(&self, volume: VolumeId, to: Version) -> bool {
         let there = self.snapshots.of(volume, State::There);
         let Some(target) = there.into_iter().find(|known| known.version.get() == Some(to)) else {
@@ -246,7 +246,7 @@ impl Cluster {
             shown: target.seen.borrow().clone(),
         });
         self.snapshots.rollbacks.borrow_mut().push(rolled_back.clone());
-        self.tell(|| format!("volume {} is to be rolled back to {} {to:?}", volume.0, target.name));
+        self.tell(|| format!("rolling volume {} back to {} {to:?}", volume.0, target.name));
         let under_way = UnderWay::new(&known, &served);
         let roll_back = move |volume: Volume<_>| async move {
             let _under_way = under_way;
@@ -263,7 +263,7 @@ impl Cluster {
         true
     }
 
-    /// Waits until no rollback of a volume is under way any more.
+    /// Waits until the volume has no rollback in progress.
     pub(super) async fn until_restored(&self, volume: VolumeId) -> Result<(), String> {
         let is_restored = || {
             let served = self.served(volume);
@@ -277,14 +277,14 @@ impl Cluster {
         self.drop_snapshot_at(volume, version, 0).await
     }
 
-    /// The same at a time with which the end of its protection is compared.
+    /// The same, with `time_ms` as the current time for the protection check.
     async fn drop_snapshot_at(&self, volume: VolumeId, version: Version, time_ms: u64) -> bool {
         let Some(served) = self.served(volume) else { return false };
         let there = self.snapshots.of(volume, State::There);
         let known = there.into_iter().find(|known| known.version.get() == Some(version));
         let Some(known) = known else { return false };
         known.state.set(State::DropAsked);
-        self.tell(|| format!("snapshot {} of volume {} is to be dropped: {version:?}", known.name, volume.0));
+        self.tell(|| format!("dropping snapshot {} of volume {}: {version:?}", known.name, volume.0));
         let under_way = UnderWay::new(&known, &served);
         let drop = move |volume: Volume<_>| async move {
             let _under_way = under_way;
@@ -299,7 +299,7 @@ impl Cluster {
         known.state.get() == State::Gone
     }
 
-    /// Looks which snapshots there are, and whether these are the right ones.
+    /// Lists the volume's snapshots and checks the list. Returns whether a list was obtained.
     pub(super) async fn check_list(&self, volume: VolumeId) -> bool {
         let Some(served) = self.served(volume) else { return false };
         let of_volume = |known: &&Rc<Known>| known.volume == volume;
@@ -312,7 +312,7 @@ impl Cluster {
         let Some(Ok(mut listed)) = listed else { return false };
         listed.retain(|(_, record)| !matches!(record.kind, SnapshotKind::Rollback { .. }));
         let all = self.snapshots.known.borrow().clone();
-        // Schedules are followed beside others: what changed meanwhile is looked for again.
+        // Schedules run concurrently, so a snapshot that changed in the meantime is left to the next check.
         for (known, _) in before.iter().filter(|(known, then)| progress(known) == *then) {
             let found = listed.iter().find(|(_, record)| record.name == known.name);
             let found = found.map(|(version, _)| *version);
@@ -321,21 +321,19 @@ impl Cluster {
                 (State::InDoubt | State::DropAsked, _)
                     if known.under_way.get() > 0 && known.asked_in.get() == served.turn =>
                 {
-                    self.meet("snapshots looked for before their turn");
+                    self.meet("snapshots listed with a request pending");
                 }
-                (State::There, None) => {
-                    self.fail(format!("snapshot {name} of {volume:?} is not there (I19)"))
-                }
+                (State::There, None) => self.fail(format!("snapshot {name} of {volume:?} is missing (I19)")),
                 (State::Gone, Some(_)) => {
-                    self.fail(format!("snapshot {name} of {volume:?} is there again (I19)"));
+                    self.fail(format!("snapshot {name} of {volume:?} has reappeared (I19)"));
                 }
                 (State::InDoubt | State::DropAsked, Some(version)) => {
-                    self.meet("snapshots in doubt that are there");
+                    self.meet("snapshots in doubt that exist");
                     known.version.set(Some(version));
                     known.state.set(State::There);
                 }
                 (State::InDoubt | State::DropAsked, None) => {
-                    self.meet("snapshots in doubt that are not there");
+                    self.meet("snapshots in doubt that do not exist");
                     known.state.set(State::Gone);
                 }
                 (State::There, Some(version)) if known.version.get() != Some(version) => {
@@ -345,17 +343,17 @@ impl Cluster {
             }
         }
         let is_taken = |record: &SnapshotRecord| all.iter().any(|known| known.name == record.name);
-        // Nobody may have heard of a moment that came about.
+        // A recovery point may exist although it was never acknowledged.
         let kept = |record: &SnapshotRecord| {
             matches!(record.kind, SnapshotKind::BeforeResync | SnapshotKind::Moment { .. })
         };
         if listed.iter().any(|(_, record)| !is_taken(record) && !kept(record)) {
-            self.fail(format!("there are snapshots of {volume:?} that nobody has taken: {listed:?}"));
+            self.fail(format!("{volume:?} has snapshots that were never taken: {listed:?}"));
         }
         true
     }
 
-    /// Reads a part of one snapshot, whichever `choose` takes of those that are there.
+    /// Reads and checks a range of a snapshot. Returns whether the read succeeded.
     async fn look_into(&self, known: &Known, blocks: (u64, u64)) -> bool {
         let (Some(served), Some(version)) = (self.served(known.volume), known.version.get()) else {
             return false;
@@ -389,14 +387,14 @@ impl Cluster {
         }
     }
 
-    /// Everything of every snapshot, through whoever serves.
+    /// Reads and checks every snapshot through the serving node.
     pub(super) async fn look_into_all(&self, volume: VolumeId) -> Result<(), String> {
         let mut tries = 0;
         while !self.check_list(volume).await {
             self.clock.sleep(micros(1000)).await;
             tries += 1;
             if tries > 500 {
-                return Err(format!("nobody lists the snapshots of {volume:?}"));
+                return Err(format!("cannot list the snapshots of {volume:?}"));
             }
         }
         for known in self.snapshots.of(volume, State::There) {
@@ -415,15 +413,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// I24 for snapshots: both nodes have the same ones, and see the same in each.
+    /// I24 for snapshots: both nodes have the same snapshots, with the same contents.
     pub(super) async fn compare_snapshots(&self, volume: VolumeId) -> Result<(), String> {
         let stores: Vec<_> = (0..2).filter_map(|node| Some(self.life(node)?.data()?.store.clone())).collect();
-        let [one, other] = &stores[..] else { return Err("a node is not there".to_owned()) };
+        let [one, other] = &stores[..] else { return Err("a node is down".to_owned()) };
         let failed = |error: gemel_store_api::StoreError| error.to_string();
         let lists = [one.snapshots(volume).map_err(failed)?, other.snapshots(volume).map_err(failed)?];
         if lists[0] != lists[1] {
             let versions = lists.each_ref().map(|list| list.iter().map(|e| e.version).collect::<Vec<_>>());
-            return Err(format!("{NAMES:?} have other snapshots of {volume:?}: {versions:?} (I24)"));
+            return Err(format!("{NAMES:?} have different snapshots of {volume:?}: {versions:?} (I24)"));
         }
         for at in lists[0].iter().map(|entry| entry.version) {
             for (first, count) in USED {
@@ -454,7 +452,7 @@ impl Cluster {
     }
 }
 
-/// Does something with snapshots of each volume now and then, until `is_ending`.
+/// Runs random snapshot operations on each volume until `is_ending`.
 pub(super) fn keep(cluster: &Rc<Cluster>, is_ending: &Rc<Cell<bool>>, working: &Rc<Cell<usize>>) {
     for volume in VOLUMES {
         working.set(working.get() + 1);
@@ -516,8 +514,8 @@ async fn do_something(cluster: &Cluster, volume: VolumeId) {
     }
 }
 
-/// Longest that an answer is waited for.
+/// The timeout of a request.
 const PATIENCE: Duration = Duration::from_millis(60);
 
-/// Most of a volume at a time.
+/// The maximum number of snapshots per volume.
 const MOST_SNAPSHOTS: usize = 6;

@@ -1,7 +1,7 @@
-//! A mirrored volume's logical unit on a node, as the data plane presents it: it gets its device when the
-//! node serves, and loses it when it does no more.
+//! A mirrored volume's logical unit on a node, exported as the data plane does it. Its device is attached when the node
+//! starts serving and detached when it stops.
 //!
-//! The device tells the oracle which command uses it, and in which turn of service.
+//! The device reports to the oracle which command uses it, and in which service period.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceErr
 
 pub(super) type Unit = LogicalUnit<Device>;
 
-/// A volume as a node presents it.
+/// A volume's exported LUN on one node.
 pub(super) struct Face {
     pub unit: Rc<Unit>,
     saver_epoch: Rc<Cell<u32>>,
@@ -58,7 +58,7 @@ impl Data {
             let is_known = self.faces.borrow().contains_key(&record.id);
             if !is_known {
                 if let Err(error) = self.create_replica(state, record).await {
-                    self.cluster.tell(|| format!("{} cannot present: {error}", NAMES[own]));
+                    self.cluster.tell(|| format!("{} cannot export a volume: {error}", NAMES[own]));
                     self.is_awaiting.set(true);
                     continue;
                 }
@@ -130,7 +130,7 @@ fn reservations(record: &VolumeRecord) -> PersistedReservations {
 }
 
 impl Face {
-    /// The states of both groups, with that of the node that serves.
+    /// The access states of both portal groups: `state` for the serving node, standby for the other.
     fn access(&self, serving: usize, state: AccessState) -> Vec<GroupAccess> {
         let group = |node: usize| GroupAccess {
             portal_group: portal_group(node),
@@ -141,7 +141,7 @@ impl Face {
     }
 }
 
-/// Lets hosts use what the node serves.
+/// Gives hosts access to the volumes that the node serves.
 pub(super) struct Presented {
     pub life: Weak<Life>,
     pub faces: Rc<RefCell<BTreeMap<VolumeId, Face>>>,
@@ -150,7 +150,8 @@ pub(super) struct Presented {
 impl Presented {
     fn let_in(&self, record: &VolumeRecord, volume: Volume<ServedStore<Store>>) -> Result<(), String> {
         let faces = self.faces.borrow();
-        let (face, life) = (faces.get(&record.id).ok_or("no face")?, self.life.upgrade().ok_or("no node")?);
+        let (face, life) =
+            (faces.get(&record.id).ok_or("no exported LUN")?, self.life.upgrade().ok_or("no node")?);
         life.cluster.check_epoch(&life, record.id, record.epoch);
         let turn = life.cluster.oracle.begin_service(record.id);
         life.cluster.tell(|| {
@@ -177,7 +178,7 @@ impl Hosts<Store> for Presented {
         let (Some(face), Some(life)) = (faces.get(&volume), self.life.upgrade()) else {
             return Box::pin(std::future::ready(()));
         };
-        life.cluster.tell(|| format!("{} ends its service of volume {}", NAMES[life.index], volume.0));
+        life.cluster.tell(|| format!("{} stops serving volume {}", NAMES[life.index], volume.0));
         face.unit.set_access_states(&face.access(life.index, AccessState::Transitioning));
         face.unit.detach_device()
     }
@@ -213,7 +214,7 @@ impl AccessAuthority for Authority {
     }
 
     fn activate(&self, _: u16) -> LocalBoxFuture<'_, Result<(), ActivationFailed>> {
-        Box::pin(std::future::ready(Err(ActivationFailed("moves are made by the world".to_owned()))))
+        Box::pin(std::future::ready(Err(ActivationFailed("only the simulator moves volumes".to_owned()))))
     }
 }
 
@@ -228,7 +229,7 @@ impl ReservationStore for Saver {
     fn save(&self, state: PersistedReservations) -> LocalBoxFuture<'_, Result<(), SaveFailed>> {
         Box::pin(async move {
             let failed = |why: String| SaveFailed(why.into());
-            let life = self.life.upgrade().ok_or_else(|| failed("the node is no more".to_owned()))?;
+            let life = self.life.upgrade().ok_or_else(|| failed("the node is down".to_owned()))?;
             let mut epoch = self.epoch.get();
             loop {
                 let known = life.member.state();
@@ -236,7 +237,7 @@ impl ReservationStore for Saver {
                 let present = record.epoch_of_server(epoch, &name(life.index), Some(life.member.life));
                 let present = present.ok_or_else(|| failed("it is not served here any more".to_owned()))?;
                 if present > epoch {
-                    life.cluster.meet("saves of reservations in an epoch that the data has not heard of");
+                    life.cluster.meet("reservation saves in an epoch unknown to the data plane");
                 }
                 epoch = present;
                 let command = Command::SaveReservations {
@@ -249,7 +250,7 @@ impl ReservationStore for Saver {
                 match life.clone().propose(command).await {
                     Some(Ok(_)) => return Ok(()),
                     Some(Err(ProposalError::Rejected(Rejection::StaleReservations { .. }))) => {
-                        life.cluster.meet("saves of reservations that met another one");
+                        life.cluster.meet("conflicting reservation saves");
                     }
                     Some(Err(ProposalError::Rejected(Rejection::StaleEpoch { .. }))) => {}
                     other => return Err(failed(format!("{other:?}"))),
@@ -268,7 +269,7 @@ impl PoolSpace for Ample {
     }
 }
 
-/// A volume in one turn of service.
+/// A volume during one service period.
 pub(super) struct Device {
     volume: Volume<ServedStore<Store>>,
     turn: u64,
@@ -284,7 +285,7 @@ impl Device {
         self.turn
     }
 
-    /// The command that is being executed begins to use the device.
+    /// Records that the currently executing command starts using the device.
     fn begin(&self) -> Use {
         let operation = self.cluster.oracle.executing();
         if let Some(operation) = &operation {

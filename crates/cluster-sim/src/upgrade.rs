@@ -1,8 +1,8 @@
-//! Upgrades in the middle of everything: members that begin with an older release, which does not know the newest format of the
-//! control state, and get the present one from start to start, while commands of the newest format are asked for.
+//! Rolling upgrades during faults. Members start on an older release that lacks the newest control state format, and
+//! are upgraded at random restarts. Meanwhile, commands that need the newest format are proposed.
 //!
-//! Checked: nobody ever meets what it can't read, and when all have the present release the cluster goes over to its
-//! format by itself.
+//! The checks: no member ever receives an entry that it cannot read, and the cluster switches to the newest format by
+//! itself once all members are upgraded.
 
 use std::rc::Rc;
 
@@ -11,7 +11,7 @@ use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::{Command, Settings};
 use gemel_cluster::versions::Spoken;
 
-/// A release that speaks older versions of the protocols.
+/// A release that supports only older protocol versions.
 pub(super) fn older_release() -> Spoken {
     let claims = ["control=1..1", "mirror=2..2"];
     Spoken::default().with(&claims.map(|claim| claim.parse().expect("it is PROTOCOL=OLDEST..NEWEST")))
@@ -24,7 +24,7 @@ pub(super) fn newest_command(percent: u8) -> Command {
     }
 }
 
-/// Somebody asks for what only the present release knows, now and then.
+/// Occasionally proposes a command that only the current release supports.
 pub(super) fn ask_for_what_is_new(cluster: &Rc<Cluster>) {
     check_that_all_can_read(cluster);
     if cluster.setting.is_upgraded
@@ -43,7 +43,7 @@ fn check_that_all_can_read(cluster: &Rc<Cluster>) {
     }
 }
 
-/// A member that does not run may get the present release.
+/// Randomly upgrades a stopped member.
 pub(super) fn upgrade_at_times(cluster: &Rc<Cluster>, member: usize) {
     if cluster.setting.is_upgraded && cluster.life(member).is_none() && cluster.random.coin() {
         cluster.meet("members upgraded");
@@ -51,7 +51,7 @@ pub(super) fn upgrade_at_times(cluster: &Rc<Cluster>, member: usize) {
     }
 }
 
-/// A member that does not have it gets it.
+/// Upgrades a member that still has the older release.
 pub(super) fn upgrade_at_last(cluster: &Rc<Cluster>, member: usize) {
     if cluster.setting.is_upgraded && cluster.network.newest_format(member) < NEWEST_FORMAT {
         cluster.kill(member);
@@ -59,10 +59,10 @@ pub(super) fn upgrade_at_last(cluster: &Rc<Cluster>, member: usize) {
     }
 }
 
-/// Until all have gone over.
+/// Waits until all members use the newest format.
 pub(super) async fn until_upgraded(cluster: &Rc<Cluster>) -> Result<(), String> {
     let has_gone_over = |member: usize| {
         cluster.life(member).is_some_and(|life| life.member.state().format() == NEWEST_FORMAT)
     };
-    cluster.until("all have gone over to the newest format", 2000, || (0..3).all(has_gone_over)).await
+    cluster.until("all members use the newest format", 2000, || (0..3).all(has_gone_over)).await
 }

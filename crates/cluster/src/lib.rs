@@ -1,14 +1,18 @@
-//! The control plane: what the whole cluster agrees on.
+//! The control plane: the state that the whole cluster agrees on.
 //!
-//! [`state`] is a deterministic state machine: cluster, nodes, volumes, who serves them and which
-//! replicas are in sync, access lists, CHAP credentials, reservations. [`raft`] brings the same commands in
-//! the same order to both nodes and the witness. [`lease`] says who may serve at all, [`role`] what a node may
-//! do with one volume. [`quorum`] is all of it but the roles, as one member runs it. [`name`] holds the names
-//! that the state is made of, as types that can't be invalid, [`versions`] which programs fit each other, [`sealing`] the key that keeps
-//! secrets from the witness, [`rotation`] which snapshots schedules take and let go. The daemon of a
-//! single node applies and persists commands by itself.
+//! - [`state`] is a deterministic state machine. It holds the cluster, nodes, volumes with their primaries and in-sync
+//!   replicas, access lists, CHAP credentials and reservations.
+//! - [`raft`] delivers the same commands in the same order to both nodes and the witness.
+//! - [`lease`] decides whether a node may serve at all, and [`role`] what it may do with one volume.
+//! - [`quorum`] combines state, Raft and leases into one cluster member.
+//! - [`name`] has the validated name types used in the state.
+//! - [`versions`] decides which releases are compatible.
+//! - [`sealing`] encrypts secrets so that the witness cannot read them.
+//! - [`rotation`] decides which snapshots a schedule takes and deletes.
 //!
-//! No clock, no randomness, no input or output: what depends on them comes inside a command.
+//! On a single node, the daemon applies and persists commands itself.
+//!
+//! The crate uses no clock, randomness or I/O. Values that depend on them arrive inside commands.
 
 pub mod lease;
 pub mod mutant;
@@ -21,7 +25,9 @@ pub mod sealing;
 pub mod state;
 pub mod versions;
 
-/// As in `gemeld`: simulated worlds allocate all the time.
+gemel_message::catalog!("cluster");
+
+/// The allocator of `gemeld`; the simulations allocate heavily.
 #[cfg(test)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,54 +1,54 @@
-//! Seeded bugs of the control plane, for proof that its tests find such bugs. In no product: outside
-//! the crate's own tests [`is`] is the constant `false`.
+//! Seeded bugs of the control plane, which prove that its tests find such bugs. They are not in release builds: outside
+//! tests, [`is`] is the constant `false`.
 
 use gemel_base::mutant::seeded_bugs;
 
 seeded_bugs! {
-    /// A mistake that a control plane like this one could make.
+    /// A plausible bug in the control plane.
     pub enum Mutant {
-        /// A damaged log is cut where the damage begins, as if that were a torn end.
+        /// A damaged log is truncated at the damage, as if it were a torn tail.
         CutAtDamage,
-        /// Messages leave before the log is synced.
+        /// Messages are sent before the log is synced.
         MessagesBeforeSync,
         /// A vote is forgotten in a crash.
         VoteNotStored,
         /// A torn record counts as written.
         ChecksumIgnored,
-        /// Entries of a deposed leader stay behind those of the new one.
+        /// Entries of a deposed leader remain after those of the new leader.
         KeepConflictingEntries,
-        /// A member without its log goes on under its old identity.
+        /// A member that has lost its log keeps its old identity.
         ReuseIdentity,
-        /// A barrier is reached before what it stands for is applied.
+        /// A read barrier completes before the entries that it covers are applied.
         BarrierAtOnce,
-        /// Voters are bound for the holder's nominal time.
+        /// Voters are bound without a margin for clock drift.
         NoDriftMargin,
-        /// A lease counts from the arrival of the grant.
+        /// A lease starts when the grant arrives.
         LeaseFromArrival,
-        /// A restarted voter feels free.
+        /// A restarted voter considers itself unbound.
         RestartedVoterDoesNotWait,
-        /// A give-back releases newer leases too.
+        /// A release also covers newer leases.
         GiveBackOfAnyRequest,
         /// Voters confirm for leaders that have been replaced.
         ConfirmForOldTerms,
         /// A restarted voter does not know its term.
         TermForgotten,
-        /// Grants go on while the holder is being deposed.
+        /// Grants continue while the holder is being deposed.
         GrantWhileDeposing,
-        /// A lease counts at a holder that does not know yet that it was deposed before.
+        /// A holder uses a lease before it has learned of its earlier deposition.
         GrantFromAnyIndex,
-        /// A deposition is proposed without asking who is bound.
+        /// A deposition is proposed without asking whether voters are bound.
         DeposeAtOnce,
-        /// A certificate that both replicas are equal counts again when it has been used.
+        /// A clean-stop certificate (both replicas are identical) can be used twice.
         CertificateKept,
-        /// An epoch counts as this life's own proposal by what it says, not by who proposed it.
+        /// An incarnation recognizes its own epoch by the contents, not by the proposer.
         ForeignEpochTaken,
-        /// A newer format is gone over to when a majority knows it.
+        /// The format is raised when only a majority supports it.
         RaiseByMajority,
-        /// An epoch that was handed to an earlier life of a node is begun once more.
+        /// An epoch that was handed to an earlier incarnation of a node is started again.
         HandedOverTwice,
-        /// How old a schedule's snapshots are is asked of the machine's clock alone, whoever has set it.
+        /// The age of scheduled snapshots is taken from the wall clock alone, even if it was changed.
         WallClockTrusted,
-        /// A schedule counts the snapshots of all as its own.
+        /// A schedule counts the snapshots of all schedules as its own.
         SchedulesMixed,
     }
 }

@@ -1,62 +1,81 @@
-//! Names of clusters, nodes, volumes and initiators, checked once when they are parsed.
+//! Names of clusters, nodes, volumes and initiators, validated once when they are parsed.
 //!
-//! Guarantees: a [`ClusterName`] and a [`VolumeName`] together always make a legal iSCSI name (RFC
-//! 7143 section 4.2.7, at most 223 bytes), and no two pairs make the same one, because neither
-//! contains a colon. An [`InitiatorName`] is legal and in its normal form, so equal names are equal
-//! strings.
+//! Guarantees: a [`ClusterName`] and a [`VolumeName`] always form a valid iSCSI name (RFC 7143 section 4.2.7, at most
+//! 223 bytes). Different pairs form different names, because neither part contains a colon. An [`InitiatorName`] is
+//! valid and normalized, so equal names are equal strings.
 
 use std::fmt;
 use std::str::FromStr;
 
+use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
-/// Longest iSCSI name, in bytes (RFC 7143 section 4.2.7.2).
+/// Maximum length of an iSCSI name, in bytes (RFC 7143 section 4.2.7.2).
 pub const LONGEST_ISCSI_NAME_BYTES: usize = 223;
 
-/// What every target name of this product begins with.
+/// The prefix of all target names.
 pub const TARGET_NAME_PREFIX: &str = "iqn.2026-11.io.gemel:";
 
-/// Why a name was refused; the message says what a good one looks like.
+/// Why a name is invalid. The message describes a valid one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum NameError {
-    /// Empty, or more bytes than allowed.
-    #[error("{kind} names have 1 to {longest_bytes} characters, and this one has {length_bytes}")]
+    /// The name is empty or too long.
     Length {
-        /// What is named.
+        /// The kind of name, such as `volume`.
         kind: &'static str,
-        /// Most bytes allowed.
+        /// Maximum length in bytes.
         longest_bytes: usize,
-        /// Bytes of the name refused.
+        /// Actual length in bytes.
         length_bytes: usize,
     },
-    /// A character that the name can't hold.
-    #[error("{kind} names hold {allowed}, not {found:?}")]
+    /// The name contains a character that is not allowed.
     Character {
-        /// What is named.
+        /// The kind of name, such as `volume`.
         kind: &'static str,
-        /// What is allowed, in words.
+        /// The allowed character set, as a keyword that the message catalogue describes.
         allowed: &'static str,
-        /// The first character that is not.
+        /// The first invalid character.
         found: char,
     },
-    /// It begins or ends with a punctuation mark.
-    #[error("{kind} names begin and end with a letter or a digit")]
+    /// The name starts or ends with punctuation.
     Edge {
-        /// What is named.
+        /// The kind of name, such as `volume`.
         kind: &'static str,
     },
     /// Not one of the three forms of iSCSI names.
-    #[error(
-        "{name:?} is not an iSCSI name: use iqn.YYYY-MM.REVERSED-DOMAIN[:STRING], eui. with 16 \
-         hexadecimal digits, or naa. with 16 or 32"
-    )]
     IscsiForm {
-        /// The name refused.
+        /// The invalid name.
         name: String,
     },
 }
 
-/// Declares a string type whose values all passed its `check`.
+impl ToMessage for NameError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Length { kind, longest_bytes, length_bytes } => {
+                message!(
+                    "name-length-invalid",
+                    kind = Message::plain(kind),
+                    max = longest_bytes,
+                    length_bytes
+                )
+            }
+            Self::Character { kind, allowed, found } => {
+                message!(
+                    "name-character-invalid",
+                    kind = Message::plain(kind),
+                    allowed = Message::plain(allowed),
+                    found = found.escape_debug()
+                )
+            }
+            Self::Edge { kind } => message!("name-edge-invalid", kind = Message::plain(kind)),
+            Self::IscsiForm { name } => message!("name-not-iscsi", name = name.escape_debug()),
+        }
+    }
+}
+
+/// Declares a string type whose values have all passed `check`.
 macro_rules! checked_name {
     ($(#[$documentation:meta])* $name:ident, $check:path) => {
         $(#[$documentation])*
@@ -116,7 +135,7 @@ checked_name!(
     check_volume
 );
 checked_name!(
-    /// Name of an alert: 1 to 63 lower-case letters, digits and hyphens.
+    /// Name of an alert recipient: 1 to 63 lower-case letters, digits and hyphens.
     AlertName,
     check_alert
 );
@@ -136,7 +155,7 @@ checked_name!(
     check_host_group
 );
 checked_name!(
-    /// What people call a room: 1 to 64 bytes of text on one line.
+    /// Name of a room: 1 to 64 bytes of text on one line.
     RoomName,
     check_room
 );
@@ -177,7 +196,7 @@ fn check_token(text: &str) -> Result<String, NameError> {
 }
 
 fn check_host_group(text: &str) -> Result<String, NameError> {
-    check_label("host group", LONGEST_NODE_NAME_BYTES, UNDOTTED, text)
+    check_label("host-group", LONGEST_NODE_NAME_BYTES, UNDOTTED, text)
 }
 
 fn check_room(text: &str) -> Result<String, NameError> {
@@ -187,15 +206,15 @@ fn check_room(text: &str) -> Result<String, NameError> {
         return Err(NameError::Length { kind, longest_bytes: LONGEST_ROOM_NAME_BYTES, length_bytes });
     }
     match text.chars().find(|character| character.is_control()) {
-        Some(found) => Err(NameError::Character { kind, allowed: "text on one line", found }),
+        Some(found) => Err(NameError::Character { kind, allowed: "line", found }),
         None => Ok(text.to_owned()),
     }
 }
 
-/// Punctuation that a name may hold inside, and the whole rule in words.
+/// The punctuation allowed inside a name, and the character set's keyword for messages.
 type Alphabet = (&'static str, &'static str);
-const DOTTED: Alphabet = ("-.", "lower-case letters a to z, digits, hyphens and dots");
-const UNDOTTED: Alphabet = ("-", "lower-case letters a to z, digits and hyphens");
+const DOTTED: Alphabet = ("-.", "dotted");
+const UNDOTTED: Alphabet = ("-", "undotted");
 
 fn check_label(
     kind: &'static str,
@@ -219,9 +238,9 @@ fn check_label(
     Ok(text.to_owned())
 }
 
-/// Checks and normalises an initiator's name. Letters fold to lower case, as the stringprep profile
-/// of RFC 3722 does; of its alphabet only the ASCII part is taken, and besides the underscore, which
-/// initiators use that are named after their host.
+/// Validates and normalizes an initiator name. Letters are folded to lower case, as in the stringprep profile of
+/// RFC 3722. Only the ASCII part of that profile is accepted, plus the underscore, which occurs in initiator names
+/// derived from host names.
 fn check_initiator(text: &str) -> Result<String, NameError> {
     let kind = "initiator";
     let length_bytes = text.len();
@@ -231,7 +250,7 @@ fn check_initiator(text: &str) -> Result<String, NameError> {
     let name = text.to_ascii_lowercase();
     let is_allowed = |character: char| character.is_ascii_alphanumeric() || "-.:_".contains(character);
     if let Some(found) = name.chars().find(|character| !is_allowed(*character)) {
-        let allowed = "letters a to z, digits, hyphens, dots, colons and underscores";
+        let allowed = "iscsi";
         return Err(NameError::Character { kind, allowed, found });
     }
     let is_hexadecimal = |digits: &str| digits.bytes().all(|digit| digit.is_ascii_hexdigit());
@@ -244,8 +263,8 @@ fn check_initiator(text: &str) -> Result<String, NameError> {
     if is_legal { Ok(name) } else { Err(NameError::IscsiForm { name }) }
 }
 
-/// Whether `rest` is what follows `iqn.`: the month in which the naming authority owned its domain,
-/// the domain reversed, and optionally a colon and anything.
+/// Whether `rest` may follow `iqn.`: the month in which the naming authority owned its domain, the reversed domain, and
+/// optionally a colon and any string.
 fn is_qualified(rest: &str) -> bool {
     let (authority, suffix) = match rest.split_once(':') {
         Some((authority, suffix)) => (authority, Some(suffix)),

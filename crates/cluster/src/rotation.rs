@@ -1,10 +1,11 @@
-//! What is due by a volume's schedules of snapshots: when one is to be taken, and which of those that they took may go.
+//! Snapshot rotation: when a volume's schedules take a snapshot, and which of their snapshots may be deleted.
 //!
-//! Guarantees: each schedule takes one a period, whoever serves the volume, and lets go of its own alone, the oldest first, when there are as
-//! many newer ones as it keeps. None goes before its protection ends, nor before it is as old as the oldest that is kept has to be: a
-//! clock that is set forward, or was wrong when a snapshot was dated, takes one too many at most, and has none go early.
+//! Guarantees: each schedule takes one snapshot per period, whichever node serves the volume. It deletes only its own
+//! snapshots, oldest first, once it has as many newer ones as it keeps. No snapshot is deleted before its protection
+//! ends, or before it reaches the minimum age of the oldest snapshot that the schedule keeps. A clock that jumps
+//! forward, or was wrong when a snapshot was dated, causes at most one extra snapshot and no early deletion.
 //!
-//! Left to others: taking and dropping them, and those that clones need.
+//! The caller creates and deletes the snapshots, and keeps those that clones need.
 
 use super::mutant::{self, Mutant};
 use super::state::schedule::{SnapshotSchedule, SnapshotSchedules};
@@ -15,7 +16,7 @@ use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 /// A snapshot of the volume.
 pub type Taken = (Version, SnapshotRecord);
 
-/// The schedules that are to take a snapshot now. `taken` are the volume's snapshots, the oldest first.
+/// The schedules that are due now. `taken` lists the volume's snapshots, oldest first.
 #[must_use]
 pub fn due(schedules: &SnapshotSchedules, taken: &[Taken], now_unix_ms: u64) -> Vec<SnapshotSchedule> {
     let is_due = |schedule: &SnapshotSchedule| {
@@ -25,11 +26,13 @@ pub fn due(schedules: &SnapshotSchedules, taken: &[Taken], now_unix_ms: u64) -> 
     schedules.iter().filter(is_due).collect()
 }
 
-/// The snapshots that schedules took and do not keep any more. `taken` are the volume's, the oldest first; `past` is of who serves it, since
-/// it does; `time_for` is the time with which the end of a snapshot's protection is compared when somebody wants to delete it.
+/// The scheduled snapshots that have expired. `taken` lists the volume's snapshots, oldest first. `past` belongs to the
+/// serving node and covers the time since it started serving. `time_for` returns the time against which a snapshot's
+/// protection is checked when a user deletes it.
 ///
-/// What a schedule protects, it protects for so long, whatever the dates say that a wrong clock wrote, or how far behind the steady clock
-/// is: else such snapshots would stay for years, and the pool fill. `time_for` counts only where the steady clock is younger than the snapshot.
+/// A schedule protects a snapshot for the configured duration, regardless of dates written by a wrong clock or of how
+/// far the steady clock lags. Otherwise such snapshots would stay for years and fill the pool. `time_for` matters only
+/// if the steady clock started after the snapshot was taken.
 pub fn superfluous<'a>(
     schedules: &SnapshotSchedules,
     taken: &'a [Taken],
@@ -61,8 +64,8 @@ pub fn superfluous<'a>(
     may_go
 }
 
-/// Whether this one of a volume's schedules took the snapshot. Those of a release that knew one schedule a volume do not say it: they
-/// go with the one that reaches back furthest, as none is to go early when others are set beside it.
+/// Whether this schedule took the snapshot. Snapshots from a release with one schedule per volume do not record theirs.
+/// They are assigned to the schedule that reaches back furthest, so that adding a schedule deletes none of them early.
 fn is_of(schedule: SnapshotSchedule, schedules: &SnapshotSchedules, record: &SnapshotRecord) -> bool {
     let SnapshotKind::Schedule { every_seconds } = record.kind else { return false };
     match every_seconds {
@@ -72,8 +75,8 @@ fn is_of(schedule: SnapshotSchedule, schedules: &SnapshotSchedules, record: &Sna
     }
 }
 
-/// Until when each of these, the oldest first, was taken for certain. Where a date is still to come, or is earlier than one before it, a
-/// clock was wrong: such a snapshot is only known to be older than the next one.
+/// For each snapshot, oldest first, a time by which it had certainly been taken. A date that is in the future, or
+/// earlier than a preceding one, came from a wrong clock; such a snapshot is only known to be older than the next one.
 fn taken_before(taken: &[Taken], now_unix_ms: u64) -> Vec<u64> {
     let mut latest_ms = 0;
     let mut dates: Vec<Option<u64>> = Vec::with_capacity(taken.len());
@@ -109,7 +112,7 @@ mod tests {
         })
     }
 
-    /// One that the schedule of so many hours took.
+    /// A snapshot taken by the schedule with an interval of `hours`.
     fn taken(sequence: u64, hours: u64, taken_unix_ms: u64, protected_until_unix_ms: Option<u64>) -> Taken {
         let record = SnapshotRecord {
             id: sequence,
@@ -126,7 +129,7 @@ mod tests {
         Clocks { unix_ms, steady_ms: unix_ms, uptime_ms: unix_ms - BEGIN + HOUR }
     }
 
-    /// Which go, by their sequence numbers.
+    /// Sequence numbers of the expired snapshots.
     fn going(
         schedules: &SnapshotSchedules,
         taken: &[Taken],
@@ -157,7 +160,7 @@ mod tests {
             going(schedules, &listed, &mut CertainPast::default(), right(now))
         };
         assert_eq!(go(&both), (1..=21).collect::<Vec<_>>());
-        // One that has ended lets go of nothing, nor does one that is new.
+        // Neither a removed schedule nor a new one deletes anything.
         assert!(go(&schedules(&[(24, 2, 0)])).is_empty() && go(&schedules(&[(2, 1, 0)])).is_empty());
     }
 
@@ -168,14 +171,16 @@ mod tests {
         listed[1].1.protected_until_unix_ms = Some(BEGIN + 50 * HOUR);
         let at = |hour| going(&kept, &listed, &mut CertainPast::default(), right(BEGIN + hour * HOUR));
         assert_eq!((at(5), at(49), at(50)), (vec![1, 3], vec![1, 3], vec![1, 2, 3]));
-        // By a date that a clock wrote which was a year behind it is over, but not as long as was promised.
+        // A clock that was a year behind dated this one. By that date its protection is over, but it has not lasted
+        // long enough.
         let wrong_ms = BEGIN - 365 * 24 * HOUR;
         listed[1] = taken(2, 1, wrong_ms, Some(wrong_ms + 6 * HOUR));
         let at = |hour| going(&kept, &listed, &mut CertainPast::default(), right(BEGIN + hour * HOUR));
         assert_eq!((at(8), at(9)), (vec![1, 3], vec![1, 2, 3]));
     }
 
-    /// One is dated by a clock that is far ahead; and a machine came up with a clock of years ago, which the steady one still follows.
+    /// One snapshot is dated by a clock far in the future. Then a machine boots with a clock years behind, which the
+    /// steady clock still follows.
     #[test]
     fn what_is_protected_goes_in_the_end_whatever_a_clock_was() {
         let (week, years) = (7 * 24, 16 * 365 * 24 * HOUR);
@@ -205,7 +210,7 @@ mod tests {
         assert!(due(&schedules(&[(1, 24, 0)]), &listed, BEGIN + 30 * HOUR + 5).is_empty());
     }
 
-    /// The clock is set forward again and again, and put right: each time one more is taken.
+    /// The clock is repeatedly set forward and corrected. Each time, one more snapshot is taken.
     #[test]
     fn a_clock_that_jumps_has_none_go_early() {
         let kept = schedules(&[(1, 24, 0)]);
@@ -221,7 +226,7 @@ mod tests {
             let gone = going(&kept, &listed, &mut past, clocks);
             assert!(gone.is_empty() || gone == [1], "{minute}: {gone:?}");
         }
-        // A day later all of them are old, and the clock is believed, whatever it says.
+        // A day later all snapshots are old, and the wall clock is trusted whatever it says.
         for ahead_ms in [0, year] {
             let mut past = past;
             let steady_ms = noon + 25 * HOUR;
@@ -231,14 +236,14 @@ mod tests {
         }
     }
 
-    /// A machine comes up with the clock of years ago, takes one, and is put right.
+    /// A machine boots with a clock years behind, takes a snapshot, and has its clock corrected.
     #[test]
     fn a_date_that_cannot_be_makes_nothing_older() {
         let dates = [10, 20, 5, 30, 99, 40, 3];
         let listed: Vec<Taken> =
             (1..).zip(dates).map(|(sequence, date)| taken(sequence, 1, date, None)).collect();
         assert_eq!(taken_before(&listed, 50), [10, 20, 30, 30, 40, 40, 50]);
-        // Put back now: of all that seems to be still to come nothing is known but that it is there.
+        // The clock is set back: snapshots dated in the future are only known to exist.
         assert_eq!(taken_before(&listed, 15), [10, 15, 15, 15, 15, 15, 15]);
     }
 }

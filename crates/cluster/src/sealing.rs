@@ -1,15 +1,16 @@
-//! The key by which the nodes of a cluster seal secrets that the witness is to keep and not to read.
+//! The key with which the nodes seal (encrypt) secrets that the witness stores but must not read.
 //!
-//! It is derived (HKDF-SHA256, RFC 5869) from the private key of the cluster's authority, which lies on both nodes and nowhere
-//! else. A secret is sealed by AES-256-GCM with a random nonce, and with its place as associated data (RFC 5116 section 2.1), so
-//! it opens with the same key in the same place only.
+//! It is derived (HKDF-SHA256, RFC 5869) from the private key of the cluster's certificate authority, which exists only
+//! on the two nodes. A secret is sealed with AES-256-GCM and a random nonce. Its context is the associated data (RFC
+//! 5116 section 2.1), so it can be opened only with the same key and in the same context.
 //!
-//! As text: base64 of the version, one byte, the nonce, the encrypted secret and the tag.
+//! Text form: base64 of a version byte, the nonce, the ciphertext and the tag.
 
 use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use gemel_message::{Message, ToMessage, message};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
@@ -18,22 +19,28 @@ use super::state::secret::{Place, Secret};
 /// The key.
 pub struct SealingKey(LessSafeKey);
 
-/// A secret that does not open: it is damaged, of another place, or sealed by another key.
+/// A secret cannot be opened: it is damaged, belongs to another context, or was sealed with another key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the secret was not sealed by this cluster's key for what it is used for")]
+#[error("{}", self.to_message())]
 pub struct NotOpened;
 
+impl ToMessage for NotOpened {
+    fn to_message(&self) -> Message {
+        message!("secret-unseal-failed")
+    }
+}
+
 impl SealingKey {
-    /// The key of the cluster whose authority has this private key.
+    /// Derives the key from the private key of the cluster's certificate authority.
     #[must_use]
     pub fn derive(authority_key: &[u8; 32]) -> Self {
         let extracted = Salt::new(HKDF_SHA256, &[]).extract(authority_key);
         let expanded = extracted.expand(&[PURPOSE], &AES_256_GCM);
-        let key = UnboundKey::from(expanded.expect("an AES key is shorter than what HKDF gives at most"));
+        let key = UnboundKey::from(expanded.expect("an AES key is within the HKDF output limit"));
         Self(LessSafeKey::new(key))
     }
 
-    /// Seals a secret for its place. `nonce` is random, and used once. What is sealed already stays as it is.
+    /// Seals a secret for its context. `nonce` must be random and used once. A sealed secret is left unchanged.
     pub fn seal(&self, place: &Place, secret: &mut Secret, nonce: [u8; NONCE_BYTES]) {
         let Secret::Clear(text) = secret else { return };
         let mut sealed = text.clone().into_bytes();
@@ -45,10 +52,10 @@ impl SealingKey {
         *secret = Secret::Sealed { sealed: STANDARD_NO_PAD.encode(bytes) };
     }
 
-    /// Opens a secret that was sealed for this place. What is in clear text stays as it is.
+    /// Opens a secret that was sealed for this context. An unencrypted secret is left unchanged.
     ///
     /// # Errors
-    /// [`NotOpened`]; then it stays sealed.
+    /// [`NotOpened`]; the secret stays sealed.
     pub fn open(&self, place: &Place, secret: &mut Secret) -> Result<(), NotOpened> {
         let Secret::Sealed { sealed } = secret else { return Ok(()) };
         let bytes = STANDARD_NO_PAD.decode(sealed).map_err(|_| NotOpened)?;
@@ -71,7 +78,7 @@ impl fmt::Debug for SealingKey {
 
 /// Length of a nonce.
 pub const NONCE_BYTES: usize = NONCE_LEN;
-/// Keys for other purposes are derived with another text.
+/// The HKDF info string. Keys for other purposes use a different one.
 const PURPOSE: &[u8] = b"gemel: secrets in the control state";
 const VERSION: u8 = 1;
 const _: () = assert!(NONCE_BYTES == 12 && MAX_TAG_LEN == 16);
@@ -91,7 +98,7 @@ mod tests {
         InitiatorChap { incoming: credentials(incoming), mutual: Some(credentials(mutual)) }
     }
 
-    /// Opens what `initiator` has, and says which of both could be.
+    /// Tries to open both secrets of `initiator` and returns which succeeded.
     fn opened(key: &SealingKey, initiator: &str, mut chap: InitiatorChap) -> Vec<bool> {
         let initiator: InitiatorName = initiator.parse().unwrap();
         let mut open = |(place, secret): (Place, &mut Secret)| {
@@ -134,7 +141,7 @@ mod tests {
         let clear = AlertTarget { channel, least: Level::Error, repeat_hours: 0, summary_minute: None };
         let open = |(place, secret): Placed<'_>| key.open(&place, secret);
         let mut sealed = clear.clone();
-        // The token by an older release, and then the URL.
+        // An older release seals the token; the URL is sealed later.
         for format in [now - 1, now] {
             let seal = |(place, secret): Placed<'_>| {
                 key.seal(&place, secret, [format as u8; NONCE_BYTES]);
@@ -177,7 +184,7 @@ mod tests {
 
     #[test]
     fn the_key_stays_what_it_is() {
-        // What was sealed before; made by another implementation of the same standards.
+        // A fixed test vector, produced by another implementation of the same standards.
         let mut secret = Secret::Sealed {
             sealed: "AQUFBQUFBQUFBQUFBcjCRmLJm3KG9+iWufoIJmhfx1vAbO9EXUuB4AlCpYgrkk8".to_owned(),
         };

@@ -1,28 +1,30 @@
-//! The protocols between members, and which versions of each a program speaks.
+//! The protocols between members, and the versions of each that a release supports.
 //!
-//! Two programs fit when some version is spoken by both; they speak the newest such one. A release that changes what
-//! is said raises the newest version, and goes on speaking the one before, so that a cluster can be brought to it
-//! member by member. Who does not fit is refused, by both, with the reason: it gets nothing and gives nothing until one
-//! of the two is brought up to date.
+//! Two releases are compatible if they support a common version, and they use the newest such version. A release that
+//! changes a protocol raises the newest version and keeps supporting the previous one, so that a cluster can be
+//! upgraded one member at a time. Incompatible members refuse each other with a reason, and exchange nothing until one
+//! of them is upgraded.
 //!
-//! Left to others: saying so to each other (`gemel_peer::hello`), and writing what the agreed version knows.
+//! The caller negotiates the version (`gemel_peer::hello`) and sends only what the agreed version supports.
 
 use std::fmt;
 use std::str::FromStr;
 
+use gemel_message::{Message, ToMessage, message};
+
 /// A protocol between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Protocol {
-    /// Consensus, leases, and what the log and the control state are made of.
+    /// Consensus, leases, and the formats of the log and the control state.
     Control,
-    /// The streams of mirrors.
+    /// Mirror streams.
     Mirror,
     /// Forwarded commands.
     Forward,
 }
 
 impl Protocol {
-    /// All of them.
+    /// All protocols.
     pub const ALL: [Self; 3] = [Self::Control, Self::Mirror, Self::Forward];
 
     /// Its name.
@@ -50,7 +52,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// From `oldest` through `newest`; none when that is no range, or begins with zero.
+    /// The range from `oldest` through `newest`; `None` if it is empty or starts at zero.
     #[must_use]
     pub const fn new(oldest: u32, newest: u32) -> Option<Self> {
         if oldest == 0 || oldest > newest { None } else { Some(Self { oldest, newest }) }
@@ -60,19 +62,19 @@ impl Versions {
         Self { oldest: version, newest: version }
     }
 
-    /// The oldest of them.
+    /// The oldest version.
     #[must_use]
     pub const fn oldest(self) -> u32 {
         self.oldest
     }
 
-    /// The newest of them.
+    /// The newest version.
     #[must_use]
     pub const fn newest(self) -> u32 {
         self.newest
     }
 
-    /// The version in which these two speak to each other, if there is one.
+    /// The newest version in both ranges, if any.
     #[must_use]
     pub fn agree(self, other: Self) -> Option<u32> {
         let newest = self.newest.min(other.newest);
@@ -80,16 +82,22 @@ impl Versions {
     }
 }
 
-impl fmt::Display for Versions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl ToMessage for Versions {
+    fn to_message(&self) -> Message {
         match self.oldest == self.newest {
-            true => write!(f, "version {}", self.newest),
-            false => write!(f, "versions {} to {}", self.oldest, self.newest),
+            true => message!("versions-single", version = self.newest),
+            false => message!("versions-range", oldest = self.oldest, newest = self.newest),
         }
     }
 }
 
-/// What a program speaks of each protocol.
+impl fmt::Display for Versions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.to_message())
+    }
+}
+
+/// The supported versions of each protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spoken {
     control: Versions,
@@ -97,28 +105,28 @@ pub struct Spoken {
     forward: Versions,
 }
 
-/// They differ in the newest format of the control state ([`crate::state::format`]).
+/// These versions differ in the newest control state format that they support ([`crate::state::format`]).
 const CONTROL: Versions = Versions { oldest: 1, newest: 9 };
 
-/// From version 3 on a mirror is told which blocks are what others are, and which can't be read any more. From version 4 on both
-/// ends ask each other for what only snapshots show.
+/// Since version 3 the mirror stream marks blocks that are shared with others, and blocks that are unreadable. Since
+/// version 4 both ends can request blocks that exist only in snapshots.
 const MIRROR: Versions = Versions { oldest: 2, newest: MIRROR_HEALS_HISTORY };
 
-/// The first version of the mirror's protocol that knows every [`gemel_store_api::BlockWrite`].
+/// The first mirror protocol version that supports every [`gemel_store_api::BlockWrite`].
 pub const MIRROR_EVERY_WRITE: u32 = 3;
 
-/// The first version of the mirror's protocol in which blocks that only snapshots show are healed.
+/// The first mirror protocol version that repairs blocks that exist only in snapshots.
 pub const MIRROR_HEALS_HISTORY: u32 = 4;
 
 impl Default for Spoken {
-    /// What this program speaks.
+    /// The versions that this release supports.
     fn default() -> Self {
         Self { control: CONTROL, mirror: MIRROR, forward: Versions::only(1) }
     }
 }
 
 impl Spoken {
-    /// Its versions of a protocol.
+    /// The supported versions of a protocol.
     #[must_use]
     pub fn of(&self, protocol: Protocol) -> Versions {
         match protocol {
@@ -128,14 +136,14 @@ impl Spoken {
         }
     }
 
-    /// The same, but without the versions of the control protocol that are older than this.
+    /// Drops support for control protocol versions older than `version`.
     #[must_use]
     pub fn without_control_before(mut self, version: u32) -> Self {
         self.control.oldest = self.control.oldest.max(version.min(self.control.newest));
         self
     }
 
-    /// The same, but for these.
+    /// Applies overrides.
     #[must_use]
     pub fn with(mut self, claims: &[Claim]) -> Self {
         for Claim { protocol, versions } in claims {
@@ -149,7 +157,7 @@ impl Spoken {
     }
 }
 
-/// What a program is told to say that it speaks, as `PROTOCOL=OLDEST..NEWEST`: `mirror=2..3`.
+/// An override of the versions that a program announces, written `PROTOCOL=OLDEST..NEWEST`: `mirror=2..3`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
     protocol: Protocol,
@@ -167,7 +175,7 @@ impl FromStr for Claim {
             let versions = Versions::new(oldest.parse().ok()?, newest.parse().ok()?)?;
             Some(Self { protocol, versions })
         };
-        parts().ok_or_else(|| "it is PROTOCOL=OLDEST..NEWEST, of control, mirror and forward".to_owned())
+        parts().ok_or_else(|| "expected PROTOCOL=OLDEST..NEWEST for control, mirror or forward".to_owned())
     }
 }
 

@@ -1,5 +1,5 @@
-//! What is done by a form: the call that it names, with its fields as the request. Nothing is decided here but whether the
-//! form is this session's own, and whether what is dangerous was typed back.
+//! Form submission: runs the call that a form names, with the form's fields as the request. This module checks only the
+//! CSRF token and the confirmation of destructive actions.
 
 use axum::body::Bytes;
 use axum::extract::{Path, State};
@@ -7,17 +7,18 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use serde_json::{Map, Value};
-use tonic::Request;
+use tonic::{Request, Status};
 
 use super::Console;
-use super::html::{cell, said};
+use super::html::cell;
 use super::visitor::{Fields, Member};
 use super::volume_pages::snapshots_of;
 use super::words::Language;
 use gemel_control::accounts::Notice;
-use gemel_control::calls::Calls;
+use gemel_control::calls::{Actor, Calls};
+use gemel_message::{ToMessage, message};
 use gemel_rpc::management::management_server::Management;
-use gemel_rpc::management::{GetVolumeRequest, Snapshot};
+use gemel_rpc::management::{GetVolumeRequest, Snapshot, TestAlertsRequest};
 use gemel_rpc::schema;
 
 /// `POST /act/CALL`
@@ -29,8 +30,7 @@ pub async fn act(
 ) -> Response {
     let fields = Fields::parse(&body);
     if !fields.is_of(&session) {
-        return (StatusCode::FORBIDDEN, "this form is not of this session: go back and load the page again")
-            .into_response();
+        return (StatusCode::FORBIDDEN, language.label("console-form-expired")).into_response();
     }
     let Some(description) = schema::call(&call).filter(|_| Calls::has(&call)) else {
         return StatusCode::NOT_FOUND.into_response();
@@ -39,29 +39,46 @@ pub async fn act(
         Ok(request) => {
             let is_loss = is_loss(&console, &call, &request).await;
             match unconfirmed(&call, &request, &cluster(&console), is_loss, fields.get("confirm")) {
-                Some(name) => {
-                    let text = match language {
-                        Language::English => format!("Nothing was done: {name} has to be typed back."),
-                        Language::French => format!("Rien n’a été fait : il faut saisir {name}."),
-                    };
-                    Err(cell(text))
-                }
+                Some(name) => Err(language.render(&message!("console-confirmation-required", name))),
                 None => {
-                    let answer =
-                        console.calls.call(session.actor.clone(), &call, Value::Object(request)).await;
-                    answer.map_err(|refusal| said(language, refusal.message()))
+                    let result = run(&console, session.actor.clone(), &call, request, language).await;
+                    result.map_err(|refusal| language.render_status(&refusal))
                 }
             }
         }
-        Err(error) => Err(said(language, &error.to_string())),
+        Err(error) => Err(language.render(&error.to_message())),
     };
     let is_done = done.is_ok();
-    let text = match done {
-        Ok(answer) => told(&call, &answer, language),
-        Err(refused) => refused,
-    };
+    let (Ok(text) | Err(text)) = done;
     console.accounts.say(&session, Notice { is_done, html: text.into_string() });
     Redirect::to(back(fields.get("back"), is_done)).into_response()
+}
+
+/// Runs a call and renders its result.
+async fn run(
+    console: &Console,
+    actor: Actor,
+    call: &str,
+    request: Map<String, Value>,
+    language: Language,
+) -> Result<Markup, Status> {
+    if call != "test_alerts" {
+        let answer = console.calls.call(actor, call, Value::Object(request)).await?;
+        return Ok(told(call, &answer, language));
+    }
+    // Called directly, because the JSON response omits the identifiers that are needed to translate the errors.
+    let name = request.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let mut request = Request::new(TestAlertsRequest { name });
+    request.extensions_mut().insert(actor);
+    let tests = Management::test_alerts(&*console.calls, request).await?.into_inner().tests;
+    Ok(html! {
+        @for (index, test) in tests.iter().enumerate() {
+            @if index > 0 { (language.say("; ", " ; ")) }
+            (test.name) (language.say(": ", " : "))
+            @if test.error.is_empty() { (language.label("console-delivered")) }
+            @else { (language.render_field(&test.error, &test.error_text)) }
+        }
+    })
 }
 
 fn cluster(console: &Console) -> String {
@@ -70,7 +87,7 @@ fn cluster(console: &Console) -> String {
     console.control.look(name).unwrap_or_default()
 }
 
-/// Whether a change that may lose nothing deletes what was kept, or ends sessions, as things are now.
+/// Whether a change that is often harmless would, in the current state, delete retained data or end sessions.
 async fn is_loss(console: &Console, call: &str, request: &Map<String, Value>) -> bool {
     let text = |field: &str| request.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     match call {
@@ -86,7 +103,7 @@ async fn is_loss(console: &Console, call: &str, request: &Map<String, Value>) ->
             let (Some(every_seconds), Some(keep)) = (number("every_seconds"), number("keep")) else {
                 return false;
             };
-            // While the volume is not served nobody knows how many there are.
+            // While the volume is offline its snapshots cannot be counted, so assume a loss.
             let snapshots = snapshots_of(console, &text("volume")).await;
             snapshots.is_none_or(|snapshots| is_any_superfluous(&snapshots, every_seconds, keep))
         }
@@ -98,8 +115,8 @@ async fn is_loss(console: &Console, call: &str, request: &Map<String, Value>) ->
     }
 }
 
-/// Whether a schedule that keeps so many may delete some of these, oldest first: those that clones need stay. What an older release
-/// took does not say which schedule it was.
+/// Whether a schedule that keeps `keep` snapshots may delete any of these. It deletes the oldest first, and skips those
+/// that have clones. A snapshot from an older release does not record which schedule took it.
 fn is_any_superfluous(snapshots: &[Snapshot], every_seconds: u64, keep: u64) -> bool {
     let is_own = |snapshot: &&Snapshot| {
         snapshot.kind == "schedule" && [0, every_seconds].contains(&snapshot.every_seconds)
@@ -109,7 +126,7 @@ fn is_any_superfluous(snapshots: &[Snapshot], every_seconds: u64, keep: u64) -> 
     own.iter().take(too_many).any(|snapshot| snapshot.clones.is_empty())
 }
 
-/// What has to be typed back and was not. What is only sometimes dangerous is so when it `is_loss`.
+/// The name that had to be typed to confirm and was not. `is_loss` decides for calls that are only sometimes destructive.
 fn unconfirmed<'a>(
     call: &str,
     request: &'a Map<String, Value>,
@@ -135,28 +152,20 @@ fn unconfirmed<'a>(
     (name.is_empty() || typed.trim() != name).then_some(name)
 }
 
-/// What is said of what was done. Secrets that are shown once are in it.
+/// The notice after a successful call. It includes secrets that are shown only once.
 fn told(call: &str, answer: &Value, language: Language) -> Markup {
     let text = |field: &str| answer[field].as_str().unwrap_or_default();
-    let once = language.say("Shown only now:", "Affiché une seule fois :");
+    let once = language.label("console-shown-once");
     match call {
         "create_api_token" | "create_join_token" => cell(format!("{once} {}", text("token"))),
         "add_user" | "set_password" if !text("link").is_empty() => {
             cell(format!("{once} {}{}", answer["consoles"][0].as_str().unwrap_or_default(), text("link")))
         }
-        "test_alerts" => html! {
-            @for (place, test) in answer["tests"].as_array().into_iter().flatten().enumerate() {
-                @let error = test["error"].as_str().unwrap_or_default();
-                @if place > 0 { (language.say("; ", " ; ")) }
-                (test["name"].as_str().unwrap_or_default()) (language.say(": ", " : "))
-                @if error.is_empty() { (language.say("delivered", "délivré")) } @else { (said(language, error)) }
-            }
-        },
-        _ => cell(language.say("Done.", "C’est fait.")),
+        _ => cell(language.label("console-done")),
     }
 }
 
-/// The page to go back to: one of this console. That of something that is gone is not there any more.
+/// The page to return to, always within this console. `PAGE#OTHER` means `OTHER` on success, for when `PAGE` is deleted.
 fn back(wanted: &str, is_done: bool) -> &str {
     let (page, after) = wanted.split_once('#').unwrap_or((wanted, ""));
     let page = if is_done && after.starts_with('/') { after } else { page };
@@ -189,7 +198,7 @@ mod tests {
         assert_eq!(unconfirmed("resize_volume", &shrink, "main", false, ""), Some("vm-1"));
         assert_eq!(unconfirmed("shutdown_cluster", &request("{}"), "main", false, "x"), Some("main"));
         assert_eq!(unconfirmed("create_volume", &volume, "main", false, ""), None);
-        // What deletes or ends something only as things are.
+        // Calls that are destructive only in some states.
         let window = request(r#"{"volume":"vm-1","seconds":3600}"#);
         for (call, request, name) in [
             ("set_retention_window", &window, "vm-1"),

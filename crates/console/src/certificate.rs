@@ -1,5 +1,5 @@
-//! The certificate of the console: the site's, from files that are read again when they change, with a warning when it is soon
-//! over; or one that the node makes (`own_certificate`) and renews long before that.
+//! The console's TLS certificate. A custom certificate is reloaded when its files change, and raises a warning before it
+//! expires. Without one, the node generates its own (`own_certificate`) and renews it well before expiry.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -14,33 +14,39 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest, Sha256};
 
 use super::own_certificate::{OwnCertificate, host, is_plain, last_day};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::EventReporter;
 use gemel_peer::authority::self_signed;
 
-/// How often the files are looked at.
+/// How often the files are checked.
 const LOOK: Duration = Duration::from_secs(600);
-/// How long before the site's is over that is told, and how often.
+/// How long before a custom certificate expires the warning starts, and how often it is repeated.
 const SOON: Duration = Duration::from_secs(21 * 24 * 3600);
 const AGAIN: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The certificate that is shown now.
+/// The certificate in use.
 #[derive(Debug)]
 pub struct Certificate {
     certificate: PathBuf,
     key: PathBuf,
-    /// What the node makes itself; none where the site has one.
+    /// The generated certificate; `None` if a custom one is configured.
     own: Option<OwnCertificate>,
     // A lock because connections are made by tasks that may move between threads; held for copies only.
     now: RwLock<Arc<CertifiedKey>>,
 }
 
-/// Why there is no certificate. The text says what to do.
+/// Why the certificate cannot be loaded. The text says what to do.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "the console's certificate {0}: {1}; console.certificate and console.key in the configuration name it"
-)]
+#[error("{}", self.to_message())]
 pub struct CertificateError(pub(super) PathBuf, pub(super) String);
+
+impl ToMessage for CertificateError {
+    fn to_message(&self) -> Message {
+        let Self(path, reason) = self;
+        message!("console-certificate-unusable", path = path.display(), reason)
+    }
+}
 
 impl Certificate {
     /// The certificate of a node's console.
@@ -60,12 +66,12 @@ impl Certificate {
         if let Some(own) = &own
             && let Err(error) = own.find_authority()
         {
-            tracing::warn!(%error, "the console's certificate cannot be of the cluster's authority");
+            tracing::warn!(%error, "the cluster's CA cannot issue the console certificate");
         }
         let made = own.as_ref().map_or(Ok(()), |own| own.keep(&certificate, &key));
         let now = match (made, read(&certificate, &key)) {
             (Err(error), Ok(old)) => {
-                // A full disk keeps no node from starting.
+                // A full disk must not keep the node from starting.
                 tracing::warn!(%error, "the console's certificate cannot be renewed");
                 old
             }
@@ -75,7 +81,7 @@ impl Certificate {
         Ok(Arc::new(Self { certificate, key, own, now }))
     }
 
-    /// How connections are protected by it.
+    /// The TLS configuration that uses this certificate.
     ///
     /// # Errors
     /// [`CertificateError`].
@@ -83,13 +89,13 @@ impl Certificate {
         server(self.clone()).map_err(|error| self.error(&error.to_string()))
     }
 
-    /// The certificate of the authority that this one is of, where that is the cluster's: for who is to trust it.
+    /// The CA certificate for clients to trust, if the cluster's CA issued this certificate.
     #[must_use]
     pub fn authority_pem(&self) -> Option<&str> {
         self.own.as_ref()?.authority_pem()
     }
 
-    /// Shows what is new, and tells when the site's is soon over, for ever.
+    /// Reloads the certificate when it changes, and warns before a custom one expires. Never returns.
     pub async fn watch(self: Arc<Self>, events: EventReporter) {
         let mut seen = self.changed_at();
         let mut told: Option<Instant> = None;
@@ -97,7 +103,7 @@ impl Certificate {
             match self.warning(SystemTime::now()) {
                 None => told = None,
                 Some(warning) if told.is_none_or(|at| at.elapsed() >= AGAIN) => {
-                    events.warning("certificate-expires", warning, &[]);
+                    events.log_warning("certificate-expires", warning, &[]);
                     told = Some(Instant::now());
                 }
                 Some(_) => {}
@@ -107,10 +113,10 @@ impl Certificate {
         }
     }
 
-    /// Shows what is new since the files were `seen`.
+    /// Reloads the certificate if its files have changed since `seen`.
     fn look(&self, seen: &mut [Option<SystemTime>; 2]) {
         let made = self.own.as_ref().map_or(Ok(()), |own| {
-            // What is missing was said at the start.
+            // A missing CA was logged at startup.
             let _ = own.find_authority();
             own.keep(&self.certificate, &self.key)
         });
@@ -121,24 +127,22 @@ impl Certificate {
         match made.and_then(|()| read(&self.certificate, &self.key)) {
             Ok(certificate) => {
                 *self.now.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(certificate);
-                tracing::info!(path = %self.certificate.display(), "the console's certificate is a new one");
+                tracing::info!(path = %self.certificate.display(), "reloaded the console certificate");
                 *seen = now;
             }
-            // The old one goes on: it may be good for a while yet.
+            // Keep the old certificate, which may still be valid for a while.
             Err(error) => tracing::warn!(%error, "the console's certificate cannot be renewed"),
         }
     }
 
-    /// What there is to say when the site's certificate is over soon, or already.
-    fn warning(&self, now: SystemTime) -> Option<String> {
+    /// The warning for a custom certificate that expires soon or has expired.
+    fn warning(&self, now: SystemTime) -> Option<Message> {
         if self.own.is_some() {
             return None;
         }
         let end = last_second(self.shown().cert.first()?).filter(|end| *end <= now + SOON)?;
         let (path, end) = (self.certificate.display(), humantime::format_rfc3339_seconds(end));
-        Some(format!(
-            "the console's certificate {path} is good until {end} only: put the next one in its place, with its key"
-        ))
+        Some(message!("console-certificate-expires", path, end))
     }
 
     fn shown(&self) -> Arc<CertifiedKey> {
@@ -161,8 +165,8 @@ impl ResolvesServerCert for Certificate {
     }
 }
 
-/// Connections protected by a certificate that is made now and kept nowhere, and its SHA-256 fingerprint, for a machine that is
-/// reached at `address`.
+/// A TLS configuration with a new self-signed certificate for `address`, and the certificate's SHA-256 fingerprint.
+/// The certificate is not saved.
 ///
 /// # Errors
 /// [`CertificateError`].
@@ -190,14 +194,14 @@ fn server(certificate: Arc<dyn ResolvesServerCert>) -> Result<Arc<ServerConfig>,
     Ok(Arc::new(server))
 }
 
-/// Until when a certificate is good.
+/// When a certificate expires.
 fn last_second(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let seconds = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
 }
 
-/// What is in both files.
+/// Loads a certificate chain and its key.
 pub(super) fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, CertificateError> {
     let failed =
         |path: &Path, error: &dyn std::error::Error| CertificateError(path.to_owned(), error.to_string());
@@ -213,7 +217,7 @@ pub(super) fn read(certificate: &Path, key: &Path) -> Result<CertifiedKey, Certi
     }
 }
 
-/// Addresses under which the console is reached, for people.
+/// The URLs of the console, for display.
 #[must_use]
 pub fn addresses(config: &Config) -> Vec<String> {
     let scheme = if config.console.tls { "https" } else { "http" };
@@ -229,7 +233,7 @@ pub fn addresses(config: &Config) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// Of a single node with its records in this folder.
+    /// The configuration of a single node with this state directory.
     fn config(state_dir: &Path) -> Config {
         let text = format!(
             "node = \"a\"\ncluster = \"demo\"\nstate_dir = {state_dir:?}\n[pool]\ndisks = [\"/dev/x\"]\n"
@@ -253,7 +257,7 @@ mod tests {
         assert_ne!(Certificate::open(&config).unwrap().shown().cert, first.shown().cert);
         std::fs::create_dir(&in_the_way).unwrap();
         std::fs::remove_file(&first.key).unwrap();
-        assert!(Certificate::open(&config).is_err(), "there is nothing to go on with");
+        assert!(Certificate::open(&config).is_err(), "there is no certificate to fall back on");
     }
 
     #[test]
@@ -280,7 +284,7 @@ mod tests {
         let end = humantime::parse_rfc3339("2031-01-01T00:00:00Z").unwrap();
         assert_eq!(site.warning(end - SOON - Duration::from_secs(1)), None);
         assert!(site.warning(end - SOON).unwrap().contains("until 2031-01-01"));
-        // The node renews its own by itself.
+        // The node renews a generated certificate automatically.
         assert_eq!(
             Certificate { own: Some(OwnCertificate::new(&config(place.path()))), ..site }.warning(end),
             None

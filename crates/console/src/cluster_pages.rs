@@ -1,4 +1,4 @@
-//! Disks, nodes and users.
+//! The Disks, Nodes and Users pages.
 
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -9,14 +9,14 @@ use tonic::Request;
 
 use super::Console;
 use super::html::{
-    Form, View, cell, check, choice, day, failed, hidden, said, secret, suggested, suggestions, table, text,
-    time,
+    Form, View, cell, check, choice, day, failed, hidden, secret, suggested, suggestions, table, text, time,
 };
 use super::sign_in::roles;
 use super::visitor::Member;
 use super::words::Language;
 use gemel_cluster::state::user::Role;
 use gemel_control::management::PEER_QUERY_TIMEOUT;
+use gemel_message::message;
 use gemel_rpc::json::name as word;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{
@@ -34,10 +34,10 @@ pub async fn disks(State(console): State<Console>, Member { session, language }:
     };
     let pools = join_all(pools.into_iter().map(|pool| with_unused_disks(&console, pool))).await;
     let main = html! { @for pool in &pools { (pool_part(view, pool)) } };
-    view.page("/disks", view.say("Disks", "Disques"), main).into_response()
+    view.page("/disks", view.label("console-disks"), main).into_response()
 }
 
-/// The pool with the disks that its node has to spare, as far as that node says so in time.
+/// The pool with its node's unused disks, if that node responds in time.
 async fn with_unused_disks(console: &Console, pool: Pool) -> Pool {
     let wanted = Request::new(GetPoolRequest { node: pool.node.clone() });
     match tokio::time::timeout(PEER_QUERY_TIMEOUT, console.calls.look().get_pool(wanted)).await {
@@ -48,71 +48,73 @@ async fn with_unused_disks(console: &Console, pool: Pool) -> Pool {
 
 fn pool_part(view: View<'_>, pool: &Pool) -> Markup {
     let head = [
-        view.say("Place", "Place"),
-        view.say("State", "État"),
-        view.say("Size", "Taille"),
-        view.say("Path", "Chemin"),
-        view.say("Errors", "Erreurs"),
-        view.say("Health", "Santé"),
-        view.say("Reason", "Raison"),
+        view.label("console-slot"),
+        view.label("console-state"),
+        view.label("console-size"),
+        view.label("console-path"),
+        view.label("console-errors"),
+        view.label("console-health"),
+        view.label("console-reason"),
         "",
     ];
     let rows: Vec<_> = pool.disks.iter().map(|disk| disk_row(view, pool, disk)).collect();
     let state = view.language.words().state_of::<PoolState>(pool.state);
+    let usage = message!(
+        "console-pool-space",
+        used = size(pool.used_bytes),
+        capacity = size(pool.capacity_bytes),
+        provisioned = size(pool.provisioned_bytes),
+    );
     html! {
-        h2 { (view.say("Pool of node", "Pool du nœud")) " " (pool.node) }
+        h2 { (view.language.render(&message!("console-pool-of-node", node = pool.node))) }
         p {
-            (state) " · " (size(pool.used_bytes)) " / " (size(pool.capacity_bytes)) " "
-            (view.say("in use, promised to volumes:", "occupés, promis aux volumes :")) " " (size(pool.provisioned_bytes))
+            (state) " · " (view.language.render(&usage))
             @if let Some(full) = pool.full_ms {
-                " · " (view.say("at the growth so far full on", "au rythme actuel plein le")) " " (day(full))
+                " · " (view.label("console-full-on")) " " (day(full))
             }
         }
         (table(view, &head, &rows))
         (unused_part(view, pool))
-        (view.folded(view.say("New disk in the place of one that is out of service…", "Nouveau disque à la place d’un disque hors service…"), Form {
+        (view.folded(view.label("console-replace-disk-title"), Form {
             call: "replace_disk",
-            button: view.say("Replace", "Remplacer"),
+            button: view.label("console-replace"),
             back: "/disks",
             least: Role::Operator,
             danger: None,
             fields: replace_fields(view, pool),
         }))
-        (view.folded(view.say("The same, destroying what is on the new disk…", "Idem, en détruisant le contenu du nouveau disque…"), Form {
+        (view.folded(view.label("console-force-replace-disk-title"), Form {
             call: "replace_disk",
-            button: view.say("Replace", "Remplacer"),
+            button: view.label("console-replace"),
             back: "/disks",
             least: Role::Administrator,
-            danger: Some((view.say("the path of the new disk", "le chemin du nouveau disque"), view.say(
-                "Whatever is on the new disk is destroyed.",
-                "Tout ce qui est sur le nouveau disque est détruit.",
-            ))),
+            danger: Some((view.label("console-new-disk-confirmation"), view.label("console-erase-disk-warning"))),
             fields: html! { (replace_fields(view, pool)) (hidden("force", "true")) },
         }))
-        (view.folded(view.say("Spare…", "Disque de réserve…"), Form {
+        (view.folded(view.label("console-add-spare-title"), Form {
             call: "change_spare",
-            button: view.say("Keep as a spare", "Garder en réserve"),
+            button: view.label("console-add-spare"),
             back: "/disks",
             least: Role::Operator,
             danger: None,
             fields: html! {
                 (hidden("node", &pool.node)) (hidden("keep", "true"))
-                (suggested("path", view.say("Path of a blank disk", "Chemin d’un disque vierge"), &unused_list(pool), true))
+                (suggested("path", view.label("console-spare-path"), &unused_list(pool), true))
             },
         }))
         (scrub_part(view, pool))
-        (view.folded(view.say("Rebuild priority…", "Priorité de reconstruction…"), Form {
+        (view.folded(view.label("console-rebuild-priority-title"), Form {
             call: "set_rebuild_priority",
-            button: view.say("Set", "Appliquer"),
+            button: view.label("console-save"),
             back: "/disks",
             least: Role::Operator,
             danger: None,
             fields: html! {
                 (hidden("node", &pool.node))
-                (choice("priority", view.say("Priority", "Priorité"), &[
-                    ("low", view.say("low: hosts first", "basse : les hôtes d’abord")),
-                    ("normal", view.say("normal", "normale")),
-                    ("high", view.say("high: redundancy first", "haute : la redondance d’abord")),
+                (choice("priority", view.label("console-priority"), &[
+                    ("low", view.label("console-priority-low")),
+                    ("normal", view.label("console-priority-normal")),
+                    ("high", view.label("console-priority-high")),
                 ], &pool.rebuild_priority))
             },
         }))
@@ -122,17 +124,17 @@ fn pool_part(view: View<'_>, pool: &Pool) -> Markup {
 fn replace_fields(view: View<'_>, pool: &Pool) -> Markup {
     html! {
         (hidden("node", &pool.node))
-        (text("disk", view.say("Place or path of the old one (empty: the one that is out)", "Place ou chemin de l’ancien (vide : celui hors service)"), "", false))
-        (suggested("path", view.say("Path of the new one (/dev/disk/by-id/…)", "Chemin du nouveau (/dev/disk/by-id/…)"), &unused_list(pool), true))
+        (text("disk", view.label("console-old-disk"), "", false))
+        (suggested("path", view.label("console-new-disk"), &unused_list(pool), true))
     }
 }
 
-/// Disks that could join the pool: to be read, and to be chosen where a path is asked for.
+/// Disks that could be added to the pool, as a list and as suggestions for path fields.
 fn unused_part(view: View<'_>, pool: &Pool) -> Markup {
     let disks = pool.unused_disks.iter().map(|disk| (disk.path.clone(), size(disk.size_bytes)));
     html! {
         p {
-            (view.say("Disks of this node that look unused:", "Disques de ce nœud qui semblent inutilisés :")) " "
+            (view.label("console-unused-disks")) " "
             @if pool.unused_disks.is_empty() { (view.language.words().none) }
             @for (place, (path, size)) in disks.clone().enumerate() {
                 @if place > 0 { ", " }
@@ -147,12 +149,12 @@ fn unused_list(pool: &Pool) -> String {
     format!("unused-{}", pool.node)
 }
 
-/// How far a disk is rebuilt, and for how long that still goes on.
+/// The progress of a rebuild and its remaining time.
 fn progress(language: Language, rebuild: &Rebuild) -> String {
-    let left = rebuild
-        .remaining_seconds
-        .map(|seconds| format!(", {} {}", show_duration(seconds), language.say("left", "restantes")));
-    format!(" {} / {}{}", size(rebuild.done_bytes), size(rebuild.total_bytes), left.unwrap_or_default())
+    let (done, total) = (size(rebuild.done_bytes), size(rebuild.total_bytes));
+    let Some(seconds) = rebuild.remaining_seconds else { return format!(" {done} / {total}") };
+    let progress = message!("console-rebuild-progress", done, total, remaining = show_duration(seconds));
+    format!(" {}", language.translate(&progress))
 }
 
 fn disk_row(view: View<'_>, pool: &Pool, disk: &Disk) -> Vec<Markup> {
@@ -161,46 +163,51 @@ fn disk_row(view: View<'_>, pool: &Pool, disk: &Disk) -> Vec<Markup> {
     let act = match disk.state() {
         DiskState::Spare => view.form(Form {
             call: "change_spare",
-            button: view.say("Not a spare any more", "Ne plus garder"),
+            button: view.label("console-remove-spare"),
             back: "/disks",
             least: Role::Operator,
             danger: None,
             fields: html! { (hidden("node", &pool.node)) (hidden("path", &disk.path)) },
         }),
-        // There is nothing to take out.
+        // The disk is already out of service.
         DiskState::Failed | DiskState::Missing => html! {},
-        _ => view.folded(view.say("Take out of service…", "Mettre hors service…"), Form {
-            call: "fail_disk",
-            button: view.say("Take out", "Mettre hors service"),
-            back: "/disks",
-            least: Role::Administrator,
-            danger: Some((&disk.id, view.say(
-                "The pool goes on without this disk, with less redundancy, until another one takes its place.",
-                "Le pool continue sans ce disque, avec moins de redondance, jusqu’à son remplacement.",
-            ))),
-            fields: html! { (hidden("node", &pool.node)) (hidden("disk", &disk.id)) },
-        }),
+        _ => view.folded(
+            view.label("console-fail-disk-title"),
+            Form {
+                call: "fail_disk",
+                button: view.label("console-fail-disk"),
+                back: "/disks",
+                least: Role::Administrator,
+                danger: Some((&disk.id, view.label("console-fail-disk-warning"))),
+                fields: html! { (hidden("node", &pool.node)) (hidden("disk", &disk.id)) },
+            },
+        ),
     };
     let state = view.language.words().state_of::<DiskState>(disk.state);
     vec![
         cell(disk.slot.map_or_else(|| "–".to_owned(), |slot| slot.to_string())),
         html! { span class={ "state " (word::<DiskState>(disk.state)) } { (state) } (progress.unwrap_or_default()) },
         cell(size(disk.size_bytes)),
-        html! { (disk.path) @if disk.encrypted { " (" (view.say("encrypted", "chiffré")) ")" } },
+        html! { (disk.path) @if disk.encrypted { " (" (view.label("console-encrypted")) ")" } },
         cell(errors.to_string()),
-        html! { (health(view, &disk.health)) @if !disk.health_detail.is_empty() { (view.say(": ", " : ")) (said(view.language, &disk.health_detail)) } },
-        said(view.language, &disk.reason),
+        html! {
+            (health(view, &disk.health))
+            @if !disk.health_detail.is_empty() {
+                (view.say(": ", " : ")) (view.language.render_field(&disk.health_detail, &disk.health_detail_text))
+            }
+        },
+        view.language.render_field(&disk.reason, &disk.reason_text),
         act,
     ]
 }
 
-/// What a device says of itself, in a word.
+/// The label of a device's self-reported health.
 fn health(view: View<'_>, word: &str) -> &'static str {
     match word {
-        "good" => view.say("good", "bonne"),
-        "failing" => view.say("failing", "défaillante"),
-        "file" => view.say("a file", "un fichier"),
-        "unknown" => view.say("unknown", "inconnue"),
+        "good" => view.label("console-health-good"),
+        "failing" => view.label("console-health-failing"),
+        "file" => view.label("console-health-file"),
+        "unknown" => view.label("console-health-unknown"),
         _ => "–",
     }
 }
@@ -208,19 +215,23 @@ fn health(view: View<'_>, word: &str) -> &'static str {
 fn scrub_part(view: View<'_>, pool: &Pool) -> Markup {
     let scrub = pool.scrub.clone().unwrap_or_default();
     let (action, button) = if scrub.running {
-        ("stop", view.say("Stop verifying", "Arrêter la vérification"))
+        ("stop", view.label("console-stop-scrub"))
     } else {
-        ("start", view.say("Verify all of it now", "Tout vérifier maintenant"))
+        ("start", view.label("console-start-scrub"))
     };
+    let errors = message!(
+        "console-scrub-errors",
+        found = scrub.found,
+        repaired = scrub.repaired,
+        unrecoverable = scrub.unrecoverable,
+    );
     html! {
         p {
-            (view.say("Verified:", "Vérification :")) " "
+            (view.label("console-scrub")) " "
             @if scrub.running { (scrub.percent) " %" }
             @else if scrub.finished_ms > 0 { (time(scrub.finished_ms)) }
-            @else { (view.say("not yet", "pas encore")) }
-            ", " (scrub.found) " " (view.say("damaged,", "endommagés,")) " "
-            (scrub.repaired) " " (view.say("repaired,", "réparés,")) " "
-            (scrub.unrecoverable) " " (view.say("beyond repair", "irréparables"))
+            @else { (view.label("console-scrub-never")) }
+            " · " (view.language.render(&errors))
         }
         (view.form(Form {
             call: "control_scrub",
@@ -250,61 +261,50 @@ pub async fn nodes(State(console): State<Console>, Member { session, language }:
             cell(reached),
             cell(votes),
             cell(&member.version),
-            said(view.language, &member.reason),
+            language.render_field(&member.reason, &member.reason_text),
         ]
     });
     let members: Vec<_> = members.collect();
     let head = [
-        view.say("Name", "Nom"),
-        view.say("Kind", "Genre"),
-        view.say("Reached", "Joignable"),
-        view.say("Votes", "Vote"),
-        "Version",
-        view.say("Reason", "Raison"),
+        view.label("console-name"),
+        view.label("console-type"),
+        view.label("console-reachable"),
+        view.label("console-voting"),
+        view.label("console-version"),
+        view.label("console-reason"),
     ];
     let main = html! {
         (table(view, &head, &members))
         @for node in &status.nodes { (node_part(view, node)) }
         @for witness in cluster.members.iter().filter(|member| member.kind == "witness") {
-            h2 { (view.say("Witness", "Témoin")) " " (witness.name) }
+            h2 { (view.label("console-witness")) " " (witness.name) }
             (room_form(view, &witness.name, status.witness.as_ref().map_or("", |witness| witness.room.as_str())))
         }
-        h2 { (view.say("The whole cluster", "Tout le cluster")) }
-        (view.folded(view.say("Switch both nodes off…", "Arrêter les deux nœuds…"), Form {
+        h2 { (view.label("console-cluster")) }
+        (view.folded(view.label("console-shut-down-cluster-title"), Form {
             call: "shutdown_cluster",
-            button: view.say("Switch off", "Arrêter"),
+            button: view.label("console-shut-down"),
             back: "/nodes",
             least: Role::Administrator,
-            danger: Some((&status.cluster, view.say(
-                "Every host loses every volume until a node is started again. Let hosts go first. This page ends too.",
-                "Tous les hôtes perdent tous les volumes jusqu’au redémarrage d’un nœud. Arrêtez d’abord les hôtes. Cette page s’arrête aussi.",
-            ))),
-            fields: check("force", view.say(
-                "Although not everything is the same on both nodes",
-                "Même si tout n’est pas identique sur les deux nœuds",
-            )),
+            danger: Some((&status.cluster, view.label("console-shut-down-cluster-warning"))),
+            fields: check("force", view.label("console-force-shut-down")),
         }))
     };
-    view.page("/nodes", view.say("Nodes", "Nœuds"), main).into_response()
+    view.page("/nodes", view.label("console-nodes"), main).into_response()
 }
 
 fn node_part(view: View<'_>, node: &Node) -> Markup {
     let is_in_maintenance = node.state() == NodeState::Maintenance;
     let (on, button) = if is_in_maintenance {
-        ("false", view.say("End of maintenance", "Fin de maintenance"))
+        ("false", view.label("console-exit-maintenance"))
     } else {
-        ("true", view.say("Into maintenance", "Passer en maintenance"))
+        ("true", view.label("console-enter-maintenance"))
     };
     html! {
-        h2 { (view.say("Node", "Nœud")) " " (node.name) }
+        h2 { (view.label("console-node")) " " (node.name) }
         p { (view.language.words().state_of::<NodeState>(node.state)) " · " (node.portals.join(", ")) " · " (node.engine) " · " (node.version) }
         @if !is_in_maintenance {
-            p {
-                (view.say(
-                    "Maintenance hands everything over to the other node, after which this one may be switched off. Hosts notice nothing.",
-                    "La maintenance transfère tout à l’autre nœud, après quoi celui-ci peut être arrêté. Les hôtes ne remarquent rien.",
-                ))
-            }
+            p { (view.label("console-maintenance-help")) }
         }
         (view.form(Form {
             call: "set_maintenance",
@@ -315,36 +315,33 @@ fn node_part(view: View<'_>, node: &Node) -> Markup {
             fields: html! { (hidden("node", &node.name)) (hidden("on", on)) },
         }))
         (room_form(view, &node.name, &node.room))
-        (view.folded(view.say("Stop the service…", "Arrêter le service…"), Form {
+        (view.folded(view.label("console-stop-service-title"), Form {
             call: "shutdown_node",
-            button: view.say("Stop", "Arrêter"),
+            button: view.label("console-stop"),
             back: "/nodes",
             least: Role::Administrator,
-            danger: Some((&node.name, view.say(
-                "The node hands over what it serves and ends. Somebody has to start it again on the machine itself.",
-                "Le nœud transfère ce qu’il sert et s’arrête. Il faudra le redémarrer sur la machine elle-même.",
-            ))),
+            danger: Some((&node.name, view.label("console-stop-service-warning"))),
             fields: html! {
                 (hidden("node", &node.name))
-                (check("force", view.say("Although volumes go out of service by that", "Même si des volumes ne sont plus servis")))
+                (check("force", view.label("console-force-stop")))
             },
         }))
     }
 }
 
-/// Where a member stands, and a form that says so.
+/// A member's room, and the form that sets it.
 fn room_form(view: View<'_>, member: &str, room: &str) -> Markup {
     html! {
-        @if !room.is_empty() { p { (view.say("Room:", "Salle :")) " " (room) } }
-        (view.folded(view.say("Name its room…", "Nommer sa salle…"), Form {
+        @if !room.is_empty() { p { (view.label("console-room")) " " (room) } }
+        (view.folded(view.label("console-set-room-title"), Form {
             call: "set_room",
-            button: view.say("Set", "Appliquer"),
+            button: view.label("console-save"),
             back: "/nodes",
             least: Role::Operator,
             danger: None,
             fields: html! {
                 (hidden("name", member))
-                (text("room", view.say("Room, such as Building B, basement", "Salle, comme Bâtiment B, sous-sol"), room, false))
+                (text("room", view.label("console-room-field"), room, false))
             },
         }))
     }
@@ -359,72 +356,64 @@ pub async fn users(State(console): State<Console>, Member { session, language }:
     let users = console.control.users();
     let rows: Vec<_> = users.iter().map(|user| user_row(view, user)).collect();
     let head = [
-        view.say("Name", "Nom"),
-        view.say("Role", "Rôle"),
-        view.say("Password", "Mot de passe"),
-        view.say("API tokens", "Jetons d’API"),
+        view.label("console-name"),
+        view.label("console-role"),
+        view.label("console-password"),
+        view.label("console-api-tokens"),
         "",
     ];
     let main = html! {
-        p {
-            (view.say(
-                "A viewer sees everything. An operator does what loses nothing. An administrator does everything.",
-                "Un observateur voit tout. Un opérateur fait ce qui ne perd rien. Un administrateur fait tout.",
-            ))
-        }
+        p { (view.label("console-roles-help")) }
         (table(view, &head, &rows))
-        (view.folded(view.say("New user…", "Nouvel utilisateur…"), Form {
+        (view.folded(view.label("console-add-user-title"), Form {
             call: "add_user",
-            button: view.say("Add", "Ajouter"),
+            button: view.label("console-add"),
             back: "/users",
             least: Role::Administrator,
             danger: None,
             fields: html! {
-                (text("name", view.say("Name", "Nom"), "", true))
-                (choice("role", view.say("Role", "Rôle"), &roles(Role::Administrator, view.language), "viewer"))
-                (secret("password", view.say("Password (empty: a link is made)", "Mot de passe (vide : un lien est créé)"), false, "new-password"))
+                (text("name", view.label("console-name"), "", true))
+                (choice("role", view.label("console-role"), &roles(Role::Administrator, view.language), "viewer"))
+                (secret("password", view.label("console-initial-password"), false, "new-password"))
             },
         }))
     };
-    view.page("/users", view.say("Users", "Utilisateurs"), main).into_response()
+    view.page("/users", view.label("console-users"), main).into_response()
 }
 
 fn user_row(view: View<'_>, user: &User) -> Vec<Markup> {
     let password = match (user.has_password, user.invited_until_ms) {
         (true, _) => cell("✓"),
-        (false, Some(until)) => html! { (view.say("link until", "lien jusqu’au")) " " (time(until)) },
+        (false, Some(until)) => html! { (view.label("console-link-expires")) " " (time(until)) },
         (false, None) => cell("✕"),
     };
     let tokens: Vec<&str> = user.tokens.iter().map(|token| token.name.as_str()).collect();
     let acts = html! {
-        (view.folded(view.say("Role…", "Rôle…"), Form {
+        (view.folded(view.label("console-change-role-title"), Form {
             call: "set_user_role",
-            button: view.say("Set", "Appliquer"),
+            button: view.label("console-save"),
             back: "/users",
             least: Role::Administrator,
             danger: None,
             fields: html! {
                 (hidden("name", &user.name))
-                (choice("role", view.say("Role", "Rôle"), &roles(Role::Administrator, view.language), &user.role))
+                (choice("role", view.label("console-role"), &roles(Role::Administrator, view.language), &user.role))
             },
         }))
         (view.form(Form {
             call: "set_password",
-            button: view.say("Link for a new password", "Lien pour un nouveau mot de passe"),
+            button: view.label("console-reset-password"),
             back: "/users",
             least: Role::Administrator,
             danger: None,
             fields: hidden("name", &user.name),
         }))
-        (view.folded(view.say("Remove…", "Supprimer…"), Form {
+        (view.folded(view.label("console-remove-title"), Form {
             call: "remove_user",
-            button: view.say("Remove", "Supprimer"),
+            button: view.label("console-remove"),
             back: "/users",
             least: Role::Administrator,
-            danger: Some((&user.name, view.say(
-                "The user and all API tokens of theirs are not let in any more, at once.",
-                "L’utilisateur et tous ses jetons d’API n’entrent plus, immédiatement.",
-            ))),
+            danger: Some((&user.name, view.label("console-remove-user-warning"))),
             fields: hidden("name", &user.name),
         }))
     };
@@ -444,8 +433,8 @@ mod tests {
             bytes_per_second: 200 << 20,
             remaining_seconds: Some(15_780),
         };
-        assert_eq!(progress(Language::English, &rebuild), " 1T / 4T, 4h23m left");
-        assert_eq!(progress(Language::French, &rebuild), " 1T / 4T, 4h23m restantes");
+        assert_eq!(progress(Language::English, &rebuild), " 1T / 4T, 4h23m remaining");
+        assert_eq!(progress(Language::French, &rebuild), " 1T / 4T, encore 4h23m");
         rebuild.remaining_seconds = None;
         assert_eq!(progress(Language::English, &rebuild), " 1T / 4T");
     }

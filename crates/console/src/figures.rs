@@ -1,4 +1,4 @@
-//! Figures for other programs: `/metrics` for Prometheus, `/health` for whoever wants one word.
+//! Monitoring endpoints: `/metrics` for Prometheus, and `/health` for simple health checks.
 
 use axum::Json;
 use axum::extract::State;
@@ -20,7 +20,7 @@ pub async fn metrics(State(console): State<Console>, visitor: Visitor, headers: 
     }
     match console.control.report_in_time().await {
         Ok(report) if report.is_silent => {
-            (StatusCode::SERVICE_UNAVAILABLE, "the data service does not answer").into_response()
+            (StatusCode::SERVICE_UNAVAILABLE, "the data service is not responding").into_response()
         }
         Ok(report) => {
             let kind = "text/plain; version=0.0.4; charset=utf-8";
@@ -31,7 +31,7 @@ pub async fn metrics(State(console): State<Console>, visitor: Visitor, headers: 
     }
 }
 
-/// `/health`: 200 while everything is served.
+/// `/health`: 200 while all volumes are served.
 pub async fn health(State(console): State<Console>, visitor: Visitor, headers: HeaderMap) -> Response {
     if let Some(refused) = refused(&console, &visitor, &headers) {
         return refused;
@@ -53,10 +53,8 @@ fn refused(console: &Console, visitor: &Visitor, headers: &HeaderMap) -> Option<
     let from = visitor.peer.address.ip();
     let reason = match bearer(headers).map(|token| console.accounts.script(token, from)) {
         Some(Some(_)) => return None,
-        Some(None) => "the token is not good (any more)".to_owned(),
-        None => {
-            "these figures take an API token (gemel user token create), or console.open_metrics".to_owned()
-        }
+        Some(None) => "the API token is invalid or has expired",
+        None => "an API token is required: run `gemel user token create`, or set console.open_metrics",
     };
     Some((StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")], reason).into_response())
 }

@@ -1,4 +1,4 @@
-//! Hosts: what they may use, their groups, and their CHAP secrets.
+//! The Hosts page: access entries, host groups and CHAP secrets.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,11 @@ use super::Console;
 use super::html::{Form, View, cell, failed, hidden, secret, suggested, suggestions, table, text};
 use super::visitor::Member;
 use gemel_cluster::state::user::Role;
+use gemel_message::message;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{AccessEntry, HostGroup, ListAccessRequest, Node};
 
-/// Hosts that somebody may mean: those on access lists and in groups, and those that use the nodes or were refused lately.
+/// Initiators to suggest: those in access lists and groups, and those that are logged in or were rejected recently.
 pub fn known_initiators(access: &[AccessEntry], groups: &[HostGroup], nodes: &[Node]) -> BTreeSet<String> {
     let listed = access.iter().map(|entry| &entry.initiator);
     let named = listed.filter(|name| *name != "*" && !name.starts_with("group:"));
@@ -23,49 +24,46 @@ pub fn known_initiators(access: &[AccessEntry], groups: &[HostGroup], nodes: &[N
     named.chain(grouped).chain(seen).cloned().collect()
 }
 
-/// Where it says why a host does not see its volume. Each node knows whom it has refused itself.
+/// Links to the events about rejected logins. Each node logs only its own rejections.
 pub fn refused_part(view: View<'_>) -> Markup {
     let nodes: Vec<String> =
         view.console.control.look(|state| state.nodes().map(|(name, _)| name.to_string()).collect());
     html! {
         p {
-            (view.say("A host does not see its volume? Hosts that were refused, and why:", "Un hôte ne voit pas son volume ? Les hôtes refusés, et pourquoi :"))
+            (view.label("console-rejected-logins"))
             @for node in &nodes {
-                " " a href={ "/events?search=initiator%3D&node=" (node) } { (view.say("by node", "par le nœud")) " " (node) }
+                " " a href={ "/events?search=initiator%3D&node=" (node) } { (view.language.render(&message!("console-on-node", node))) }
             }
         }
     }
 }
 
-/// Host groups, and how they are changed.
+/// The host groups and their forms.
 fn group_part(view: View<'_>, groups: &[HostGroup]) -> Markup {
     let rows = groups.iter().map(|group| {
         let take_out = view.folded(
-            view.say("Take hosts out…", "Retirer des hôtes…"),
+            view.label("console-remove-hosts-title"),
             Form {
                 call: "change_host_group",
-                button: view.say("Take out", "Retirer"),
+                button: view.label("console-remove"),
                 back: "/hosts",
                 least: Role::Operator,
                 danger: (!group.volumes.is_empty()).then_some((
                     group.name.as_str(),
-                    view.say(
-                        "These hosts lose the group’s volumes at once, also while they use them.",
-                        "Ces hôtes perdent immédiatement les volumes du groupe, même s’ils les utilisent.",
-                    ),
+                    view.label("console-remove-hosts-warning"),
                 )),
                 fields: html! {
                     (hidden("name", &group.name))
-                    (suggested("removed", view.say("Their iSCSI names, with commas", "Leurs noms iSCSI, séparés par des virgules"), &format!("members-{}", group.name), true))
+                    (suggested("removed", view.label("console-initiators-to-remove"), &format!("members-{}", group.name), true))
                     (suggestions(&format!("members-{}", group.name), group.initiators.iter().map(|name| (name.clone(), String::new()))))
                 },
             },
         );
         let remove = view.folded(
-            view.say("Remove…", "Supprimer…"),
+            view.label("console-remove-title"),
             Form {
                 call: "remove_host_group",
-                button: view.say("Remove", "Supprimer"),
+                button: view.label("console-remove"),
                 back: "/hosts",
                 least: Role::Operator,
                 danger: None,
@@ -76,25 +74,21 @@ fn group_part(view: View<'_>, groups: &[HostGroup]) -> Markup {
         vec![cell(&group.name), cell(group.initiators.join(", ")), cell(group.volumes.join(", ")), acts]
     });
     let rows: Vec<_> = rows.collect();
-    let head = [view.say("Group", "Groupe"), view.say("Initiators", "Initiateurs"), "Volumes", ""];
+    let head =
+        [view.label("console-group"), view.label("console-initiators"), view.label("console-volumes"), ""];
     html! {
-        h2 { (view.say("Host groups", "Groupes d’hôtes")) }
+        h2 { (view.label("console-host-groups")) }
         (table(view, &head, &rows))
-        p {
-            (view.say(
-                "A group is allowed to use a volume as group:NAME, on that volume’s page.",
-                "On autorise un groupe sous la forme group:NOM, sur la page du volume.",
-            ))
-        }
-        (view.folded(view.say("Make a group, or add to one…", "Créer un groupe, ou y ajouter…"), Form {
+        p { (view.label("console-group-help")) }
+        (view.folded(view.label("console-edit-group-title"), Form {
             call: "change_host_group",
-            button: view.say("Apply", "Appliquer"),
+            button: view.label("console-save"),
             back: "/hosts",
             least: Role::Operator,
             danger: None,
             fields: html! {
-                (text("name", view.say("Name of the group", "Nom du groupe"), "", true))
-                (suggested("added", view.say("iSCSI names that come in, with commas", "Noms iSCSI à ajouter, séparés par des virgules"), "initiators", false))
+                (text("name", view.label("console-group-name"), "", true))
+                (suggested("added", view.label("console-initiators-to-add"), "initiators", false))
             },
         }))
     }
@@ -110,7 +104,7 @@ pub async fn hosts(State(console): State<Console>, Member { session, language }:
         Err(refusal) => return failed(language, &refusal),
     };
     let rows = entries.iter().map(|entry| {
-        let chap = if entry.chap { view.say("yes", "oui") } else { view.say("no", "non") };
+        let chap = if entry.chap { view.label("console-yes") } else { view.label("console-no") };
         let volume = html! { a href={ "/volumes/" (entry.volume) } { (entry.volume) } };
         vec![cell(&entry.initiator), volume, cell(chap)]
     });
@@ -119,38 +113,33 @@ pub async fn hosts(State(console): State<Console>, Member { session, language }:
     let nodes = status.map(|status| status.nodes).unwrap_or_default();
     let known = known_initiators(&entries, &groups, &nodes);
     let main = html! {
-        (table(view, &[view.say("Initiator", "Initiateur"), "Volume", "CHAP"], &rows))
-        p {
-            (view.say(
-                "A host is allowed to use a volume on that volume’s page.",
-                "On autorise un hôte sur la page du volume.",
-            ))
-        }
+        (table(view, &[view.label("console-initiator"), view.label("console-volume"), "CHAP"], &rows))
+        p { (view.label("console-access-help")) }
         (refused_part(view))
         (group_part(view, &groups))
-        (view.folded(view.say("CHAP secret of a host…", "Secret CHAP d’un hôte…"), Form {
+        (view.folded(view.label("console-set-chap-title"), Form {
             call: "set_chap",
-            button: view.say("Set", "Appliquer"),
+            button: view.label("console-save"),
             back: "/hosts",
             least: Role::Operator,
             danger: None,
             fields: html! {
-                (suggested("initiator", view.say("iSCSI name of the host", "Nom iSCSI de l’hôte"), "initiators", true))
-                (text("incoming.user", view.say("User name that it gives", "Nom qu’il donne"), "", true))
-                (secret("incoming.secret", view.say("Secret, 12 characters at least", "Secret, 12 caractères au moins"), true, "off"))
-                (text("outgoing.user", view.say("Mutual: name that we give", "Mutuel : nom que nous donnons"), "", false))
-                (secret("outgoing.secret", view.say("Mutual: our secret", "Mutuel : notre secret"), false, "off"))
+                (suggested("initiator", view.label("console-initiator-name"), "initiators", true))
+                (text("incoming.user", view.label("console-chap-user"), "", true))
+                (secret("incoming.secret", view.label("console-chap-secret"), true, "off"))
+                (text("outgoing.user", view.label("console-mutual-chap-user"), "", false))
+                (secret("outgoing.secret", view.label("console-mutual-chap-secret"), false, "off"))
             },
         }))
-        (view.folded(view.say("Forget a CHAP secret…", "Oublier un secret CHAP…"), Form {
+        (view.folded(view.label("console-remove-chap-title"), Form {
             call: "clear_chap",
-            button: view.say("Forget", "Oublier"),
+            button: view.label("console-remove"),
             back: "/hosts",
             least: Role::Operator,
             danger: None,
-            fields: suggested("initiator", view.say("iSCSI name of the host", "Nom iSCSI de l’hôte"), "initiators", true),
+            fields: suggested("initiator", view.label("console-initiator-name"), "initiators", true),
         }))
         (suggestions("initiators", known.into_iter().map(|name| (name, String::new()))))
     };
-    view.page("/hosts", view.say("Hosts", "Hôtes"), main).into_response()
+    view.page("/hosts", view.label("console-hosts"), main).into_response()
 }

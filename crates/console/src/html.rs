@@ -1,50 +1,55 @@
-//! What all pages have in common: the frame with its menu, tables, and forms.
+//! Elements shared by all pages: the layout with its menu, tables and forms.
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use maud::{DOCTYPE, Markup, PreEscaped, Render, html};
 
 use super::Console;
-use super::french::{self, Piece};
 use super::visitor::FORM_KEY;
 use super::words::Language;
 use gemel_cluster::state::user::Role;
 use gemel_control::accounts::{Notice, Session};
+use gemel_message::ToMessage;
 
-/// Who looks, and how he wants it.
+/// The context in which a page is rendered.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     /// The console.
     pub console: &'a Console,
-    /// The session of who looks.
+    /// The user's session.
     pub session: &'a Session,
-    /// His language.
+    /// The user's language.
     pub language: Language,
 }
 
-/// Something to be done, as a form.
+/// A form that runs a management call.
 pub struct Form<'a> {
-    /// The call that does it.
+    /// The name of the call.
     pub call: &'a str,
-    /// What is on its button.
+    /// The button's label.
     pub button: &'a str,
-    /// The page to come back to.
+    /// The page to return to.
     pub back: &'a str,
-    /// Who may do it.
+    /// The minimum role.
     pub least: Role,
-    /// What has to be typed back, and what is lost or interrupted.
+    /// For a destructive action: the name that must be typed to confirm, and a warning of the consequences.
     pub danger: Option<(&'a str, &'a str)>,
     /// Its fields.
     pub fields: Markup,
 }
 
 impl View<'_> {
-    /// Text in the language of who looks.
+    /// See [`Language::say`].
     pub fn say(&self, english: &'static str, french: &'static str) -> &'static str {
         self.language.say(english, french)
     }
 
-    /// Whether who looks has at least this role.
+    /// The label with this identifier, in the user's language.
+    pub(crate) fn label(&self, id: &'static str) -> &'static str {
+        self.language.label(id)
+    }
+
+    /// Whether the user has at least this role.
     pub fn may(&self, least: Role) -> bool {
         self.session.actor.role >= least
     }
@@ -56,7 +61,7 @@ impl View<'_> {
         self.frame(here, title, false, notice.as_ref(), &titled)
     }
 
-    /// The page that shows itself anew.
+    /// A page that refreshes itself.
     pub fn live_page(&self, here: &str, title: &str, main: Markup) -> Markup {
         let notice = self.session.notice.as_ref().map(|notice| self.notice(notice));
         let titled = html! { h1 { (title) } div #live { (main) } };
@@ -77,7 +82,7 @@ impl View<'_> {
             html lang=(words.code) {
                 (head(title, if is_live { ANEW } else { PreEscaped("") }))
                 body {
-                    a.skip href="#content" { (self.say("Skip to the page", "Aller à la page")) }
+                    a.skip href="#content" { (self.label("console-skip-to-content")) }
                     header { (self.menu(here)) (self.corner()) }
                     @if is_live { p #stale role="alert" hidden { (words.stale) " " time {} "." } }
                     @if let Some(notice) = notice { (notice) }
@@ -89,17 +94,17 @@ impl View<'_> {
 
     fn menu(&self, here: &str) -> Markup {
         let pages = [
-            ("/", self.say("Status", "État"), Role::Viewer),
-            ("/volumes", "Volumes", Role::Viewer),
-            ("/hosts", self.say("Hosts", "Hôtes"), Role::Viewer),
-            ("/disks", self.say("Disks", "Disques"), Role::Viewer),
-            ("/nodes", self.say("Nodes", "Nœuds"), Role::Viewer),
-            ("/events", self.say("Events", "Événements"), Role::Viewer),
-            ("/alerts", self.say("Alerts", "Alertes"), Role::Viewer),
-            ("/users", self.say("Users", "Utilisateurs"), Role::Administrator),
+            ("/", self.label("console-status"), Role::Viewer),
+            ("/volumes", self.label("console-volumes"), Role::Viewer),
+            ("/hosts", self.label("console-hosts"), Role::Viewer),
+            ("/disks", self.label("console-disks"), Role::Viewer),
+            ("/nodes", self.label("console-nodes"), Role::Viewer),
+            ("/events", self.label("console-events"), Role::Viewer),
+            ("/alerts", self.label("console-alerts"), Role::Viewer),
+            ("/users", self.label("console-users"), Role::Administrator),
         ];
         html! {
-            nav aria-label=(self.say("Pages", "Pages")) {
+            nav aria-label=(self.label("console-navigation")) {
                 strong { "gemel" }
                 @for (path, title, least) in pages {
                     @if self.may(least) {
@@ -118,7 +123,7 @@ impl View<'_> {
                 a href="/account" { (self.session.actor.name) }
                 form method="post" action="/logout" {
                     input type="hidden" name=(FORM_KEY) value=(self.session.form_key);
-                    button { (self.say("Sign out", "Se déconnecter")) }
+                    button { (self.label("console-sign-out")) }
                 }
             }
         }
@@ -129,7 +134,7 @@ impl View<'_> {
         html! { p class=(class) role=(if notice.is_done { "status" } else { "alert" }) { (PreEscaped(&notice.html)) } }
     }
 
-    /// A form, where who looks may do what it does.
+    /// A form, or nothing if the user's role does not allow its action.
     pub fn form(&self, form: Form<'_>) -> Markup {
         if !self.may(form.least) {
             return html! {};
@@ -141,14 +146,14 @@ impl View<'_> {
                 (form.fields)
                 @if let Some((name, consequence)) = form.danger {
                     p.danger { (consequence) }
-                    (typed_back(self.say("Type this to go on:", "Pour continuer, saisir :"), name, true))
+                    (typed_back(self.label("console-type-to-confirm"), name, true))
                 }
                 button class=[form.danger.map(|_| "danger")] { (form.button) }
             }
         }
     }
 
-    /// A form that is folded away until it is wanted.
+    /// A form in a collapsed section.
     pub fn folded(&self, title: &str, form: Form<'_>) -> Markup {
         if !self.may(form.least) {
             return html! {};
@@ -157,7 +162,7 @@ impl View<'_> {
     }
 }
 
-/// The head of a page, with what only this one has.
+/// The `<head>` of a page; `own` is added to it.
 pub fn head(title: &str, own: impl Render) -> Markup {
     html! {
         head {
@@ -165,20 +170,20 @@ pub fn head(title: &str, own: impl Render) -> Markup {
             meta name="viewport" content="width=device-width, initial-scale=1";
             title { (title) " · gemel" }
             link rel="stylesheet" href="/style.css";
-            // Who has no icon to show asks for one again and again.
+            // Without an icon, browsers request one repeatedly.
             link rel="icon" href="data:,";
             (own)
         }
     }
 }
 
-/// Has a page show itself anew.
+/// Makes a page refresh itself.
 const ANEW: PreEscaped<&str> = PreEscaped(concat!(
     r#"<noscript><meta http-equiv="refresh" content="5"></noscript>"#,
     r#"<script src="/refresh.js" defer></script>"#
 ));
 
-/// A name that has to be typed back before what it names is changed; not required where only some changes take that.
+/// A field in which the user types a name to confirm. It is optional where only some changes need confirmation.
 pub fn typed_back(label: &str, name: &str, is_required: bool) -> Markup {
     html! {
         label {
@@ -188,7 +193,7 @@ pub fn typed_back(label: &str, name: &str, is_required: bool) -> Markup {
     }
 }
 
-/// A line of text to be filled in.
+/// A text field.
 pub fn text(name: &str, label: &str, value: &str, is_required: bool) -> Markup {
     html! {
         label {
@@ -198,7 +203,7 @@ pub fn text(name: &str, label: &str, value: &str, is_required: bool) -> Markup {
     }
 }
 
-/// The same, with what may be chosen of the [`suggestions`] of this `list`.
+/// A text field that offers the [`suggestions`] named `list`.
 pub fn suggested(name: &str, label: &str, list: &str, is_required: bool) -> Markup {
     html! {
         label {
@@ -208,17 +213,17 @@ pub fn suggested(name: &str, label: &str, list: &str, is_required: bool) -> Mark
     }
 }
 
-/// What a field offers, each with what there is to say of it.
+/// The suggestions for a field: values with their descriptions.
 pub fn suggestions(list: &str, values: impl Iterator<Item = (String, String)>) -> Markup {
     html! { datalist id=(list) { @for (value, about) in values { option value=(value) { (about) } } } }
 }
 
-/// The same as [`text`], not shown while it is typed.
+/// A password field.
 pub fn secret(name: &str, label: &str, is_required: bool, purpose: &str) -> Markup {
     html! { label { (label) input type="password" name=(name) required[is_required] autocomplete=(purpose); } }
 }
 
-/// One of several.
+/// A drop-down list.
 pub fn choice(name: &str, label: &str, values: &[(&str, &str)], chosen: &str) -> Markup {
     html! {
         label {
@@ -230,17 +235,17 @@ pub fn choice(name: &str, label: &str, values: &[(&str, &str)], chosen: &str) ->
     }
 }
 
-/// Yes or no.
+/// A checkbox.
 pub fn check(name: &str, label: &str) -> Markup {
     html! { label.check { input type="checkbox" name=(name) value="on"; (label) } }
 }
 
-/// What is given with a form without being asked for.
+/// A hidden field.
 pub fn hidden(name: &str, value: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
-/// A table, or a word where it would be empty.
+/// A table, or "None" if it has no rows.
 pub fn table(view: View<'_>, head: &[&str], rows: &[Vec<Markup>]) -> Markup {
     if rows.is_empty() {
         return html! { p { (view.language.words().none) } };
@@ -260,19 +265,10 @@ pub fn cell(text: impl AsRef<str>) -> Markup {
     html! { (text.as_ref()) }
 }
 
-/// What a node says, in the reader's language. What stays English on a French page is marked as that.
+/// The English text of a message, in the user's language if this process created the message. On a French page,
+/// untranslated text is marked as English.
 pub fn said(language: Language, sentence: &str) -> Markup {
-    if language == Language::English {
-        return cell(sentence);
-    }
-    html! {
-        @for piece in french::translate(sentence) {
-            @match piece {
-                Piece::French(text) => { (text) }
-                Piece::English(text) => { span lang="en" { (text) } }
-            }
-        }
-    }
+    language.render(&sentence.to_message())
 }
 
 /// A time, to the second.
@@ -281,18 +277,15 @@ pub fn time(unix_ms: u64) -> Markup {
     html! { time datetime=(text) { (text.replace('T', " ").trim_end_matches('Z')) " UTC" } }
 }
 
-/// The day of a time.
+/// The date of a time.
 pub fn day(unix_ms: u64) -> Markup {
     let text = gemel_rpc::time::show_seconds(unix_ms);
     let day = text.split('T').next().unwrap_or_default();
     html! { time datetime=(day) { (day) } }
 }
 
-/// A page that could not be made.
+/// The response when a page cannot be rendered.
 pub fn failed(language: Language, status: &tonic::Status) -> Response {
-    let text = match language {
-        Language::English => status.message().to_owned(),
-        Language::French => french::plain(status.message()),
-    };
+    let text = language.translate(&gemel_rpc::error::message(status));
     (StatusCode::SERVICE_UNAVAILABLE, text).into_response()
 }

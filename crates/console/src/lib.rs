@@ -1,19 +1,19 @@
-//! The console: pages for people, the REST API for scripts, and `/metrics` for Prometheus, on one port.
+//! The web console, the REST API and Prometheus `/metrics`, on one port.
 //!
-//! Everything comes from the node itself, so it works without an internet connection; pages are made here, and work
-//! without a script too. Guarantees: nobody sees or does anything before he has signed in, but for what the
-//! configuration leaves open; whatever is done is done through [`Calls`], as by the command line; nothing that is shown can
-//! become a script: texts are escaped, and the pages allow only their own; no other site can send a form in somebody's
-//! name.
+//! The node serves every asset and renders the pages, so the console needs neither internet access nor JavaScript.
+//!
+//! Guarantees: everything requires signing in, except what the configuration leaves open. Every action goes through
+//! [`Calls`], as it does from the command line. Text is escaped and pages run only the console's own script (no XSS).
+//! Another site cannot submit a form on a user's behalf (no CSRF).
 
 mod acts;
 pub mod certificate;
 mod cluster_pages;
 mod figures;
-mod french;
 mod host_pages;
 pub mod html;
 pub mod listener;
+mod locale;
 mod message_pages;
 mod openapi;
 mod own_certificate;
@@ -47,29 +47,31 @@ use gemel_control::control::Control;
 use gemel_node::config::OpenMetrics;
 use gemel_node::event_log::EventLog;
 
-/// What the pages are made of.
+gemel_message::catalog!("console");
+
+/// State shared by the request handlers.
 #[derive(Clone)]
 pub struct Console {
     /// The node.
     pub control: Arc<Control>,
-    /// By which everything is done.
+    /// Runs management calls, with role checks and auditing.
     pub calls: Arc<Calls>,
-    /// What has happened.
+    /// The event log.
     pub log: EventLog,
-    /// Who may sign in.
+    /// Users and their sessions.
     pub accounts: Arc<Accounts>,
-    /// What connections are protected by; none without TLS.
+    /// The TLS certificate; `None` without TLS.
     pub certificate: Option<Arc<Certificate>>,
-    /// Who may read figures without signing in.
+    /// Who may read metrics without signing in.
     pub open_metrics: OpenMetrics,
 }
 
-/// How all pages look.
+/// The style sheet of all pages.
 pub const STYLE: &str = include_str!("style.css");
-/// Most bytes of a form or of a request.
+/// Maximum size of a request body, in bytes.
 const LARGEST_BODY: usize = 64 << 10;
 
-/// The pages of a node.
+/// The routes of a node's console.
 pub fn router(console: Console) -> Router {
     let fixed = |kind: &'static str, text: &'static str| {
         get(move || async move { ([(header::CONTENT_TYPE, kind)], text).into_response() })
@@ -101,31 +103,32 @@ pub fn router(console: Console) -> Router {
         .with_state(console)
 }
 
-/// What may be asked for in the first page's address.
+/// Query parameters of the status page.
 #[derive(Deserialize)]
 struct Wanted {
-    /// `main`: only what changes.
+    /// `main`: return only the part that is refreshed.
     part: Option<String>,
 }
 
-/// The authority of the certificate, for a browser that is to trust it. It is no secret.
+/// The CA certificate, to be imported into a browser. It is public.
 async fn authority(State(console): State<Console>) -> Response {
     match console.authority_pem() {
         Some(pem) => ([(header::CONTENT_TYPE, "application/x-x509-ca-cert")], pem.to_owned()).into_response(),
-        None => {
-            (StatusCode::NOT_FOUND, "this console's certificate is of no authority that the node knows\n")
-                .into_response()
-        }
+        None => (
+            StatusCode::NOT_FOUND,
+            "no CA certificate: this console's certificate was not issued by the cluster\n",
+        )
+            .into_response(),
     }
 }
 
 impl Console {
-    /// Whether connections are protected.
+    /// Whether the console uses TLS.
     fn is_tls(&self) -> bool {
         self.certificate.is_some()
     }
 
-    /// The certificate of the cluster's authority of consoles, where this console's is of it.
+    /// The certificate of the cluster's console CA, if that CA issued this console's certificate.
     fn authority_pem(&self) -> Option<&str> {
         self.certificate.as_ref()?.authority_pem()
     }
@@ -136,7 +139,7 @@ async fn first_page(
     Query(wanted): Query<Wanted>,
     Member { session, language }: Member,
 ) -> Response {
-    // Both at once: the page is looked at every three seconds.
+    // Concurrently, because the page is polled every three seconds.
     let (status, activities) = tokio::join!(console.calls.status(), console.calls.look().activities());
     let status = match status {
         Ok(status) => status,
@@ -150,7 +153,7 @@ async fn first_page(
     view.live_page("/", &status.cluster, maud::PreEscaped(main)).into_response()
 }
 
-/// A response that runs nothing but the console's own files, is shown in no frame, and is not kept.
+/// Adds security headers: only the console's own scripts and styles, no framing, no caching.
 pub fn protected(mut response: Response) -> Response {
     let headers = response.headers_mut();
     for (name, value) in [

@@ -1,9 +1,8 @@
-//! The console's connections: TLS, and on the same port plain HTTP, so that who forgets the `s` is shown the way and a
-//! Prometheus on the same machine needs no certificates.
+//! The console's listener. It accepts TLS and plain HTTP on one port, so that an `http://` URL can be redirected and a
+//! local Prometheus needs no certificates.
 //!
-//! Guarantees: at most [`MOST`] at a time, of which one address has a part only; a handshake that does not get on ends by
-//! itself, and so does a connection on which nothing moves. What may be answered without TLS is for the pages to decide; they
-//! learn it from [`Peer`].
+//! Guarantees: at most [`MOST`] connections at a time, with a lower limit per address. Stalled handshakes and idle
+//! connections time out. The handlers decide what may be served without TLS, based on [`Peer`].
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,23 +23,23 @@ use tokio_rustls::server::TlsStream;
 use gemel_control::accounts::network;
 use gemel_peer::incoming::{Census, Place};
 
-/// Connections at a time.
+/// The maximum number of concurrent connections.
 const MOST: usize = 256;
 /// How long a handshake may take.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// A connection ends when nothing was read or written on it for so long, as when a laptop was closed.
+/// A connection is closed after this long without traffic, for example when a laptop was suspended.
 const LONGEST_IDLE: Duration = Duration::from_secs(5 * 60);
-/// How long to wait when no connection can be accepted, for want of descriptors perhaps.
+/// The delay after `accept` fails, for example because file descriptors have run out.
 const PAUSE: Duration = Duration::from_millis(200);
 /// First byte of a TLS record that begins a handshake (RFC 8446 section 5.1).
 const HANDSHAKE_RECORD: u8 = 22;
 
-/// Who is at the other end, and how.
+/// The client of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Peer {
-    /// His address.
+    /// The client's address.
     pub address: SocketAddr,
-    /// Whether the connection is protected.
+    /// Whether the connection uses TLS.
     pub is_tls: bool,
 }
 
@@ -51,10 +50,10 @@ pub struct ConsoleListener {
     accepting: tokio::task::JoinHandle<()>,
 }
 
-/// A connection, protected or not.
+/// A connection, with or without TLS.
 pub struct Connection {
     stream: Stream,
-    /// Ends when nothing has moved for too long.
+    /// The idle timeout.
     idle: Pin<Box<Sleep>>,
     _places: (OwnedSemaphorePermit, Place),
 }
@@ -65,10 +64,10 @@ enum Stream {
 }
 
 impl ConsoleListener {
-    /// Accepts connections on `listener`; protected ones where there is a way to.
+    /// Accepts connections on `listener`, including TLS connections if `tls` is given.
     ///
     /// # Errors
-    /// The socket's.
+    /// If the socket's local address cannot be read.
     pub fn start(listener: TcpListener, tls: Option<TlsAcceptor>) -> io::Result<Self> {
         let address = listener.local_addr()?;
         let (sender, ready) = mpsc::channel(1);
@@ -103,7 +102,7 @@ async fn accept_all(
         let (tls, sender) = (tls.clone(), sender.clone());
         tokio::spawn(async move {
             let begun = tokio::time::timeout(HANDSHAKE, begin(stream, tls)).await;
-            // Who does not get through to the end of the handshake is nobody's concern.
+            // A failed handshake is not worth logging.
             if let Ok(Ok(stream)) = begun {
                 let is_tls = matches!(stream, Stream::Tls(_));
                 let idle = Box::pin(tokio::time::sleep(LONGEST_IDLE));
@@ -133,7 +132,7 @@ impl axum::serve::Listener for ConsoleListener {
     async fn accept(&mut self) -> (Connection, Peer) {
         match self.ready.recv().await {
             Some(ready) => ready,
-            // The accepting task has ended, as the runtime does.
+            // The accept task has ended because the runtime is shutting down.
             None => std::future::pending().await,
         }
     }
@@ -150,7 +149,7 @@ impl Connected<IncomingStream<'_, ConsoleListener>> for Peer {
 }
 
 impl Connection {
-    /// What came of reading or writing; an error when nothing has for too long.
+    /// Passes on the result of a read or write, or returns an error once the connection has been idle for too long.
     fn watched<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_ready() {
             self.idle.as_mut().reset(Instant::now() + LONGEST_IDLE);
@@ -226,7 +225,7 @@ mod tests {
             let mut refused = TcpStream::connect(listener.address).await.unwrap();
             assert!(matches!(refused.read(&mut [0]).await, Ok(0) | Err(_)), "one more is closed");
 
-            // What moves goes on, what does not ends.
+            // An active connection stays open, and an idle one times out.
             let (connection, _caller) = &mut kept[0];
             let long_ago = Instant::now();
             connection.idle.as_mut().reset(long_ago);

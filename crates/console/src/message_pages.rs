@@ -1,4 +1,4 @@
-//! What has happened, and who is told of what is the matter.
+//! The Events page, and the Alerts page with its recipients.
 
 use std::time::Duration;
 
@@ -7,46 +7,48 @@ use axum::response::{IntoResponse, Response};
 use futures::TryStreamExt;
 use maud::{Markup, html};
 use serde::Deserialize;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
-use super::html::{Form, View, cell, choice, failed, hidden, said, secret, table, text, time};
+use super::Console;
+use super::html::{Form, View, cell, choice, failed, hidden, secret, table, text, time};
 use super::visitor::Member;
 use super::words::Language;
-use super::{Console, french};
 use gemel_cluster::state::user::Role;
+use gemel_message::message;
 use gemel_rpc::json::name as word;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{Alert, Event, ListAlertsRequest, Severity, StreamEventsRequest};
+use gemel_rpc::text::decode;
 
-/// What is looked for among events.
+/// An event search.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct EventQuery {
-    /// Words that all have to be in it, in any order and case.
+    /// Words that must all occur, in any order and case.
     search: String,
-    /// How bad it has to be at least: `info`, `warning` or `error`.
+    /// The minimum severity: `info`, `warning` or `error`.
     severity: String,
-    /// Only what came before this number; 0 for all.
+    /// Only events before this sequence number; 0 for all.
     before: u64,
-    /// How many at most.
+    /// The maximum number of results.
     limit: Option<usize>,
-    /// Whose; those of the node that is asked when empty.
+    /// The node whose log is searched; this node if empty.
     node: String,
 }
 
 impl EventQuery {
-    /// Those that are looked for, newest first. Words are found in English, and in the reader's language.
+    /// The matching events, newest first. Words are matched in English and in the user's language.
     ///
     /// # Errors
-    /// When another node is meant that cannot be asked.
+    /// If the query names another node that cannot be queried.
     pub async fn find(&self, console: &Console, language: Language) -> Result<Vec<Event>, Status> {
         let (query, all) = (self.clone(), self.all(console).await?);
-        // Translating a whole log takes longer than the control thread may be held up.
+        // Translating the whole log would block the control thread for too long.
         let found = tokio::task::spawn_blocking(move || query.among(all.into_iter().rev(), language));
         found.await.map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// All of the node that is meant, oldest first.
+    /// All events of the selected node, oldest first.
     async fn all(&self, console: &Console) -> Result<Vec<Event>, Status> {
         if self.node.is_empty() || self.node == console.control.node().as_str() {
             let own = console.log.after(0, usize::MAX);
@@ -58,7 +60,12 @@ impl EventQuery {
             events.try_collect::<Vec<Event>>().await
         };
         let answered = tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await;
-        let late = |_| Status::deadline_exceeded(format!("node {} does not answer", self.node));
+        let late = |_| {
+            gemel_rpc::error::status(
+                Code::DeadlineExceeded,
+                message!("console-node-timed-out", node = self.node),
+            )
+        };
         answered.map_err(late)?
     }
 
@@ -72,7 +79,7 @@ impl EventQuery {
         let has_words = |event: &Event| {
             let mut text = format!("{} {} {} ", event.kind, event.message, event.evidence.join(" "));
             if language == Language::French {
-                text += &french::plain(&event.message);
+                text += &language.translate(&decode(&event.message, &event.message_text));
             }
             let text = as_typed(&text);
             words.iter().all(|word| text.contains(word))
@@ -85,7 +92,7 @@ impl EventQuery {
     }
 }
 
-/// A text as it is typed in haste: without capitals and accents, and without the signs that keyboards lack.
+/// Normalizes text for searching: lower case, no accents, no ligatures and no typographic apostrophes.
 fn as_typed(text: &str) -> String {
     let bare = |letter| match letter {
         'à' | 'â' => 'a',
@@ -101,9 +108,9 @@ fn as_typed(text: &str) -> String {
 }
 
 const PAGE: usize = 100;
-/// Most that are found at once.
+/// The maximum number of results of one search.
 const MOST: usize = 10_000;
-/// How long another node may take to tell its events.
+/// How long another node may take to return its events.
 const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `GET /events`
@@ -129,29 +136,25 @@ pub async fn events(
         format!("/events?{query}&before={before}")
     });
     let rows: Vec<_> = found.iter().map(|event| event_row(language, event)).collect();
-    let head = [
-        view.say("Time", "Heure"),
-        view.say("Kind", "Genre"),
-        view.say("What happened", "Ce qui s’est passé"),
-    ];
+    let head = [view.label("console-time"), view.label("console-type"), view.label("console-message")];
     let main = html! {
         form.search method="get" action="/events" role="search" {
             label {
-                (view.say("Words", "Mots"))
+                (view.label("console-keywords"))
                 input type="search" name="search" value=(query.search) placeholder="audit, volume vm-1, …";
             }
-            (choice("severity", view.say("At least", "Au moins"), &severities, &query.severity))
-            @if nodes.len() > 1 { (choice("node", view.say("Of node", "Du nœud"), &nodes, node)) }
-            button { (view.say("Search", "Chercher")) }
+            (choice("severity", view.label("console-minimum-severity"), &severities, &query.severity))
+            @if nodes.len() > 1 { (choice("node", view.label("console-node"), &nodes, node)) }
+            button { (view.label("console-search")) }
         }
-        @if let Some(refusal) = &trouble { p.notice.bad { (said(language, refusal.message())) } }
+        @if let Some(refusal) = &trouble { p.notice.bad { (language.render_status(refusal)) } }
         @else { (table(view, &head, &rows)) }
-        @if let Some(older) = older { p { a href=(older) { (view.say("Older", "Plus anciens")) } } }
+        @if let Some(older) = older { p { a href=(older) { (view.label("console-older-events")) } } }
     };
-    view.page("/events", view.say("Events", "Événements"), main).into_response()
+    view.page("/events", view.label("console-events"), main).into_response()
 }
 
-/// How bad something may be, for a choice.
+/// The severities, for a drop-down list.
 fn severities(language: Language) -> [(&'static str, &'static str); 3] {
     ["info", "warning", "error"].map(|severity| (severity, language.words().term(severity)))
 }
@@ -159,7 +162,7 @@ fn severities(language: Language) -> [(&'static str, &'static str); 3] {
 fn event_row(language: Language, event: &Event) -> Vec<Markup> {
     let severity = word::<Severity>(event.severity);
     let what = html! {
-        (said(language, &event.message))
+        (language.render_field(&event.message, &event.message_text))
         @if !event.evidence.is_empty() { small lang="en" { (event.evidence.join(", ")) } }
     };
     vec![
@@ -178,50 +181,52 @@ pub async fn alerts(State(console): State<Console>, Member { session, language }
     };
     let rows: Vec<_> = alerts.iter().map(|alert| alert_row(view, alert)).collect();
     let head = [
-        view.say("Name", "Nom"),
-        view.say("To", "À"),
-        view.say("From how bad on", "Gravité minimale"),
-        view.say("Delivery", "Remise"),
+        view.label("console-name"),
+        view.label("console-destination"),
+        view.label("console-minimum-severity"),
+        view.label("console-last-delivery"),
         "",
     ];
     let main = html! {
+        h2 { (view.label("console-alert-recipients")) }
         (table(view, &head, &rows))
-        (view.folded(view.say("By mail…", "Par courriel…"), Form {
+        (view.folded(view.label("console-add-email-title"), Form {
             call: "set_alert",
-            button: view.say("Set", "Appliquer"),
+            button: view.label("console-save"),
             back: "/alerts",
             least: Role::Administrator,
             danger: None,
             fields: mail_fields(view),
         }))
-        (view.folded(view.say("To a webhook…", "Vers un webhook…"), Form {
+        (view.folded(view.label("console-add-webhook-title"), Form {
             call: "set_alert",
-            button: view.say("Set", "Appliquer"),
+            button: view.label("console-save"),
             back: "/alerts",
             least: Role::Administrator,
             danger: None,
             fields: html! {
-                (text("alert.name", view.say("Name", "Nom"), "webhook", true))
-                (text("alert.webhook.url", "URL (https://…)", "", true))
-                (secret("alert.webhook.token", view.say("Token, if it wants one", "Jeton, s’il en faut un"), false, "off"))
+                (text("alert.name", view.label("console-name"), "webhook", true))
+                (text("alert.webhook.url", view.label("console-webhook-url"), "", true))
+                (secret("alert.webhook.token", view.label("console-webhook-token"), false, "off"))
                 (when_fields(view))
             },
         }))
     };
-    view.page("/alerts", view.say("Alerts", "Alertes"), main).into_response()
+    view.page("/alerts", view.label("console-alerts"), main).into_response()
 }
 
 fn mail_fields(view: View<'_>) -> Markup {
-    let protections = [("starttls", "STARTTLS"), ("tls", "TLS"), ("none", view.say("none", "aucune"))];
+    let protections =
+        [("starttls", "STARTTLS"), ("tls", "TLS"), ("none", view.label("console-no-encryption"))];
     html! {
-        (text("alert.name", view.say("Name", "Nom"), "mail", true))
-        (text("alert.mail.server", view.say("Mail server", "Serveur de courriel"), "", true))
-        (text("alert.mail.port", "Port", "587", true))
-        (choice("alert.mail.security", view.say("Protection", "Protection"), &protections, "starttls"))
-        (text("alert.mail.user", view.say("User name, if it wants one", "Nom d’utilisateur, s’il en faut un"), "", false))
-        (secret("alert.mail.password", view.say("Password", "Mot de passe"), false, "off"))
-        (text("alert.mail.from", view.say("Sender", "Expéditeur"), "", true))
-        (text("alert.mail.to", view.say("Recipients, with commas", "Destinataires, séparés par des virgules"), "", true))
+        (text("alert.name", view.label("console-name"), "mail", true))
+        (text("alert.mail.server", view.label("console-smtp-server"), "", true))
+        (text("alert.mail.port", view.label("console-port"), "587", true))
+        (choice("alert.mail.security", view.label("console-encryption"), &protections, "starttls"))
+        (text("alert.mail.user", view.label("console-smtp-user"), "", false))
+        (secret("alert.mail.password", view.label("console-password"), false, "off"))
+        (text("alert.mail.from", view.label("console-mail-from"), "", true))
+        (text("alert.mail.to", view.label("console-mail-to"), "", true))
         (when_fields(view))
     }
 }
@@ -229,9 +234,9 @@ fn mail_fields(view: View<'_>) -> Markup {
 fn when_fields(view: View<'_>) -> Markup {
     let severities = severities(view.language);
     html! {
-        (choice("alert.severity", view.say("From how bad on", "Gravité minimale"), &severities, "warning"))
-        (text("alert.repeat_hours", view.say("Said again after hours (0: never)", "Répété après heures (0 : jamais)"), "24", true))
-        (text("alert.summary_at", view.say("Daily summary at HH:MM UTC (empty: none)", "Résumé quotidien à HH:MM UTC (vide : aucun)"), "", false))
+        (choice("alert.severity", view.label("console-minimum-severity"), &severities, "warning"))
+        (text("alert.repeat_hours", view.label("console-repeat-hours"), "24", true))
+        (text("alert.summary_at", view.label("console-daily-summary"), "", false))
     }
 }
 
@@ -242,22 +247,24 @@ fn alert_row(view: View<'_>, alert: &Alert) -> Vec<Markup> {
         (None, None) => String::new(),
     };
     let delivery = match (alert.delivered_ms, alert.trouble.as_str()) {
-        (_, trouble) if !trouble.is_empty() => html! { span.state.error { (said(view.language, trouble)) } },
-        (0, _) => cell(view.say("nothing sent yet", "rien d’envoyé")),
+        (_, trouble) if !trouble.is_empty() => {
+            html! { span.state.error { (view.language.render_field(trouble, &alert.trouble_text)) } }
+        }
+        (0, _) => cell(view.label("console-never-sent")),
         (at, _) => time(at),
     };
     let acts = html! {
         (view.form(Form {
             call: "test_alerts",
-            button: view.say("Test", "Essayer"),
+            button: view.label("console-send-test"),
             back: "/alerts",
             least: Role::Operator,
             danger: None,
             fields: hidden("name", &alert.name),
         }))
-        (view.folded(view.say("Remove…", "Supprimer…"), Form {
+        (view.folded(view.label("console-remove-title"), Form {
             call: "remove_alert",
-            button: view.say("Remove", "Supprimer"),
+            button: view.label("console-remove"),
             back: "/alerts",
             least: Role::Administrator,
             danger: None,

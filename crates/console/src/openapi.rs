@@ -1,4 +1,4 @@
-//! The REST API's description (OpenAPI 3.1), made of the same tables that requests are answered by.
+//! The OpenAPI 3.1 description of the REST API, generated from the tables that route its requests.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +19,9 @@ pub fn document() -> Value {
         "info": {
             "title": "gemel",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "What `gemel` does, for scripts. Any node may be asked for anything. Fields and values are only \
-                            ever added. A viewer's token reads, an operator's does what loses nothing, an administrator's \
-                            everything.",
+            "description": "The operations of the `gemel` command, for scripts. Any node accepts any request. Fields and \
+                            values are only ever added. A viewer token can read, an operator token can also make \
+                            non-destructive changes, and an administrator token has full access.",
             "license": { "name": "Apache-2.0", "identifier": "Apache-2.0" },
         },
         "servers": [{ "url": "/api/v1" }],
@@ -32,17 +32,31 @@ pub fn document() -> Value {
             "schemas": schemas(named),
             "responses": {
                 "Refused": {
-                    "description": "It was not done: 400 wrong request, 401 no good token, 403 the role is too small, 404 no such \
-                                    thing, 405 no such method, 409 not as things are, 413 too long, 429 too many attempts, 503 the \
-                                    node cannot now.",
-                    "content": { "application/json": { "schema": {
-                        "type": "object",
-                        "properties": { "error": { "type": "string", "description": "What is wrong, and what to do." } },
-                        "required": ["error"],
-                    } } },
+                    "description": "The request failed: 400 invalid request, 401 missing or invalid token, 403 insufficient \
+                                    role, 404 not found, 405 method not allowed, 409 conflict with the current state, 413 request \
+                                    too large, 429 too many attempts, 503 temporarily unavailable.",
+                    "content": { "application/json": { "schema": error_schema() } },
                 },
             },
         },
+    })
+}
+
+fn error_schema() -> Value {
+    json!({
+        "type": "object",
+        "properties": {
+            "error": {
+                "type": "string",
+                "description": "What went wrong and what to do, in English. The wording may change between releases.",
+            },
+            "code": {
+                "type": "string",
+                "description": "A stable code for scripts: a specific error such as `volume-exists`, or a category such as \
+                                `invalid-argument`, `unauthenticated`, `not-found` or `method-not-allowed`.",
+            },
+        },
+        "required": ["error", "code"],
     })
 }
 
@@ -72,7 +86,7 @@ fn operation(route: &Route, named: &mut BTreeSet<&'static str>) -> Value {
         "parameters": parameters,
         "responses": {
             "200": {
-                "description": "Done.",
+                "description": "Success.",
                 "content": { "application/json": { "schema": reference(call.response) } },
             },
             "default": { "$ref": "#/components/responses/Refused" },
@@ -91,7 +105,7 @@ fn operation(route: &Route, named: &mut BTreeSet<&'static str>) -> Value {
     operation
 }
 
-/// The messages of these names, and those within them.
+/// The schemas of these messages and of all messages nested in them.
 fn schemas(mut wanted: BTreeSet<&'static str>) -> Map<String, Value> {
     let mut made = Map::new();
     while let Some(name) = wanted.pop_first() {

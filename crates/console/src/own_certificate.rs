@@ -1,8 +1,8 @@
-//! The certificate that a node makes for its own console, and renews long before it is over.
+//! The certificate that a node generates for its console, and renews well before it expires.
 //!
-//! In a cluster it is of the [authority](ConsoleAuthority) that both nodes are: who trusts that once trusts both consoles, and goes on
-//! with it after each renewal. That of a single node vouches for itself, and so does the first one of a node that lacks the authority's
-//! key.
+//! In a cluster it is issued by the [console CA](ConsoleAuthority) that both nodes share, so a client that trusts the CA
+//! trusts both consoles, also after a renewal. A single node's certificate is self-signed, and so is the first
+//! certificate of a node that lacks the CA key.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -17,22 +17,21 @@ use gemel_node::own_addresses::of_portals;
 use gemel_peer::authority::{Authority, AuthorityError, self_signed, write_public, write_secret};
 use gemel_peer::console_authority::ConsoleAuthority;
 
-/// The file of the authority's certificate, in the state directory and for whoever asks the console: as Windows and Debian want
-/// authorities to be called.
+/// The file name of the CA certificate, in the state directory and for download. Windows and Debian expect `.crt`.
 pub const AUTHORITY_NAME: &str = "console-ca.crt";
 
-/// How long it is good from when it is made.
+/// The validity period.
 const GOOD: Duration = Duration::from_secs(397 * 24 * 3600);
-/// When it is made anew.
+/// The age at which the certificate is renewed.
 const OLD: Duration = Duration::from_secs(300 * 24 * 3600);
 
-/// What a node's own certificate is made of.
+/// The inputs for a node's generated certificate.
 #[derive(Debug)]
 pub struct OwnCertificate {
     names: Vec<String>,
-    /// The cluster, and where its keys are; none for a single node.
+    /// The cluster and its key directory; `None` for a single node.
     cluster: Option<(ClusterName, ClusterUuid, PathBuf)>,
-    /// Once its key was there.
+    /// Set once the CA key has been found.
     authority: OnceLock<ConsoleAuthority>,
 }
 
@@ -46,15 +45,15 @@ impl OwnCertificate {
         Self { names: names(config), cluster, authority: OnceLock::new() }
     }
 
-    /// The certificate of the authority that this one is of; none for a single node, and without the authority's key.
+    /// The certificate of the issuing CA; `None` for a single node, or without the CA key.
     pub fn authority_pem(&self) -> Option<&str> {
         self.authority.get().map(ConsoleAuthority::certificate_pem)
     }
 
-    /// Looks for the cluster's authority, unless it is there, or there is no cluster.
+    /// Loads the cluster's CA, unless it is already loaded or there is no cluster.
     ///
     /// # Errors
-    /// When its files can't be read, or are not those of this cluster.
+    /// If the CA's files cannot be read or belong to another cluster.
     pub fn find_authority(&self) -> Result<(), AuthorityError> {
         if let (None, Some((name, uuid, directory))) = (self.authority.get(), &self.cluster) {
             let found = Authority::load(directory, *uuid)?.of_consoles(name)?;
@@ -63,11 +62,11 @@ impl OwnCertificate {
         Ok(())
     }
 
-    /// Makes the certificate, unless there is one that has these names, is of the authority, and is not old. Where the authority is
-    /// missing, one that it has issued before will do.
+    /// Generates the certificate, unless the existing one has the right names and issuer and is not due for renewal. If
+    /// the CA is missing, a certificate that it issued earlier is kept.
     ///
     /// # Errors
-    /// When it can't be made or written.
+    /// If the certificate cannot be generated or written.
     pub fn keep(&self, certificate: &Path, key: &Path) -> Result<(), CertificateError> {
         let failed =
             |error: &dyn std::error::Error| CertificateError(certificate.to_owned(), error.to_string());
@@ -90,12 +89,12 @@ impl OwnCertificate {
         };
         let (made, made_key) = made.map_err(|error| failed(&error))?;
         write_secret(key, &made_key).map_err(|error| failed(&error))?;
-        // With the authority's: who was given this file trusts the next certificate too.
+        // Append the CA certificate, so that a client that trusts this file also trusts the renewed certificate.
         write_public(certificate, &format!("{head}{made}{issuer}")).map_err(|error| failed(&error))
     }
 }
 
-/// Year, month and day on which a certificate that is made now is over.
+/// The expiry date (year, month, day) of a certificate that is generated now.
 pub fn last_day() -> (i32, u8, u8) {
     let text = humantime::format_rfc3339_seconds(SystemTime::now() + GOOD).to_string();
     let mut parts = text[..10].split('-').map(|part| part.parse::<i32>().unwrap_or(1));
@@ -103,12 +102,12 @@ pub fn last_day() -> (i32, u8, u8) {
     (next(), u8::try_from(next()).unwrap_or(1), u8::try_from(next()).unwrap_or(1))
 }
 
-/// What this node may be called.
+/// The subject alternative names of this node.
 fn names(config: &Config) -> Vec<String> {
     let mut addresses = config.console.listen.clone();
     if let Some(pair) = &config.pair {
         addresses.extend(&pair.listen);
-        // Who trusts the authority is not asked again when the machine has another address.
+        // With a trusted CA, a new address causes no new browser warning, so include all addresses.
         addresses.extend(of_portals(&config.console.listen).into_iter().map(|(address, _)| address));
     }
     addresses.extend(&config.iscsi.portals);
@@ -129,7 +128,7 @@ pub fn host() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
-/// Whether a certificate may name it.
+/// Whether the name is valid in a certificate.
 pub fn is_plain(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-".contains(&byte))
 }
@@ -145,7 +144,7 @@ mod tests {
 
     const CLUSTER: ClusterUuid = ClusterUuid([3; 16]);
 
-    /// What a node with these names makes its certificate of, and the folder where it has it and its keys.
+    /// A node's certificate inputs, and the directory with its certificate and keys.
     struct Node(OwnCertificate, tempfile::TempDir);
 
     impl Node {
@@ -169,7 +168,7 @@ mod tests {
             self.1.path().join(name)
         }
 
-        /// The file of the certificate, after the node has looked at it.
+        /// The certificate file, after the node has checked it.
         fn kept(&self) -> String {
             let _ = self.0.find_authority();
             self.0.keep(&self.file("console.pem"), &self.file("console.key")).unwrap();
@@ -187,7 +186,7 @@ mod tests {
         }
     }
 
-    /// Whether a browser that trusts what is in `file`, and nothing else, takes this chain for that of `name`.
+    /// Whether a browser that trusts only `file` accepts this chain for `name`.
     fn is_trusted(file: &str, chain: &[CertificateDer<'static>], name: &str) -> bool {
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(file.as_bytes()) {
@@ -213,7 +212,7 @@ mod tests {
         node.grow_old();
         let third = node.kept();
         assert_ne!(third, second);
-        // Another's key is no key of it.
+        // A key that does not match the certificate.
         std::fs::write(node.file("console.key"), self_signed(&["x".to_owned()], last_day()).unwrap().1)
             .unwrap();
         assert!(read(&node.file("console.pem"), &node.file("console.key")).is_err());
@@ -238,7 +237,7 @@ mod tests {
         other.kept();
         assert!(!is_trusted(&known, &other.chain(), "b"), "another cluster, if of the same name");
 
-        // A script that was given the certificate of a node goes on with it when that is renewed, and with the other node.
+        // A script that trusts one node's certificate file also trusts the renewed certificate and the other node.
         b.grow_old();
         assert_ne!(b.kept(), of_b);
         assert_eq!(std::fs::read_to_string(b.file(AUTHORITY_NAME)).unwrap(), known);
@@ -277,7 +276,7 @@ mod tests {
         authority.save(node.1.path()).unwrap();
         let issued = node.kept();
         assert_eq!(node.chain().len(), 2);
-        // The key is lost: what was issued is good for a while yet, and then the node vouches for itself.
+        // The CA key is lost: the issued certificate stays until its renewal, which is self-signed.
         std::fs::remove_file(node.file(gemel_peer::tls::CA_KEY_NAME)).unwrap();
         let node = node.called(&["a"]);
         assert_eq!(node.kept(), issued);

@@ -1,35 +1,37 @@
-//! The first page: is my data safe, is it being served, must I do something; then the picture, what is the matter,
-//! activity, and tables.
+//! The status page. It answers three questions (is my data safe, is it being served, must I do something), and then
+//! shows the topology diagram, active alerts, performance charts and tables.
 
 use std::fmt::Write;
 
 use maud::{Markup, html};
 
-use super::html::{cell, day, said};
+use super::html::{cell, day};
 use super::picture;
 use super::plot::plot;
 use super::words::Words;
 use gemel_control::history::Activity;
+use gemel_message::{Message, ToMessage};
 use gemel_rpc::json::name;
-use gemel_rpc::management::{DiskState, PoolState, Severity, Status, VolumeState};
+use gemel_rpc::management::{Attention, DiskState, PoolState, Severity, Status, VolumeState};
 use gemel_rpc::size::show as size;
+use gemel_rpc::text::decode;
 use gemel_rpc::time::show_duration;
 
-/// How good an answer is.
+/// The severity of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grade {
-    /// As it should be.
+    /// Healthy.
     Good,
-    /// Reduced.
+    /// Degraded.
     Warn,
-    /// Lost.
+    /// Critical.
     Bad,
 }
 
-/// An answer of the first page.
+/// An answer on the status page.
 pub type Answer = (Grade, String);
 
-/// What changes from look to look.
+/// The part of the page that is refreshed.
 pub fn main_part(status: &Status, words: &Words, activities: &[Activity]) -> String {
     let mut page = String::from("<div class=\"answers\">");
     let answers = [
@@ -62,7 +64,7 @@ pub fn main_part(status: &Status, words: &Words, activities: &[Activity]) -> Str
 pub fn safe(status: &Status, words: &Words) -> Answer {
     let mut states = status.volumes.iter().map(|volume| volume.state());
     let is_unseen = states.clone().any(|state| state == VolumeState::Offline);
-    // Of a single node everybody knows that.
+    // A single node has no mirror by design, so that is no reason for a warning.
     let is_pair = status.nodes.len() > 1;
     let is_on_one = states.any(|state| state != VolumeState::InSync)
         || (is_pair && status.volumes.iter().any(|volume| volume.mirrored == Some(false)));
@@ -90,8 +92,7 @@ pub fn served(status: &Status, words: &Words) -> Answer {
 /// Must I do something?
 pub fn must_act(status: &Status, words: &Words) -> Answer {
     let matters = || status.attention.iter().filter(|item| item.severity() >= Severity::Warning);
-    // What heals by itself says so first.
-    if matters().any(|item| !item.action.starts_with("nothing")) {
+    if !matters().all(needs_no_action) {
         let is_bad = matters().any(|item| item.severity() == Severity::Error);
         return (if is_bad { Grade::Bad } else { Grade::Warn }, words.act.to_owned());
     }
@@ -99,8 +100,16 @@ pub fn must_act(status: &Status, words: &Words) -> Answer {
     (Grade::Good, answer.to_owned())
 }
 
+/// Whether an alert clears by itself. Release 0.1.0 sends no identifier, and starts such an action with "nothing".
+fn needs_no_action(alert: &Attention) -> bool {
+    match &alert.action_text {
+        Some(action) => action.id.starts_with("no-action-"),
+        None => alert.action.starts_with("nothing"),
+    }
+}
+
 fn matters(page: &mut String, status: &Status, words: &Words) {
-    let shown = |sentence: &str| said(words.language, sentence).into_string();
+    let shown = |message: Message| words.language.render(&message).into_string();
     let colon = words.language.say(":", " :");
     let _ = write!(page, "<section id=\"matters\" tabindex=\"-1\">");
     if !status.attention.is_empty() {
@@ -109,11 +118,11 @@ fn matters(page: &mut String, status: &Status, words: &Words) {
             let key = escape(&format!("{} {} {}", item.kind, item.about, item.node));
             let severity = name::<Severity>(item.severity);
             let _ = write!(page, "<li class=\"{severity}\" data-key=\"{key}\">");
-            let _ = write!(page, "<strong>{}</strong>", shown(&item.message));
+            let _ = write!(page, "<strong>{}</strong>", shown(decode(&item.message, &item.message_text)));
             for event in &item.why {
                 let (kind, node) = (escape(&event.kind), escape(&item.node));
                 let why = match event.sequence {
-                    // Known from the control state alone: it is not in the log.
+                    // The event is derived from the control state and is not in the log.
                     0 => words.why.to_owned(),
                     _ => format!("<a href=\"/events?search={kind}&amp;node={node}\">{}</a>", words.why),
                 };
@@ -121,20 +130,36 @@ fn matters(page: &mut String, status: &Status, words: &Words) {
                     page,
                     "<br>{why}{colon} {} <span>{}</span>",
                     escape(&event.time),
-                    shown(&event.message)
+                    shown(decode(&event.message, &event.message_text))
                 );
             }
             if !item.safe.is_empty() {
-                let _ = write!(page, "<br>{}{colon} <span>{}</span>", words.what_is_safe, shown(&item.safe));
+                let _ = write!(
+                    page,
+                    "<br>{}{colon} <span>{}</span>",
+                    words.what_is_safe,
+                    shown(what_is_safe(item))
+                );
             }
-            let _ = write!(page, "<br>{}{colon} <span>{}</span></li>", words.to_do, shown(&item.action));
+            let action = shown(decode(&item.action, &item.action_text));
+            let _ = write!(page, "<br>{}{colon} <span>{action}</span></li>", words.to_do);
         }
         page.push_str("</ul>");
     }
     if !status.summary.is_empty() {
-        let _ = write!(page, "<h2>{}</h2><p>{}</p>", words.next_loss, shown(&status.summary));
+        let _ = write!(
+            page,
+            "<h2>{}</h2><p>{}</p>",
+            words.next_loss,
+            shown(decode(&status.summary, &status.summary_text))
+        );
     }
     page.push_str("</section>");
+}
+
+/// What is safe during an alert. The English comes from the runbook, and `safe.ftl` translates it by the alert's kind.
+fn what_is_safe(alert: &Attention) -> Message {
+    Message::from_parts(alert.safe.clone(), format!("safe-{}", alert.kind), Vec::new())
 }
 
 fn activity(page: &mut String, words: &Words, activities: &[Activity]) {
@@ -212,7 +237,7 @@ fn tables(page: &mut String, status: &Status, words: &Words) {
             cell(size(disk.size_bytes)),
             cell(&disk.path),
             cell(&disk.id),
-            said(words.language, &disk.reason),
+            words.language.render_field(&disk.reason, &disk.reason_text),
         ];
         (&disk.id, cells)
     });
@@ -220,7 +245,7 @@ fn tables(page: &mut String, status: &Status, words: &Words) {
     table(page, words.disks, words.none, &head, disks);
 }
 
-/// Rows come with what tells them from each other from look to look.
+/// Each row has a key that identifies it across refreshes.
 fn table<'a, const N: usize>(
     page: &mut String,
     title: &str,
@@ -244,7 +269,7 @@ fn table<'a, const N: usize>(
     page.push_str(&table.into_string());
 }
 
-/// Text as HTML text, or as the value of an attribute.
+/// Escapes text for HTML content or for an attribute value.
 pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
@@ -253,8 +278,11 @@ pub fn escape(text: &str) -> String {
 mod tests {
     use super::super::words::Language;
     use super::*;
-    use gemel_control::control::attention::{self, Kind};
-    use gemel_rpc::management::{Attention, Disk, Pool, Volume};
+    use gemel_control::control::attention::Kind;
+    use gemel_message::message;
+    use gemel_rpc::management::Text;
+    use gemel_rpc::management::{Disk, Pool, Volume};
+    use gemel_rpc::text::encode;
 
     fn status(state: VolumeState, pool: PoolState, action: &str) -> Status {
         let volume = Volume { name: "x".into(), state: state.into(), ..Volume::default() };
@@ -272,9 +300,14 @@ mod tests {
             |status: &Status| [safe(status, words).0, served(status, words).0, must_act(status, words).0];
         use Grade::{Bad, Good, Warn};
         assert_eq!(grades(&status(VolumeState::InSync, PoolState::Ok, "")), [Good, Good, Good]);
-        let resyncing = status(VolumeState::Resyncing, PoolState::Ok, "nothing: it heals by itself");
+        let resyncing = status(VolumeState::Resyncing, PoolState::Ok, "nothing: it recovers automatically");
         assert_eq!(grades(&resyncing), [Warn, Good, Good]);
         assert_eq!(must_act(&resyncing, words).1, words.heals);
+        for (id, grade) in [("no-action-resync", Good), ("action-start-replica-node", Warn)] {
+            let mut status = status(VolumeState::Resyncing, PoolState::Ok, "text");
+            status.attention[0].action_text = Some(Text { id: id.to_owned(), arguments: Vec::new() });
+            assert_eq!(must_act(&status, words).0, grade, "{id}");
+        }
         assert_eq!(grades(&status(VolumeState::Solo, PoolState::Ok, "start node b")), [Warn, Good, Warn]);
         assert_eq!(
             grades(&status(VolumeState::InSync, PoolState::Degraded, "replace it")),
@@ -296,20 +329,24 @@ mod tests {
     #[test]
     fn what_is_safe_is_said_in_french_of_every_kind_of_matter() {
         for kind in Kind::ALL {
-            let safe = said(Language::French, &attention::safe(kind.name())).into_string();
-            assert!(!safe.contains("lang="), "french/catalogue.txt lacks the runbook's words: {safe}");
+            let alert =
+                Attention { kind: kind.name().into(), safe: "everything".into(), ..Attention::default() };
+            let safe = Language::French.render(&what_is_safe(&alert)).into_string();
+            assert!(!safe.contains("lang="), "locales/fr/safe.ftl lacks {}", kind.name());
         }
     }
 
     #[test]
     fn a_matter_is_said_in_the_language_of_the_page_as_far_as_that_is_known() {
-        let mut status = status(VolumeState::Solo, PoolState::Ok, "bring node <b> back");
-        status.attention[0].message = "volume x: only node a has all data".to_owned();
-        status.attention[0].safe = "what a later release says.".to_owned();
+        let mut status = status(VolumeState::Solo, PoolState::Ok, "start node b");
+        let alert = &mut status.attention[0];
+        (alert.message, alert.message_text) = encode(&message!("console-node-timed-out", node = "a"));
+        (alert.action, alert.action_text) = encode(&message!("console-confirmation-required", name = "<b>"));
+        alert.safe = "what a later release says.".to_owned();
         let page = main_part(&status, Language::French.words(), &[]);
         for part in [
-            "<strong>pour le volume x, le nœud a est le seul à avoir toutes les données</strong>",
-            "À faire : <span>remettre en marche le nœud &lt;b&gt;</span>",
+            "<strong>le nœud a ne répond pas</strong>",
+            "Action : <span>Aucune modification : saisir &lt;b&gt; pour confirmer.</span>",
             "<span lang=\"en\">what a later release says.</span>",
             "<td>sur un seul nœud</td>",
         ] {

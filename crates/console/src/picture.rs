@@ -1,5 +1,5 @@
-//! The array as a picture: two rooms with their disks, the witness, and the links between them. What is broken has a
-//! broken outline, and what is not known from here a dotted one, so it can be told without colours too.
+//! The topology diagram: two nodes with their disks, the witness, and the links between them. A failed component has a
+//! dashed outline and one in an unknown state a dotted outline, so the diagram does not rely on colour.
 
 use std::fmt::Write;
 
@@ -9,20 +9,20 @@ use gemel_control::control::attention::Kind;
 use gemel_rpc::in_room;
 use gemel_rpc::management::{DiskState, Node, NodeState, PoolState, Status, VolumeState};
 
-/// Width of the picture, in its own units.
+/// Width of the diagram, in SVG units.
 const WIDTH: u32 = 640;
 /// Width of a node.
 const NODE: u32 = 220;
-/// Where nodes begin from the top.
+/// Distance of the nodes from the top.
 const TOP: u32 = 100;
-/// Side of a disk, and from one to the next.
+/// Side length of a disk, and the pitch between disks.
 const DISK: [u32; 2] = [16, 22];
-/// Disks in a row of a node.
+/// Disks per row of a node.
 const DISKS_A_ROW: usize = 9;
 /// Characters of a room's name that fit beside the witness and under a node.
 const ROOM_CHARACTERS: usize = 32;
 
-/// The picture as SVG.
+/// The diagram as SVG.
 pub fn draw(status: &Status, words: &Words) -> String {
     let mut shapes = String::new();
     let mut told = Vec::new();
@@ -122,7 +122,7 @@ pub fn draw(status: &Status, words: &Words) -> String {
     )
 }
 
-/// The name of a room, at this place. One that is too long is cut off, and whole where a pointer rests on it.
+/// A room's name at this position. A long name is truncated, with the full name as a tooltip.
 fn room([x, y]: [u32; 2], anchor: &str, name: &str) -> String {
     let shown: String = match name.char_indices().nth(ROOM_CHARACTERS) {
         Some(_) => name.chars().take(ROOM_CHARACTERS - 1).chain(['…']).collect(),
@@ -135,7 +135,7 @@ fn room([x, y]: [u32; 2], anchor: &str, name: &str) -> String {
     format!("<text x=\"{x}\" y=\"{y}\" text-anchor=\"{anchor}\">{shown}<title>{name}</title></text>")
 }
 
-/// The middle of a node.
+/// The x coordinate of a node's centre.
 fn center(index: usize, count: usize) -> u32 {
     match (count, index) {
         (2, 0) => 130,
@@ -144,23 +144,23 @@ fn center(index: usize, count: usize) -> u32 {
     }
 }
 
-/// Whether the node that shows the picture reaches it, or is this one.
+/// Whether the node is this node or is reachable from it.
 fn is_reached(node: &Node) -> bool {
     node.state() != NodeState::Down
 }
 
-/// Whether a node is there. Of one that is not reached only the witness can tell; without its word nobody knows.
+/// Whether a node is up. For an unreachable node only the witness can tell; otherwise the state is unknown.
 fn is_node_there(node: &Node) -> Option<bool> {
     (is_reached(node) || node.reaches_witness == Some(true)).then_some(true)
 }
 
-/// Whether the witness is there: one node that reaches it is enough, and to say that it is gone takes all.
+/// Whether the witness is up: yes if any node reaches it, no only if all nodes report that they do not.
 fn is_witness_there(nodes: &[&Node]) -> Option<bool> {
     let is_said = |reaches: Option<bool>| nodes.iter().any(|node| node.reaches_witness == reaches);
     if is_said(Some(true)) { Some(true) } else { (!is_said(None)).then_some(false) }
 }
 
-/// The class of what is there, gone, or not known from here.
+/// The CSS class for up, down or unknown.
 fn outline(is_there: Option<bool>) -> &'static str {
     match is_there {
         Some(true) => "ok",
@@ -169,7 +169,7 @@ fn outline(is_there: Option<bool>) -> &'static str {
     }
 }
 
-/// A sign that needs no colour.
+/// A symbol for the state, independent of colour.
 fn mark(is_there: Option<bool>) -> &'static str {
     match is_there {
         Some(true) => "✓",
@@ -178,7 +178,7 @@ fn mark(is_there: Option<bool>) -> &'static str {
     }
 }
 
-/// The same for those who have the picture read to them.
+/// The state for screen readers.
 fn said(is_there: Option<bool>, words: &Words) -> &'static str {
     if is_there.is_none() { words.unseen } else { mark(is_there) }
 }
@@ -207,17 +207,13 @@ mod tests {
     #[test]
     fn nothing_is_drawn_dead_that_is_only_not_seen() {
         for (state, reaches_witness, told) in [
-            (NodeState::Up, [Some(true); 2], "witness ✓, Node a ✓, Node b ✓"),
-            // Only the link between the rooms is cut, and the witness says so.
-            (NodeState::Down, [Some(true); 2], "witness ✓, Node a ✓, Node b ✓"),
-            (NodeState::Down, [Some(true), None], "witness ✓, Node a ✓, Node b not known from here"),
-            (
-                NodeState::Down,
-                [Some(false), None],
-                "witness not known from here, Node a ✓, Node b not known from here",
-            ),
-            (NodeState::Up, [Some(false), Some(true)], "witness ✓, Node a ✓, Node b ✓"),
-            (NodeState::Up, [Some(false); 2], "witness ✕, Node a ✓, Node b ✓"),
+            (NodeState::Up, [Some(true); 2], "Witness ✓, Node a ✓, Node b ✓"),
+            // Only the link between the rooms is down, and the witness confirms that.
+            (NodeState::Down, [Some(true); 2], "Witness ✓, Node a ✓, Node b ✓"),
+            (NodeState::Down, [Some(true), None], "Witness ✓, Node a ✓, Node b state unknown"),
+            (NodeState::Down, [Some(false), None], "Witness state unknown, Node a ✓, Node b state unknown"),
+            (NodeState::Up, [Some(false), Some(true)], "Witness ✓, Node a ✓, Node b ✓"),
+            (NodeState::Up, [Some(false); 2], "Witness ✕, Node a ✓, Node b ✓"),
         ] {
             let picture = drawn(state, reaches_witness);
             assert!(picture.contains(&format!("aria-label=\"{told}\"")), "{told} in {picture}");
@@ -232,7 +228,7 @@ mod tests {
         let picture = draw(&Status { nodes, witness, ..Status::default() }, Language::English.words());
         let long = format!(">{}…<title>{}</title>", "é".repeat(31), "é".repeat(33));
         for part in
-            [">attic<", "witness (attic) ", ">Building &lt;A&gt;<", "Node a (Building &lt;A&gt;) ", &long]
+            [">attic<", "Witness (attic) ", ">Building &lt;A&gt;<", "Node a (Building &lt;A&gt;) ", &long]
         {
             assert!(picture.contains(part), "{part} in {picture}");
         }

@@ -1,4 +1,4 @@
-//! Lines over time, as SVG.
+//! Time-series line charts, as SVG.
 
 use std::fmt::Write;
 
@@ -7,7 +7,7 @@ use gemel_control::history::Sample;
 
 const WIDTH: f64 = 320.0;
 const HEIGHT: f64 = 120.0;
-/// Room above the lines for the title, and below for the ends of the time.
+/// Space above the lines for the title, and below them.
 const MARGINS: [f64; 2] = [40.0, 6.0];
 
 /// A plot of one or two lines.
@@ -63,7 +63,7 @@ pub fn plot(
 
 const CLASSES: [&str; 2] = ["first", "second"];
 
-/// The next 1, 2 or 5 with zeros that is not less.
+/// Rounds up to 1, 2 or 5 times a power of ten.
 fn ceiling(most: f64) -> f64 {
     if most <= 0.0 {
         return 1.0;
@@ -72,7 +72,7 @@ fn ceiling(most: f64) -> f64 {
     [1.0, 2.0, 5.0, 10.0].into_iter().map(|step| step * power).find(|step| *step >= most).unwrap_or(most)
 }
 
-/// Few digits.
+/// Formats a value with about three significant digits.
 fn number(value: f64) -> String {
     match value {
         value if value >= 100.0 || value == 0.0 => format!("{value:.0}"),

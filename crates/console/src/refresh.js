@@ -1,6 +1,6 @@
-// Shows the page anew every few seconds, without losing the place; says so when the node does not answer any more.
+// Refreshes the status page every few seconds, and shows a warning when the node stops responding.
 //
-// Only what has changed is touched. So whoever has selected a command, scrolled a table or gone to a link by keyboard finds it as it was.
+// Only changed DOM nodes are updated, so text selection, scroll position and keyboard focus are preserved.
 'use strict';
 (() => {
   const main = document.querySelector('#live');
@@ -8,10 +8,10 @@
   const every = 3000;
   let answered = new Date();
 
-  // What makes a part of the page the same one in the next look. `data-key` tells those of a list from each other.
+  // Identifies a DOM node across refreshes. `data-key` distinguishes the items of a list.
   const identity = (node) => `${node.nodeName} ${node.dataset?.key ?? node.getAttribute?.('href') ?? ''}`;
 
-  // Changes only the middle that differs: what is selected beside it stays selected.
+  // Replaces only the middle part that differs, so a selection outside it is preserved.
   const rewrite = (text, wanted) => {
     const old = text.data;
     const most = Math.min(old.length, wanted.length);
@@ -22,7 +22,7 @@
     text.replaceData(start, old.length - start - end, wanted.slice(start, wanted.length - end));
   };
 
-  // Has `shown` become equal to `wanted`, which is used up by it.
+  // Updates `shown` to equal `wanted`, moving nodes out of `wanted`.
   const become = (shown, wanted) => {
     if (shown.isEqualNode(wanted)) return;
     if (shown.nodeType !== Node.ELEMENT_NODE) return rewrite(shown, wanted.data);
@@ -58,7 +58,7 @@
       const page = new URL(location.href);
       page.searchParams.set('part', 'main');
       const answer = await fetch(page, { cache: 'no-store', signal: AbortSignal.timeout(every) });
-      // The session is over: the page leads to where one signs in.
+      // The session has expired: reloading redirects to the sign-in page.
       if (answer.status === 401) return location.reload();
       if (!answer.ok) throw new Error(answer.status);
       const wanted = main.cloneNode(false);

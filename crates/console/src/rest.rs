@@ -1,7 +1,8 @@
-//! The REST API under `/api/v1`: the management service's calls as resources, in JSON.
+//! The REST API under `/api/v1`: the calls of the management service as JSON resources.
 //!
-//! A request is made of the names in the path, the query and the body, which is an object; the answer is what the
-//! command line prints with `--json`. Scripts prove themselves with a token; who has signed in at the console may look.
+//! A request is assembled from the path, the query and the body, which is a JSON object. The response is what the command
+//! line prints with `--json`. An error is `{"error": TEXT, "code": CODE}`, always in English. Scripts authenticate with an
+//! API token; a console session gives read-only access.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -16,12 +17,13 @@ use super::message_pages::EventQuery;
 use super::visitor::Visitor;
 use super::{Console, Language, openapi};
 use gemel_control::calls::Actor;
+use gemel_message::{Message, ToMessage};
 use gemel_rpc::schema::{self, Call};
 
-/// A resource's method.
+/// One method of a resource.
 #[derive(Debug)]
 pub struct Route {
-    /// HTTP's method.
+    /// The HTTP method.
     pub method: &'static str,
     /// The path below `/api/v1`; a name in braces is a field of the request.
     pub path: &'static str,
@@ -33,7 +35,7 @@ const fn route(method: &'static str, path: &'static str, call: &'static str) -> 
     Route { method, path, call }
 }
 
-/// All of them.
+/// All routes.
 pub const ROUTES: &[Route] = &[
     route("GET", "/status", "get_status"),
     route("GET", "/cluster", "get_cluster"),
@@ -93,11 +95,11 @@ pub const ROUTES: &[Route] = &[
     route("GET", "/events", EVENTS),
 ];
 
-/// The one that is answered here: events are not looked for by the service.
+/// The one call that this crate implements itself: the management service has no event search.
 pub const EVENTS: &str = "find_events";
 static FIND_EVENTS: Call = Call {
     name: EVENTS,
-    about: "What has happened on a node, newest first.",
+    about: "Search a node's event log, newest first.",
     request: "FindEventsRequest",
     response: "FindEventsResponse",
 };
@@ -130,12 +132,16 @@ pub async fn answer(
     };
     let body = match body {
         Ok(body) => body,
-        Err(refused) => return error(refused.status(), &refused.body_text()),
+        Err(rejection) => {
+            let is_too_large = rejection.status() == StatusCode::PAYLOAD_TOO_LARGE;
+            let code = if is_too_large { "request-too-large" } else { "invalid-argument" };
+            return error(rejection.status(), code, &rejection.body_text());
+        }
     };
     fields.extend(form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).into_owned());
     let request = match request(route.call, &fields, &body) {
         Ok(request) => Value::Object(request),
-        Err(reason) => return error(StatusCode::BAD_REQUEST, &reason),
+        Err(reason) => return status_error(&gemel_rpc::error::status(Code::InvalidArgument, reason)),
     };
     let answered = match route.call {
         EVENTS => find_events(&console, request).await,
@@ -143,7 +149,7 @@ pub async fn answer(
     };
     match answered {
         Ok(answer) => Json(answer).into_response(),
-        Err(refusal) => error(code(&refusal), refusal.message()),
+        Err(refusal) => status_error(&refusal),
     }
 }
 
@@ -153,8 +159,8 @@ async fn find_events(console: &Console, request: Value) -> Result<Value, Status>
     Ok(json!({ "events": query.find(console, Language::English).await? }))
 }
 
-/// Who asks. What changes something takes a token: a browser's session is for its forms.
-#[allow(clippy::result_large_err)] // it is answered as it is
+/// Authenticates the caller. A change requires an API token: a browser session may change things only through forms.
+#[allow(clippy::result_large_err)] // the error is the response
 fn actor(
     console: &Console,
     visitor: Visitor,
@@ -162,16 +168,18 @@ fn actor(
     headers: &HeaderMap,
 ) -> Result<Actor, Response> {
     let refused = |text: &str| {
-        let answer = error(StatusCode::UNAUTHORIZED, text);
+        let answer = error(StatusCode::UNAUTHORIZED, "unauthenticated", text);
         ([(header::WWW_AUTHENTICATE, "Bearer")], answer).into_response()
     };
     match (bearer(headers), visitor.session) {
         (Some(token), _) => {
             let script = console.accounts.script(token, visitor.peer.address.ip());
-            script.ok_or_else(|| refused("the token is not good (any more)"))
+            script.ok_or_else(|| refused("the API token is invalid or has expired"))
         }
         (None, Some(session)) if method.is_safe() => Ok(session.actor),
-        _ => Err(refused("this takes an API token: gemel user token create USER NAME, or the page Account")),
+        _ => Err(refused(
+            "an API token is required: create one with `gemel user token create USER NAME`, or on your account page",
+        )),
     }
 }
 
@@ -182,27 +190,28 @@ pub fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Fields with their texts.
+/// Field names and their unparsed values.
 type Texts = Vec<(String, String)>;
 
-/// The route, and the fields that the path has; or the methods that there are instead.
+/// The route and the fields in its path. If none matches, the methods that the path does support.
 fn find(method: &Method, path: &str) -> Result<(&'static Route, Texts), Vec<&'static str>> {
     let matching = ROUTES.iter().filter_map(|route| Some((route, fields_of(route.path, path)?)));
-    // A word is a better match than a name.
+    // A literal segment is a better match than a parameter.
     let mut matching: Vec<_> = matching.collect();
     matching.sort_by_key(|(_, fields)| fields.len());
     let methods = matching.iter().map(|(route, _)| route.method).collect();
     matching.into_iter().find(|(route, _)| route.method == method.as_str()).ok_or(methods)
 }
 
-/// There is no such resource, or it has only these methods (RFC 9110 section 15.5.6).
+/// 404, or 405 if the resource supports only these methods (RFC 9110 section 15.5.6).
 fn not_found(methods: &[&str]) -> Response {
     if methods.is_empty() {
-        let reason = "there is no such resource: /api/v1/openapi.json says what there is";
-        return error(StatusCode::NOT_FOUND, reason);
+        let reason = "no such resource: see /api/v1/openapi.json";
+        return error(StatusCode::NOT_FOUND, "not-found", reason);
     }
     let methods = methods.join(", ");
-    let answer = error(StatusCode::METHOD_NOT_ALLOWED, &format!("this resource takes only {methods}"));
+    let reason = format!("this resource supports only {methods}");
+    let answer = error(StatusCode::METHOD_NOT_ALLOWED, "method-not-allowed", &reason);
     ([(header::ALLOW, methods)], answer).into_response()
 }
 
@@ -224,37 +233,36 @@ fn fields_of(pattern: &str, path: &str) -> Option<Texts> {
     }
 }
 
-/// A part of a path without its percent signs (RFC 3986 section 2.1).
+/// Percent-decodes a path segment (RFC 3986 section 2.1).
 fn decoded(part: &str) -> Option<String> {
     let escaped = part.replace('+', "%2B");
     let (name, value) = form_urlencoded::parse(escaped.as_bytes()).next()?;
-    // A part with an equals sign reads as two.
+    // The form parser splits a segment at an equals sign.
     Some(if value.is_empty() && !part.contains('=') { name.into_owned() } else { format!("{name}={value}") })
 }
 
-/// The request of a call.
-fn request(call: &str, fields: &[(String, String)], body: &Bytes) -> Result<Map<String, Value>, String> {
+/// Assembles the request of a call from the URL's fields and the body.
+fn request(call: &str, fields: &[(String, String)], body: &Bytes) -> Result<Map<String, Value>, Message> {
     let name = self::call(call).map_or("", |call| call.request);
     let mut request = match body.as_ref() {
         [] => Map::new(),
-        body => {
-            serde_json::from_slice(body).map_err(|error| format!("the body is no JSON object: {error}"))?
-        }
+        body => serde_json::from_slice(body)
+            .map_err(|error| Message::plain(format!("the request body is not a JSON object: {error}")))?,
     };
-    schema::read_strings(name, &mut request).map_err(|error| error.to_string())?;
+    schema::read_strings(name, &mut request).map_err(|error| error.to_message())?;
     let given = fields.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let given = schema::read(name, given).map_err(|error| error.to_string())?;
+    let given = schema::read(name, given).map_err(|error| error.to_message())?;
     for (field, value) in given {
         if request.get(&field).is_some_and(|other| *other != value) {
-            return Err(format!("{field} is one thing in the address and another one in the body"));
+            return Err(Message::plain(format!("{field} has different values in the URL and in the body")));
         }
         request.insert(field, value);
     }
     Ok(request)
 }
 
-fn code(refusal: &Status) -> StatusCode {
-    match refusal.code() {
+fn status_error(refusal: &Status) -> Response {
+    let status = match refusal.code() {
         Code::InvalidArgument => StatusCode::BAD_REQUEST,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::AlreadyExists | Code::FailedPrecondition | Code::Aborted => StatusCode::CONFLICT,
@@ -262,11 +270,12 @@ fn code(refusal: &Status) -> StatusCode {
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,
         Code::Unavailable | Code::DeadlineExceeded => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
-    }
+    };
+    error(status, gemel_rpc::error::code(refusal), refusal.message())
 }
 
-fn error(code: StatusCode, reason: &str) -> Response {
-    (code, Json(json!({ "error": reason }))).into_response()
+fn error(status: StatusCode, code: &str, reason: &str) -> Response {
+    (status, Json(json!({ "error": reason, "code": code }))).into_response()
 }
 
 #[cfg(test)]
@@ -316,7 +325,9 @@ mod tests {
         let made = request("delete_volume", &fields, &Bytes::new()).unwrap();
         assert_eq!(Value::Object(made), json!({ "name": "v", "force": true }));
         let body = Bytes::from_static(b"{\"name\":\"w\"}");
-        assert!(request("delete_volume", &fields, &body).unwrap_err().contains("one thing in the address"));
+        assert!(
+            request("delete_volume", &fields, &body).unwrap_err().contains("different values in the URL")
+        );
         assert!(request("delete_volume", &[], &Bytes::from_static(b"[1]")).is_err());
         let body = Bytes::from_static(b"{\"size_bytes\":1024}");
         assert_eq!(request("resize_volume", &fields[..1], &body).unwrap()["size_bytes"], 1024);

@@ -1,4 +1,4 @@
-//! The schedules by which snapshots of a volume are taken, on its page: what they are, one more or another one, and their end.
+//! The snapshot schedules on a volume's page, with forms to add, change and remove one.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ pub fn schedule_part(view: View<'_>, volume: &Volume, here: &str) -> Markup {
     let rows = schedules.iter().map(|schedule| {
         let end = view.form(Form {
             call: "set_snapshot_schedule",
-            button: view.say("End", "Arrêter"),
+            button: view.label("console-remove"),
             back: here,
             least: Role::Administrator,
             danger: None,
@@ -23,40 +23,31 @@ pub fn schedule_part(view: View<'_>, volume: &Volume, here: &str) -> Markup {
             },
         });
         let protection = match schedule.protect_seconds {
-            0 => view.say("no", "non").to_owned(),
+            0 => view.label("console-no").to_owned(),
             seconds => length(seconds),
         };
         vec![cell(length(schedule.every_seconds)), cell(schedule.keep.to_string()), cell(protection), end]
     });
     let head = [
-        view.say("A snapshot every", "Un instantané toutes les"),
-        view.say("Kept", "Gardés"),
-        view.say("Protected for", "Protégés pendant"),
+        view.label("console-schedule-interval"),
+        view.label("console-schedule-keep"),
+        view.label("console-schedule-protection"),
         "",
     ];
     html! {
         @if !schedules.is_empty() { (table(view, &head, &rows.collect::<Vec<_>>())) }
-        (view.folded(view.say("Schedule…", "Planification…"), Form {
+        (view.folded(view.label("console-schedule-title"), Form {
             call: "set_snapshot_schedule",
-            button: view.say("Set", "Appliquer"),
+            button: view.label("console-save"),
             back: here,
             least: Role::Administrator,
             danger: None,
             fields: html! {
                 (hidden("volume", &volume.name))
-                (text("schedule.every_seconds", view.say(
-                    "Every (15m, 1h, 1day); changes the one that there is",
-                    "Toutes les (15m, 1h, 1day) ; modifie celle qui existe",
-                ), "", true))
-                (text("schedule.keep", view.say("How many are kept", "Combien sont gardés"), "", true))
-                (text("schedule.protect_seconds", view.say(
-                    "Nobody can delete one for (7days, up to 90days; empty: not protected)",
-                    "Personne ne peut en supprimer un pendant (7days, 90days au plus ; vide : pas de protection)",
-                ), "", false))
-                (typed_back(view.say(
-                    "If there are more of these by now, the oldest are deleted, for good. To allow that, type:",
-                    "S’il y en a déjà davantage, les plus anciens sont supprimés, définitivement. Pour l’accepter, saisir :",
-                ), &volume.name, false))
+                (text("schedule.every_seconds", view.label("console-schedule-interval-field"), "", true))
+                (text("schedule.keep", view.label("console-schedule-keep"), "", true))
+                (text("schedule.protect_seconds", view.label("console-schedule-protection-field"), "", false))
+                (typed_back(view.label("console-schedule-warning"), &volume.name, false))
             },
         }))
     }

@@ -1,18 +1,20 @@
-//! Signing in and out, a first password by a link, and the page of who has signed in.
+//! Signing in and out, setting a password through an invitation link, and the account page.
 
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Redirect, Response};
+use cookie::{Cookie, SameSite};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::Console;
-use super::html::{Form, View, cell, choice, head, hidden, said, secret, table, text, time};
+use super::html::{Form, View, cell, choice, head, hidden, secret, table, text, time};
 use super::own_certificate::AUTHORITY_NAME;
 use super::visitor::{FORM_KEY, Fields, Member, Visitor, language_cookie, session_cookie};
 use super::words::Language;
 use gemel_cluster::state::user::Role;
 use gemel_control::accounts::{LONGEST_SESSION, Notice, SignInError};
+use gemel_message::ToMessage;
 use gemel_node::ldap::DirectoryError;
 
 /// `GET /login`
@@ -79,10 +81,10 @@ pub async fn account(State(console): State<Console>, Member { session, language 
     let user = console.control.users().into_iter().find(|user| user.name == session.actor.name);
     let tokens = user.map(|user| user.tokens).unwrap_or_default();
     let rows = tokens.iter().map(|token| {
-        let until = token.until_ms.map_or_else(|| cell(view.say("for ever", "illimité")), time);
+        let until = token.until_ms.map_or_else(|| cell(view.label("console-never-expires")), time);
         let remove = view.form(Form {
             call: "remove_api_token",
-            button: view.say("Remove", "Supprimer"),
+            button: view.label("console-remove"),
             back: "/account",
             least: Role::Viewer,
             danger: None,
@@ -93,56 +95,50 @@ pub async fn account(State(console): State<Console>, Member { session, language 
     });
     let rows: Vec<_> = rows.collect();
     let head = [
-        view.say("Name", "Nom"),
-        view.say("Role", "Rôle"),
-        view.say("Made", "Créé"),
-        view.say("Good until", "Valable jusqu’au"),
+        view.label("console-name"),
+        view.label("console-role"),
+        view.label("console-created"),
+        view.label("console-expires"),
         "",
     ];
     let main = html! {
-        p { (view.say("Role:", "Rôle :")) " " strong { (language.words().term(session.actor.role.as_str())) } }
+        p { (view.label("console-your-role")) " " strong { (language.words().term(session.actor.role.as_str())) } }
         @if session.is_of_directory {
-            p { (view.say(
-                "Your name and password are those of the site's directory. What scripts use is made for users of the cluster.",
-                "Votre nom et votre mot de passe sont ceux de l’annuaire du site. Les jetons pour scripts sont faits pour les utilisateurs de la grappe.",
-            )) }
+            p { (view.label("console-directory-account")) }
         } @else { (own_account(view, &rows, &head)) }
     };
     view.page("/account", &session.actor.name, main).into_response()
 }
 
-/// Password and tokens of a user of the cluster.
+/// The password and API tokens of a local user.
 fn own_account(view: View<'_>, rows: &[Vec<Markup>], head: &[&str]) -> Markup {
     let session = view.session;
     html! {
-        h2 { (view.say("Password", "Mot de passe")) }
+        h2 { (view.label("console-password")) }
         form.act method="post" action="/account/password" {
             input type="hidden" name=(FORM_KEY) value=(session.form_key);
-            (secret("present", view.say("Present password", "Mot de passe actuel"), true, "current-password"))
-            (secret("password", view.say("New password", "Nouveau mot de passe"), true, "new-password"))
-            (secret("again", view.say("Once more", "Encore une fois"), true, "new-password"))
-            button { (view.say("Change", "Changer")) }
+            (secret("present", view.label("console-current-password"), true, "current-password"))
+            (secret("password", view.label("console-new-password"), true, "new-password"))
+            (secret("again", view.label("console-confirm-password"), true, "new-password"))
+            button { (view.label("console-change-password")) }
         }
-        h2 { (view.say("API tokens", "Jetons d’API")) }
+        h2 { (view.label("console-api-tokens")) }
         p {
-            (view.say(
-                "For scripts, as Authorization: Bearer. What there is to ask for:",
-                "Pour les scripts, en Authorization: Bearer. Ce qu’on peut demander :",
-            ))
+            (view.label("console-api-tokens-help"))
             " " a href="/api/v1/openapi.json" { "/api/v1/openapi.json" }
         }
         (table(view, head, rows))
-        (view.folded(view.say("New token…", "Nouveau jeton…"), Form {
+        (view.folded(view.label("console-create-token-title"), Form {
             call: "create_api_token",
-            button: view.say("Make", "Créer"),
+            button: view.label("console-create"),
             back: "/account",
             least: Role::Viewer,
             danger: None,
             fields: html! {
                 (hidden("user", &session.actor.name))
-                (text("name", view.say("What for, in a word", "Pour quoi, en un mot"), "", true))
-                (choice("role", view.say("Role", "Rôle"), &roles(session.actor.role, view.language), "viewer"))
-                (text("valid_seconds", view.say("Good for (30d; empty: for ever)", "Durée (30d ; vide : illimité)"), "365d", false))
+                (text("name", view.label("console-token-name"), "", true))
+                (choice("role", view.label("console-role"), &roles(session.actor.role, view.language), "viewer"))
+                (text("valid_seconds", view.label("console-token-validity"), "365d", false))
             },
         }))
     }
@@ -165,15 +161,15 @@ pub async fn change_password(
         Err(SignInError::Different)
     };
     let text = match &changed {
-        Ok(()) => cell(language.say("The password was changed.", "Le mot de passe a été changé.")),
-        Err(error) => said(language, &error.to_string()),
+        Ok(()) => cell(language.label("console-password-changed")),
+        Err(error) => language.render(&error.to_message()),
     };
     let notice = Notice { is_done: changed.is_ok(), html: text.into_string() };
     console.accounts.say(&session, notice);
     Redirect::to("/account").into_response()
 }
 
-/// Roles up to this one, for a choice.
+/// The roles up to this one, for a drop-down list.
 pub fn roles(most: Role, language: Language) -> Vec<(&'static str, &'static str)> {
     let roles = Role::ALL.into_iter().filter(|role| *role <= most).map(Role::as_str);
     roles.map(|role| (role, language.words().term(role))).collect()
@@ -194,7 +190,7 @@ fn refused(error: &SignInError, page: Markup) -> Response {
     }
 }
 
-/// The session's cookie, and the page that was wanted.
+/// Sets the session cookie and redirects to the requested page.
 fn begun(console: &Console, key: &str, language: Language, next: &str) -> Response {
     let is_own =
         next.starts_with('/') && !next.starts_with("//") && next.bytes().all(|byte| byte.is_ascii_graphic());
@@ -207,9 +203,9 @@ fn begun(console: &Console, key: &str, language: Language, next: &str) -> Respon
 }
 
 fn session_cookie_text(is_tls: bool, key: &str, seconds: u64) -> String {
-    let secure = if is_tls { "; Secure" } else { "" };
-    let name = session_cookie(is_tls);
-    format!("{name}={key}; Path=/; HttpOnly; SameSite=Lax; Max-Age={seconds}{secure}")
+    let max_age = cookie::time::Duration::seconds(i64::try_from(seconds).unwrap_or(i64::MAX));
+    let cookie = Cookie::build((session_cookie(is_tls), key)).path("/").max_age(max_age);
+    cookie.http_only(true).same_site(SameSite::Lax).secure(is_tls).to_string()
 }
 
 fn login_page(console: &Console, language: Language, next: &str, error: Option<&SignInError>) -> Markup {
@@ -217,52 +213,44 @@ fn login_page(console: &Console, language: Language, next: &str, error: Option<&
         form.act method="post" action="/login" {
             (hidden("next", next))
             label {
-                (language.say("Name", "Nom"))
+                (language.label("console-user-name"))
                 input name="name" required autofocus autocomplete="username" autocapitalize="none" spellcheck="false";
             }
-            (secret("password", language.say("Password", "Mot de passe"), true, "current-password"))
-            button { (language.say("Sign in", "Se connecter")) }
+            (secret("password", language.label("console-password"), true, "current-password"))
+            button { (language.label("console-sign-in")) }
         }
         @if !console.accounts.is_anybody() {
-            p {
-                (language.say(
-                    "There is no user yet. The first one is made on a node, as root:",
-                    "Il n’y a pas encore d’utilisateur. Le premier se crée sur un nœud, en tant que root :",
-                ))
-            }
+            p { (language.label("console-no-users")) }
             pre { "gemel user add NAME --role administrator --link" }
         }
         @if console.authority_pem().is_some() {
             p {
-                (language.say(
-                    "So that the browser stops warning of this console, have it trust the cluster's authority:",
-                    "Pour que le navigateur ne mette plus en garde contre cette console, faites-lui accepter l’autorité de la grappe :",
-                ))
+                (language.label("console-import-ca"))
                 " " a href={ "/" (AUTHORITY_NAME) } { (AUTHORITY_NAME) }
             }
         }
     };
-    outside(language, language.say("Sign in", "Connexion"), error, &main, "/login")
+    outside(language, language.label("console-sign-in-title"), error, &main, "/login")
 }
 
 fn welcome_page(language: Language, user: &str, key: &str, error: Option<&SignInError>) -> Markup {
     let main = html! {
-        p { (language.say("Choose a password, of 10 characters at least.", "Choisissez un mot de passe d’au moins 10 caractères.")) }
+        p { (language.label("console-choose-password")) }
         form.act method="post" action="/welcome" {
             (hidden("key", key))
             label {
-                (language.say("Name", "Nom"))
+                (language.label("console-user-name"))
                 input name="user" value=(user) readonly autocomplete="username";
             }
-            (secret("password", language.say("Password", "Mot de passe"), true, "new-password"))
-            (secret("again", language.say("Once more", "Encore une fois"), true, "new-password"))
-            button { (language.say("Go on", "Continuer")) }
+            (secret("password", language.label("console-password"), true, "new-password"))
+            (secret("again", language.label("console-confirm-password"), true, "new-password"))
+            button { (language.label("console-continue")) }
         }
     };
-    outside(language, language.say("Welcome", "Bienvenue"), error, &main, "")
+    outside(language, language.label("console-welcome"), error, &main, "")
 }
 
-/// A page for who has not signed in.
+/// A page for a user who has not signed in.
 fn outside(
     language: Language,
     title: &str,
@@ -283,11 +271,24 @@ fn outside(
                 main #content {
                     h1 { (title) }
                     @if let Some(error) = error {
-                        p.notice.bad role="alert" { (said(language, &error.to_string())) }
+                        p.notice.bad role="alert" { (language.render(&error.to_message())) }
                     }
                     (main)
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_session_cookie_is_secure_with_tls_and_hidden_from_scripts() {
+        let with_tls = "__Host-gemel=key; HttpOnly; SameSite=Lax; Secure; Path=/; Max-Age=60";
+        assert_eq!(session_cookie_text(true, "key", 60), with_tls);
+        let removed = "gemel-session=; HttpOnly; SameSite=Lax; Path=/; Max-Age=0";
+        assert_eq!(session_cookie_text(false, "", 0), removed);
     }
 }

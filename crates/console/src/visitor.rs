@@ -1,10 +1,12 @@
-//! Who looks at a page: from where, by which session, in which language; and what is refused before a page is asked.
+//! The client of a request (address, session and language), and the checks that run before any handler.
 
 use axum::extract::{ConnectInfo, FromRequestParts, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
+use cookie::time::Duration;
+use cookie::{Cookie, SameSite};
 
 use super::Console;
 use super::listener::Peer;
@@ -13,21 +15,21 @@ use gemel_control::accounts::Session;
 use gemel_control::accounts::key::is_same_text;
 use gemel_node::config::OpenMetrics;
 
-/// Who looks at a page.
+/// The client of a request.
 pub struct Visitor {
-    /// From where.
+    /// The connection.
     pub peer: Peer,
-    /// His session, where he has signed in.
+    /// The session, if the user has signed in.
     pub session: Option<Session>,
-    /// His language.
+    /// The user's language.
     pub language: Language,
 }
 
-/// One who has signed in.
+/// A user who has signed in.
 pub struct Member {
-    /// His session.
+    /// The user's session.
     pub session: Session,
-    /// His language.
+    /// The user's language.
     pub language: Language,
 }
 
@@ -55,9 +57,9 @@ impl FromRequestParts<Console> for Member {
             return Ok(Self { session, language });
         }
         let query = parts.uri.query().unwrap_or_default();
-        // What the script asks for is a part of a page that is there already.
+        // The refresh script fetches a part of an open page, so a redirect would be of no use.
         if query.contains("part=") || parts.method != Method::GET {
-            return Err((StatusCode::UNAUTHORIZED, "the session is over").into_response());
+            return Err((StatusCode::UNAUTHORIZED, "the session has expired: sign in again").into_response());
         }
         let next = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let next: String = form_urlencoded::byte_serialize(next.as_bytes()).collect();
@@ -65,7 +67,7 @@ impl FromRequestParts<Console> for Member {
     }
 }
 
-/// Refuses what other sites send in somebody's name, and what is not protected where it has to be.
+/// Rejects cross-site requests, and unencrypted requests where TLS is required.
 pub async fn guard(State(console): State<Console>, request: Request, next: Next) -> Response {
     let peer = request.extensions().get::<ConnectInfo<Peer>>().map(|ConnectInfo(peer)| *peer);
     let Some(peer) = peer else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
@@ -74,19 +76,19 @@ pub async fn guard(State(console): State<Console>, request: Request, next: Next)
         return to_tls(&request);
     }
     if !request.method().is_safe() && is_foreign(request.headers()) {
-        return (StatusCode::FORBIDDEN, "this was sent by another site").into_response();
+        return (StatusCode::FORBIDDEN, "cross-site request rejected").into_response();
     }
     answer(request, next).await
 }
 
-/// Has a request answered that was let in; the language that it chooses is kept.
+/// Runs an accepted request. A language chosen in its query is saved in a cookie.
 pub async fn answer(request: Request, next: Next) -> Response {
     let query = request.uri().query().unwrap_or_default();
     let chosen =
         ["fr", "en"].into_iter().find(|code| query.split('&').any(|part| part == format!("lang={code}")));
     let mut response = super::protected(next.run(request).await);
     if let Some(code) = chosen {
-        // It is plain text.
+        // The cookie is ASCII, so it always parses.
         language_cookie(code)
             .parse()
             .map(|cookie| response.headers_mut().append(header::SET_COOKIE, cookie))
@@ -97,10 +99,11 @@ pub async fn answer(request: Request, next: Next) -> Response {
 
 /// A cookie that keeps a language for a year.
 pub fn language_cookie(code: &str) -> String {
-    format!("{LANGUAGE_COOKIE}={code}; Path=/; Max-Age=31536000; SameSite=Lax")
+    let cookie = Cookie::build((LANGUAGE_COOKIE, code)).path("/").same_site(SameSite::Lax);
+    cookie.max_age(Duration::days(365)).to_string()
 }
 
-/// The language that somebody wants: the one that he asks for now, has chosen, or has set in his browser.
+/// The user's language: from the query, else from the cookie, else from `Accept-Language`.
 #[must_use]
 pub fn language_of(headers: &HeaderMap, query: &str) -> Language {
     let accepted = headers.get(header::ACCEPT_LANGUAGE).and_then(|value| value.to_str().ok());
@@ -110,7 +113,7 @@ pub fn language_of(headers: &HeaderMap, query: &str) -> Language {
 }
 
 impl Console {
-    /// Whether somebody may read figures without signing in.
+    /// Whether this client may read metrics without signing in.
     pub fn may_read_openly(&self, peer: Peer) -> bool {
         match self.open_metrics {
             OpenMetrics::Everyone => true,
@@ -120,7 +123,7 @@ impl Console {
     }
 }
 
-/// What may be read without signing in, where that is allowed.
+/// Paths that `console.open_metrics` can open to clients that have not signed in.
 const OPEN: [&str; 2] = ["/metrics", "/health"];
 
 fn to_tls(request: &Request) -> Response {
@@ -132,11 +135,11 @@ fn to_tls(request: &Request) -> Response {
         Some(host) if request.method().is_safe() => {
             Redirect::permanent(&format!("https://{host}{path}")).into_response()
         }
-        _ => (StatusCode::FORBIDDEN, "use https").into_response(),
+        _ => (StatusCode::FORBIDDEN, "HTTPS is required").into_response(),
     }
 }
 
-/// Whether a browser says that another site sends this (Fetch Metadata; RFC 6454 section 7).
+/// Whether the browser marks the request as cross-site (Fetch Metadata; RFC 6454 section 7).
 #[must_use]
 pub fn is_foreign(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
@@ -150,12 +153,12 @@ pub fn is_foreign(headers: &HeaderMap) -> bool {
     }
 }
 
-/// The fields of a form or a query, and a form's proof that it is one of this session's own.
+/// The fields of a form or a query, including a form's CSRF token.
 #[derive(Clone, Debug, Default)]
 pub struct Fields(Vec<(String, String)>);
 
 impl Fields {
-    /// Those of a body or a query.
+    /// Parses a body or a query.
     #[must_use]
     pub fn parse(text: &[u8]) -> Self {
         Self(form_urlencoded::parse(text).into_owned().collect())
@@ -172,34 +175,34 @@ impl Fields {
         self.0.iter().filter(move |(field, _)| field == name).map(|(_, value)| value.as_str())
     }
 
-    /// Whether they were sent by a form of this session.
+    /// Whether the form has this session's CSRF token.
     pub fn is_of(&self, session: &Session) -> bool {
         is_same_text(self.get(FORM_KEY), &session.form_key)
     }
 
-    /// Those that are part of a request.
+    /// The fields that belong to the management request.
     pub fn request(&self) -> impl Iterator<Item = (&str, &str)> {
         let fields = self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         fields.filter(|(name, _)| ![FORM_KEY, "back", "confirm"].contains(name))
     }
 }
 
-/// The field that every form has.
+/// The name of the field with the CSRF token.
 pub const FORM_KEY: &str = "form_key";
 /// The cookie with the language that was chosen.
 const LANGUAGE_COOKIE: &str = "gemel-lang";
 
-/// The session's cookie: with TLS one that no other host can set (RFC 6265bis section 4.1.3.2).
+/// The name of the session cookie. With TLS, its prefix keeps other hosts from setting it (RFC 6265bis section 4.1.3.2).
 pub fn session_cookie(is_tls: bool) -> &'static str {
     if is_tls { "__Host-gemel" } else { "gemel-session" }
 }
 
-/// A cookie that a browser has sent.
+/// The value of a request's cookie.
 #[must_use]
 pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let texts = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let mut pairs = texts.flat_map(|text| text.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(cookie, _)| *cookie == name).map(|(_, value)| value)
+    let mut cookies = texts.flat_map(Cookie::split_parse).flatten();
+    cookies.find(|cookie| cookie.name() == name)?.value_raw()
 }
 
 #[cfg(test)]
@@ -241,6 +244,7 @@ mod tests {
         assert_eq!(cookie(&sent, session_cookie(true)), Some("key"));
         assert_eq!(cookie(&sent, LANGUAGE_COOKIE), Some("fr"));
         assert_eq!(cookie(&sent, "b"), None);
+        assert_eq!(language_cookie("fr"), "gemel-lang=fr; SameSite=Lax; Path=/; Max-Age=31536000");
         let fields = Fields::parse(b"name=a%20b&form_key=k&back=%2F&size_bytes=1G");
         assert_eq!((fields.get("name"), fields.get("none")), ("a b", ""));
         assert_eq!(fields.request().collect::<Vec<_>>(), [("name", "a b"), ("size_bytes", "1G")]);

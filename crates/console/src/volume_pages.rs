@@ -1,4 +1,4 @@
-//! Volumes, their snapshots, and who may use them.
+//! The volume list, and a volume's page: details, host access, snapshots, retention window and settings.
 
 use axum::extract::{Path, RawQuery, State};
 use axum::response::{IntoResponse, Response};
@@ -8,14 +8,14 @@ use tonic::Request;
 use super::Console;
 use super::host_pages::{known_initiators, refused_part};
 use super::html::{
-    Form, View, cell, check, choice, failed, hidden, said, suggested, suggestions, table, text, time,
-    typed_back,
+    Form, View, cell, check, choice, failed, hidden, suggested, suggestions, table, text, time, typed_back,
 };
 use super::schedule_part::schedule_part;
 use super::visitor::Member;
 use super::words::Language;
 use gemel_cluster::state::user::Role;
 use gemel_control::management::PEER_QUERY_TIMEOUT;
+use gemel_message::message;
 use gemel_rpc::json::name as word;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::{
@@ -32,37 +32,37 @@ pub async fn list(State(console): State<Console>, Member { session, language }: 
         Err(refusal) => return failed(language, &refusal),
     };
     let head = [
-        view.say("Name", "Nom"),
-        view.say("State", "État"),
+        view.label("console-name"),
+        view.label("console-state"),
         language.words().mirrored,
-        view.say("Node", "Nœud"),
-        view.say("Size", "Taille"),
-        view.say("Used", "Occupé"),
-        view.say("Hosts", "Hôtes"),
+        view.label("console-node"),
+        view.label("console-size"),
+        view.label("console-used"),
+        view.label("console-hosts"),
     ];
     let rows: Vec<_> = volumes.iter().map(|volume| row(volume, language)).collect();
     let nodes: Vec<String> =
         console.control.look(|state| state.nodes().map(|(name, _)| name.to_string()).collect());
     let nodes: Vec<_> = nodes.iter().map(|node| (node.as_str(), node.as_str())).collect();
-    let any = [("", view.say("the less busy one", "le moins occupé"))];
+    let any = [("", view.label("console-least-loaded-node"))];
     let main = html! {
         (table(view, &head, &rows))
-        (view.folded(view.say("New volume…", "Nouveau volume…"), Form {
+        (view.folded(view.label("console-create-volume-title"), Form {
             call: "create_volume",
-            button: view.say("Create", "Créer"),
+            button: view.label("console-create"),
             back: "/volumes",
             least: Role::Operator,
             danger: None,
             fields: html! {
-                (text("name", view.say("Name", "Nom"), "", true))
-                (text("size_bytes", view.say("Size (512M, 10G, 2T)", "Taille (512M, 10G, 2T)"), "", true))
-                (choice("sector_bytes", view.say("Sector", "Secteur"), &[("512", "512"), ("4096", "4096")], "512"))
-                (choice("primary", view.say("Served first by", "Servi d’abord par"), &[&any[..], &nodes].concat(), ""))
-                (check("local", view.say("Without a mirror, on that node alone", "Sans miroir, sur ce nœud seul")))
+                (text("name", view.label("console-name"), "", true))
+                (text("size_bytes", view.label("console-size-field"), "", true))
+                (choice("sector_bytes", view.label("console-sector-size"), &[("512", "512"), ("4096", "4096")], "512"))
+                (choice("primary", view.label("console-initial-primary"), &[&any[..], &nodes].concat(), ""))
+                (check("local", view.label("console-local-volume")))
             },
         }))
     };
-    view.page("/volumes", "Volumes", main).into_response()
+    view.page("/volumes", view.label("console-volumes"), main).into_response()
 }
 
 fn row(volume: &Volume, language: Language) -> Vec<Markup> {
@@ -96,7 +96,7 @@ pub async fn one(
     let volume = match volume {
         Ok(volume) => volume.into_inner(),
         Err(refusal) => {
-            let main = html! { p.notice.bad { (said(language, refusal.message())) } };
+            let main = html! { p.notice.bad { (language.render_status(&refusal)) } };
             return (axum::http::StatusCode::NOT_FOUND, view.page("/volumes", &name, main)).into_response();
         }
     };
@@ -108,25 +108,25 @@ pub async fn one(
     let here = format!("/volumes/{name}");
     let main = html! {
         (facts(view, &volume, &nodes))
-        h2 { (view.say("Hosts that may use it", "Hôtes autorisés")) }
+        h2 { (view.label("console-host-access")) }
         (access_part(view, &volume, &access, &nodes, &here))
-        h2 { (view.say("Snapshots", "Instantanés")) }
+        h2 { (view.label("console-snapshots")) }
         @if left_out > 0 {
-            p { a href="?snapshots=all" { (view.say("Older ones, too: ", "Les plus anciens aussi : ")) (left_out) } }
+            p { a href="?snapshots=all" { (language.render(&message!("console-show-older-snapshots", count = left_out))) } }
         }
         (snapshot_part(view, &volume, &snapshots[left_out..], &here))
-        h2 { (view.say("As it was at any time", "Tel qu’il était à tout instant")) }
+        h2 { (view.label("console-point-in-time-recovery")) }
         (window_part(view, &volume, &here))
-        h2 { (view.say("Change it", "Modifier")) }
+        h2 { (view.label("console-manage-volume")) }
         (changes(view, &volume, &here))
     };
     view.page("/volumes", &name, main).into_response()
 }
 
-/// Snapshots on a page, each with its forms, unless all are asked for.
+/// The maximum number of snapshots on a page, unless the user asks for all.
 const MOST_SNAPSHOTS: usize = 100;
 
-/// The snapshots of a volume, oldest first. None where the node that serves it does not say in time, or nobody serves it.
+/// The snapshots of a volume, oldest first. `None` if the volume is offline or its primary does not respond in time.
 pub(super) async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<Snapshot>> {
     let wanted = Request::new(ListSnapshotsRequest { volume: volume.to_owned(), only_here: false });
     let listed = tokio::time::timeout(PEER_QUERY_TIMEOUT, console.calls.look().list_snapshots(wanted)).await;
@@ -140,20 +140,23 @@ fn facts(view: View<'_>, volume: &Volume, nodes: &[Node]) -> Markup {
         .map(|resync| format!("{} / {}", size(resync.copied_bytes), size(resync.to_copy_bytes)));
     let words = view.language.words();
     let facts = [
-        (view.say("State", "État"), cell(words.state_of::<VolumeState>(volume.state))),
+        (view.label("console-state"), cell(words.state_of::<VolumeState>(volume.state))),
         (words.mirrored, cell(words.yes_or_no(volume.mirrored))),
-        (view.say("Served by", "Servi par"), cell(&volume.primary)),
-        (view.say("Since then because", "Depuis lors parce que"), said(view.language, &volume.reason)),
-        (view.say("Not served because", "Pas servi parce que"), said(view.language, &volume.trouble)),
-        (view.say("Being copied", "Copie en cours"), cell(resync.unwrap_or_default())),
-        (view.say("Size", "Taille"), cell(size(volume.size_bytes))),
-        (view.say("Used", "Occupé"), cell(size(volume.used_bytes))),
-        (view.say("Kept for snapshots", "Gardé pour les instantanés"), cell(size(volume.snapshot_bytes))),
-        (view.say("Clone of", "Clone de"), cell(&volume.origin)),
-        (view.say("Returns to", "Revient à"), cell(&volume.home)),
-        (view.say("Sessions", "Sessions"), cell(volume.sessions.to_string())),
-        (view.say("Target", "Cible"), cell(format!("{} LUN 0", volume.target))),
-        (view.say("Hosts connect to", "Les hôtes se connectent à"), cell(reached_at(view, volume, nodes))),
+        (view.label("console-primary-node"), cell(&volume.primary)),
+        (view.label("console-last-change"), view.language.render_field(&volume.reason, &volume.reason_text)),
+        (
+            view.label("console-offline-reason"),
+            view.language.render_field(&volume.trouble, &volume.trouble_text),
+        ),
+        (view.label("console-resync-progress"), cell(resync.unwrap_or_default())),
+        (view.label("console-size"), cell(size(volume.size_bytes))),
+        (view.label("console-used"), cell(size(volume.used_bytes))),
+        (view.label("console-snapshot-space"), cell(size(volume.snapshot_bytes))),
+        (view.label("console-clone-origin"), cell(&volume.origin)),
+        (view.label("console-home-node"), cell(&volume.home)),
+        (view.label("console-sessions"), cell(volume.sessions.to_string())),
+        (view.label("console-target"), cell(format!("{} LUN 0", volume.target))),
+        (view.label("console-portals"), cell(reached_at(view, volume, nodes))),
     ];
     html! {
         dl {
@@ -164,11 +167,11 @@ fn facts(view: View<'_>, volume: &Volume, nodes: &[Node]) -> Markup {
     }
 }
 
-/// Where hosts connect to for a volume: each node that presents it, with its addresses, or how it is while it tells none.
+/// The portals of each node that exports the volume. A node that reports none is shown with its state.
 fn reached_at(view: View<'_>, volume: &Volume, nodes: &[Node]) -> String {
     let is_on = |node: &&Node| volume.mirrored != Some(false) || node.name == volume.primary;
     let told = nodes.iter().filter(is_on).map(|node| {
-        // An older release tells its portals alone.
+        // An older release reports only its portals.
         let addresses = if node.addresses.is_empty() { &node.portals } else { &node.addresses };
         let at = match addresses.is_empty() {
             true => view.language.words().state_of::<NodeState>(node.state),
@@ -179,7 +182,7 @@ fn reached_at(view: View<'_>, volume: &Volume, nodes: &[Node]) -> String {
     told.collect::<Vec<_>>().join("; ")
 }
 
-/// `access` is that to all volumes.
+/// `access` has the entries of all volumes.
 fn access_part(
     view: View<'_>,
     volume: &Volume,
@@ -194,43 +197,39 @@ fn access_part(
         .map(|group| format!("group:{}", group.name))
         .chain(known_initiators(access, &groups, nodes));
     let others = groups_and_hosts.filter(|name| own.iter().all(|entry| entry.initiator != *name));
-    let rows =
-        own.iter().map(|entry| {
-            let chap = match (entry.chap, entry.mutual_chap) {
-                (true, true) => view.say("mutual", "mutuel"),
-                (true, false) => view.say("yes", "oui"),
-                _ => view.say("no", "non"),
-            };
-            let everyone = view.say("everyone", "tous");
-            let whom = if entry.initiator == "*" { everyone } else { entry.initiator.as_str() };
-            let deny = view.folded(view.say("Take back…", "Retirer…"), Form {
-            call: "deny_access",
-            button: view.say("Take back", "Retirer"),
-            back: here,
-            least: Role::Operator,
-            danger: Some((&volume.name, view.say(
-                "This host loses the volume at once, also while it uses it.",
-                "Cet hôte perd le volume immédiatement, même s’il l’utilise.",
-            ))),
-            fields: html! { (hidden("volume", &volume.name)) (hidden("initiator", &entry.initiator)) },
-        });
-            vec![cell(whom), cell(chap), deny]
-        });
+    let rows = own.iter().map(|entry| {
+        let chap = match (entry.chap, entry.mutual_chap) {
+            (true, true) => view.label("console-chap-mutual"),
+            (true, false) => view.label("console-yes"),
+            _ => view.label("console-no"),
+        };
+        let everyone = view.label("console-all-initiators");
+        let whom = if entry.initiator == "*" { everyone } else { entry.initiator.as_str() };
+        let deny = view.folded(
+            view.label("console-revoke-access-title"),
+            Form {
+                call: "deny_access",
+                button: view.label("console-revoke"),
+                back: here,
+                least: Role::Operator,
+                danger: Some((&volume.name, view.label("console-revoke-access-warning"))),
+                fields: html! { (hidden("volume", &volume.name)) (hidden("initiator", &entry.initiator)) },
+            },
+        );
+        vec![cell(whom), cell(chap), deny]
+    });
     let rows: Vec<_> = rows.collect();
     html! {
-        (table(view, &[view.say("Initiator", "Initiateur"), "CHAP", ""], &rows))
-        (view.folded(view.say("Allow a host…", "Autoriser un hôte…"), Form {
+        (table(view, &[view.label("console-initiator"), "CHAP", ""], &rows))
+        (view.folded(view.label("console-allow-host-title"), Form {
             call: "allow_access",
-            button: view.say("Allow", "Autoriser"),
+            button: view.label("console-allow"),
             back: here,
             least: Role::Operator,
             danger: None,
             fields: html! {
                 (hidden("volume", &volume.name))
-                (suggested("initiator", view.say(
-                    "iSCSI name of the host, or group:NAME (* for everyone)",
-                    "Nom iSCSI de l’hôte, ou group:NOM (* pour tous)",
-                ), "initiators", true))
+                (suggested("initiator", view.label("console-initiator-or-group"), "initiators", true))
             },
         }))
         (suggestions("initiators", others.map(|name| (name, String::new()))))
@@ -242,31 +241,25 @@ fn snapshot_part(view: View<'_>, volume: &Volume, snapshots: &[Snapshot], here: 
     let rows = snapshots.iter().map(|snapshot| {
         let until = snapshot.protected_until_ms.map_or_else(|| cell(""), time);
         let delete = view.folded(
-            view.say("Delete…", "Supprimer…"),
+            view.label("console-delete-title"),
             Form {
                 call: "delete_snapshot",
-                button: view.say("Delete", "Supprimer"),
+                button: view.label("console-delete"),
                 back: here,
                 least: Role::Administrator,
-                danger: Some((
-                    &snapshot.name,
-                    view.say(
-                        "The volume stays as it is; what it was then can never be had again.",
-                        "Le volume reste tel quel ; son état d’alors sera perdu à jamais.",
-                    ),
-                )),
+                danger: Some((&snapshot.name, view.label("console-delete-snapshot-warning"))),
                 fields: html! { (hidden("volume", &volume.name)) (hidden("name", &snapshot.name)) },
             },
         );
         let clone = clone_form(view, &volume.name, &snapshot.name);
-        let title = view.say("Roll back…", "Restaurer…");
+        let title = view.label("console-roll-back-title");
         let roll_back = roll_back_form(view, &volume.name, title, &hidden("name", &snapshot.name), here);
         let clones = html! {
             @for clone in &snapshot.clones { a href={ "/volumes/" (clone) } { (clone) } " " }
         };
         let acts = match snapshot.only_on.as_str() {
             "" => html! { (clone) (roll_back) (delete) },
-            node => html! { (view.say("only on node", "seulement sur le nœud")) " " (node) },
+            node => view.language.render(&message!("console-only-on-node", node)),
         };
         vec![
             cell(&snapshot.name),
@@ -279,76 +272,61 @@ fn snapshot_part(view: View<'_>, volume: &Volume, snapshots: &[Snapshot], here: 
     });
     let rows: Vec<_> = rows.collect();
     let head = [
-        view.say("Name", "Nom"),
-        view.say("Taken", "Pris"),
-        view.say("By", "Par"),
-        view.say("Protected until", "Protégé jusqu’au"),
-        view.say("Clones", "Clones"),
+        view.label("console-name"),
+        view.label("console-created"),
+        view.label("console-type"),
+        view.label("console-protected-until"),
+        view.label("console-clones"),
         "",
     ];
     html! {
         (table(view, &head, &rows))
-        (view.folded(view.say("Take a snapshot…", "Prendre un instantané…"), Form {
+        (view.folded(view.label("console-create-snapshot-title"), Form {
             call: "create_snapshot",
-            button: view.say("Take", "Prendre"),
+            button: view.label("console-create"),
             back: here,
             least: Role::Operator,
             danger: None,
             fields: html! {
                 (hidden("volume", &volume.name))
-                (text("name", view.say("Name (empty: the time)", "Nom (vide : l’heure)"), "", false))
+                (text("name", view.label("console-snapshot-name"), "", false))
                 label {
-                    (view.say("Protected until: nobody deletes it before", "Protégé jusqu’au : personne ne le supprime avant"))
+                    (view.label("console-protect-until"))
                     input type="date" name="protected_until_ms";
                 }
-                (check("crash_consistent", view.say(
-                    "Without the commands before and after snapshots",
-                    "Sans les commandes avant et après les instantanés",
-                )))
+                (check("crash_consistent", view.label("console-crash-consistent")))
             },
         }))
         (schedule_part(view, volume, here))
     }
 }
 
-/// A size that is read again as the same.
+/// Formats a size so that it parses back to the same value.
 fn exact(bytes: u64) -> String {
     let shown = size(bytes);
     if shown.contains('.') { bytes.to_string() } else { shown }
 }
 
-/// The volume as it was: `when` is the field that says at which snapshot or time.
+/// The rollback form. `when` is the field that selects the snapshot or the time.
 fn roll_back_form(view: View<'_>, volume: &str, title: &str, when: &Markup, here: &str) -> Markup {
     view.folded(
         title,
         Form {
             call: "roll_back_snapshot",
-            button: view.say("Roll back", "Restaurer"),
+            button: view.label("console-roll-back"),
             back: here,
             least: Role::Administrator,
-            danger: Some((
-                volume,
-                view.say(
-                    "The volume is what it was then, at once and on both nodes. What it is now is kept as a snapshot \
-                     before-rollback-…, by which this can be undone.",
-                    "Le volume redevient ce qu’il était alors, aussitôt et sur les deux nœuds. Son état actuel est gardé en \
-                     instantané before-rollback-…, qui permet de revenir en arrière.",
-                ),
-            )),
+            danger: Some((volume, view.label("console-roll-back-warning"))),
             fields: html! {
                 (hidden("volume", volume))
                 (when)
-                (check("force", view.say(
-                    "Also while hosts use it: what they have in memory does not fit any more",
-                    "Même si des hôtes l’utilisent : ce qu’ils ont en mémoire ne correspondra plus",
-                )))
+                (check("force", view.label("console-force-roll-back")))
             },
         },
     )
 }
 
-/// The retention window: how far back it goes, a clone of what was at a time in it, the volume as it was then, and how long it
-/// is to be.
+/// The retention window: its oldest recovery point, forms to clone or roll back to a point in time, and its length.
 fn window_part(view: View<'_>, volume: &Volume, here: &str) -> Markup {
     let window = match volume.retention_seconds {
         0 => String::new(),
@@ -356,68 +334,62 @@ fn window_part(view: View<'_>, volume: &Volume, here: &str) -> Markup {
     };
     let when = html! {
         label {
-            (view.say("As it was at (UTC)", "Tel qu’il était à (UTC)"))
+            (view.label("console-point-in-time"))
             input type="datetime-local" step="1" name="at_ms" required;
         }
     };
-    let back_to = view.say("Roll back to a time…", "Restaurer à un instant…");
+    let back_to = view.label("console-roll-back-time-title");
     html! {
         @match volume.kept_since_ms {
             Some(since) => {
-                p { (view.say("Kept as it was at every second since ", "Gardé tel qu’il était à chaque seconde depuis ")) (time(since)) "." }
-                (view.folded(view.say("Clone of a time…", "Cloner un instant…"), Form {
+                p { (view.label("console-oldest-recovery-point")) " " (time(since)) }
+                (view.folded(view.label("console-clone-time-title"), Form {
                     call: "clone_volume",
-                    button: view.say("Clone", "Cloner"),
+                    button: view.label("console-clone"),
                     back: "/volumes",
                     least: Role::Operator,
                     danger: None,
                     fields: html! {
                         (hidden("volume", &volume.name))
                         (when)
-                        (text("name", view.say("Name of the new volume", "Nom du nouveau volume"), "", true))
+                        (text("name", view.label("console-clone-name"), "", true))
                     },
                 }))
                 (roll_back_form(view, &volume.name, back_to, &when, here))
             }
-            None => p { (view.say(
-                "Not kept: only its snapshots show what it was.",
-                "Non gardé : seuls ses instantanés montrent ce qu’il était.",
-            )) },
+            None => p { (view.label("console-no-recovery-points")) },
         }
-        (view.folded(view.say("Window…", "Fenêtre…"), Form {
+        (view.folded(view.label("console-retention-title"), Form {
             call: "set_retention_window",
-            button: view.say("Set", "Appliquer"),
+            button: view.label("console-save"),
             back: here,
             least: Role::Administrator,
             danger: None,
             fields: html! {
                 (hidden("volume", &volume.name))
-                (text("seconds", view.say("How far back (8h, 1day; 0: not at all)", "Jusqu’où (8h, 1day ; 0 : pas du tout)"), &window, true))
+                (text("seconds", view.label("console-retention-field"), &window, true))
                 @if volume.retention_seconds > 0 {
-                    (typed_back(view.say(
-                        "A shorter window deletes what is older, for good. To allow that, type:",
-                        "Une fenêtre plus courte supprime ce qui est plus ancien, définitivement. Pour l’accepter, saisir :",
-                    ), &volume.name, false))
+                    (typed_back(view.label("console-retention-warning"), &volume.name, false))
                 }
             },
         }))
     }
 }
 
-/// A new volume of a snapshot, or of the volume as it is now.
+/// The form that clones a snapshot, or the volume's current state.
 fn clone_form(view: View<'_>, volume: &str, snapshot: &str) -> Markup {
     view.folded(
-        view.say("Clone…", "Cloner…"),
+        view.label("console-clone-title"),
         Form {
             call: "clone_volume",
-            button: view.say("Clone", "Cloner"),
+            button: view.label("console-clone"),
             back: "/volumes",
             least: Role::Operator,
             danger: None,
             fields: html! {
                 (hidden("volume", volume))
                 (hidden("snapshot", snapshot))
-                (text("name", view.say("Name of the new volume", "Nom du nouveau volume"), "", true))
+                (text("name", view.label("console-clone-name"), "", true))
             },
         },
     )
@@ -433,86 +405,80 @@ fn changes(view: View<'_>, volume: &Volume, here: &str) -> Markup {
     let others =
         nodes.iter().filter(|node| **node != volume.primary).map(|node| (node.as_str(), node.as_str()));
     let others: Vec<_> = others.collect();
-    let nowhere = [("", view.say("no node", "aucun nœud"))];
+    let nowhere = [("", view.label("console-no-failback"))];
     let nodes: Vec<_> = nodes.iter().map(|node| (node.as_str(), node.as_str())).collect();
     let resize = |shrink: bool| {
         html! {
             (hidden("name", name))
             @if shrink { (hidden("shrink", "true")) }
-            (text("size_bytes", view.say("New size", "Nouvelle taille"), &size(volume.size_bytes), true))
+            (text("size_bytes", view.label("console-new-size"), &size(volume.size_bytes), true))
         }
     };
     html! {
         @if !others.is_empty() {
-            (view.folded(view.say("Move…", "Déplacer…"), Form {
+            (view.folded(view.label("console-move-title"), Form {
                 call: "move_volume",
-                button: view.say("Move", "Déplacer"),
+                button: view.label("console-move"),
                 back: here,
                 least: Role::Operator,
                 danger: None,
                 fields: html! {
                     (hidden("name", name))
-                    (choice("to", view.say("To node", "Vers le nœud"), &others, ""))
+                    (choice("to", view.label("console-destination-node"), &others, ""))
                 },
             }))
-            (view.folded(view.say("Home…", "Nœud d’attache…"), Form {
+            (view.folded(view.label("console-home-node-title"), Form {
                 call: "set_volume_home",
-                button: view.say("Set", "Appliquer"),
+                button: view.label("console-save"),
                 back: here,
                 least: Role::Operator,
                 danger: None,
                 fields: html! {
                     (hidden("name", name))
-                    (choice("home", view.say("Returns by itself to", "Revient de lui-même à"), &[&nowhere[..], &nodes].concat(), &volume.home))
+                    (choice("home", view.label("console-fail-back-to"), &[&nowhere[..], &nodes].concat(), &volume.home))
                 },
             }))
         }
         (clone_form(view, name, ""))
-        (view.folded(view.say("Limits…", "Limites…"), Form {
+        (view.folded(view.label("console-limits-title"), Form {
             call: "set_volume",
-            button: view.say("Set", "Appliquer"),
+            button: view.label("console-save"),
             back: here,
             least: Role::Operator,
             danger: None,
             fields: html! {
                 (hidden("name", name))
-                (text("iops", view.say("Operations in a second (0: no limit)", "Opérations par seconde (0 : sans limite)"), &volume.iops_limit.to_string(), true))
-                (text("bandwidth_bytes_per_second", view.say("Bytes in a second (100M; 0: no limit)", "Octets par seconde (100M ; 0 : sans limite)"), &exact(volume.bytes_per_second_limit), true))
-                (text("quota_bytes", view.say("Most space with its snapshots (0: no limit)", "Espace maximal avec ses instantanés (0 : sans limite)"), &exact(volume.quota_bytes), true))
-                (text("reserved_bytes", view.say("Space kept for it (0: none)", "Espace réservé (0 : aucun)"), &exact(volume.reserved_bytes), true))
+                (text("iops", view.label("console-iops-limit"), &volume.iops_limit.to_string(), true))
+                (text("bandwidth_bytes_per_second", view.label("console-bandwidth-limit"), &exact(volume.bytes_per_second_limit), true))
+                (text("quota_bytes", view.label("console-quota"), &exact(volume.quota_bytes), true))
+                (text("reserved_bytes", view.label("console-reservation"), &exact(volume.reserved_bytes), true))
             },
         }))
-        (view.folded(view.say("Enlarge…", "Agrandir…"), Form {
+        (view.folded(view.label("console-expand-title"), Form {
             call: "resize_volume",
-            button: view.say("Enlarge", "Agrandir"),
+            button: view.label("console-expand"),
             back: here,
             least: Role::Operator,
             danger: None,
             fields: resize(false),
         }))
-        (view.folded(view.say("Shrink…", "Réduire…"), Form {
+        (view.folded(view.label("console-shrink-title"), Form {
             call: "resize_volume",
-            button: view.say("Shrink", "Réduire"),
+            button: view.label("console-shrink"),
             back: here,
             least: Role::Administrator,
-            danger: Some((name, view.say(
-                "Everything beyond the new end is destroyed, on both nodes.",
-                "Tout ce qui dépasse la nouvelle fin est détruit, sur les deux nœuds.",
-            ))),
+            danger: Some((name, view.label("console-shrink-warning"))),
             fields: resize(true),
         }))
-        (view.folded(view.say("Delete…", "Supprimer…"), Form {
+        (view.folded(view.label("console-delete-title"), Form {
             call: "delete_volume",
-            button: view.say("Delete", "Supprimer"),
+            button: view.label("console-delete"),
             back: &format!("{here}#/volumes"),
             least: Role::Administrator,
-            danger: Some((name, view.say(
-                "All data of this volume and all its snapshots are destroyed, on both nodes, for good.",
-                "Toutes les données de ce volume et tous ses instantanés sont détruits, sur les deux nœuds, définitivement.",
-            ))),
+            danger: Some((name, view.label("console-delete-volume-warning"))),
             fields: html! {
                 (hidden("name", name))
-                (check("force", view.say("Although hosts use it", "Même si des hôtes l’utilisent")))
+                (check("force", view.label("console-force-delete")))
             },
         }))
     }

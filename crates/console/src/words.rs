@@ -1,5 +1,6 @@
-//! The console's words, in each of its languages. The words of the protocol are among them; the sentences that nodes say
-//! are left to `french`.
+//! The console's languages, and the labels of the status page. The text is in `locales/*/console.ftl`.
+
+use std::sync::LazyLock;
 
 use gemel_rpc::json::{Named, name};
 
@@ -12,10 +13,10 @@ pub enum Language {
     French,
 }
 
-/// Everything that the console itself says.
+/// The labels of the status page and the names of protocol values, loaded once per language.
 #[derive(Debug)]
 pub struct Words {
-    /// Whose they are.
+    /// Their language.
     pub language: Language,
     /// For the `lang` attribute.
     pub code: &'static str,
@@ -78,12 +79,12 @@ pub struct Words {
     pub what_is_safe: &'static str,
     pub to_do: &'static str,
     pub stale: &'static str,
-    /// Words of the protocol, where this language has others: states, roles, severities, kinds of snapshots and members.
+    /// Protocol values and their labels: states, roles, severities, and kinds of snapshots and members.
     pub terms: &'static [(&'static str, &'static str)],
 }
 
 impl Words {
-    /// A fact that may be unknown.
+    /// "yes", "no", or nothing if the value is unknown.
     #[must_use]
     pub fn yes_or_no(&self, fact: Option<bool>) -> &'static str {
         match fact {
@@ -93,30 +94,89 @@ impl Words {
         }
     }
 
-    /// A state, by its number in the protocol.
+    /// The label of a state, by its number in the protocol.
     #[must_use]
     pub fn state_of<E: Named>(&self, number: i32) -> String {
         self.term(&name::<E>(number)).to_owned()
     }
 
-    /// A word of the protocol.
+    /// The label of a protocol value. An unknown value is returned as it is.
     #[must_use]
     pub fn term<'a>(&self, word: &'a str) -> &'a str {
         let known = self.terms.iter().find(|(known, _)| *known == word);
-        known.map_or(word, |(_, said)| *said)
+        known.map_or(word, |(_, label)| *label)
+    }
+
+    fn load(language: Language, code: &'static str) -> Self {
+        let label = |id| language.label(id);
+        let terms = TERMS.iter().filter_map(|word| Some((*word, language.protocol_label(word)?)));
+        Self {
+            language,
+            code,
+            is_it_safe: label("console-question-safe"),
+            safe: label("console-answer-redundant"),
+            safe_on_one: label("console-answer-one-node"),
+            safe_disks: label("console-answer-pool-degraded"),
+            safe_unseen: label("console-answer-data-offline"),
+            is_it_served: label("console-question-served"),
+            served: label("console-answer-all-served"),
+            served_none: label("console-answer-no-volumes"),
+            not_served: label("console-answer-not-served"),
+            must_i_act: label("console-question-action"),
+            nothing: label("console-answer-no-action"),
+            heals: label("console-answer-recovering"),
+            act: label("console-answer-action-needed"),
+            attention: label("console-active-alerts"),
+            why: label("console-cause"),
+            next_loss: label("console-next-failure"),
+            activity: label("console-activity-of-node"),
+            hour: label("console-last-hour"),
+            month: label("console-last-month"),
+            operations: label("console-iops"),
+            throughput: label("console-throughput"),
+            latency: label("console-latency-p99"),
+            median: label("console-latency-p50"),
+            pool_use: label("console-pool-usage"),
+            reads: label("console-reads"),
+            writes: label("console-writes"),
+            nothing_yet: label("console-no-samples"),
+            volumes: label("console-volumes"),
+            pools: label("console-pools"),
+            disks: label("console-disks"),
+            name: label("console-name"),
+            state: label("console-state"),
+            mirrored: label("console-mirrored"),
+            yes: label("console-yes"),
+            no: label("console-no"),
+            size: label("console-size"),
+            used: label("console-used"),
+            full_on: label("console-full-date"),
+            node: label("console-node"),
+            target: label("console-target"),
+            path: label("console-path"),
+            reason: label("console-reason"),
+            progress: label("console-progress"),
+            none: label("console-none"),
+            witness: label("console-witness"),
+            unseen: label("console-state-unknown"),
+            what_is_safe: label("console-what-is-safe"),
+            to_do: label("console-action"),
+            stale: label("console-no-response-since"),
+            terms: terms.collect::<Vec<_>>().leak(),
+        }
     }
 }
 
 impl Language {
-    /// The language that is asked for by name, else the one that a browser would like best (RFC 9110 section 12.5.4,
-    /// without its weights: browsers list the best one first).
+    /// The language that is requested by name, or else the first one in the `Accept-Language` header (RFC 9110
+    /// section 12.5.4). Weights are ignored, because browsers list the preferred language first.
     #[must_use]
     pub fn of(named: Option<&str>, accepted: &str) -> Self {
         let wanted = named.unwrap_or(accepted).trim_start().to_ascii_lowercase();
         if wanted.starts_with("fr") { Self::French } else { Self::English }
     }
 
-    /// One of two texts.
+    /// Selects one of two strings. Use it for punctuation only: text belongs in the catalogues.
     #[must_use]
     pub fn say(self, english: &'static str, french: &'static str) -> &'static str {
         match self {
@@ -125,7 +185,7 @@ impl Language {
         }
     }
 
-    /// Code and name of the other one.
+    /// The code and name of the other language.
     #[must_use]
     pub fn other(self) -> (&'static str, &'static str) {
         match self {
@@ -134,7 +194,7 @@ impl Language {
         }
     }
 
-    /// Its words.
+    /// The labels in this language.
     #[must_use]
     pub fn words(self) -> &'static Words {
         match self {
@@ -144,143 +204,19 @@ impl Language {
     }
 }
 
-static ENGLISH: Words = Words {
-    language: Language::English,
-    code: "en",
-    is_it_safe: "Is my data safe?",
-    safe: "Yes, with full redundancy.",
-    safe_on_one: "Yes, but some of it on one node only.",
-    safe_disks: "Yes, but a pool has lost a disk.",
-    safe_unseen: "It is kept, but not all of it can be reached.",
-    is_it_served: "Is it being served?",
-    served: "Yes, every volume.",
-    served_none: "There is no volume yet.",
-    not_served: "No:",
-    must_i_act: "Must I do something?",
-    nothing: "No.",
-    heals: "No: it heals by itself.",
-    act: "Yes: see below.",
-    attention: "What is the matter",
-    why: "Why",
-    next_loss: "What the next loss would do",
-    activity: "Activity of node",
-    hour: "last hour",
-    month: "last 30 days",
-    operations: "Operations a second",
-    throughput: "MiB a second",
-    latency: "Latency, 99 of 100 at most, in ms",
-    median: "Latency, 50 of 100 at most, in ms",
-    pool_use: "Pool in use, in percent",
-    reads: "reads",
-    writes: "writes",
-    nothing_yet: "nothing measured yet",
-    volumes: "Volumes",
-    pools: "Pools",
-    disks: "Disks",
-    name: "Name",
-    state: "State",
-    mirrored: "Mirrored",
-    yes: "yes",
-    no: "no",
-    size: "Size",
-    used: "Used",
-    full_on: "At this rate full on",
-    node: "Node",
-    target: "Target",
-    path: "Path",
-    reason: "Reason",
-    progress: "Progress",
-    none: "none",
-    witness: "witness",
-    unseen: "not known from here",
-    what_is_safe: "What is safe",
-    to_do: "To do",
-    stale: "This node has not answered since",
-    terms: &[],
-};
+static ENGLISH: LazyLock<Words> = LazyLock::new(|| Words::load(Language::English, "en"));
+static FRENCH: LazyLock<Words> = LazyLock::new(|| Words::load(Language::French, "fr"));
 
-static FRENCH: Words = Words {
-    language: Language::French,
-    code: "fr",
-    is_it_safe: "Mes données sont-elles en sécurité ?",
-    safe: "Oui, avec toute la redondance.",
-    safe_on_one: "Oui, mais une partie sur un seul nœud.",
-    safe_disks: "Oui, mais un pool a perdu un disque.",
-    safe_unseen: "Elles sont conservées, mais pas toutes accessibles.",
-    is_it_served: "Sont-elles servies ?",
-    served: "Oui, tous les volumes.",
-    served_none: "Il n’y a pas encore de volume.",
-    not_served: "Non :",
-    must_i_act: "Dois-je faire quelque chose ?",
-    nothing: "Non.",
-    heals: "Non : cela se répare tout seul.",
-    act: "Oui : voir ci-dessous.",
-    attention: "Ce qui ne va pas",
-    why: "Pourquoi",
-    next_loss: "Ce que ferait la prochaine panne",
-    activity: "Activité du nœud",
-    hour: "dernière heure",
-    month: "30 derniers jours",
-    operations: "Opérations par seconde",
-    throughput: "Mio par seconde",
-    latency: "Latence, 99 sur 100 au plus, en ms",
-    median: "Latence, 50 sur 100 au plus, en ms",
-    pool_use: "Occupation du pool, en %",
-    reads: "lectures",
-    writes: "écritures",
-    nothing_yet: "rien de mesuré pour l’instant",
-    volumes: "Volumes",
-    pools: "Pools",
-    disks: "Disques",
-    name: "Nom",
-    state: "État",
-    mirrored: "En miroir",
-    yes: "oui",
-    no: "non",
-    size: "Taille",
-    used: "Occupé",
-    full_on: "À ce rythme plein le",
-    node: "Nœud",
-    target: "Cible",
-    path: "Chemin",
-    reason: "Raison",
-    progress: "Avancement",
-    none: "aucun",
-    witness: "témoin",
-    unseen: "état inconnu d’ici",
-    what_is_safe: "Ce qui est en sécurité",
-    to_do: "À faire",
-    stale: "Ce nœud ne répond plus depuis",
-    terms: &[
-        ("ok", "ok"),
-        ("in-sync", "synchronisé"),
-        ("resyncing", "en resynchronisation"),
-        ("solo", "sur un seul nœud"),
-        ("offline", "hors ligne"),
-        ("degraded", "dégradé"),
-        ("rebuilding", "en reconstruction"),
-        ("failing", "défaillant"),
-        ("failed", "hors service"),
-        ("missing", "absent"),
-        ("spare", "en réserve"),
-        ("up", "en marche"),
-        ("maintenance", "en maintenance"),
-        ("down", "injoignable"),
-        ("unspecified", "inconnu"),
-        ("unknown", "inconnu"),
-        ("viewer", "observateur"),
-        ("operator", "opérateur"),
-        ("administrator", "administrateur"),
-        ("info", "information"),
-        ("warning", "avertissement"),
-        ("error", "erreur"),
-        ("manual", "utilisateur"),
-        ("schedule", "planification"),
-        ("resync", "resynchronisation"),
-        ("node", "nœud"),
-        ("witness", "témoin"),
-    ],
-};
+/// The protocol values that have a label.
+#[rustfmt::skip]
+const TERMS: &[&str] = &[
+    "ok", "in-sync", "resyncing", "solo", "offline", "degraded", "rebuilding", "failing", "failed", "missing", "spare",
+    "up", "maintenance", "down", "unspecified", "unknown",
+    "viewer", "operator", "administrator",
+    "info", "warning", "error",
+    "manual", "schedule", "resync",
+    "node", "witness",
+];
 
 #[cfg(test)]
 mod tests {

@@ -1,9 +1,14 @@
-//! The way in to the management service, for everybody: the command line, the console's forms and the REST API.
+//! Authorization and auditing for the management service. The command line, the console and the REST API all enter
+//! here.
 //!
-//! Here stands what each call takes: which role, and how it reads in the audit log. Guarantees: no call is done for one
-//! who may not have it done; whatever changes something leaves an event `audit` with who asked for it, from where, and
-//! how it went, also when it was refused; but nobody drives out what else there is in the log by being refused again and
-//! again. What one node passes on to the other was judged and noted there already.
+//! The table below gives each call's required role and its text in the audit log.
+//!
+//! Guarantees:
+//! - No call runs for a caller who lacks the required role.
+//! - Every change, successful or refused, leaves an `audit` event with the caller, the origin and the result.
+//! - Repeated refusals are rate-limited, so that they cannot push other events out of the log.
+//!
+//! A call that the other node forwards has already been authorized and audited there.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -14,38 +19,40 @@ use futures::Stream;
 use serde_json::Value;
 use tokio::time::Instant;
 use tonic::transport::server::UdsConnectInfo;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::management::ManagementService;
 use gemel_cluster::state::user::Role;
+use gemel_message::{Message, message};
 use gemel_node::event_log::EventReporter;
+use gemel_rpc::error;
 use gemel_rpc::management::management_server::Management;
 use gemel_rpc::management::*;
 use gemel_rpc::size::show as size;
 
-/// Who asks.
+/// The caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Actor {
-    /// Name of the user, the token, the administrator's identity, or the account on this machine.
+    /// Name of the user, API token, administrator identity or local account.
     pub name: String,
-    /// What he may do.
+    /// The caller's role.
     pub role: Role,
-    /// How he came.
+    /// The interface that the caller used.
     pub way: Way,
-    /// From where.
+    /// The caller's address.
     pub from: String,
 }
 
-/// How somebody came.
+/// The interface through which a call arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// By the command line.
+    /// The command line.
     CommandLine,
-    /// By the console.
+    /// The console.
     Console,
-    /// By the REST API.
+    /// The REST API.
     Script,
-    /// The other node passes on what somebody has asked it for.
+    /// Forwarded by the other node.
     Member,
 }
 
@@ -58,50 +65,72 @@ impl Way {
             Self::Member => "the other node",
         }
     }
+
+    fn label(self) -> Message {
+        match self {
+            Self::CommandLine => message!("caller-via-command-line"),
+            Self::Console => message!("caller-via-console"),
+            Self::Script => message!("caller-via-rest-api"),
+            Self::Member => message!("caller-via-other-node"),
+        }
+    }
 }
 
-/// The way in.
+/// The management service behind authorization and auditing.
 pub struct Calls {
     service: Arc<ManagementService>,
     events: EventReporter,
-    // A lock because calls are tasks that may move between threads; held for a count.
+    // A lock because calls are tasks that may move between threads. Held only to count.
     refusals: Mutex<Refusals>,
 }
 
 impl Calls {
-    /// The way in to `service`.
+    /// Wraps `service`.
     #[must_use]
     pub fn new(service: Arc<ManagementService>, events: EventReporter) -> Self {
         Self { service, events, refusals: Mutex::default() }
     }
 
-    /// The service, for what everybody may look at who is let in at all.
+    /// The underlying service, for read-only queries that any authenticated user may make.
     #[must_use]
     pub fn look(&self) -> &ManagementService {
         &self.service
     }
 
-    /// Looks at how things are, in the name of nobody.
+    /// Queries the status without a caller.
     ///
     /// # Errors
-    /// As the service has it.
+    /// Those of the service.
     pub async fn status(&self) -> Result<gemel_rpc::management::Status, Status> {
         let answer = self.service.get_status(Request::new(GetStatusRequest {})).await?;
         Ok(answer.into_inner())
     }
 
-    /// Notes who had something done, and how that went.
+    /// Writes an audit event: who requested `act`, and the reason if it was refused.
     pub fn note(&self, actor: &Actor, act: &str, refusal: Option<&str>) {
+        self.audit(actor, act, refusal.map(Message::from));
+    }
+
+    fn audit(&self, actor: &Actor, act: &str, refusal: Option<Message>) {
         if actor.way == Way::Member {
             return;
         }
         let Actor { name, role, way, from } = actor;
-        let (act, result) = match refusal {
-            None => (act.to_owned(), "done".to_owned()),
+        let origin =
+            if from == THIS_MACHINE { message!("caller-this-machine") } else { Message::plain(from) };
+        let caller = message!("audit-caller", name, role, way = way.label(), origin);
+        let (act, result, message) = match refusal {
+            None => (act.to_owned(), "done".to_owned(), message!("audit-done", caller, act)),
             Some(reason) => {
                 let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-                let Some(more) = refusals.count(name, Instant::now()) else { return };
-                (shortened(act), format!("refused: {}{more}", shortened(reason)))
+                let Some(is_last) = refusals.count(name, Instant::now()) else { return };
+                let (act, reason) = (shortened(act), shortened_message(reason));
+                let message = if is_last {
+                    message!("audit-refused-repeatedly", caller, act, reason)
+                } else {
+                    message!("audit-refused", caller, act, reason)
+                };
+                (act, format!("refused: {reason}"), message)
             }
         };
         let evidence = [
@@ -109,49 +138,45 @@ impl Calls {
             ("role", role.to_string()),
             ("way", way.as_str().to_owned()),
             ("from", from.clone()),
-            ("act", act.clone()),
-            ("result", result.clone()),
+            ("act", act),
+            ("result", result),
         ];
-        let message = format!("{name} ({role}, {}, {from}): {act}: {result}", way.as_str());
-        self.events.info("audit", message, &evidence);
+        self.events.log_info("audit", message, &evidence);
     }
 
     fn note_answer(&self, actor: &Actor, act: Option<String>, refusal: Option<&Status>) {
         if let Some(act) = act {
-            self.note(actor, &act, refusal.map(Status::message));
+            self.audit(actor, &act, refusal.map(error::message));
         }
     }
 
-    #[allow(clippy::result_large_err)] // as the service wants it
+    #[allow(clippy::result_large_err)] // the type that tonic requires
     fn admit(&self, actor: &Actor, least: Role, act: Option<&str>, call: &str) -> Result<(), Status> {
         if actor.role >= least {
             return Ok(());
         }
-        let reason = format!("that takes the role {least}, and {} is {}", actor.name, actor.role);
-        self.note(actor, act.unwrap_or(call), Some(&reason));
-        Err(Status::permission_denied(reason))
+        let reason = message!("role-insufficient", required = least, name = actor.name, role = actor.role);
+        self.audit(actor, act.unwrap_or(call), Some(reason.clone()));
+        Err(error::status(Code::PermissionDenied, reason))
     }
 }
 
-/// How often each was refused something lately.
+/// Recent refusals, counted per caller.
 #[derive(Debug, Default)]
 struct Refusals(BTreeMap<String, (Instant, u32)>);
 
 impl Refusals {
-    /// Counts a refusal. What there is to add to its note; nothing where there were so many that it gets none.
-    fn count(&mut self, name: &str, now: Instant) -> Option<&'static str> {
+    /// Counts a refusal. `None` if it is over the limit and must not be logged; otherwise whether it is the last one
+    /// that is logged.
+    fn count(&mut self, name: &str, now: Instant) -> Option<bool> {
         self.0.retain(|_, (since, _)| now.duration_since(*since) < REFUSALS_TIME);
         let (_, count) = self.0.entry(name.to_owned()).or_insert((now, 0));
         *count = count.saturating_add(1);
-        match *count {
-            ..MOST_REFUSALS => Some(""),
-            MOST_REFUSALS => Some(" (so often that the next ones are not noted for some minutes)"),
-            _ => None,
-        }
+        (*count <= MOST_REFUSALS).then_some(*count == MOST_REFUSALS)
     }
 }
 
-/// What was refused may be of any length.
+/// Truncates text from a refused call, which can be arbitrarily long.
 fn shortened(text: &str) -> String {
     match text.char_indices().nth(LONGEST_REFUSED) {
         Some((end, _)) => format!("{}…", &text[..end]),
@@ -159,20 +184,27 @@ fn shortened(text: &str) -> String {
     }
 }
 
-/// Refusals of one that are noted in [`REFUSALS_TIME`].
+/// Truncates the reason for a refusal. A truncated reason cannot be translated.
+fn shortened_message(reason: Message) -> Message {
+    if reason.chars().nth(LONGEST_REFUSED).is_some() { Message::plain(shortened(&reason)) } else { reason }
+}
+
+/// The origin of a call through the Unix socket.
+const THIS_MACHINE: &str = "this machine";
+/// Maximum number of refusals logged per caller within [`REFUSALS_TIME`].
 const MOST_REFUSALS: u32 = 10;
 const REFUSALS_TIME: Duration = Duration::from_secs(10 * 60);
-/// Characters that are noted of an act that was refused, and of the reason.
+/// Maximum number of characters logged of a refused action, and of the reason.
 const LONGEST_REFUSED: usize = 300;
 
-/// The role of who asks, as [`Calls`] has found it; the least where nobody is known to ask.
+/// The caller's role, as determined by [`Calls`]. The lowest role if the caller is unknown.
 #[must_use]
 pub fn role_of<T>(request: &Request<T>) -> Role {
     request.extensions().get::<Actor>().map_or(Role::Viewer, |actor| actor.role)
 }
 
-/// Who sends a request: put there by who let him in, or known by the socket file that he opened.
-#[allow(clippy::result_large_err)] // as the service wants it
+/// The caller of a request: set by the layer that authenticated it, or taken from the Unix socket's peer credentials.
+#[allow(clippy::result_large_err)] // the type that tonic requires
 fn actor_of<T>(request: &mut Request<T>) -> Result<Actor, Status> {
     let extensions = request.extensions();
     let local = extensions.get::<UdsConnectInfo>().map(|socket| {
@@ -181,14 +213,15 @@ fn actor_of<T>(request: &mut Request<T>) -> Result<Actor, Status> {
             Some(number) => format!("user {number}"),
             None => "somebody".to_owned(),
         };
-        let from = "this machine".to_owned();
+        let from = THIS_MACHINE.to_owned();
         Actor { name, role: Role::Administrator, way: Way::CommandLine, from }
     });
     let actor = extensions.get::<Actor>().cloned().or(local);
-    let actor = actor.ok_or_else(|| Status::unauthenticated("nobody is known to ask for this"))?;
+    let actor =
+        actor.ok_or_else(|| error::status(Code::Unauthenticated, message!("caller-unauthenticated")))?;
     request.extensions_mut().insert(actor.clone());
     if actor.way != Way::Member {
-        // Only a node passes on.
+        // Only a node may forward requests.
         gemel_node::others::not_passed_on(request);
     }
     Ok(actor)
@@ -196,8 +229,8 @@ fn actor_of<T>(request: &mut Request<T>) -> Result<Actor, Status> {
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// Writes down each call: request, answer, the least role that it takes of this actor, and how it reads in the audit
-/// log, as a command of the command line; what is only looked at is not noted.
+/// Declares each call: request type, response type, the minimum role for this caller, and the audit log text, written
+/// as the equivalent command line. Read-only calls are not audited.
 macro_rules! calls {
     (
         json { $($method:ident($Request:ty) -> $Answer:ty, $least:expr, $act:expr;)* }
@@ -246,7 +279,7 @@ macro_rules! calls {
             ) -> Answer<Self::ReadVolumeStream> {
                 let (actor, message) = (actor_of(&mut request)?, request.get_ref());
                 let (least, act) = if message.ranges_only {
-                    // Digests of single blocks tell of their contents.
+                    // Digests of single blocks reveal information about their contents.
                     (if message.digests { Role::Operator } else { Role::Viewer }, None)
                 } else {
                     (Role::Operator, say(format!("volume export {}@{}", message.volume, message.snapshot)))
@@ -263,7 +296,7 @@ macro_rules! calls {
             ) -> Answer<Self::JoinSnapshotGroupStream> {
                 match actor_of(&mut request)?.way {
                     Way::Member => self.service.join_snapshot_group(request).await,
-                    _ => Err(Status::permission_denied("one node asks this of the other")),
+                    _ => Err(error::status(Code::PermissionDenied, message!("call-reserved-for-nodes"))),
                 }
             }
 
@@ -272,7 +305,7 @@ macro_rules! calls {
                 mut request: Request<Streaming<WriteVolumeRequest>>,
             ) -> Answer<Self::WriteVolumeStream> {
                 let actor = actor_of(&mut request)?;
-                // Its name comes with the stream.
+                // The volume's name arrives later, in the stream.
                 let act = say("volume import".to_owned());
                 self.admit(&actor, Role::Administrator, act.as_deref(), "write_volume")?;
                 let answered = self.service.write_volume(request).await;
@@ -282,21 +315,22 @@ macro_rules! calls {
         }
 
         impl Calls {
-            /// Calls by name, with a request and an answer in JSON.
+            /// Makes a call by name, with the request and response as JSON.
             ///
             /// # Errors
-            /// As the service has them; a request of another form is an invalid argument.
+            /// Those of the service. A malformed request is an invalid argument.
             pub async fn call(&self, actor: Actor, name: &str, request: Value) -> Result<Value, Status> {
                 match name {
                     $(stringify!($method) => {
                         let message: $Request = serde_path_to_error::deserialize(request)
-                            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+                            .map_err(|cause| error::status(Code::InvalidArgument, Message::plain(cause)))?;
                         let mut request = Request::new(message);
                         request.extensions_mut().insert(actor);
                         let answer = Management::$method(self, request).await?.into_inner();
-                        serde_json::to_value(&answer).map_err(|error| Status::internal(error.to_string()))
+                        serde_json::to_value(&answer)
+                            .map_err(|cause| error::status(Code::Internal, Message::plain(cause)))
                     })*
-                    _ => Err(Status::unimplemented(format!("there is no call {name}"))),
+                    _ => Err(error::status(Code::Unimplemented, message!("call-unknown", name))),
                 }
             }
 
@@ -364,7 +398,7 @@ calls! {
         };
         delete_snapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse, administer,
             |m| say(format!("snapshot delete {}@{}", m.volume, m.name));
-        // Fewer snapshots to keep, or a shorter window, and what was kept is gone.
+        // Keeping fewer snapshots, or shortening the window, deletes data.
         set_retention_window(SetRetentionWindowRequest) -> Volume, administer,
             |m| say(format!("snapshot window {} {}s", m.volume, m.seconds.unwrap_or_default()));
         set_snapshot_schedule(SetSnapshotScheduleRequest) -> Volume, administer, |m| {
@@ -486,7 +520,7 @@ fn forced(force: bool) -> &'static str {
     if force { " --force" } else { "" }
 }
 
-/// What is looked at of a volume: a snapshot, or a time.
+/// The command-line form of a source: a snapshot or a point in time.
 fn looked_at(snapshot: &str, at_ms: Option<u64>) -> String {
     match at_ms {
         Some(at_ms) => format!(" --at {}", gemel_rpc::time::show_seconds(at_ms)),
@@ -499,7 +533,7 @@ fn on(node: &str) -> String {
     if node.is_empty() { String::new() } else { format!(" --node {node}") }
 }
 
-/// Everybody has tokens made and removed for himself at his console; with a token nobody makes another one.
+/// Any console user may create and remove their own API tokens. A token does not grant that right.
 fn own(user: &str, actor: &Actor) -> Role {
     if user == actor.name && actor.way == Way::Console { Role::Viewer } else { Role::Administrator }
 }
@@ -516,10 +550,10 @@ mod tests {
         };
         let first = noted(&mut refusals, "mallory", start);
         assert_eq!(first.len(), MOST_REFUSALS as usize);
-        assert!(first[0].is_empty() && first.last().unwrap().contains("not noted"), "{first:?}");
-        assert_eq!(refusals.count("anne", start), Some(""), "others are noted");
-        assert_eq!(refusals.count("mallory", start + REFUSALS_TIME), Some(""), "and he later");
-        assert_eq!(refusals.0.len(), 1, "who is quiet is forgotten");
+        assert!(!first[0] && first.last() == Some(&true), "{first:?}");
+        assert_eq!(refusals.count("anne", start), Some(false), "other callers are logged");
+        assert_eq!(refusals.count("mallory", start + REFUSALS_TIME), Some(false), "the limit expires");
+        assert_eq!(refusals.0.len(), 1, "idle callers are forgotten");
     }
 
     #[test]
@@ -527,5 +561,8 @@ mod tests {
         assert_eq!(shortened("volume delete data"), "volume delete data");
         let long = shortened(&"é".repeat(60_000));
         assert_eq!((long.chars().count(), long.ends_with('…')), (LONGEST_REFUSED + 1, true));
+        assert_eq!(shortened_message(message!("call-unknown", name = "x")).id(), "call-unknown");
+        let long = shortened_message(message!("call-unknown", name = "x".repeat(60_000)));
+        assert_eq!((long.id(), long.chars().count()), ("", LONGEST_REFUSED + 1));
     }
 }

@@ -1,21 +1,25 @@
-//! Switches both nodes off, from the one that is asked: every volume is stopped with the certificate that both replicas
-//! are equal, then both processes end, so that either room can start everything again with the witness alone.
+//! Shuts down both nodes, coordinated by the node that received the request. Every volume is stopped with a certificate
+//! that its replicas are identical, and then both processes exit. Either node can later start all volumes with only the
+//! witness.
 //!
-//! Guarantees: neither process is told to end before every volume that is on both nodes has its certificate. Until then
-//! nothing is kept but for some seconds: if this call breaks off, or a node is lost, what was stopped is started again.
+//! Guarantee: neither process is told to exit until every volume that is on both nodes has its certificate. Until then,
+//! a stop lasts only a few seconds unless it is renewed, so stopped volumes restart if this call is aborted or a node
+//! fails.
 
 use std::time::{Duration, Instant};
 
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use super::control::{Control, Refusal};
 use gemel_cluster::name::NodeName;
+use gemel_message::message;
 use gemel_node::others::{Others, passed_on};
+use gemel_rpc::error;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{AloneVolume, ShutdownClusterResponse, ShutdownNodeRequest, StopVolumesRequest};
 
-/// The other node, where it can be reached.
+/// The other node, if it is reachable.
 struct Other {
     name: NodeName,
     client: ManagementClient<Channel>,
@@ -34,13 +38,19 @@ impl Other {
     }
 }
 
-/// The outcome of a call to a node that may be gone without a word: meanwhile nothing is in service here.
+/// Applies a timeout to a call. The other node may have failed silently, and no volume is served while this one waits.
 async fn in_time<T>(patience: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<(), Status> {
-    let silent = |_| Status::deadline_exceeded(format!("no answer for {} s", patience.as_secs()));
+    let silent = |_| {
+        error::status(
+            Code::DeadlineExceeded,
+            message!("cluster-stop-call-timed-out", seconds = patience.as_secs()),
+        )
+    };
     tokio::time::timeout(patience, call).await.map_err(silent)?.map(drop)
 }
 
-/// Switches both nodes off, for want of `power` or because somebody wants it. When it is refused or fails, everything is in service again within some seconds.
+/// Shuts down both nodes, for a power failure (`power`) or on request. If this is refused or fails, all volumes are
+/// back in service within seconds.
 pub async fn run(
     control: &Control,
     others: Option<&Others>,
@@ -73,7 +83,7 @@ pub async fn run(
     })
 }
 
-/// Waits until no volume is in service that is on both nodes.
+/// Waits until all volumes that are on both nodes have stopped.
 async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: bool) -> Result<(), Status> {
     let since = Instant::now();
     loop {
@@ -84,25 +94,21 @@ async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: b
         }
         let progress = control.stop_progress();
         if !force && !progress.alone.is_empty() {
-            return Err(Status::failed_precondition(format!(
-                "nothing was switched off: meanwhile {}",
-                progress.alone_in_words()
-            )));
+            let reason = message!("cluster-stop-redundancy-lost", reason = progress.alone_in_words());
+            return Err(error::status(Code::FailedPrecondition, reason));
         }
         if progress.open.is_empty() {
             return Ok(());
         }
         if since.elapsed() > LONGEST_STOP {
-            return Err(Status::failed_precondition(format!(
-                "nothing was switched off: {} could not be stopped in time; `gemel status` says how it is",
-                progress.open_in_words()
-            )));
+            let reason = message!("cluster-stop-volumes-timed-out", volumes = progress.open_in_words());
+            return Err(error::status(Code::FailedPrecondition, reason));
         }
         tokio::time::sleep(LOOK).await;
     }
 }
 
-/// Ends the other node's process. From here on nothing is begun again.
+/// Shuts down the other node. From here on, no volume is restarted.
 async fn stop_other(control: &Control, other: Option<&mut Other>, power: bool) -> Result<(), Status> {
     control.stop_volumes(FOR_GOOD).await.map_err(refused)?;
     let Some(other) = other else { return Ok(()) };
@@ -110,14 +116,14 @@ async fn stop_other(control: &Control, other: Option<&mut Other>, power: bool) -
     other.stop_volumes(FOR_GOOD).await.map_err(|status| failed(&other.name, status))?;
     other.shut_down(power).await.map_err(|status| failed(&other.name, status))?;
     let since = Instant::now();
-    // It has its time to log hosts out; who is later than that ends beside this one.
+    // Give the other node time to log out its hosts. If it takes longer, both nodes shut down concurrently.
     while control.is_reachable(&other.name) && since.elapsed() < LONGEST_END {
         tokio::time::sleep(LOOK).await;
     }
     Ok(())
 }
 
-/// Has everything started again. Who cannot be told does so by itself when its time is over.
+/// Restarts all volumes. A node that cannot be reached does so itself when its stop expires.
 async fn undo(control: &Control, other: Option<&mut Other>) {
     let _ = control.stop_volumes(Duration::ZERO).await;
     if let Some(other) = other {
@@ -126,27 +132,25 @@ async fn undo(control: &Control, other: Option<&mut Other>) {
 }
 
 fn gone(name: &NodeName, status: &Status) -> Status {
-    Status::failed_precondition(format!(
-        "nothing was switched off: node {name} went away in the middle ({}); this node goes on",
-        status.message()
-    ))
+    let reason = message!("cluster-stop-node-lost", node = name, error = error::message(status));
+    error::status(Code::FailedPrecondition, reason)
 }
 
 fn refused(refusal: Refusal) -> Status {
     super::management::status(refusal)
 }
 
-/// How long a node waits to be asked again before it starts what it has stopped.
+/// How long a node keeps volumes stopped unless the request is renewed.
 const KEPT: Duration = Duration::from_secs(5);
-/// Longer than a process takes to end.
+/// Longer than a process takes to exit.
 const FOR_GOOD: Duration = Duration::from_secs(60);
-/// Longest that the other node may take to say that it has heard.
+/// Timeout for the other node to acknowledge a request.
 const LONGEST_ANSWER: Duration = Duration::from_secs(5);
-/// Longest that volumes may take to stop.
+/// Timeout for stopping the volumes.
 const LONGEST_STOP: Duration = Duration::from_secs(15);
-/// Longest that the other process may take to end.
+/// Timeout for the other process to exit.
 const LONGEST_END: Duration = Duration::from_secs(20);
-/// Between two looks.
+/// Polling interval.
 const LOOK: Duration = Duration::from_millis(100);
 
 #[cfg(test)]

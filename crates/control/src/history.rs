@@ -1,8 +1,8 @@
-//! What the node has done lately, for plots: a bounded memory of regular looks.
+//! The node's recent performance, sampled for the console's charts.
 //!
-//! Two rings: a look every ten seconds for an hour, and the mean of five minutes for thirty days; some 700 KiB of memory at most. The
-//! second one is also in a file of the state directory, a line a sample, so that a restart does not end it. The file has at most
-//! twice as many lines as the ring has samples; what is lost or damaged of it is missing in a plot, and nothing else.
+//! There are two ring buffers, of about 700 KiB at most: ten-second samples for an hour, and five-minute means for
+//! thirty days. The second is also saved in the state directory, one line per sample, so that it survives a restart.
+//! The file has at most twice as many lines as the ring has samples. Lost or damaged lines only leave gaps in a chart.
 
 use std::collections::VecDeque;
 use std::io::Write;
@@ -17,48 +17,48 @@ use gemel_node::engine::EngineReport;
 use gemel_peer::authority::write_public;
 use gemel_volume::statistics::OperationKind;
 
-/// Time between two looks.
+/// Sampling interval.
 pub const LOOK: Duration = Duration::from_secs(10);
-/// Looks that are kept.
+/// Number of fine samples kept.
 const FINE: usize = 360;
-/// Looks that make a coarse sample.
+/// Fine samples per coarse sample.
 const LOOKS_A_COARSE: usize = 30;
-/// Coarse samples that are kept: thirty days.
+/// Number of coarse samples kept: thirty days.
 const COARSE: usize = 8640;
-/// The same as time.
+/// The time that the coarse samples cover.
 const KEPT_MS: u64 = COARSE as u64 * LOOKS_A_COARSE as u64 * LOOK.as_secs() * 1000;
-/// Samples that a plot shows at most.
+/// Maximum number of samples in a chart.
 const POINTS: usize = 360;
 /// Name of the file.
 const NAME: &str = "history.jsonl";
 /// Upper bounds of latencies, as powers of two of nanoseconds.
 const LATENCIES: std::ops::RangeInclusive<u32> = 14..=35;
-/// What is plotted of reads and of writes.
+/// The operations that are charted.
 const KINDS: [OperationKind; 2] = [OperationKind::Read, OperationKind::Write];
 
-/// What happened in some time, on average.
+/// Averages over one interval. Arrays have the value for reads, then for writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sample {
-    /// Its end, in milliseconds since 1970.
+    /// End of the interval, in Unix milliseconds.
     pub time_ms: u64,
-    /// Reads and writes a second.
+    /// Operations per second.
     pub operations: [f64; 2],
-    /// Bytes read and written a second.
+    /// Bytes per second.
     pub bytes: [f64; 2],
-    /// 99 of 100 reads, and writes, took at most this, in microseconds; 0 without any.
+    /// 99th percentile latency in microseconds, or 0 if there were no operations.
     pub latency_us: [f64; 2],
-    /// The same of 50 of 100.
+    /// Median latency, likewise.
     pub median_us: [f64; 2],
     /// Share of the pool in use, from 0 to 1.
     pub pool_use: f64,
 }
 
-/// What a node has done lately, oldest first. The nodes tell each other so, in JSON: fields are only ever added.
+/// A node's recent samples, oldest first. Nodes exchange this as JSON, so fields may only be added.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Activity {
-    /// Which node.
+    /// The node's name.
     pub node: String,
     /// The last hour.
     pub hour: Vec<Sample>,
@@ -66,9 +66,9 @@ pub struct Activity {
     pub month: Vec<Sample>,
 }
 
-/// The memory.
+/// The recorded samples.
 pub struct History {
-    // A lock because pages are made by tasks that may move between threads; held for copies only.
+    // A lock because pages are rendered by tasks that may move between threads. Held only to copy samples.
     rings: Mutex<Rings>,
     file: PathBuf,
 }
@@ -79,28 +79,28 @@ struct Rings {
     fine: VecDeque<Sample>,
     pending: Vec<Sample>,
     coarse: VecDeque<Sample>,
-    /// Lines of the file.
+    /// Number of lines in the file.
     lines: usize,
 }
 
-/// What has to be done to the file.
+/// A pending update of the file.
 enum Keep {
     Append(Sample),
-    /// It has grown too long.
+    /// The file has grown too long.
     Rewrite(Vec<Sample>),
 }
 
-/// Sums since the start, of reads and of writes.
+/// Read and write totals since startup.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Totals {
     operations: [u64; 2],
     bytes: [u64; 2],
-    /// Operations that took at most each of the bounds.
+    /// Cumulative latency histograms: the number of operations within each bound.
     at_most: [Vec<u64>; 2],
 }
 
 impl History {
-    /// Goes on with what the state directory has of it.
+    /// Loads the saved history from the state directory.
     #[must_use]
     pub fn open(state_dir: &Path) -> Self {
         let file = state_dir.join(NAME);
@@ -108,7 +108,7 @@ impl History {
         Self { rings, file }
     }
 
-    /// Looks at the node for ever.
+    /// Samples the node forever.
     pub async fn run(self: Arc<Self>, control: Arc<Control>) {
         loop {
             if let Ok(report) = control.report().await
@@ -117,14 +117,14 @@ impl History {
                 let file = self.file.clone();
                 let kept = tokio::task::spawn_blocking(move || keep.carry_out(&file)).await;
                 if let Ok(Err(error)) = kept {
-                    tracing::warn!(%error, "what the plots show is not kept");
+                    tracing::warn!(%error, "cannot save the performance history");
                 }
             }
             tokio::time::sleep(LOOK).await;
         }
     }
 
-    /// What this node, which has that name, has done lately; as many samples as a plot shows.
+    /// This node's recent activity, labelled `node` and downsampled for a chart.
     #[must_use]
     pub fn activity(&self, node: &str) -> Activity {
         let rings = self.rings.lock().unwrap_or_else(PoisonError::into_inner);
@@ -145,8 +145,8 @@ impl History {
 }
 
 impl Rings {
-    /// What the file has. Lines that can't be read are skipped; what is older than the ring, or later than now, as a clock was put
-    /// back, is left out.
+    /// Loads the file. Skips unreadable lines, expired samples, and samples in the future (after the clock was set
+    /// back).
     fn load(file: &Path, now_ms: u64) -> Self {
         let text = std::fs::read(file).unwrap_or_default();
         let mut rings = Self::default();
@@ -183,7 +183,7 @@ impl Rings {
 impl Keep {
     fn carry_out(self, file: &Path) -> std::io::Result<()> {
         match self {
-            // The line break comes first: what a crash has cut off spoils no line but its own.
+            // The line break comes first, so that a line truncated by a crash does not corrupt the next one.
             Self::Append(sample) => {
                 let line = format!("\n{}", serde_json::to_string(&sample)?);
                 std::fs::File::options().create(true).append(true).open(file)?.write_all(line.as_bytes())
@@ -216,7 +216,7 @@ impl Totals {
         totals
     }
 
-    /// What was done since, in so many seconds. Volumes that have left take their sums with them: then it is nothing.
+    /// The activity since `before`, which was `seconds` ago. Totals drop when a volume is removed; that counts as zero.
     fn since(&self, before: &Self, seconds: f64) -> Sample {
         let mut sample = Sample::default();
         for index in 0..KINDS.len() {
@@ -242,13 +242,13 @@ fn keep(ring: &mut VecDeque<Sample>, sample: Sample, most: usize) {
     ring.push_back(sample);
 }
 
-/// So many samples, evenly, that a plot can show them; the newest is among them.
+/// Downsamples evenly to the size of a chart, always including the newest sample.
 fn thinned(ring: &VecDeque<Sample>) -> Vec<Sample> {
     let step = ring.len().div_ceil(POINTS).max(1);
     ring.iter().skip(ring.len().saturating_sub(1) % step).step_by(step).copied().collect()
 }
 
-/// The mean of rates and of medians, the greatest of the other latencies, the last of the pool's use.
+/// Combines samples: the mean of rates and medians, the maximum p99 latency, and the last pool usage.
 fn mean(samples: &[Sample]) -> Sample {
     let count = samples.len().max(1) as f64;
     let mut mean = samples.last().copied().unwrap_or_default();
@@ -305,7 +305,7 @@ mod tests {
         let Activity { node, hour, month } = history.activity("a");
         assert_eq!((node.as_str(), hour.len(), month.len()), ("a", 1, 0));
         assert_eq!((hour[0].operations, hour[0].bytes), ([0.0, 10.0], [0.0, 40_960.0]));
-        // The least powers of two of nanoseconds above 3 ms and 300 us.
+        // The smallest powers of two of nanoseconds above 3 ms and 300 us.
         assert_eq!((hour[0].latency_us, hour[0].median_us), ([0.0, 4194.304], [0.0, 524.288]));
         assert_eq!(hour[0].pool_use, 0.25);
     }

@@ -1,4 +1,4 @@
-//! Streams of the contents of volumes over gRPC, from and to the node that serves the volume: passed on as they come.
+//! Streams volume contents over gRPC. If the other node serves the volume, the stream is relayed to or from it.
 
 use std::pin::Pin;
 
@@ -10,16 +10,18 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::control::{Refusal, images};
 use super::management::{ManagementService, status};
 use gemel_cluster::name::{NodeName, VolumeName};
+use gemel_message::message;
 use gemel_node::others::{is_passed_on, passed_on};
+use gemel_rpc::error;
 use gemel_rpc::management::{
     GetVolumeRequest, ReadVolumeRequest, VolumePiece, WriteVolumeRequest, WriteVolumeResponse,
 };
 
-/// What a call of this kind answers.
+/// The response stream of a call.
 pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl ManagementService {
-    /// What a volume holds.
+    /// Reads a volume's contents.
     pub(super) async fn read_pieces(
         &self,
         request: Request<ReadVolumeRequest>,
@@ -43,13 +45,14 @@ impl ManagementService {
         let was_passed_on = is_passed_on(&request);
         let mut pieces = request.into_inner();
         let first = pieces.message().await?;
-        let first = first.ok_or_else(|| Status::invalid_argument("nothing says which volume to write"))?;
+        let first =
+            first.ok_or_else(|| error::status(Code::InvalidArgument, message!("write-stream-empty")))?;
         let primary = self.control.primary_of(&first.volume);
         if !was_passed_on {
             self.check_unused(&first.volume).await?;
         }
         if let Some(mut other) = self.elsewhere(primary, was_passed_on).await? {
-            // What comes is passed on until it ends; an error ends it there as well.
+            // Relay the stream until it ends. An error also ends it on the other node.
             let (sender, receiver) = mpsc::channel(1);
             tokio::spawn(async move {
                 let _ = sender.send(first).await;
@@ -66,14 +69,14 @@ impl ManagementService {
         Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
     }
 
-    /// Refuses when hosts are logged in to a volume, through whichever node can be asked.
+    /// Refuses if hosts are logged in to the volume on any reachable node.
     pub(super) async fn check_unused(&self, volume: &str) -> Result<(), Status> {
         let name: VolumeName = volume.parse().map_err(|error| status(Refusal::from(error)))?;
         let sessions = self.sessions_of(volume).await?;
         images::refuse_in_use(&name, sessions).map_err(status)
     }
 
-    /// Sessions of hosts with a volume, on all nodes that can be asked.
+    /// The number of host sessions to a volume, on all reachable nodes.
     pub(super) async fn sessions_of(&self, volume: &str) -> Result<u64, Status> {
         let own = self.control.volume(volume).await.map_err(status)?;
         let mut sessions = u64::from(own.sessions);
@@ -83,7 +86,7 @@ impl ManagementService {
             if let Some(mut other) = self.elsewhere(Some(node), false).await? {
                 match other.get_volume(passed_on(request)).await {
                     Ok(volume) => sessions += u64::from(volume.into_inner().sessions),
-                    // It has not heard of the volume yet.
+                    // The other node does not know the volume yet.
                     Err(status) if status.code() == Code::NotFound => {}
                     Err(status) => return Err(status),
                 }

@@ -1,6 +1,7 @@
-//! The control thread of a node: its records ([`control`]), the management service, accounts, alerts, metrics and monitors.
+//! The control thread of a node: its state ([`control`]), the management service, accounts, alerts, metrics and
+//! monitors.
 //!
-//! It never touches a disk of the pool: it asks the data thread, through [`gemel_node::engine`].
+//! It never accesses a pool disk. It sends requests to the data plane through [`gemel_node::engine`].
 
 pub mod accounts;
 pub mod alerts;
@@ -17,3 +18,5 @@ pub mod power;
 mod quota_watch;
 pub mod renewal_watch;
 pub mod snapshot_commands;
+
+gemel_message::catalog!("control", "services", "safe");

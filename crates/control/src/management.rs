@@ -1,9 +1,9 @@
-//! The management service over gRPC: hands each call to [`Control`] and turns refusals into statuses.
+//! The gRPC management service: passes each call to [`Control`] and converts refusals to gRPC statuses.
 //!
-//! Any node can be asked for anything: what only the other node can do, as it serves the volume or has the disk, is
-//! passed on to it, once. When it turns out that the volume has just moved, it is looked for again.
+//! Any node accepts any call. A call that only the other node can handle, because it serves the volume or has the disk,
+//! is forwarded to it, at most one hop. If the volume has just moved, the call is retried on its new primary.
 //!
-//! A long file, as the trait of all calls is implemented in one place: a list, where each call is a few lines.
+//! A long file, because the service trait has to be implemented in one place. Each call takes only a few lines.
 
 mod events;
 #[macro_use]
@@ -28,20 +28,22 @@ use super::control::{Control, Refusal};
 use super::history::History;
 use super::images::Answers;
 use gemel_cluster::name::{NameError, NodeName};
+use gemel_message::{Message, ToMessage, argument, message};
 use gemel_node::event_log::EventLog;
 use gemel_node::others::{Others, is_passed_on, passed_on};
 use gemel_peer::backup::Backup;
 use gemel_peer::joining::book::DEFAULT_VALIDITY;
 use gemel_peer::joining::desk::{Desk, DeskError};
+use gemel_rpc::error;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_server::Management;
 
-/// Events that a follower may be behind before it has to take some.
+/// Number of events buffered for a subscriber.
 const EVENT_BUFFER: usize = 64;
-/// Most events that one call may ask for to begin with.
+/// Maximum number of past events that one call can request.
 const EVENT_LIMIT: u32 = 100_000;
 
-/// The service.
+/// The management service.
 pub struct ManagementService {
     pub(super) control: Arc<Control>,
     events: EventLog,
@@ -54,7 +56,7 @@ pub struct ManagementService {
 }
 
 impl ManagementService {
-    /// The service of a node. In a pair it has a desk for those who join, and knows how to call the other node.
+    /// The service of a node. In a pair it also has a join service and clients for the other node.
     #[must_use]
     pub fn new(
         control: Arc<Control>,
@@ -83,7 +85,7 @@ impl Management for ManagementService {
         let mut status = self.control.status().await.map_err(status)?;
         for node in self.other_nodes(&request) {
             if !self.control.is_reachable(&node) {
-                continue; // nothing is known of it but that
+                continue; // the status already shows it as unreachable
             }
             let asked = async {
                 let mut other = self.elsewhere(Some(node.clone()), false).await.ok()??;
@@ -219,7 +221,7 @@ impl Management for ManagementService {
     }
 
     async fn get_volume(&self, request: Request<messages::GetVolumeRequest>) -> Answer<messages::Volume> {
-        // Its primary knows more; without it, what is known here.
+        // The primary has more detail. If it is unreachable, return what this node knows.
         let primary = self.control.primary_of(&request.get_ref().name);
         let was_passed_on = is_passed_on(&request);
         let primary = primary.filter(|node| !was_passed_on && self.control.is_reachable(node));
@@ -230,7 +232,7 @@ impl Management for ManagementService {
         };
         match tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await {
             Ok(Some(theirs)) => Ok(theirs),
-            // The other node counts sessions by this before it lets a volume be deleted: a guess would not do.
+            // The other node relies on this session count before it deletes a volume, so stale data is not acceptable.
             _ if was_passed_on => answer(self.control.volume(&message.name).await),
             _ => answer(self.control.look_at_volume(&message.name).await),
         }
@@ -290,7 +292,7 @@ impl Management for ManagementService {
         let mut snapshots = if volume.is_empty() {
             let mut snapshots = self.control.snapshots("").await.map_err(status)?;
             for node in self.other_nodes(&request) {
-                // Of volumes whose node is gone nothing is known; `status` says that it is.
+                // Skip the volumes of an unreachable node; `status` reports that it is down.
                 if let Ok(Some(mut other)) = self.elsewhere(Some(node), false).await {
                     let message = messages::ListSnapshotsRequest::default();
                     snapshots.extend(other.list_snapshots(passed_on(message)).await?.into_inner().snapshots);
@@ -312,7 +314,7 @@ impl Management for ManagementService {
             listed?.into_inner().snapshots
         };
         if !is_passed_on {
-            // A node that can't be asked is told of by the status.
+            // An unreachable node is skipped here and reported by `status`.
             snapshots.extend(self.set_aside(&volume).await.0);
             snapshots.sort_by(|one, other| (&one.volume, one.taken_ms).cmp(&(&other.volume, other.taken_ms)));
         }
@@ -415,13 +417,11 @@ impl Management for ManagementService {
         &self,
         request: Request<messages::DeleteVolumeRequest>,
     ) -> Answer<messages::DeleteVolumeResponse> {
-        // Here, as an older node that serves it would count its own only.
+        // Count sessions here, because a primary of an older release would count only its own.
         let messages::DeleteVolumeRequest { name, force } = request.get_ref();
         let sessions = if *force { 0 } else { self.sessions_of(name).await? };
         if sessions > 0 {
-            return Err(Status::failed_precondition(format!(
-                "volume {name} is in use by {sessions} sessions: log the initiators out, or delete it with --force"
-            )));
+            return Err(failed_precondition(message!("volume-delete-has-sessions", volume = name, sessions)));
         }
         let delete = async |message: messages::DeleteVolumeRequest| {
             self.check_nothing_aside(&message.name).await?;
@@ -441,7 +441,7 @@ impl Management for ManagementService {
         &self,
         request: Request<messages::ListDisksRequest>,
     ) -> Answer<messages::ListDisksResponse> {
-        // Of a node that is gone nothing is known; `status` says that it is.
+        // Skip the disks of an unreachable node; `status` reports that it is down.
         let (listed, _) = self.disks_and_silent(self.other_nodes(&request)).await?;
         Ok(Response::new(listed))
     }
@@ -499,15 +499,13 @@ impl Management for ManagementService {
     ) -> Answer<messages::Administrator> {
         let name = administrator(&request.into_inner().name)?;
         let Some(desk) = &self.desk else {
-            return Err(Status::failed_precondition(NO_ADMINISTRATORS));
+            return Err(failed_precondition(message!("identities-need-pair")));
         };
         if self.control.look(|state| state.is_revoked(name.as_str())) {
-            let text = format!("identities of {name} were revoked, for good: give the new one another name");
-            return Err(Status::failed_precondition(text));
+            return Err(failed_precondition(message!("identity-name-revoked", name)));
         }
-        let failed = |error: &dyn std::error::Error| Status::internal(error.to_string());
-        let authority = desk.authority().map_err(|error| failed(&error))?;
-        let identity = authority.administrator_pem(&name).map_err(|error| failed(&error))?;
+        let authority = desk.authority().map_err(|error| internal(argument!(error)))?;
+        let identity = authority.administrator_pem(&name).map_err(|error| internal(argument!(error)))?;
         Ok(Response::new(messages::Administrator { name: name.to_string(), identity }))
     }
 
@@ -517,7 +515,7 @@ impl Management for ManagementService {
     ) -> Answer<messages::RevokeAdministratorResponse> {
         let name = administrator(&request.into_inner().name)?;
         if self.desk.is_none() {
-            return Err(Status::failed_precondition(NO_ADMINISTRATORS));
+            return Err(failed_precondition(message!("identities-need-pair")));
         }
         let revoked = self.control.revoke_administrator(name).await;
         answer(revoked.map(|()| messages::RevokeAdministratorResponse {}))
@@ -528,22 +526,22 @@ impl Management for ManagementService {
         request: Request<messages::CreateJoinTokenRequest>,
     ) -> Answer<messages::JoinToken> {
         let messages::CreateJoinTokenRequest { name, valid_seconds } = request.into_inner();
-        let name: NodeName =
-            name.parse().map_err(|error: NameError| Status::invalid_argument(error.to_string()))?;
+        let name: NodeName = name.parse().map_err(invalid_name)?;
         let Some(desk) = &self.desk else {
-            return Err(Status::failed_precondition("a single node has no other members"));
+            return Err(failed_precondition(message!("single-node-has-no-members")));
         };
         let validity = match valid_seconds {
             0 => DEFAULT_VALIDITY,
             seconds => Duration::from_secs(seconds),
         };
         self.control.may_be_joined(&name).map_err(status)?;
-        let token = desk.issue(&name, validity).map_err(|error| match error {
-            DeskError::NoSuchSeat { .. } => Status::not_found(error.to_string()),
-            DeskError::NoAddress(_) | DeskError::Authority(_) => {
-                Status::failed_precondition(error.to_string())
-            }
-            DeskError::Random(_) | DeskError::Book(_) => Status::internal(error.to_string()),
+        let token = desk.issue(&name, validity).map_err(|cause| {
+            let category = match &cause {
+                DeskError::NoSuchSeat { .. } => Code::NotFound,
+                DeskError::NoAddress(_) | DeskError::Authority(_) => Code::FailedPrecondition,
+                DeskError::Random(_) | DeskError::Book(_) => Code::Internal,
+            };
+            error::status(category, cause.to_message())
         })?;
         self.control.note_token(&name);
         Ok(Response::new(messages::JoinToken {
@@ -641,7 +639,8 @@ impl Management for ManagementService {
     ) -> Answer<messages::ListAlertsResponse> {
         let with_delivery = |mut alert: messages::Alert| {
             let delivery = alert.name.parse().map(|name| self.alerts.delivery(&name)).unwrap_or_default();
-            (alert.delivered_ms, alert.trouble) = (delivery.delivered_ms, delivery.trouble);
+            alert.delivered_ms = delivery.delivered_ms;
+            (alert.trouble, alert.trouble_text) = gemel_rpc::text::encode(&delivery.trouble.to_message());
             alert
         };
         let alerts = self.control.alerts().into_iter().map(with_delivery).collect();
@@ -725,7 +724,7 @@ impl Management for ManagementService {
         _: Request<messages::GetActivityRequest>,
     ) -> Answer<messages::GetActivityResponse> {
         let activity = serde_json::to_vec(&self.own_activity());
-        let activity = activity.map_err(|error| Status::internal(error.to_string()))?;
+        let activity = activity.map_err(|error| internal(Message::plain(error)))?;
         Ok(Response::new(messages::GetActivityResponse { activity }))
     }
 }
@@ -733,40 +732,47 @@ impl Management for ManagementService {
 impl ManagementService {
     fn backup(&self) -> Result<messages::Backup, Status> {
         let Some(desk) = &self.desk else {
-            return Err(Status::failed_precondition(
-                "a single node has no authority or members to keep: copy its configuration and state directory",
-            ));
+            return Err(failed_precondition(message!("backup-needs-pair")));
         };
-        let failed = |error: &dyn std::error::Error| Status::internal(error.to_string());
-        let authority = desk.authority().map_err(|error| failed(&error))?;
+        let authority = desk.authority().map_err(|error| internal(argument!(error)))?;
         let backup = self.control.look(|state| Backup::new(state, desk.members(), &authority));
-        let contents = backup.and_then(|backup| backup.encode()).map_err(|error| failed(&error))?;
+        let contents =
+            backup.and_then(|backup| backup.encode()).map_err(|error| internal(argument!(error)))?;
         Ok(messages::Backup { contents })
     }
 }
 
-/// What a single node says of identities.
-const NO_ADMINISTRATORS: &str =
-    "a single node is managed on the machine itself, by root: there are no identities for other machines";
-
-#[allow(clippy::result_large_err)] // as the service wants it
+#[allow(clippy::result_large_err)] // the type that tonic requires
 fn administrator(name: &str) -> Result<NodeName, Status> {
-    name.parse().map_err(|error: NameError| Status::invalid_argument(error.to_string()))
+    name.parse().map_err(invalid_name)
 }
 
 fn answer<T>(result: Result<T, Refusal>) -> Answer<T> {
     result.map(Response::new).map_err(status)
 }
 
-/// A refusal as it is answered.
+/// Converts a refusal to a gRPC status.
 pub(super) fn status(refusal: Refusal) -> Status {
-    match refusal {
-        Refusal::Invalid(message) => Status::invalid_argument(message),
-        Refusal::NotFound(message) => Status::not_found(message),
-        Refusal::Exists(message) => Status::already_exists(message),
-        Refusal::Impossible(message) | Refusal::Unknown(message) => Status::failed_precondition(message),
-        Refusal::Stale(message) | Refusal::Elsewhere(message) => Status::aborted(message),
-        Refusal::Silent(message) => Status::unavailable(message),
-        Refusal::Broken(message) => Status::internal(message),
-    }
+    let (category, message) = match refusal {
+        Refusal::Invalid(message) => (Code::InvalidArgument, message),
+        Refusal::NotFound(message) => (Code::NotFound, message),
+        Refusal::Exists(message) => (Code::AlreadyExists, message),
+        Refusal::Impossible(message) | Refusal::Unknown(message) => (Code::FailedPrecondition, message),
+        Refusal::Stale(message) | Refusal::Elsewhere(message) => (Code::Aborted, message),
+        Refusal::Silent(message) => (Code::Unavailable, message),
+        Refusal::Broken(message) => (Code::Internal, message),
+    };
+    error::status(category, message)
+}
+
+fn invalid_name(cause: NameError) -> Status {
+    error::status(Code::InvalidArgument, cause.to_message())
+}
+
+fn failed_precondition(message: Message) -> Status {
+    error::status(Code::FailedPrecondition, message)
+}
+
+fn internal(message: Message) -> Status {
+    error::status(Code::Internal, message)
 }

@@ -1,159 +1,127 @@
-//! `/metrics`: the data thread's report, and how the cluster is, in Prometheus text format.
+//! `/metrics`: the data plane's report and the cluster status, in the Prometheus text format.
 
-use std::fmt::Write;
+use prometheus::TextEncoder;
+use prometheus::proto::{self, LabelPair, Metric, MetricFamily, MetricType};
 
 use gemel_base::histogram::Histogram;
-use gemel_node::engine::{DiskState, EngineReport};
+use gemel_node::engine::{DiskState, EngineReport, VolumeReport};
 use gemel_rpc::json::name;
 use gemel_rpc::management::{Health, NodeState, Severity, Status, VolumeState, WitnessState};
-use gemel_volume::statistics::OperationKind;
+use gemel_volume::statistics::{OperationKind, OperationStatistics};
 
-/// Upper bounds of the latency buckets, as powers of two of nanoseconds (16 us to 34 s): there the
-/// histogram counts exactly.
+/// Upper bounds of the latency buckets, as powers of two of nanoseconds (16 us to 34 s). The histogram's counts are
+/// exact at these bounds.
 const LATENCY_BUCKETS: std::ops::RangeInclusive<u32> = 14..=35;
 
-/// The report and the status as a page of metrics.
+/// Renders the report and the status as metrics.
 #[must_use]
 pub fn page(report: &EngineReport, status: &Status) -> String {
     let mut page = Page::default();
     cluster(&mut page, status);
     volumes(&mut page, report);
     pool(&mut page, report);
-    page.metric("gemel_iscsi_sessions", "gauge", "iSCSI sessions logged in.", [("", report.sessions)]);
-    let logins = [("{result=\"success\"}", report.logins), ("{result=\"failure\"}", report.failed_logins)];
-    page.metric("gemel_iscsi_logins_total", "counter", "iSCSI logins by result.", logins);
-    let in_progress = [("", report.logins_in_progress)];
-    page.metric(
-        "gemel_iscsi_logins_in_progress",
-        "gauge",
-        "iSCSI connections still logging in.",
-        in_progress,
-    );
-    let (received, sent) = report.network_bytes;
-    page.metric("gemel_iscsi_received_bytes_total", "counter", "Bytes from initiators.", [("", received)]);
-    page.metric("gemel_iscsi_sent_bytes_total", "counter", "Bytes to initiators.", [("", sent)]);
-    let memory = [("", report.write_memory_bytes)];
-    page.metric(
-        "gemel_iscsi_write_memory_bytes",
-        "gauge",
-        "Memory held for commands and their data.",
-        memory,
-    );
+    iscsi(&mut page, report);
     process(&mut page);
     page.text
 }
 
-/// How the cluster is, as `gemel status` tells it.
+/// The cluster's state, as in `gemel status`.
 fn cluster(page: &mut Page, status: &Status) {
     let health = match status.health() {
         Health::Ok => 0,
         Health::Degraded => 1,
         Health::Down | Health::Unspecified => 2,
     };
-    page.metric("gemel_health", "gauge", "0 healthy, 1 redundancy reduced, 2 service lost.", [("", health)]);
+    page.gauge("gemel_health", "0 healthy, 1 redundancy reduced, 2 service lost.", unlabelled(health));
     let attention = status.attention.iter().map(|item| {
-        let severity = name::<Severity>(item.severity);
-        let (kind, about, node) = (&item.kind, &item.about, &item.node);
-        let labels = format!("{{kind=\"{kind}\",severity=\"{severity}\",about=\"{about}\",node=\"{node}\"}}");
+        let labels = vec![
+            label("kind", &item.kind),
+            label("severity", &name::<Severity>(item.severity)),
+            label("about", &item.about),
+            label("node", &item.node),
+        ];
         (labels, 1)
     });
-    let help = "What an administrator should look at; docs/runbook.md explains each kind.";
-    page.metric("gemel_attention", "gauge", help, attention.collect::<Vec<_>>());
-    let label = |member: &str| format!("{{member=\"{member}\"}}");
-    let node =
-        |node: &gemel_rpc::management::Node| (label(&node.name), u64::from(node.state() != NodeState::Down));
-    let witness = status.witness.iter();
-    let witness = witness.map(|witness| (label("witness"), u64::from(witness.state() == WitnessState::Up)));
-    let members = status.nodes.iter().map(node).chain(witness).collect::<Vec<_>>();
-    page.metric("gemel_member_reachable", "gauge", "Whether nodes and witness can be reached.", members);
-    let volume = |name: &str| format!("{{volume=\"{name}\"}}");
+    page.gauge("gemel_attention", "Active alerts; docs/runbook.md explains each kind.", attention);
+    let member = |name: &str, is_reachable: bool| (vec![label("member", name)], u64::from(is_reachable));
+    let nodes = status.nodes.iter().map(|node| member(&node.name, node.state() != NodeState::Down));
+    let witness = status.witness.iter().map(|witness| member("witness", witness.state() == WitnessState::Up));
+    page.gauge("gemel_member_reachable", "Whether the node or witness is reachable.", nodes.chain(witness));
     let volumes = || status.volumes.iter();
-    let sizes = volumes().map(|it| (volume(&it.name), it.size_bytes)).collect::<Vec<_>>();
-    page.metric("gemel_volume_size_bytes", "gauge", "Size that hosts see.", sizes);
-    let served = volumes().map(|it| (volume(&it.name), u64::from(it.state() != VolumeState::Offline)));
-    page.metric("gemel_volume_served", "gauge", "Whether a node serves it.", served.collect::<Vec<_>>());
-    let in_sync = volumes().map(|it| (volume(&it.name), u64::from(it.state() == VolumeState::InSync)));
-    let help = "Whether it is on all the nodes that it should be on.";
-    page.metric("gemel_volume_in_sync", "gauge", help, in_sync.collect::<Vec<_>>());
+    let sizes = volumes().map(|it| (volume_label(&it.name), it.size_bytes));
+    page.gauge("gemel_volume_size_bytes", "Volume size as seen by hosts.", sizes);
+    let served = volumes().map(|it| (volume_label(&it.name), u64::from(it.state() != VolumeState::Offline)));
+    page.gauge("gemel_volume_served", "Whether a node serves the volume.", served);
+    let in_sync = volumes().map(|it| (volume_label(&it.name), u64::from(it.state() == VolumeState::InSync)));
+    page.gauge("gemel_volume_in_sync", "Whether all replicas of the volume are in sync.", in_sync);
     let left = volumes().filter_map(|it| {
         let resync = it.resync.as_ref()?;
-        Some((volume(&it.name), resync.to_copy_bytes.saturating_sub(resync.copied_bytes)))
+        Some((volume_label(&it.name), resync.to_copy_bytes.saturating_sub(resync.copied_bytes)))
     });
-    let help = "What is still to be copied to the other node.";
-    page.metric("gemel_volume_resync_left_bytes", "gauge", help, left.collect::<Vec<_>>());
+    page.gauge("gemel_volume_resync_left_bytes", "Bytes that remain to be resynced.", left);
 }
 
 fn volumes(page: &mut Page, report: &EngineReport) {
-    let each = |value: fn(&gemel_node::engine::VolumeReport) -> u64| {
-        let label = |name: &str| format!("{{volume=\"{name}\"}}");
-        report.volumes.iter().map(move |volume| (label(&volume.name), value(volume))).collect::<Vec<_>>()
+    let each = |value: fn(&VolumeReport) -> u64| -> Vec<Series> {
+        report.volumes.iter().map(|volume| (volume_label(&volume.name), value(volume))).collect()
     };
     let used = each(|volume| volume.used_bytes);
-    page.metric("gemel_volume_used_bytes", "gauge", "Bytes of mapped blocks, before parity.", used);
-    page.metric("gemel_volume_sessions", "gauge", "Sessions of the volume.", each(|volume| volume.sessions));
-    page.metric("gemel_volume_commands", "gauge", "Commands in progress.", each(|volume| volume.commands));
+    page.gauge("gemel_volume_used_bytes", "Bytes of mapped blocks, before parity.", used);
+    page.gauge("gemel_volume_sessions", "Sessions logged in to the volume.", each(|volume| volume.sessions));
+    page.gauge("gemel_volume_commands", "Commands in progress.", each(|volume| volume.commands));
     for kind in OperationKind::ALL {
-        let name = kind.name();
+        let metric = |suffix: &str| format!("gemel_volume_{}_{suffix}", kind.name());
         let totals: Vec<_> =
             report.volumes.iter().map(|volume| (&volume.name, volume.statistics.of(kind))).collect();
-        let labelled = |value: fn(&gemel_volume::statistics::OperationStatistics) -> u64| {
-            totals
-                .iter()
-                .map(|(volume, totals)| (format!("{{volume=\"{volume}\"}}"), value(totals)))
-                .collect::<Vec<_>>()
+        let each = |value: fn(&OperationStatistics) -> u64| -> Vec<Series> {
+            totals.iter().map(|(volume, totals)| (volume_label(volume), value(totals))).collect()
         };
-        let metric = format!("gemel_volume_{name}_operations_total");
-        page.metric(&metric, "counter", "Operations that ended.", labelled(|totals| totals.operations));
-        let metric = format!("gemel_volume_{name}_errors_total");
-        page.metric(&metric, "counter", "Operations that failed.", labelled(|totals| totals.errors));
-        let metric = format!("gemel_volume_{name}_bytes_total");
-        page.metric(
-            &metric,
-            "counter",
-            "Bytes of operations that succeeded.",
-            labelled(|totals| totals.bytes),
-        );
-        let metric = format!("gemel_volume_{name}_latency_seconds");
-        page.head(&metric, "histogram", "Time from the command to its completion.");
-        for (volume, totals) in totals {
-            page.histogram(&metric, volume, &totals.latency_ns);
-        }
+        page.counter(&metric("operations_total"), "Completed operations.", each(|totals| totals.operations));
+        page.counter(&metric("errors_total"), "Failed operations.", each(|totals| totals.errors));
+        page.counter(&metric("bytes_total"), "Bytes of successful operations.", each(|totals| totals.bytes));
+        let latencies = totals.iter().map(|(volume, totals)| latency(volume, &totals.latency_ns)).collect();
+        let help = "Time from receiving a command to its completion.";
+        page.family(&metric("latency_seconds"), help, MetricType::HISTOGRAM, latencies);
     }
 }
 
 fn pool(page: &mut Page, report: &EngineReport) {
     let pool = &report.pool;
-    let online = [("", u64::from(!pool.offline))];
-    page.metric("gemel_pool_online", "gauge", "Whether the pool serves.", online);
-    page.metric("gemel_pool_capacity_bytes", "gauge", "What volumes can hold.", [("", pool.capacity_bytes)]);
-    page.metric("gemel_pool_used_bytes", "gauge", "What is taken of it.", [("", pool.used_bytes)]);
-    let redundancy = [("", u64::from(pool.redundancy))];
-    page.metric(
-        "gemel_pool_redundancy_disks",
-        "gauge",
-        "Disks that may fail before data is lost.",
-        redundancy,
+    page.gauge("gemel_pool_online", "Whether the pool is online.", unlabelled(u64::from(!pool.offline)));
+    page.gauge(
+        "gemel_pool_capacity_bytes",
+        "Capacity available to volumes.",
+        unlabelled(pool.capacity_bytes),
     );
-    let cleaned = [("", pool.cleaned_bytes)];
-    page.metric("gemel_pool_cleaned_bytes_total", "counter", "Bytes moved by cleaning.", cleaned);
-    let repaired = [("", pool.repaired_blocks)];
-    page.metric("gemel_pool_repaired_blocks_total", "counter", "Blocks rebuilt from parity.", repaired);
-    let disks = &pool.disks;
+    page.gauge("gemel_pool_used_bytes", "Capacity in use.", unlabelled(pool.used_bytes));
+    let redundancy = unlabelled(u64::from(pool.redundancy));
+    page.gauge("gemel_pool_redundancy_disks", "Disks that can fail without data loss.", redundancy);
+    let cleaned = unlabelled(pool.cleaned_bytes);
+    page.counter("gemel_pool_cleaned_bytes_total", "Bytes moved by the cleaner.", cleaned);
+    let repaired = unlabelled(pool.repaired_blocks);
+    page.counter("gemel_pool_repaired_blocks_total", "Blocks rebuilt from parity.", repaired);
     let is_up = |state| matches!(state, DiskState::Ok | DiskState::Rebuilding | DiskState::Spare);
-    let up = disks.iter().map(|disk| (format!("{{disk=\"{}\"}}", disk.id), u64::from(is_up(disk.state))));
-    page.metric("gemel_disk_up", "gauge", "Whether the disk is in service.", up.collect::<Vec<_>>());
-    let errors = disks.iter().flat_map(|disk| {
-        ["read", "write", "checksum"]
-            .iter()
-            .zip(disk.errors)
-            .map(|(kind, count)| (format!("{{disk=\"{}\",kind=\"{kind}\"}}", disk.id), count))
+    let up = pool.disks.iter().map(|disk| (vec![label("disk", &disk.id)], u64::from(is_up(disk.state))));
+    page.gauge("gemel_disk_up", "Whether the disk is in service.", up);
+    let errors = pool.disks.iter().flat_map(|disk| {
+        let counts = ["read", "write", "checksum"].into_iter().zip(disk.errors);
+        counts.map(move |(kind, count)| (vec![label("disk", &disk.id), label("kind", kind)], count))
     });
-    page.metric(
-        "gemel_disk_errors_total",
-        "counter",
-        "Errors of the disk by kind.",
-        errors.collect::<Vec<_>>(),
-    );
+    page.counter("gemel_disk_errors_total", "Disk errors by kind.", errors);
+}
+
+fn iscsi(page: &mut Page, report: &EngineReport) {
+    page.gauge("gemel_iscsi_sessions", "iSCSI sessions logged in.", unlabelled(report.sessions));
+    let logins = [("success", report.logins), ("failure", report.failed_logins)];
+    let logins = logins.map(|(result, count)| (vec![label("result", result)], count));
+    page.counter("gemel_iscsi_logins_total", "iSCSI logins by result.", logins);
+    let in_progress = unlabelled(report.logins_in_progress);
+    page.gauge("gemel_iscsi_logins_in_progress", "iSCSI connections still logging in.", in_progress);
+    let (received, sent) = report.network_bytes;
+    page.counter("gemel_iscsi_received_bytes_total", "Bytes received from initiators.", unlabelled(received));
+    page.counter("gemel_iscsi_sent_bytes_total", "Bytes sent to initiators.", unlabelled(sent));
+    let memory = unlabelled(report.write_memory_bytes);
+    page.gauge("gemel_iscsi_write_memory_bytes", "Memory in use for commands and their data.", memory);
 }
 
 fn process(page: &mut Page) {
@@ -162,54 +130,108 @@ fn process(page: &mut Page) {
     let pages: Option<u64> = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok());
     if let Some(pages) = pages {
         let bytes = pages * rustix::param::page_size() as u64;
-        page.metric("process_resident_memory_bytes", "gauge", "Resident memory of gemeld.", [("", bytes)]);
+        page.gauge("process_resident_memory_bytes", "Resident memory of gemeld.", unlabelled(bytes));
     }
 }
 
-/// Metrics as text. Label values are names and identities, which need no escaping.
+/// The labels and the value of one time series.
+type Series = (Vec<LabelPair>, u64);
+
+/// Encoded metrics. The values come from a report, so each scrape builds them directly, without a registry.
 #[derive(Default)]
 struct Page {
     text: String,
 }
 
 impl Page {
-    fn head(&mut self, name: &str, kind: &str, help: &str) {
-        // Writing to a string does not fail.
-        let _ = writeln!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    fn gauge(&mut self, name: &str, help: &str, series: impl IntoIterator<Item = Series>) {
+        let metric = |(labels, value): Series| {
+            let (mut metric, mut gauge) = (Metric::from_label(labels), proto::Gauge::default());
+            gauge.set_value(value as f64);
+            metric.set_gauge(gauge);
+            metric
+        };
+        self.family(name, help, MetricType::GAUGE, series.into_iter().map(metric).collect());
     }
 
-    fn metric<L: AsRef<str>>(
-        &mut self,
-        name: &str,
-        kind: &str,
-        help: &str,
-        values: impl IntoIterator<Item = (L, u64)>,
-    ) {
-        self.head(name, kind, help);
-        for (labels, value) in values {
-            let _ = writeln!(self.text, "{name}{} {value}", labels.as_ref());
-        }
+    fn counter(&mut self, name: &str, help: &str, series: impl IntoIterator<Item = Series>) {
+        let metric = |(labels, value): Series| {
+            let (mut metric, mut counter) = (Metric::from_label(labels), proto::Counter::default());
+            counter.set_value(value as f64);
+            metric.set_counter(counter);
+            metric
+        };
+        self.family(name, help, MetricType::COUNTER, series.into_iter().map(metric).collect());
     }
 
-    fn histogram(&mut self, name: &str, volume: &str, latency_ns: &Histogram) {
-        for exponent in LATENCY_BUCKETS {
-            let bound = 1u64 << exponent;
-            let count = latency_ns.count_at_most(bound - 1);
-            let seconds = bound as f64 / 1e9;
-            let _ = writeln!(self.text, "{name}_bucket{{volume=\"{volume}\",le=\"{seconds}\"}} {count}");
+    fn family(&mut self, name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) {
+        if metrics.is_empty() {
+            // The encoder refuses an empty family, but a metric is announced even while it has no series.
+            let kind = format!("{kind:?}").to_lowercase();
+            self.text.push_str(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n"));
+            return;
         }
-        let (count, sum) = (latency_ns.count(), latency_ns.sum() as f64 / 1e9);
-        let _ = writeln!(self.text, "{name}_bucket{{volume=\"{volume}\",le=\"+Inf\"}} {count}");
-        let _ = writeln!(self.text, "{name}_sum{{volume=\"{volume}\"}} {sum}");
-        let _ = writeln!(self.text, "{name}_count{{volume=\"{volume}\"}} {count}");
+        let mut family = MetricFamily::default();
+        family.set_name(name.to_owned());
+        family.set_help(help.to_owned());
+        family.set_field_type(kind);
+        family.set_metric(metrics);
+        if let Err(error) = TextEncoder::new().encode_utf8(&[family], &mut self.text) {
+            tracing::error!(%error, metric = name, "cannot encode a metric");
+        }
     }
+}
+
+/// A volume's latency histogram, in seconds. The encoder adds the `+Inf` bucket.
+fn latency(volume: &str, latency_ns: &Histogram) -> Metric {
+    let bucket = |exponent: u32| {
+        let (bound, mut bucket) = (1u64 << exponent, proto::Bucket::default());
+        bucket.set_upper_bound(bound as f64 / 1e9);
+        bucket.set_cumulative_count(latency_ns.count_at_most(bound - 1));
+        bucket
+    };
+    let mut histogram = proto::Histogram::default();
+    histogram.set_bucket(LATENCY_BUCKETS.map(bucket).collect());
+    histogram.set_sample_count(latency_ns.count());
+    histogram.set_sample_sum(latency_ns.sum() as f64 / 1e9);
+    let mut metric = Metric::from_label(volume_label(volume));
+    metric.set_histogram(histogram);
+    metric
+}
+
+fn unlabelled(value: u64) -> [Series; 1] {
+    [(Vec::new(), value)]
+}
+
+fn volume_label(volume: &str) -> Vec<LabelPair> {
+    vec![label("volume", volume)]
+}
+
+fn label(name: &str, value: &str) -> LabelPair {
+    let mut pair = LabelPair::default();
+    pair.set_name(name.to_owned());
+    pair.set_value(value.to_owned());
+    pair
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use gemel_base::units::VolumeId;
-    use gemel_node::engine::VolumeReport;
+
+    #[test]
+    fn label_values_are_escaped() {
+        let item = gemel_rpc::management::Attention { about: "a\"b\\c\nd".to_owned(), ..Default::default() };
+        let text = page(&EngineReport::default(), &Status { attention: vec![item], ..Status::default() });
+        assert!(text.contains(r#",about="a\"b\\c\nd",node=""} 1"#), "{text}");
+    }
+
+    #[test]
+    fn a_metric_without_series_is_announced() {
+        let text = page(&EngineReport::default(), &Status::default());
+        assert!(text.contains("\n# TYPE gemel_attention gauge\n# HELP "), "{text}");
+        assert!(text.contains("\n# TYPE gemel_volume_read_latency_seconds histogram\n# HELP "), "{text}");
+    }
 
     #[test]
     fn every_line_is_a_comment_or_a_sample_of_an_announced_metric() {

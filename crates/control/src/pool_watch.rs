@@ -1,8 +1,8 @@
-//! Watches how full the pool of the node is: says so in an event when a threshold is passed, in either direction, and tells from
-//! the growth so far on which day it will be full. What volumes take of their quotas is looked at in the same turns.
+//! Monitors the usage of the node's pool. Reports an event when usage crosses a threshold in either direction, and
+//! forecasts when the pool will be full. Volume quotas are checked in the same loop.
 //!
-//! The growth is the slope of a line through regular looks, of thirty days at most, by least squares. Looks are kept in a file of the
-//! state directory; one that is lost, or damaged, is begun anew: what it says is no more than a forecast.
+//! Growth is the slope of a least-squares fit through up to thirty days of samples. The samples are saved in the state
+//! directory. A lost or damaged file is started again, because it only feeds a forecast.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -13,21 +13,22 @@ use serde::{Deserialize, Serialize};
 
 use super::control::{Control, now_ms};
 use super::quota_watch::QuotaWatch;
+use gemel_message::message;
 use gemel_node::event_log::EventReporter;
 use gemel_peer::authority::write_secret;
 use gemel_rpc::size::show as show_size;
 
-/// What is to be expected of a pool.
+/// The usage forecast of a pool.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Forecast {
-    /// Bytes that are used more each day; less when negative.
+    /// Growth per day. Negative if usage is shrinking.
     pub bytes_per_day: f64,
-    /// When the pool is full if that goes on, in milliseconds since 1970; none when it does not grow, or so slowly that nobody can
-    /// tell.
+    /// When the pool will be full at this rate, in Unix milliseconds. `None` if it is not growing, or too slowly for a
+    /// forecast.
     pub full_unix_ms: Option<u64>,
 }
 
-/// The growth of a pool.
+/// Usage samples of a pool.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Growth {
@@ -35,7 +36,7 @@ struct Growth {
     looks: VecDeque<(u64, u64)>,
 }
 
-/// A share of the pool, or of a quota, of which is told.
+/// The usage level of a pool or a quota, relative to its thresholds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
     #[default]
@@ -44,7 +45,7 @@ pub(super) enum Level {
     Error,
 }
 
-/// Watches for ever.
+/// Monitors the pool forever.
 pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporter) {
     let path = state_dir.join(NAME);
     let mut growth = Growth::load(&path);
@@ -59,7 +60,7 @@ pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporte
             if growth.look(now_ms, used)
                 && let Err(error) = growth.save(path.clone()).await
             {
-                tracing::warn!(error, "the growth of the pool is not kept");
+                tracing::warn!(error, "cannot save the pool usage samples");
             }
             control.set_forecast(growth.forecast(now_ms, used, capacity));
             let thresholds = control.look(|state| state.settings().space_thresholds_percent());
@@ -73,11 +74,8 @@ pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporte
 
 fn tell(events: &EventReporter, node: &str, (before, now): (Level, Level), (used, capacity): (u64, u64)) {
     let percent = percent(used, capacity);
-    let message = format!(
-        "the pool of node {node} is {percent} % full: {} of {}",
-        show_size(used),
-        show_size(capacity)
-    );
+    let message =
+        message!("pool-usage-level", node, percent, used = show_size(used), capacity = show_size(capacity));
     let evidence = [
         ("node", node.to_owned()),
         ("used_bytes", used.to_string()),
@@ -85,16 +83,16 @@ fn tell(events: &EventReporter, node: &str, (before, now): (Level, Level), (used
     ];
     match now {
         _ if now == before => {}
-        Level::Well => events.info("pool-space-back", message, &evidence),
-        Level::Warning if before == Level::Error => events.info("pool-space-back", message, &evidence),
-        Level::Warning => events.warning("pool-filling", message, &evidence),
-        Level::Error => events.error("pool-filling", message, &evidence),
+        Level::Well => events.log_info("pool-space-back", message, &evidence),
+        Level::Warning if before == Level::Error => events.log_info("pool-space-back", message, &evidence),
+        Level::Warning => events.log_warning("pool-filling", message, &evidence),
+        Level::Error => events.log_error("pool-filling", message, &evidence),
     }
 }
 
 impl Level {
-    /// The level at this use. It falls only when the use is well below the threshold, so that one that goes to and fro is told
-    /// once.
+    /// The level at this usage. It falls only when usage is well below the threshold (hysteresis), so that fluctuating
+    /// usage is reported once.
     pub(super) fn after(self, used: u64, capacity: u64, (warning, error): (u8, u8)) -> Self {
         let percent = percent(used, capacity);
         let level = |margin: u64| {
@@ -127,9 +125,9 @@ impl Growth {
         tokio::task::spawn_blocking(write).await.map_err(|error| error.to_string())?
     }
 
-    /// Adds a look when it is time for one.
+    /// Adds a sample if one is due, and returns whether it did.
     fn look(&mut self, now_ms: u64, used_bytes: u64) -> bool {
-        // A clock that was put back makes later looks worthless.
+        // If the clock was set back, later samples are invalid.
         while self.looks.back().is_some_and(|(at, _)| *at > now_ms) {
             self.looks.pop_back();
         }
@@ -144,7 +142,7 @@ impl Growth {
         true
     }
 
-    /// None while too little is known.
+    /// `None` until there are enough samples.
     fn forecast(&self, now_ms: u64, used_bytes: u64, capacity_bytes: u64) -> Option<Forecast> {
         let (first_ms, _) = *self.looks.front()?;
         let (last_ms, _) = *self.looks.back()?;
@@ -173,18 +171,18 @@ const fn millis(duration: Duration) -> u64 {
 
 /// Name of the file.
 const NAME: &str = "pool-growth.json";
-/// Time between two looks at the thresholds.
+/// Interval between threshold checks.
 const LOOK: Duration = Duration::from_secs(2);
-/// Time between two looks that are kept.
+/// Interval between saved samples.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(15 * 60);
-/// How long they are kept.
+/// How long samples are kept.
 const KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
-/// A shorter time says nothing.
+/// Minimum time that the samples must cover for a forecast.
 const LEAST_SPAN: Duration = Duration::from_secs(6 * 3600);
 const DAY_MS: f64 = 24.0 * 3600.0 * 1000.0;
-/// Ten years: whoever fills the pool more slowly needs no date.
+/// Ten years. No date is forecast beyond that.
 const MOST_DAYS: f64 = 3653.0;
-/// How far below a threshold the use has to be before it counts as having fallen.
+/// How far usage must drop below a threshold before the level falls.
 const MARGIN_PERCENT: u64 = 2;
 
 #[cfg(test)]
@@ -239,7 +237,7 @@ mod tests {
         assert!((23.0..25.5).contains(&a_day), "{a_day}");
         let days = (forecast.full_unix_ms.unwrap() - now_ms) as f64 / DAY_MS;
         assert!((9.4..10.5).contains(&days), "{days}");
-        // Nothing is foretold of a pool that gets emptier, or hardly grows.
+        // No date is forecast for a pool that shrinks or barely grows.
         for falls in [true, false] {
             let mut growth = Growth::default();
             for hour in 0..100 {

@@ -1,4 +1,4 @@
-//! Tells in events when a volume comes to its quota, or has room again.
+//! Reports events when a volume approaches or reaches its quota, and when its usage drops again.
 
 use std::collections::BTreeMap;
 
@@ -7,14 +7,14 @@ use super::pool_watch::Level;
 use gemel_base::units::VolumeId;
 use gemel_node::event_log::EventReporter;
 
-/// What was told last of each volume that this node serves.
+/// The last reported level of each volume that this node serves.
 #[derive(Default)]
 pub(super) struct QuotaWatch {
     levels: BTreeMap<VolumeId, Level>,
 }
 
 impl QuotaWatch {
-    /// Looks at the volumes that have quotas; of others nothing is known any more.
+    /// Checks the volumes that have quotas, and forgets all others.
     pub(super) fn look(&mut self, quotas: &[QuotaUse], events: &EventReporter) {
         let before = std::mem::take(&mut self.levels);
         for quota in quotas {
@@ -28,9 +28,9 @@ impl QuotaWatch {
             ];
             match next {
                 _ if next == level => {}
-                _ if next < level => events.info("volume-space-back", quota.message(), &evidence),
-                Level::Error => events.error("volume-quota", quota.message(), &evidence),
-                _ => events.warning("volume-quota", quota.message(), &evidence),
+                _ if next < level => events.log_info("volume-space-back", quota.message(), &evidence),
+                Level::Error => events.log_error("volume-quota", quota.message(), &evidence),
+                _ => events.log_warning("volume-quota", quota.message(), &evidence),
             }
         }
     }
@@ -70,6 +70,6 @@ mod tests {
         told.reverse();
         let kinds: Vec<&str> = told.iter().map(|(kind, _)| kind.as_str()).collect();
         assert_eq!(kinds, ["volume-quota", "volume-quota", "volume-space-back", "volume-space-back"]);
-        assert!(told[1].1.contains("has filled its quota"), "{told:?}");
+        assert!(told[1].1.contains("has reached its 100G quota"), "{told:?}");
     }
 }

@@ -1,17 +1,21 @@
-//! Has the pool of a node of a pair made anew when its map is damaged for good, without an administrator: this node hands over, stops in
-//! order, and starts again with that task (`data::lost_pool`).
+//! Automatically recreates the pool of a node in a pair if its map is permanently damaged. The node moves its volumes
+//! to the other node, shuts down cleanly, and restarts to recreate the pool (`data::lost_pool`).
 //!
-//! Guarantees: it stops for that only while the other node has everything, has proved by a whole scrub over all its disks that it can
-//! give it back, and can serve alone; and while nothing is on this node that the other one is not given, such as a protected snapshot
-//! that was set aside. The other node is asked for that scrub when everything else is so, and once a day until it proves it. After a
-//! try, whatever became of it, there is none for an hour.
+//! Guarantees: the node shuts down for this only if all of the following hold.
+//! - The other node has all data and can serve it alone.
+//! - The other node has proved, by a complete scrub of all its disks, that it can read that data.
+//! - Nothing exists only on this node, such as a protected set-aside snapshot.
 //!
-//! Left to others: the proof, at the start, that nothing is lost, and the new pool.
+//! The scrub is requested once the other conditions hold, and then daily until it succeeds. After an attempt,
+//! successful or not, there is no other for an hour.
+//!
+//! The data plane verifies again at startup that nothing will be lost, and creates the new pool.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use super::control::Control;
+use gemel_message::{ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::engine::PoolReport;
 use gemel_node::event_log::EventReporter;
@@ -19,7 +23,7 @@ use gemel_node::others::Others;
 use gemel_node::pool_renewal::{check_disks, check_peer, check_proof, tell_refused};
 use gemel_store_api::pool::MapDamage;
 
-/// Completes when the process is to end, and to start again for making the pool anew whose identity this gives.
+/// Completes when the process should restart to recreate its pool. Returns the pool's ID.
 pub async fn wanted(control: &Control, others: &Others, config: &Config, events: &EventReporter) -> String {
     let tried = config.state_dir.join(TRIED_NAME);
     let last = std::fs::metadata(&tried).and_then(|file| file.modified()).ok();
@@ -37,10 +41,8 @@ pub async fn wanted(control: &Control, others: &Others, config: &Config, events:
         let dispensable = is_dispensable(control, others, &config.pool.disks, &report.pool, &mut proof).await;
         match dispensable.and_then(|()| note()) {
             Ok(()) => {
-                let message = format!(
-                    "node {node} hands over and starts again, to make its pool anew, whose map is damaged for good"
-                );
-                events.info("node-shutdown", message, &[]);
+                let message = message!("pool-recreation-restart", node);
+                events.log_info("node-shutdown", message, &[]);
                 return report.pool.id.clone();
             }
             Err(reason) if reason != told => {
@@ -52,8 +54,8 @@ pub async fn wanted(control: &Control, others: &Others, config: &Config, events:
     }
 }
 
-/// Whether everybody can do without this node's pool; else why not. `proof` is when the last scrub began that the other node was asked for,
-/// by its clock, and when it was asked.
+/// Checks that the cluster can do without this node's pool. `proof` describes the last scrub requested from the other
+/// node: its start time by that node's clock, and when it was requested.
 async fn is_dispensable(
     control: &Control,
     others: &Others,
@@ -62,14 +64,19 @@ async fn is_dispensable(
     proof: &mut Option<(u64, Instant)>,
 ) -> Result<(), String> {
     check_disks(pool, configured)?;
-    let aside = control.set_aside("").await.map_err(|refusal| refusal.to_string())?;
+    let aside = control.set_aside("").await.map_err(|refusal| refusal.to_message())?;
     if let Some(snapshot) = aside.first() {
-        return Err(format!("snapshot {}@{} is on this node alone", snapshot.volume, snapshot.name));
+        return Err(message!(
+            "recreation-snapshot-only-here",
+            volume = snapshot.volume,
+            snapshot = snapshot.name
+        )
+        .into());
     }
-    let peer = others.names().next().ok_or("there is no other node")?;
+    let peer = others.names().next().ok_or_else(|| message!("recreation-no-other-node"))?;
     let theirs = others.status(peer).await?;
     control.look(|state| check_peer(state, control.node(), peer, &theirs))?;
-    // Older ones say nothing of what was damaged since.
+    // An older scrub says nothing about more recent damage.
     let since_ms = match *proof {
         Some((began_ms, asked)) if asked.elapsed() < BETWEEN_SCRUBS => began_ms,
         _ => {
@@ -83,6 +90,6 @@ async fn is_dispensable(
 
 const BETWEEN_LOOKS: Duration = Duration::from_secs(10);
 const AFTER_A_TRY: Duration = Duration::from_secs(3600);
-/// File in the state directory that was written at the last try.
+/// Marker file in the state directory, written at each attempt.
 const TRIED_NAME: &str = "pool-renewal-tried";
 const BETWEEN_SCRUBS: Duration = Duration::from_secs(24 * 3600);

@@ -1,8 +1,11 @@
-//! Commands of the site before and after snapshots: what hosts have in memory gets into the snapshot, as a command has their
-//! databases or file systems write it out and hold still for the moment.
+//! Runs the configured pre- and post-snapshot commands. They let hosts flush and quiesce their databases or file
+//! systems, so that the snapshot includes data that was in memory.
 //!
-//! Guarantees: the command after is run whenever the one before was begun, whatever came of it, and also when who asked has gone
-//! meanwhile; only the end of the process is stronger. No two snapshots run theirs at a time. None takes longer than its limit.
+//! Guarantees:
+//! - Once the pre-snapshot command has started, the post-snapshot command always runs, whatever the outcome and even if
+//!   the caller has disconnected. Only the exit of the process prevents it.
+//! - The commands of two snapshots never overlap.
+//! - No command exceeds its timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,21 +13,22 @@ use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinHandle;
 
+use gemel_message::{Message, message};
 use gemel_node::config::snapshots::SnapshotsConfig;
 use gemel_node::event_log::EventReporter;
 
-/// What is to be taken.
+/// The snapshot that is about to be taken.
 #[derive(Clone, Debug)]
 pub struct Occasion {
-    /// Names of the volumes, with blanks between them.
+    /// Names of the volumes, separated by spaces.
     pub volumes: String,
     /// Name of the snapshot.
     pub snapshot: String,
-    /// Whether nobody has asked for it.
+    /// Whether a schedule triggered the snapshot, rather than a user.
     pub is_scheduled: bool,
 }
 
-/// The commands of a node.
+/// A node's pre- and post-snapshot commands.
 pub struct SnapshotCommands {
     site: Arc<Site>,
     turn: Arc<Mutex<()>>,
@@ -34,21 +38,21 @@ struct Site {
     config: SnapshotsConfig,
     node: String,
     events: EventReporter,
-    /// What went wrong when the second command was run last. A lock because statuses are made by tasks that move between threads.
-    trouble: std::sync::Mutex<Option<String>>,
+    /// The error of the last post-snapshot command. A lock because status queries are tasks that move between threads.
+    trouble: std::sync::Mutex<Option<Message>>,
 }
 
-/// The command after, which has to be run once the one before was begun: also when nobody waits for the snapshot any more.
+/// Guard that runs the post-snapshot command, even if the snapshot request is cancelled.
 struct Owed {
     site: Arc<Site>,
     occasion: Occasion,
     is_taken: bool,
-    /// None when it is being run.
+    /// `None` once the command has been started.
     turn: Option<OwnedMutexGuard<()>>,
 }
 
 impl SnapshotCommands {
-    /// Those of this configuration. What goes wrong with them is told to `events`.
+    /// The commands in `config`. Failures are reported to `events`.
     #[must_use]
     pub fn new(config: SnapshotsConfig, node: String, events: EventReporter) -> Self {
         Self {
@@ -57,16 +61,16 @@ impl SnapshotCommands {
         }
     }
 
-    /// What went wrong when hosts were to go on after the last snapshot.
+    /// The error of the last post-snapshot command, if it failed.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
-        self.site.trouble.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
+        self.site.trouble.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone().map(String::from)
     }
 
-    /// Does `work` between the two commands.
+    /// Runs `work` between the two commands.
     ///
     /// # Errors
-    /// Why the first one failed; then nothing is done, unless a schedule wants it.
+    /// The pre-snapshot command failed, and `work` was not run. A scheduled snapshot is taken despite that failure.
     pub async fn hold<T, E>(
         &self,
         occasion: Occasion,
@@ -79,7 +83,7 @@ impl SnapshotCommands {
         let turn = Some(self.turn.clone().lock_owned().await);
         let mut owed = Owed { site: self.site.clone(), occasion, is_taken: false, turn };
         let done = match self.site.run(&config.before, &owed.occasion, None).await {
-            Err(why) if !owed.occasion.is_scheduled => Err(why),
+            Err(why) if !owed.occasion.is_scheduled => Err(String::from(why)),
             before => {
                 if let Err(why) = before {
                     self.site.tell_before(&owed.occasion, &why);
@@ -94,7 +98,7 @@ impl SnapshotCommands {
 }
 
 impl Owed {
-    /// Runs the command, in a task of its own: it is not for who waits to end it.
+    /// Runs the command in its own task, so that cancelling the caller does not abort it.
     async fn pay(mut self) {
         if let Some(paying) = self.begin() {
             let _ = paying.await;
@@ -122,11 +126,11 @@ impl Drop for Owed {
 }
 
 impl Site {
-    async fn run(&self, command: &[String], occasion: &Occasion, taken: Option<bool>) -> Result<(), String> {
+    async fn run(&self, command: &[String], occasion: &Occasion, taken: Option<bool>) -> Result<(), Message> {
         let Some((program, arguments)) = command.split_first() else { return Ok(()) };
         let limit = Duration::from_secs(self.config.limit_s.get());
         let mut child = tokio::process::Command::new(program);
-        // A group of its own, so that what it has started ends with it.
+        // Use a new process group, so that a timeout also kills the command's children.
         child.args(arguments).kill_on_drop(true).process_group(0);
         child.env("GEMEL_NODE", &self.node).env("GEMEL_VOLUMES", &occasion.volumes);
         child.env("GEMEL_SNAPSHOT", &occasion.snapshot);
@@ -134,38 +138,33 @@ impl Site {
         if let Some(is_taken) = taken {
             child.env("GEMEL_TAKEN", if is_taken { "yes" } else { "no" });
         }
-        let mut child = child.spawn().map_err(|error| format!("{program} cannot be run: {error}"))?;
+        let mut child =
+            child.spawn().map_err(|error| message!("snapshot-command-not-started", program, error))?;
         let group = child.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()));
         match tokio::time::timeout(limit, child.wait()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(format!("{program} ended with {status}")),
-            Ok(Err(error)) => Err(format!("{program} cannot be waited for: {error}")),
+            Ok(Ok(status)) => Err(message!("snapshot-command-exit-status", program, status)),
+            Ok(Err(error)) => Err(message!("snapshot-command-wait-failed", program, error)),
             Err(_) => {
-                // It has not been waited for, so the number is still its own.
+                // The child has not been reaped, so its pid cannot have been reused.
                 if let Some(group) = group {
                     let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
                 }
-                Err(format!("{program} took longer than {} s and was killed", limit.as_secs()))
+                Err(message!("snapshot-command-timed-out", program, seconds = limit.as_secs()))
             }
         }
     }
 
-    fn tell_before(&self, Occasion { volumes, snapshot, .. }: &Occasion, why: &str) {
-        let message = format!(
-            "snapshot {snapshot} of {volumes} is as after a power failure, not as its hosts wanted it: the command before \
-             snapshots failed: {why}"
-        );
+    fn tell_before(&self, Occasion { volumes, snapshot, .. }: &Occasion, reason: &Message) {
+        let message = message!("pre-snapshot-command-failed", snapshot, volumes, reason);
         let evidence = [("volumes", volumes.clone()), ("snapshot", snapshot.clone())];
-        self.events.warning("snapshot-command-failed", message, &evidence);
+        self.events.log_warning("snapshot-command-failed", message, &evidence);
     }
 
-    fn tell_after(&self, Occasion { volumes, snapshot, .. }: &Occasion, why: &str) -> String {
-        let message = format!(
-            "the command after snapshot {snapshot} of {volumes} failed: {why}. Hosts may still hold still: see to it that they \
-             go on"
-        );
+    fn tell_after(&self, Occasion { volumes, snapshot, .. }: &Occasion, reason: &Message) -> Message {
+        let message = message!("post-snapshot-command-failed", snapshot, volumes, reason);
         let evidence = [("volumes", volumes.clone()), ("snapshot", snapshot.clone())];
-        self.events.error("snapshot-command-failed", message.clone(), &evidence);
+        self.events.log_error("snapshot-command-failed", message.clone(), &evidence);
         message
     }
 }
@@ -178,7 +177,7 @@ mod tests {
     use gemel_node::event_log::{self, EventLog};
     use gemel_node::state_directory::StateDirectory;
 
-    /// Commands that write to `log`, and the events that they bring about.
+    /// Commands that run these shell scripts, and the log of their events.
     fn commands(place: &Path, before: &str, after: &str) -> (SnapshotCommands, EventLog) {
         let shell = |text: &str| ["sh", "-c", text].map(str::to_owned).to_vec();
         let config = SnapshotsConfig {
@@ -239,7 +238,7 @@ mod tests {
         assert_eq!(commands.hold(occasion(true), async { Ok::<_, ()>(1) }).await, Ok(Ok(1)));
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "no\nyes\n");
         let told = told(&events, 3).await;
-        assert!(told[0].contains("longer than 1 s") && told[1].contains("exit status: 3"), "{told:?}");
+        assert!(told[0].contains("timed out after 1 s") && told[1].contains("exit status: 3"), "{told:?}");
     }
 
     #[tokio::test]
@@ -249,10 +248,10 @@ mod tests {
         let site = Arc::get_mut(&mut commands.site).unwrap();
         site.config.before = vec!["/nowhere/at-all".to_owned()];
         let refused = commands.hold(occasion(false), async { Ok::<_, ()>(()) }).await;
-        assert!(refused.unwrap_err().contains("cannot be run"));
+        assert!(refused.unwrap_err().contains("cannot run"));
     }
 
-    /// Who asked has gone: hosts must not be left holding still.
+    /// Hosts must not stay quiesced if the caller disconnects.
     #[tokio::test]
     async fn hosts_go_on_when_nobody_waits_any_more() {
         let place = tempfile::tempdir().unwrap();
@@ -260,7 +259,7 @@ mod tests {
         let (commands, _) = commands(place.path(), "true", &say("after", &log));
         let endless = commands.hold(occasion(false), std::future::pending::<Result<(), ()>>());
         assert!(tokio::time::timeout(Duration::from_millis(200), endless).await.is_err());
-        // The next one has its turn behind the command that was owed.
+        // The next snapshot waits for the pending post-snapshot command.
         assert_eq!(commands.hold(occasion(false), async { Ok::<_, ()>(()) }).await, Ok(Ok(())));
         let text = std::fs::read_to_string(&log).unwrap();
         assert_eq!(text, "after a db logs monday command no\nafter a db logs monday command yes\n");

@@ -1,7 +1,8 @@
-//! Services of the control thread on the port between members, which the quorum's thread owns.
+//! Exposes the control thread's services on the cluster port, which the quorum thread owns.
 //!
-//! The quorum's thread does TLS and frames for all that come to the port, and hands the calls of these services on, so
-//! that consensus and leases never wait for what they do. Before the services are there, callers are told to wait.
+//! The quorum thread handles TLS and framing for all connections to that port. It hands calls for these services to the
+//! control thread, so that consensus and leases never wait for them. Until the services have started, calls fail with
+//! UNAVAILABLE.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -11,16 +12,19 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
-use tonic::Status;
+use tonic::Code;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
 use tonic::service::Routes;
 
-/// Services that are there from some moment on.
+use gemel_message::message;
+use gemel_rpc::error::status;
+
+/// Routes that are set later in startup, after the cluster port is already open.
 pub type Late = Arc<OnceLock<Routes>>;
 
-/// The service `N` of the late ones.
+/// Forwards calls to the service `N` on the control thread.
 pub struct Gateway<N> {
     services: Late,
     control: Handle,
@@ -28,7 +32,7 @@ pub struct Gateway<N> {
 }
 
 impl<N> Gateway<N> {
-    /// Hands calls on to one of `services`, on the thread of `control`.
+    /// A gateway that runs calls to one of `services` on the runtime `control`.
     #[must_use]
     pub fn new(services: Late, control: Handle) -> Self {
         Self { services, control, service: PhantomData }
@@ -56,9 +60,8 @@ impl<N> Service<http::Request<Body>> for Gateway<N> {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let Some(mut routes) = self.services.get().cloned() else {
-            let status =
-                Status::unavailable("the node is starting: it may be waiting for the others to accept it");
-            return Box::pin(std::future::ready(Ok(status.into_http())));
+            let starting = status(Code::Unavailable, message!("node-still-starting"));
+            return Box::pin(std::future::ready(Ok(starting.into_http())));
         };
         let control = self.control.clone();
         Box::pin(async move {
@@ -66,7 +69,7 @@ impl<N> Service<http::Request<Body>> for Gateway<N> {
             Ok(match answered {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(error)) => match error {},
-                Err(_) => Status::unavailable("the node stops").into_http(),
+                Err(_) => status(Code::Unavailable, message!("node-shutting-down")).into_http(),
             })
         })
     }

@@ -1,10 +1,9 @@
-//! How management and console are reached, and by whom.
+//! Starts the management service and the console, and controls who can reach them.
 //!
-//! On the machine itself by a socket file that only root, or whose user the daemon runs as, may open. From other
-//! machines, in a pair, by the port between members with mutual TLS: administrators by a certificate of their own, the
-//! other node by its own; the witness has no business here. A single node has no certificates, and is not
-//! managed from elsewhere. The console has users of its own
-//! ([`gemel_control::accounts`]). Whatever is asked for goes through [`Calls`].
+//! Local management uses a Unix socket that only root and the daemon's user can open. In a pair, remote management uses
+//! the cluster port with mutual TLS. Administrators and the other node each authenticate with their own certificate;
+//! the witness is refused. A single node has no certificates and no remote management. The console has its own users
+//! ([`gemel_control::accounts`]). Every request goes through [`Calls`].
 
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::service::Routes;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 use super::gateway::{Gateway, Late};
 use gemel_cluster::state::user::Role;
@@ -30,19 +29,21 @@ use gemel_control::history::History;
 use gemel_control::management::ManagementService;
 use gemel_control::pool_watch;
 use gemel_control::power::Power;
+use gemel_message::{ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::{EventLog, EventReporter};
 use gemel_node::others::Others;
 use gemel_peer::joining::desk::{Desk, DeskEvent, DeskSetup, JoiningService, RecordKey};
 use gemel_peer::messages::joining_server::JoiningServer;
 use gemel_peer::tls::{Caller, Keys};
+use gemel_rpc::error::status;
 use gemel_rpc::management::management_server::ManagementServer;
 use gemel_service::listen::{LocalSocket, listen, listen_locally};
 
-/// Why the services can't be started. The text says what to do.
+/// Failure to start the services. Its text says what to do.
 type Failure = Box<dyn std::error::Error>;
 
-/// What comes to the port between members besides the quorum.
+/// The services that share the cluster port with the quorum protocol.
 #[must_use]
 pub fn beside_the_quorum(late: &Late) -> Routes {
     let control = tokio::runtime::Handle::current();
@@ -56,7 +57,7 @@ pub struct Services {
     stopping: watch::Sender<bool>,
     background: Vec<tokio::task::JoinHandle<()>>,
     _socket: LocalSocket,
-    /// How to call the other node, where there is one.
+    /// Clients for the other node, if there is one.
     pub others: Option<Others>,
 }
 
@@ -138,7 +139,7 @@ impl Services {
             let guarded = tonic::service::interceptor::InterceptedService::new(management.clone(), check);
             let routes = Routes::new(guarded)
                 .add_service(JoiningServer::new(JoiningService { desk, record: record_in(control) }));
-            // Set once: nobody else does.
+            // This is the only place that sets it.
             let _ = late.set(routes);
         }
         let (socket, listener) = listen_locally(&config.management.socket)?;
@@ -147,7 +148,7 @@ impl Services {
         let serving = router.serve_with_incoming_shutdown(incoming, stopped(stop.clone()));
         tokio::task::spawn_local(async move {
             if let Err(error) = serving.await {
-                tracing::error!(%error, "the management service has ended");
+                tracing::error!(%error, "the management service has stopped");
             }
         });
         let mut background = vec![looking, watching, keeping, asking, tokio::task::spawn_local(alerts.run())];
@@ -161,14 +162,14 @@ impl Services {
         Ok(Self { stopping, background, _socket: socket, others })
     }
 
-    /// Takes no more calls.
+    /// Stops accepting calls.
     pub fn stop(self) {
         self.stopping.send_replace(true);
         self.background.iter().for_each(tokio::task::JoinHandle::abort);
     }
 }
 
-/// Starts the console on each of its addresses. What keeps its certificate new is given back.
+/// Starts the console on each of its addresses. Returns the task that renews its certificate.
 fn serve_console(
     config: &Config,
     console: Console,
@@ -184,7 +185,7 @@ fn serve_console(
         let serving = axum::serve(listener, router).with_graceful_shutdown(stopped(stop.clone()));
         tokio::task::spawn_local(async move {
             if let Err(error) = serving.await {
-                tracing::error!(%error, "the console has ended");
+                tracing::error!(%error, "the console has stopped");
             }
         });
     }
@@ -192,12 +193,12 @@ fn serve_console(
 }
 
 async fn stopped(mut stop: watch::Receiver<bool>) {
-    // An error means that the sender is gone, which is the same.
+    // An error means that the sender was dropped, which also means stop.
     let _ = stop.wait_for(|stop| *stop).await;
 }
 
-/// Lets administrators and nodes in.
-#[allow(clippy::result_large_err)] // as the service wants it
+/// Admits administrators and nodes.
+#[allow(clippy::result_large_err)] // the type that tonic requires
 fn check_caller(keys: &Keys, mut request: Request<()>) -> Result<Request<()>, Status> {
     let certificates = request.peer_certs();
     let caller = keys.caller(certificates.as_ref().map(|certificates| certificates.as_slice()));
@@ -214,34 +215,32 @@ fn check_caller(keys: &Keys, mut request: Request<()>) -> Result<Request<()>, St
             Ok(request)
         }
         Ok(Caller::Witness(name)) => {
-            Err(Status::permission_denied(format!("{name} is a witness, which manages nothing")))
+            Err(status(Code::PermissionDenied, message!("witness-cannot-manage", name)))
         }
-        Err(error) => Err(Status::unauthenticated(format!(
-            "{error}: name an administrator's identity with --identity (admin.pem, from the first node)"
-        ))),
+        Err(error) => Err(status(Code::Unauthenticated, message!("administrator-identity-required", error))),
     }
 }
 
-/// Has the cluster know a machine that joins by its key, so that the one whose place it takes is refused from then on.
+/// Records the key of a joining machine in the cluster, so that the machine it replaces is refused from then on.
 fn record_in(control: &Arc<Control>) -> RecordKey {
     let control = control.clone();
     Arc::new(move |name, kind, key| {
         let control = control.clone();
-        Box::pin(
-            async move { control.record_key(name, kind, key).await.map_err(|refusal| refusal.to_string()) },
-        )
+        Box::pin(async move {
+            control.record_key(name, kind, key).await.map_err(|refusal| String::from(refusal.to_message()))
+        })
     })
 }
 
 fn report_to(events: EventReporter) -> Box<dyn Fn(DeskEvent) + Send + Sync> {
     Box::new(move |event| match event {
         DeskEvent::Joined { name, from } => {
-            let message = format!("a machine at {from} has joined as {name}");
-            events.info("member-joined", message, &[]);
+            let message = message!("machine-joined", from, name);
+            events.log_info("member-joined", message, &[]);
         }
         DeskEvent::Refused { from, reason } => {
-            let message = format!("a machine at {from} was not let in: {reason}");
-            events.warning("join-refused", message, &[]);
+            let message = message!("machine-join-refused", from, reason);
+            events.log_warning("join-refused", message, &[]);
         }
     })
 }

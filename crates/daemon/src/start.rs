@@ -1,9 +1,10 @@
-//! The life of `gemeld`: start in order, serve, stop in order.
+//! The lifecycle of `gemeld`: startup, service and shutdown.
 //!
-//! Start: configuration, state directory, control state, disks, pool, volumes, iSCSI, management and
-//! console, ready. Each step that fails ends the process with a message that says what to do, and
-//! leaves everything as it was. Stop: initiators are asked to log out, what is in progress ends within
-//! a bound, the pool is closed cleanly. A process that is killed instead loses nothing acknowledged.
+//! Startup order: configuration, state directory, control state, disks, pool, volumes, iSCSI, management and console,
+//! ready. If a step fails, the process exits with a message that says what to do, and leaves everything unchanged.
+//!
+//! Shutdown: initiators are asked to log out, commands in progress get a bounded time to complete, and the pool is
+//! closed cleanly. Killing the process instead loses no acknowledged write.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,7 @@ use gemel_data_plane::data::{self, Setup};
 use gemel_data_plane::formatting;
 use gemel_data_plane::memory;
 use gemel_data_plane::pool_keys::commands::{self, KeyTask};
+use gemel_message::message;
 use gemel_node::config::{self, Config};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::EngineHandle;
@@ -41,15 +43,16 @@ use gemel_service::listen::listen;
 use gemel_service::logging;
 use gemel_service::notify;
 
-/// What a process says to the one that takes its place: the identity of the pool that is to be made anew.
+/// Environment variable that passes the ID of the pool to recreate to the re-executed process.
 const RENEWAL: &str = "GEMEL_RENEWAL";
-/// Exit code of a daemon that could not start.
+/// Exit code when the daemon fails to start.
 const FAILED: u8 = 1;
-/// Exit code of wrong usage (EX_USAGE).
+/// Exit code for a usage error (EX_USAGE).
 const USAGE: u8 = 64;
-/// Exit code of a daemon that ended for want of power (EX_TEMPFAIL): it is to be started again, and waits then.
+/// Exit code after a shutdown for a power failure (EX_TEMPFAIL). The daemon should be restarted, and then waits for
+/// power.
 const WITHOUT_POWER: u8 = 75;
-/// Time for the last events to be saved and open calls to be answered at the end.
+/// Grace period at exit for saving the last events and answering open calls.
 const LAST_MOMENT: Duration = Duration::from_millis(200);
 /// How long a node that cannot open its pool waits for a newer control state from the other members.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,18 +61,17 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Parser)]
 #[command(name = "gemel", version, about)]
 struct Arguments {
-    /// Where the configuration is.
+    /// Path of the configuration file.
     #[arg(long, global = true, value_name = "PATH", default_value = config::DEFAULT_PATH)]
     config: PathBuf,
-    /// What to do instead of serving.
+    /// A maintenance task to run instead of the service.
     #[command(subcommand)]
     command: Option<Task>,
-    /// Serve volumes from memory instead of the disks, to measure the protocol: nothing survives the process.
+    /// Serve volumes from memory instead of disks, for protocol benchmarks. All data is lost when the process exits.
     #[cfg(feature = "memory-pool")]
     #[arg(long, hide = true, value_name = "SIZE", value_parser = size)]
     volatile_memory_pool: Option<u64>,
-    /// For tests of clusters whose members run different releases: say that this one speaks these versions of a protocol
-    /// between members, whatever it does speak.
+    /// For mixed-release cluster tests: advertise these versions of a cluster protocol instead of the supported ones.
     #[arg(long, hide = true, value_name = "PROTOCOL=OLDEST..NEWEST")]
     claim_protocol: Vec<Claim>,
 }
@@ -79,32 +81,32 @@ enum Task {
     /// Print the manual page.
     #[command(hide = true)]
     Man,
-    /// Create a new, empty pool on the configured disks. Disks that hold anything are refused.
+    /// Create a new, empty pool on the configured disks. Disks that contain data are refused.
     Format {
-        /// Also disks that hold something; it is lost.
+        /// Also format disks that contain data. That data is permanently lost.
         #[arg(long)]
         force: bool,
-        /// CLUSTER/NODE, as the configuration names them: in a pair, where the disks hold a pool.
+        /// CLUSTER/NODE, as named in the configuration. Required in a pair if the disks hold a pool.
         #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
         confirm: String,
     },
-    /// Go on with an older copy of this node's pool, such as disks restored from a snapshot. Later writes are lost.
+    /// Accept an older copy of this node's pool, such as disks restored from a snapshot. Later writes are lost.
     AcceptPool {
-        /// CLUSTER/NODE, as the configuration names them.
+        /// CLUSTER/NODE, as named in the configuration.
         #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
         confirm: String,
     },
-    /// The key of an encrypted pool.
+    /// Manage the key of an encrypted pool.
     #[command(subcommand)]
     Key(KeyTask),
-    /// Destroy all data on the configured disks, which have to be encrypted: before they leave the house.
+    /// Destroy all data on the configured disks before you dispose of them. The disks must be encrypted.
     Erase {
-        /// CLUSTER/NODE, as the configuration names them.
+        /// CLUSTER/NODE, as named in the configuration.
         #[arg(long, value_name = "CLUSTER/NODE", default_value = "")]
         confirm: String,
     },
-    /// For the service's unit, as root once the service has ended: switch the machine off, if that is configured and the
-    /// power is gone.
+    /// Run as root by the systemd unit after the service exits: power off the machine after a power failure, if
+    /// configured.
     #[command(hide = true)]
     AfterStop {
         /// Exit code of the service.
@@ -118,17 +120,17 @@ fn size(text: &str) -> Result<u64, String> {
     gemel_rpc::size::parse(text).map_err(|error| error.to_string())
 }
 
-/// Why the daemon ended early. The text says what to do.
+/// A fatal error. Its text says what to do.
 type Failure = Box<dyn std::error::Error>;
 
-/// Runs `gemeld` and gives its exit code.
+/// Runs `gemeld` and returns its exit code.
 #[must_use]
 pub fn run() -> ExitCode {
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
         Err(message) => {
             let code = if message.use_stderr() { USAGE } else { 0 };
-            // Nothing can be done about an output that does not take the help text.
+            // Nothing can be done if the help text cannot be written.
             let _ = message.print();
             return ExitCode::from(code);
         }
@@ -177,18 +179,18 @@ fn failed(message: &str) -> ExitCode {
     ExitCode::from(FAILED)
 }
 
-/// Allows as many descriptors as the system lets: each session has one.
+/// Raises the open file limit to the hard limit, because each session needs a descriptor.
 fn raise_descriptor_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(%error, "the limit of open files cannot be raised: fewer sessions are possible");
+        tracing::warn!(%error, "cannot raise the open file limit: fewer sessions are possible");
     }
 }
 
 async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    // From the first moment on a signal is a request to stop in order.
+    // Install the handlers first, so that a signal during startup also causes a clean shutdown.
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut config = Config::load(&arguments.config)?;
@@ -223,7 +225,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         _ = terminate.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
         _ = interrupt.recv() => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
     }
-    // A node of a pair opens its volumes when there is a majority, which may take a while.
+    // A node of a pair opens its volumes once there is quorum, which may take a while.
     let is_single = quorum.is_none();
     let renewal = std::env::var(RENEWAL).ok();
     let setup = Setup {
@@ -244,17 +246,18 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let had_only_copy = only_on(&setup.state, &config.node).is_some();
     let (started, starting) = oneshot::channel();
     let data_thread = data::spawn(setup, started)?;
-    // It may wait for disks. Until it has started, ending the process is a crash at worst, which loses nothing.
+    // The data plane may wait for disks. Exiting before it has started is at worst a crash, which loses nothing.
     let stop_signal = async {
         tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
     };
     let started = tokio::select! {
         biased;
-        started = starting => started.map_err(|_| "the data thread ended while it started")?,
+        started = starting => started.map_err(|_| "the data service exited during startup")?,
         () = stop_signal => return stop_quorum(quorum).await.map(|()| ExitCode::SUCCESS),
     };
     if let Err(error) = started {
-        // A stale pool is refused if it holds a volume's only copy. The saved control state may be outdated in that.
+        // A stale pool is refused if it holds a volume's only copy, but the saved control state may be outdated on
+        // that.
         if let Some((handle, _)) = quorum.as_ref().filter(|_| had_only_copy)
             && handle.state_becomes(CATCH_UP_TIMEOUT, |state| only_on(state, &config.node).is_none()).await
         {
@@ -279,12 +282,12 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
             None => std::future::pending().await,
         }
     };
-    // Set when the process is to begin anew: with the pool that it is to make anew, if any.
+    // `Some` if the process should restart, with the ID of the pool to recreate, if any.
     let renewal = tokio::select! {
         _ = terminate.recv() => None,
         _ = interrupt.recv() => None,
         () = control.stop_wanted() => None,
-        () = ended => return Err("the data thread has ended; the log says why".into()),
+        () = ended => return Err("the data service has exited; see the log for the reason".into()),
         pool = renewal => Some(Some(pool)),
         () = control.clone().watch() => Some(None),
     };
@@ -297,7 +300,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     undoing.abort();
     control.begin_stop();
     let stopped = engine.ask(gemel_node::engine::Request::Stop).await;
-    events.info("node-stopped", format!("node {} stops", config.node.as_str()), &[]);
+    events.log_info("node-stopped", message!("node-service-stopping", node = config.node), &[]);
     let is_for_power = control.is_stop_for_power();
     let renewal = renewal.filter(|_| control.stop_wanted().now_or_never().is_none());
     if is_for_power {
@@ -305,13 +308,13 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     drop((events, control));
     services.stop();
-    // The writer ends when the last reporter is gone; a call still in progress may hold one.
+    // The writer exits when the last reporter is dropped, and a call in progress may still hold one.
     let _ = tokio::time::timeout(LAST_MOMENT, saving).await;
     stopped?;
     stop_quorum(quorum).await?;
-    data_thread.join().map_err(|_| "the data thread panicked; the log says where")?;
+    data_thread.join().map_err(|_| "the data service panicked; see the log for details")?;
     if is_for_power {
-        // The service's user may not switch a machine off: its unit has that done (`Task::AfterStop`).
+        // The service's user may not power off the machine, so the systemd unit does it (`Task::AfterStop`).
         if std::env::var_os("GEMEL_AFTER_STOP").is_none() {
             power::after_stop(config.ups.as_ref());
         }
@@ -322,12 +325,13 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         biased;
         _ = terminate.recv() => Ok(ExitCode::SUCCESS),
         _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
-        // Until signals that came meanwhile are seen.
+        // Wait just long enough for pending signals to be delivered.
         () = tokio::time::sleep(Duration::from_millis(1)) => Err(start_again(pool.as_deref()).into()),
     }
 }
 
-/// Has the process begin anew, and make `pool` anew if there is one: for whoever watches over it, it goes on. Returns why that can't be.
+/// Re-executes the process, to recreate `pool` if one is given. The service manager sees no restart. Returns only on
+/// failure.
 fn start_again(pool: Option<&str>) -> std::io::Error {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
@@ -335,8 +339,7 @@ fn start_again(pool: Option<&str>) -> std::io::Error {
     command.args(arguments).env_remove(RENEWAL).envs(pool.map(|pool| (RENEWAL, pool))).exec()
 }
 
-/// Decides what the data thread asks for. In a pair that takes a round to the others, so one does not wait for
-/// the other.
+/// Handles the data plane's requests concurrently, because in a pair each takes a round trip to the other members.
 async fn decide(control: Arc<Control>, mut requests: mpsc::Receiver<ControlRequest>) {
     while let Some(request) = requests.recv().await {
         let control = control.clone();
@@ -346,7 +349,7 @@ async fn decide(control: Arc<Control>, mut requests: mpsc::Receiver<ControlReque
 
 type RunningQuorum = (QuorumHandle, std::thread::JoinHandle<()>);
 
-/// Starts this node's part in the quorum; a single node has none.
+/// Starts this node's quorum member. A single node has none.
 fn start_quorum(
     config: &Config,
     state: &StateDirectory,
@@ -355,13 +358,13 @@ fn start_quorum(
     let Some(settings) = config.pair.clone() else { return Ok(None) };
     if state.control()?.is_some() {
         return Err(format!(
-            "{} has the records of a single node, which cannot become one of a pair in this version: use another \
-             state_dir, or take the section [pair] out of the configuration",
+            "{} holds the state of a single node, which this version cannot convert to a pair: use another \
+             state_dir, or remove the [pair] section from the configuration",
             config.state_dir.display()
         )
         .into());
     }
-    let listeners = settings.listen.iter().map(|address| listen(*address, "the pair", "pair.listen"));
+    let listeners = settings.listen.iter().map(|address| listen(*address, "cluster port", "pair.listen"));
     let setup = QuorumSetup {
         name: config.node.clone(),
         kind: SeatKind::Node,
@@ -373,7 +376,7 @@ fn start_quorum(
     Ok(Some(quorum::start(setup)?))
 }
 
-/// What the data thread of a node of a pair needs besides.
+/// The additional setup that the data plane needs in a pair.
 fn pair_setup(
     config: &Config,
     quorum: Option<&RunningQuorum>,
@@ -389,23 +392,23 @@ fn pair_setup(
     Some(PairSetup { own, peer, quorum, records, clock, spec, explicit_alua, patience })
 }
 
-/// Ends the part in the quorum, after the last volume.
+/// Stops the quorum member. Call this after the last volume has stopped.
 async fn stop_quorum(quorum: Option<RunningQuorum>) -> Result<(), Failure> {
     let Some((quorum, thread)) = quorum else { return Ok(()) };
     quorum.stop().await;
-    thread.join().map_err(|_| "the quorum's thread panicked; the log says where".into())
+    thread.join().map_err(|_| "the quorum thread panicked; see the log for details".into())
 }
 
 fn announce(config: &Config, events: &EventReporter) {
-    tracing::info!(socket = %config.management.socket.display(), "management");
-    tracing::info!(at_most_mib = memory::most_bytes(config) >> 20, "memory, with 16 TiB written");
+    tracing::info!(socket = %config.management.socket.display(), "management socket");
+    tracing::info!(at_most_mib = memory::most_bytes(config) >> 20, "memory needed with 16 TiB written");
     if let Some(warning) = memory::conflict(config, memory::available_bytes()) {
-        // A node that has run with it so far is to start.
-        events.warning("memory-too-small", warning, &[]);
+        // Only a warning: a node that has been running with this configuration must still start.
+        events.log_warning("memory-too-small", warning, &[]);
     }
     let portals = config.iscsi.portals.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let message = format!("node {} of cluster {} is ready", config.node.as_str(), config.cluster.as_str());
-    events.info(
+    let message = message!("node-service-ready", node = config.node, cluster = config.cluster.as_str());
+    events.log_info(
         "node-started",
         message,
         &[("portals", portals), ("version", env!("CARGO_PKG_VERSION").to_owned())],

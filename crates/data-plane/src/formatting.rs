@@ -1,8 +1,8 @@
-//! `gemeld format`, which makes a new, empty pool on a node's disks, and `gemeld accept-pool`.
+//! `gemeld format`, which creates a new, empty pool on a node's disks, and `gemeld accept-pool`.
 //!
-//! Guarantees: what the disks hold is destroyed by force only. In a pair, where the other node has most of it too and nobody
-//! thinks of the rest, a pool is destroyed only for who has typed whose it is; and volumes of which no other node has all
-//! data only for who has typed that as well.
+//! Guarantees: existing data is destroyed only with `--force`. In a pair it is easy to assume that the other node has
+//! everything. So the administrator must also confirm the node's name, and must confirm explicitly if the node holds
+//! the only complete copy of a volume.
 
 use std::fs::File;
 use std::io;
@@ -15,26 +15,26 @@ use gemel_array::superblock::{COPY_OFFSETS, SUPERBLOCK_BYTES, Superblock, Superb
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_disk::encrypted::record::RecordError;
+use gemel_message::message;
 use gemel_node::config::Config;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::volume_names::only_on;
 use gemel_peer::quorum;
 
-/// Why the disks are left as they are. The text says what to do.
+/// Why the disks were not changed. The message says what to do.
 type Failure = Box<dyn std::error::Error>;
 
-/// Creates a new pool, unless the node's records or the disks speak against it, and says so.
+/// Creates a new pool, unless the node's state or the disks forbid it. Returns the message to print.
 pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure> {
     let config = Config::load(path)?;
-    // Held for the time of the formatting: the daemon must not start in the middle of it.
+    // Locked while formatting, so that the daemon cannot start.
     let state = StateDirectory::open(&config.state_dir)?;
     let saved = state.control()?;
     let known = saved.as_deref().map(ControlState::decode).transpose();
     let volumes = known.ok().flatten().map_or(0, |known| known.volumes().count());
     if volumes > 0 && !force {
         return Err(format!(
-            "{} knows {volumes} volumes, which are lost when their disks are formatted; delete them first, or \
-             format with --force",
+            "{} lists {volumes} volumes, and formatting destroys their data; delete them first, or use --force",
             config.state_dir.display()
         )
         .into());
@@ -44,7 +44,7 @@ pub fn format(path: &Path, force: bool, confirm: &str) -> Result<String, Failure
         let log = config.state_dir.join(quorum::NODE_DIRECTORY);
         let only_here = match quorum::saved_state(&log, &config.node) {
             Ok(known) => known.and_then(|known| only_on(&known, &config.node)),
-            Err(error) => Some(format!("it is not known what node {} alone has: {error}", config.node)),
+            Err(error) => Some(message!("format-only-copies-unknown", node = config.node, error).into()),
         };
         let name = format!("{}/{}", config.cluster, config.node);
         allow(&config.node, only_here, &name, confirm)?;
@@ -59,32 +59,31 @@ pub fn accept_pool(path: &Path, confirm: &str) -> Result<String, Failure> {
     let name = format!("{}/{}", config.cluster, config.node);
     if confirm != name {
         return Err(format!(
-            "this gives up all writes that the disks lack. If that is what you want: gemeld accept-pool --confirm {name}"
+            "all writes that these disks lack will be permanently lost. To continue: gemeld accept-pool --confirm {name}"
         )
         .into());
     }
     let _locked = StateDirectory::open(&config.state_dir)?;
     data::disk_book::DiskBook::accept_older_pool(&config.state_dir)?;
-    Ok("the next start accepts an older copy of this node's pool".to_owned())
+    Ok("the next start will accept an older copy of this node's pool".to_owned())
 }
 
-/// Whether `confirm` says that the pool of `node` may be destroyed, which is called `name`. `only_here` is what may be
-/// nowhere else.
+/// Checks that `confirm` allows destroying the pool of `node`, whose full name is `name`. `only_here` describes data
+/// that may have no other copy.
 fn allow(node: &NodeName, only_here: Option<String>, name: &str, confirm: &str) -> Result<(), String> {
     let (wanted, reason) = match only_here {
         None => (
             name.to_owned(),
             format!(
-                "this destroys the pool on the disks of node {node}, which is filled from the other node afterwards. If that \
-                 is what you want"
+                "this destroys the pool of node {node}, which then resyncs from the other node. To continue"
             ),
         ),
         Some(only_here) => (
             format!("{name}/{ONLY_COPY}"),
             format!(
-                "{only_here}. Nobody could give it back. Start gemeld here and on the other node, and wait until `gemel \
-                 status` says that every volume is on both; copy away what was made with --local. Only if that data may be \
-                 lost for good"
+                "{only_here}. That data would be permanently lost. Start gemeld on both nodes and wait until \
+                 `gemel status` shows that every volume is in sync; export the volumes that were created with --local. \
+                 To format anyway and lose that data"
             ),
         ),
     };
@@ -95,7 +94,7 @@ fn allow(node: &NodeName, only_here: Option<String>, name: &str, confirm: &str) 
     }
 }
 
-/// Whether a disk was in a pool, as far as it can be read: one that can't is refused when it is formatted.
+/// Whether a disk belongs to a pool. False for an unreadable disk, which formatting rejects anyway.
 fn holds_pool(disk: &Path) -> bool {
     let is_encrypted = record_at(disk).is_ok_and(|found| !matches!(found, Err(RecordError::None)));
     let is_in_clear = |offset: u64| {
@@ -111,7 +110,7 @@ fn superblock_at(disk: &Path, offset: u64) -> io::Result<Result<Superblock, Supe
     Ok(Superblock::decode(&bytes))
 }
 
-/// What is typed after a node's name for volumes that are nowhere else.
+/// The suffix that confirms destroying the only copy of a volume.
 const ONLY_COPY: &str = "only-copy";
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! The data thread of a node ([`data`], [`iscsi_server`]), and the commands that write to its disks while it is stopped.
+//! The data plane of a node ([`data`], [`iscsi_server`]), and the commands that write to its disks while it is stopped.
 //!
-//! This is the only crate of the programs that joins store, mirror, volumes and SCSI, so their generic code is compiled once.
+//! This is the only crate in the programs that combines store, mirror, volumes and SCSI, so their generic code is
+//! compiled once.
 
 pub mod data;
 pub mod floating;
@@ -8,3 +9,5 @@ pub mod formatting;
 pub mod iscsi_server;
 pub mod memory;
 pub mod pool_keys;
+
+gemel_message::catalog!("data-plane");

@@ -1,11 +1,12 @@
-//! How much memory the service takes at most: what its configuration allows each part, added up in one place.
+//! The memory limit of the service: the sum of the configured limits of its components.
 //!
-//! Told at start. Not in it: what sessions take beyond `iscsi.memory` that are all busy at once (128 KiB each, and 1 KiB a
-//! command that waits), and ranges that copies share.
+//! It is logged at startup. It excludes shared ranges of offloaded copies, and what sessions use beyond `iscsi.memory`
+//! when all are busy at once (128 KiB each, and 1 KiB per queued command).
 
 use std::fs::read_to_string;
 use std::path::Path;
 
+use gemel_message::message;
 use gemel_mirror::MOST_IN_FLIGHT_BYTES;
 use gemel_node::config::Config;
 use gemel_rpc::size::show as size;
@@ -15,25 +16,25 @@ use gemel_store::StoreOptions;
 /// Released buffers that are kept for reuse.
 pub(super) const KEPT_BUFFER_BYTES: usize = 32 << 20;
 
-/// Bytes that a node takes at most while its volumes hold 16 TiB.
+/// The maximum memory use of a node whose volumes hold 16 TiB.
 #[must_use]
 pub fn most_bytes(config: &Config) -> u64 {
     let store = StoreOptions::default().with_map_memory(config.pool.map_memory.0).most_bytes(WRITTEN_BLOCKS);
     let commands = command_bytes(config) + config.iscsi.max_sessions.get() * SESSION_BYTES;
     let chunks = limits::CHUNKS as u64 * u64::from(limits::CHUNK_BYTES);
-    // Commands that the other node forwards, and writes of which this one is the replica.
+    // Commands forwarded by the other node, and writes for which this node is the replica.
     let pair = limits::FORWARDED_BYTES as u64 + MOST_IN_FLIGHT_BYTES + WINDOW_BYTES;
     PROCESS_BYTES + store + commands + chunks + pair + KEPT_BUFFER_BYTES as u64
 }
 
-/// What commands with their data share beyond the guarantee of each session: `iscsi.memory`, but so much that a single one gets its
-/// memory while others take theirs. A read takes twice its length.
+/// The memory that commands share beyond each session's guarantee: `iscsi.memory`, but at least enough for the largest
+/// command to proceed alongside others. A read uses twice its length.
 #[must_use]
 pub(super) fn command_bytes(config: &Config) -> u64 {
     config.iscsi.memory.0.max(4 * u64::from(limits::TRANSFER_BYTES).next_power_of_two())
 }
 
-/// Bytes that there are for the service: the machine's, or fewer where a container or the unit's `MemoryMax` sets a limit.
+/// The memory available to the service: the machine's, or less if a container or the unit's `MemoryMax` sets a limit.
 #[must_use]
 pub fn available_bytes() -> u64 {
     let machine = rustix::system::sysinfo();
@@ -43,34 +44,34 @@ pub fn available_bytes() -> u64 {
     limit_of(Path::new("/sys/fs/cgroup"), group).map_or(machine, |limit| limit.min(machine))
 }
 
-/// The least limit of a control group (version 2) and of those that it is in.
+/// The lowest limit of a cgroup (version 2) and its ancestors.
 fn limit_of(root: &Path, group: &str) -> Option<u64> {
     let limit = |group| read_to_string(root.join(group).join("memory.max")).ok()?.trim().parse().ok();
     Path::new(group).ancestors().filter_map(limit).min()
 }
 
-/// Why so much memory is not enough for what the configuration allows.
+/// A warning if the configured limits exceed `available_bytes`.
 #[must_use]
 pub fn conflict(config: &Config, available_bytes: u64) -> Option<String> {
     let wanted = config.pool.map_memory.0.saturating_add(command_bytes(config));
     (wanted > available_bytes).then(|| {
-        format!(
-            "pool.map_memory and iscsi.memory are {} together, and there is {} for the service: once it takes more than that it is \
-             killed. Set them to {} or less together",
-            size(wanted),
-            size(available_bytes),
-            size(available_bytes / 2)
+        message!(
+            "memory-limits-too-high",
+            wanted = size(wanted),
+            available = size(available_bytes),
+            advised = size(available_bytes / 2)
         )
+        .into()
     })
 }
 
 /// 16 TiB.
 const WRITTEN_BLOCKS: u64 = 4 << 30;
-/// What the other node may send before it is taken.
+/// The receive window for data from the other node.
 const WINDOW_BYTES: u64 = 8 << 20;
 /// An idle session, as `tests/system/scale.rs` measures it.
 const SESSION_BYTES: u64 = 12 << 10;
-/// Measured of an idle node: the program (20 MiB), its records, and the segments of a pool of 24 TB.
+/// Measured on an idle node: the program (20 MiB), its state, and the segment table of a 24 TB pool.
 const PROCESS_BYTES: u64 = 64 << 20;
 
 #[cfg(test)]
@@ -100,7 +101,7 @@ mod tests {
         assert_eq!(command_bytes(&of("512M", "33M")), 33 << 20);
         assert_eq!(conflict(&of("480M", "1M"), 512 << 20), None);
         let told = conflict(&of("512G", "128M"), 64 << 30).unwrap();
-        assert!(told.contains("512.1G together, and there is 64G for the service"), "{told}");
+        assert!(told.contains("add up to 512.1G, but the service has only 64G"), "{told}");
     }
 
     #[test]
@@ -114,7 +115,7 @@ mod tests {
         assert_eq!(limit_of(root.path(), "system.slice/gemeld.service"), None);
         set("system.slice", "1073741824");
         assert_eq!(limit_of(root.path(), "system.slice/gemeld.service"), Some(1 << 30));
-        // A container sees its own group as the first one.
+        // A container sees its own cgroup as the root.
         set("", "4096");
         assert_eq!(limit_of(root.path(), ""), Some(4096));
         assert_eq!(limit_of(root.path(), "system.slice/gemeld.service"), Some(4096));

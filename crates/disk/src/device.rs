@@ -1,8 +1,8 @@
-//! What is particular to block devices: their size, their sectors, and which of them share a cache.
+//! Block devices: their size, their sector size, and which of them share a cache.
 //!
-//! Guarantees: [`OPEN_FLAGS`] claims the device for this opening (`O_EXCL` without `O_CREAT`), which
-//! the kernel refuses while it is mounted or claimed under any of its names. Partitions of one disk
-//! share its cache, so they share a flush group.
+//! Guarantees: [`OPEN_FLAGS`] opens the device exclusively (`O_EXCL` without `O_CREAT`), which the kernel refuses while
+//! it is mounted or claimed under any of its names. Partitions of one disk share its cache, so they share a flush
+//! group.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -15,7 +15,7 @@ pub(super) const OPEN_FLAGS: i32 = libc::O_EXCL;
 /// `_IO(0x12, 119)`: discards the byte range given as two 64-bit numbers (linux/fs.h).
 pub(super) const BLKDISCARD: libc::Ioctl = 0x1277;
 
-/// Bytes in the device.
+/// The size of the device in bytes.
 pub(super) fn size_bytes(device: &File) -> std::io::Result<u64> {
     let mut size = 0u64;
     // SAFETY: the ioctl writes one 64-bit number.
@@ -23,7 +23,7 @@ pub(super) fn size_bytes(device: &File) -> std::io::Result<u64> {
     if result == 0 { Ok(size) } else { Err(std::io::Error::last_os_error()) }
 }
 
-/// Bytes in a logical sector, the unit of direct transfers.
+/// The logical sector size, which is the unit of direct I/O.
 pub(super) fn sector_bytes(device: &File) -> std::io::Result<u32> {
     let mut size: libc::c_int = 0;
     // SAFETY: the ioctl writes one int.
@@ -52,7 +52,7 @@ pub fn is_rotational(path: &Path) -> bool {
     std::fs::read_to_string(entry).is_ok_and(|flag| flag.trim() == "1")
 }
 
-/// The whole disk of a partition, as the system describes it; none for a whole disk.
+/// The disk that contains a partition, according to sysfs; `None` for a whole disk.
 fn parent_of(device: u64) -> Option<u64> {
     let entry = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
     if !Path::new(&entry).join("partition").exists() {

@@ -1,9 +1,8 @@
-//! The engine that carries disk operations, chosen at start, and the open disk above it.
+//! The I/O engine, chosen at startup, and the open disk that uses it.
 //!
-//! The event loop's contract, the same for both engines: [`Engine::submit`] before it parks,
-//! [`Engine::reap`] when the descriptor is readable (or any time, to look without waiting).
-//! Invariant: an operation that was started completes, whoever waits for it, before its engine and
-//! its disk are gone.
+//! With either engine, the event loop must call [`Engine::submit`] before it sleeps, and [`Engine::reap`] when the
+//! descriptor is readable (or at any time, to poll). Invariant: a started operation completes before its engine and its
+//! disk are dropped, even if nothing awaits it.
 
 use std::fmt;
 use std::future::Future;
@@ -21,6 +20,7 @@ use super::threads::ThreadEngine;
 use super::uring::UringEngine;
 use super::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties, Operation, assert_transfer};
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
+use gemel_message::{Message, ToMessage};
 
 /// The engine of one data-path thread; all its disks share it.
 #[derive(Clone)]
@@ -32,11 +32,11 @@ pub enum Engine {
 }
 
 impl Engine {
-    /// Starts an engine for the calling thread. With [`EnginePreference::Automatic`] that is
-    /// io_uring, or threads where the kernel does not permit it, which is logged as a warning.
+    /// Starts an engine for the calling thread. [`EnginePreference::Automatic`] selects io_uring, and falls back to
+    /// threads with a warning if the kernel does not permit it.
     ///
     /// # Errors
-    /// When the engine asked for can't be had.
+    /// If the requested engine is unavailable.
     pub fn start(preference: EnginePreference) -> Result<Self, EngineError> {
         let threads = || ThreadEngine::start().map(Self::Threads).map_err(EngineError::Threads);
         match (preference, UringEngine::start) {
@@ -45,23 +45,23 @@ impl Engine {
             (EnginePreference::Automatic, uring) => match uring() {
                 Ok(engine) => Ok(Self::Uring(engine)),
                 Err(error) => {
-                    tracing::warn!(%error, "io_uring is not available: disks are served by threads, slower");
+                    tracing::warn!(%error, "io_uring is not available: falling back to slower thread-based disk I/O");
                     threads()
                 }
             },
         }
     }
 
-    /// Hands queued operations to the kernel.
+    /// Submits queued operations to the kernel.
     pub fn submit(&self) {
         match self {
             Self::Uring(engine) => engine.submit(),
-            // Threads take operations as they come.
+            // Threads pick up operations immediately.
             Self::Threads(_) => {}
         }
     }
 
-    /// Completes what has finished, waking those who wait; how many.
+    /// Completes the finished operations and wakes their waiters. Returns their number.
     pub fn reap(&self) -> usize {
         match self {
             Self::Uring(engine) => engine.reap(),
@@ -78,8 +78,8 @@ impl Engine {
         }
     }
 
-    /// For a caller that looks for completions without sleeping: lets the kernel's workers, which carry out
-    /// flushes, have the processor first. False when it has to sleep, since threads of ours are at work.
+    /// For a caller that busy-polls for completions: yields the processor to the kernel workers that perform flushes.
+    /// Returns false if the caller must sleep instead, because the engine's own threads are busy.
     #[must_use]
     pub fn give_way(&self) -> bool {
         match self {
@@ -93,8 +93,8 @@ impl Engine {
         }
     }
 
-    /// Runs `future`, and the engine beneath it, until it is complete: for tools and tests that have
-    /// no event loop. The future must wait for nothing but disks of this engine.
+    /// Drives `future` and the engine until the future completes. For tools and tests that have no event loop. The
+    /// future must wait only for disks of this engine.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         let mut future = pin!(future);
         let mut context = Context::from_waker(Waker::noop());
@@ -146,10 +146,10 @@ impl fmt::Display for Engine {
 /// Which engine to start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EnginePreference {
-    /// io_uring where it is permitted, else threads.
+    /// io_uring if it is permitted, otherwise threads.
     #[default]
     Automatic,
-    /// io_uring or nothing.
+    /// io_uring only.
     Uring,
     /// Threads.
     Threads,
@@ -159,11 +159,19 @@ pub enum EnginePreference {
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// The kernel refuses io_uring.
-    #[error("io_uring can't be used (sysctl kernel.io_uring_disabled, seccomp or an old kernel?)")]
+    #[error(
+        "io_uring is not available: check the kernel.io_uring_disabled sysctl, seccomp and the kernel version"
+    )]
     Uring(#[source] std::io::Error),
-    /// The system gives no threads.
-    #[error("the threads for disk operations can't be started")]
+    /// The threads could not be created.
+    #[error("cannot start the disk I/O threads")]
     Threads(#[source] std::io::Error),
+}
+
+impl ToMessage for EngineError {
+    fn to_message(&self) -> Message {
+        Message::plain(self)
+    }
 }
 
 /// Blocks until `descriptor` is readable.
@@ -173,9 +181,9 @@ pub(super) fn park(descriptor: RawFd) {
     unsafe { libc::poll(&raw mut watched, 1, -1) };
 }
 
-/// How an open disk hands operations to its engine.
+/// Passes the operations of an open disk to its engine.
 pub(super) trait Channel {
-    /// Starts `work`; the receiver gets its end.
+    /// Starts `work`. The receiver gets its result.
     fn start(&self, work: Work) -> oneshot::Receiver<Finished>;
 }
 
@@ -202,7 +210,7 @@ impl OpenDisk {
         let finished = self.channel.start(work);
         let properties = self.properties.clone();
         async move {
-            // The engine answers before it ends; without an answer it ended in a panic.
+            // The engine replies before it shuts down, so a missing reply means that it panicked.
             let finished = finished.await;
             let kind = match finished {
                 Ok(Finished { outcome: Err(kind), .. }) => kind,
@@ -225,7 +233,7 @@ impl Disk for OpenDisk {
         let finished = self.start(Operation::Read, offset, length, Work::read(offset, buffer));
         Box::pin(async move {
             let finished = finished.await?;
-            Ok(finished.buffer.expect("the end of a read gives its buffer back"))
+            Ok(finished.buffer.expect("a completed read returns its buffer"))
         })
     }
 

@@ -1,20 +1,19 @@
-//! What is particular to disks that are files: making them, and whether one flush covers several.
+//! File-backed disks: creating them, and deciding whether one flush covers several.
 //!
-//! **Flush groups.** On a journalling file system a direct overwrite of a block that is already
-//! written changes no metadata, so an fdatasync has nothing to do for it but to flush the device's
-//! cache; and that flush is the same whichever file of the file system asks for it. So files on one
-//! ext4 or XFS share a flush group, by the file system's device number, if and only if
-//! - every block of theirs is written: no hole, no preallocated-but-unwritten extent, nothing shared
-//!   with a reflinked copy. Writing such a block changes the file's extents, and only the file's own
-//!   fdatasync makes that durable;
-//! - the file was synced after that, which opening does;
-//! - direct I/O works, else the data may be in the page cache, where only the file's own sync finds it.
+//! **Flush groups.** On a journalling file system, a direct overwrite of an already written block changes no metadata.
+//! An fdatasync then only has to flush the device's cache, and that flush is the same for every file of the file
+//! system. Files on one ext4 or XFS therefore share a flush group, identified by the file system's device number, if
+//! and only if:
+//! - all their blocks are written: no holes, no preallocated but unwritten extents, nothing shared with a reflinked
+//!   copy. Writing such a block changes the file's extents, and only the file's own fdatasync makes that durable;
+//! - the file was synced after that, which opening it does;
+//! - direct I/O works. Otherwise the data may be in the page cache, which only the file's own sync writes out.
 //!
-//! What it gives (`benches/disk.rs`; ext4, virtual disk, busy machine; medians): 4 KiB to each of four
-//! files at once and one flush 145 us and 80 us of CPU; with four flushes 216 us and 150 us of CPU.
+//! Measured (`benches/disk.rs`; ext4, virtual disk, busy machine; medians): writing 4 KiB to each of four files takes
+//! 145 us and 80 us of CPU with one flush, and 216 us and 150 us of CPU with four.
 //!
-//! A file in a group is never punched: a discard is not carried out, so the file stays fully written.
-//! What is left to the administrator: not to defragment or reflink a disk's file while it is in use.
+//! Discards are ignored for a file in a group, so that it stays fully written. The administrator must not defragment or
+//! reflink a disk's file while it is in use.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -24,18 +23,18 @@ use std::path::{Path, PathBuf};
 
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
+use gemel_message::{Message, ToMessage, message};
 
-/// How a new file disk gets its space.
+/// How space is allocated for a new file-backed disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Allocation {
-    /// As it is written. The file system may turn out to be full later.
+    /// On demand. The file system may run out of space later.
     Sparse,
-    /// At once, written with zeros: never out of space, faster to flush, slow to make.
+    /// In advance, by writing zeros: never runs out of space and flushes faster, but is slow to create.
     Preallocated,
 }
 
-/// Makes a file disk of `size_bytes`, a multiple of 4096, that did not exist before. On an error
-/// nothing is left behind.
+/// Creates a new file-backed disk of `size_bytes`, a multiple of 4096. Nothing is left behind after an error.
 ///
 /// # Errors
 /// [`CreateError`].
@@ -55,7 +54,7 @@ pub fn create(path: &Path, size_bytes: u64, allocation: Allocation) -> Result<()
     };
     let synced = filled.and_then(|()| {
         file.sync_all().map_err(context)?;
-        // The file's name is in its directory, which has to be durable as well.
+        // The directory entry must be durable as well.
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         File::open(directory.unwrap_or(Path::new("."))).and_then(|parent| parent.sync_all()).map_err(context)
     });
@@ -66,39 +65,33 @@ pub fn create(path: &Path, size_bytes: u64, allocation: Allocation) -> Result<()
     synced
 }
 
-/// Bytes that a file system can still give to ordinary files under `directory`.
+/// The free bytes available to ordinary files under `directory`.
 ///
 /// # Errors
-/// When the system does not tell.
+/// If the file system cannot be queried.
 pub fn available_bytes(directory: &Path) -> io::Result<u64> {
     file_system_space(&File::open(directory)?)
 }
 
-/// Why a file disk could not be made.
+/// Why a file-backed disk could not be created.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum CreateError {
-    /// There is something under this name.
-    #[error("{}: exists already; remove it, or use it as it is", path.display())]
+    /// The path already exists.
     Exists {
         /// Name of the file.
         path: PathBuf,
     },
-    /// The file system has not enough room.
-    #[error(
-        "{}: needs {needed_bytes} bytes and the file system has {available_bytes}; \
-         free some, take a smaller size, or make it sparse",
-        path.display()
-    )]
+    /// The file system has too little free space.
     NotEnoughSpace {
         /// Name of the file.
         path: PathBuf,
-        /// Bytes asked for.
+        /// Bytes requested.
         needed_bytes: u64,
-        /// Bytes to be had.
+        /// Bytes available.
         available_bytes: u64,
     },
-    /// The system refused.
-    #[error("{}: can't be made: {source}", path.display())]
+    /// A system call failed.
     System {
         /// Name of the file.
         path: PathBuf,
@@ -107,7 +100,19 @@ pub enum CreateError {
     },
 }
 
-/// The flush group of a file of `size_bytes`, or none (see the head of this module).
+impl ToMessage for CreateError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Exists { path } => message!("disk-file-exists", path = path.display()),
+            Self::NotEnoughSpace { path, needed_bytes, available_bytes } => {
+                message!("disk-file-no-space", path = path.display(), needed_bytes, available_bytes)
+            }
+            Self::System { path, source } => message!("disk-file-not-created", path = path.display(), source),
+        }
+    }
+}
+
+/// The flush group of a file of `size_bytes`, if it has one (see the module documentation).
 pub(super) fn flush_group(file: &File, size_bytes: u64) -> io::Result<Option<u64>> {
     if !has_shared_flushes(file)? {
         return Ok(None);
@@ -125,7 +130,7 @@ fn preallocate(file: &File, path: &Path, size_bytes: u64) -> Result<(), CreateEr
     if available_bytes < size_bytes {
         return Err(no_space());
     }
-    // One long extent where the file system can; where it can't, writing does.
+    // Allocate one large extent if the file system supports it. Otherwise the writes below allocate the space.
     reserve(file, size_bytes).map_err(|error| match error.raw_os_error() {
         Some(libc::ENOSPC | libc::EDQUOT) => no_space(),
         _ => context(error),
@@ -167,7 +172,7 @@ fn file_system_space(file: &File) -> io::Result<u64> {
     Ok(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
-/// Whether this is a file system that is known to flush its whole device for any file's sync.
+/// Whether the file system is known to flush its whole device when any file is synced.
 fn has_shared_flushes(file: &File) -> io::Result<bool> {
     let mut system = std::mem::MaybeUninit::<libc::statfs64>::uninit();
     // SAFETY: the call fills one statfs, for which there is room.
@@ -179,7 +184,7 @@ fn has_shared_flushes(file: &File) -> io::Result<bool> {
     Ok(magic == libc::EXT4_SUPER_MAGIC || (magic == libc::XFS_SUPER_MAGIC && !is_realtime(file)?))
 }
 
-/// Whether an XFS file keeps its data on the realtime device, which a flush of another file misses.
+/// Whether an XFS file keeps its data on the realtime device, which syncing another file does not flush.
 fn is_realtime(file: &File) -> io::Result<bool> {
     // struct fsxattr (linux/fs.h): 28 bytes that start with the flags.
     let mut attributes = [0u32; 7];
@@ -191,13 +196,12 @@ fn is_realtime(file: &File) -> io::Result<bool> {
     Ok(attributes[0] & FS_XFLAG_REALTIME != 0)
 }
 
-/// Whether every byte below `size_bytes` lies in an extent of this file alone that has been written.
+/// Whether every byte below `size_bytes` is in a written extent that no other file shares.
 fn is_fully_written(file: &File, size_bytes: u64) -> io::Result<bool> {
     let mut covered = 0;
     while covered < size_bytes {
         let mut request = ExtentRequest::new(covered, size_bytes - covered);
-        // SAFETY: the ioctl reads the head and fills at most `capacity` extents behind it, for which
-        // there is room.
+        // SAFETY: the ioctl reads the header and fills at most `capacity` extents after it, for which there is room.
         let result = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP, &raw mut request) };
         if result != 0 {
             let error = io::Error::last_os_error();
@@ -260,7 +264,7 @@ struct Extent {
 
 const _: () = assert!(size_of::<Extent>() == 56 && size_of::<ExtentRequest>() == 32 + EXTENTS * 56);
 
-/// Extents asked for at a time.
+/// Extents requested per call.
 const EXTENTS: usize = 128;
 
 /// `_IOWR('f', 11, struct fiemap)`.
@@ -269,8 +273,8 @@ const FS_IOC_FIEMAP: libc::Ioctl = 0xc020_660b;
 /// Write out delayed allocations first.
 const FIEMAP_FLAG_SYNC: u32 = 1;
 
-/// Flags that an extent may have and still be plain written space of this file: last, and merged.
-/// Any other (unknown, delayed, encoded, inline, unwritten, shared) rules the file out.
+/// The flags allowed on a plain, written, unshared extent: last and merged. Any other (unknown, delayed, encoded,
+/// inline, unwritten, shared) disqualifies the file.
 const FIEMAP_EXTENT_PLAIN: u32 = 0x1 | 0x1000;
 
 /// `_IOR('X', 31, struct fsxattr)`.

@@ -1,11 +1,11 @@
-//! One disk: a block device or a file, behind a trait that production and simulation share.
+//! A single disk: a block device or a file, behind a trait that production and simulation share.
 //!
-//! Guarantees: a buffer belongs to the operation until it completes; a completed flush covers every
-//! write that completed before the flush was asked for; errors are reported once and never retried.
-//! Left to others: redundancy, checksums, and what an error means for the disk's future (`array`).
+//! Guarantees: a buffer belongs to its operation until the operation completes. A completed flush covers every write
+//! that completed before the flush was issued. Errors are reported once and never retried. Redundancy, checksums and
+//! the decision to fail a disk belong to `array`.
 //!
-//! `open` and `file` find, lock and describe a disk; `engine` carries its operations, over io_uring
-//! (`uring`) or threads (`threads`); `encrypted` is a disk over a disk. The simulated one is `gemel_testkit::disk`.
+//! `open` and `file` find, lock and describe a disk. `engine` performs its I/O, with io_uring (`uring`) or threads
+//! (`threads`). `encrypted` layers encryption over another disk. The simulated disk is `gemel_testkit::disk`.
 
 mod device;
 pub mod encrypted;
@@ -27,73 +27,95 @@ use futures::future::LocalBoxFuture;
 
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
+use gemel_message::{Message, ToMessage, message};
 
-/// Outcome of a disk operation, to be awaited on the thread that asked for it.
+gemel_message::catalog!("disk");
+
+/// The result of a disk operation. It must be awaited on the thread that issued the operation.
 pub type DiskFuture<T> = LocalBoxFuture<'static, Result<T, DiskError>>;
 
-/// A random-access device. Offsets, lengths and memory are multiples of 4096 bytes; operations run
-/// concurrently and complete in any order; a dropped future does not cancel its operation.
+/// A random-access device. Offsets, lengths and buffers are aligned to 4096 bytes. Operations run concurrently and
+/// complete in any order. Dropping a future does not cancel its operation.
 pub trait Disk {
-    /// What is known of the device since it was opened.
+    /// The properties of the device, as determined when it was opened.
     fn properties(&self) -> &DiskProperties;
-    /// Fills the whole of `buffer` from `offset` on.
+    /// Fills all of `buffer`, starting at `offset`.
     fn read(&self, offset: u64, buffer: AlignedBuf) -> DiskFuture<AlignedBuf>;
-    /// Writes the pieces of `data` one after the other from `offset` on. Completion says nothing
-    /// about the medium; [`Disk::flush`] does.
+    /// Writes the pieces of `data` consecutively, starting at `offset`. The data is not durable until a later
+    /// [`Disk::flush`] completes.
     fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()>;
-    /// Puts on stable media every write that completed before this call, on this disk and on all
-    /// disks with the same [`DiskProperties::flush_group`].
+    /// Makes durable every write that completed before this call, on this disk and on all disks with the same
+    /// [`DiskProperties::flush_group`].
     fn flush(&self) -> DiskFuture<()>;
-    /// Tells the device that `length` bytes from `offset` on are unused. What they read as
-    /// afterwards is unspecified; a device that cannot do this succeeds without doing it.
+    /// Tells the device that `length` bytes at `offset` are unused. Their contents are unspecified afterwards. On a
+    /// device without discard support this succeeds and does nothing.
     fn discard(&self, offset: u64, length: u64) -> DiskFuture<()>;
 }
 
-/// Facts of an open disk.
+/// The properties of an open disk.
 #[derive(Clone, Debug)]
 pub struct DiskProperties {
-    /// Where it was opened, for messages.
+    /// The path that it was opened by, for messages.
     pub path: String,
     /// Usable size in bytes, a multiple of 4096.
     pub size_bytes: u64,
-    /// Disks with an equal value share a backing device: one flush covers all of them. `None` when
-    /// the disk must be flushed by itself.
+    /// Disks with the same value share a backing device, so one flush covers all of them. `None` if the disk must be
+    /// flushed individually.
     pub flush_group: Option<u64>,
-    /// What is on it was written by who has its key, or is damaged: a block that was torn comes out as random bytes.
+    /// Whether the disk is encrypted. Its contents were then either written with its key or are corrupt: a torn block
+    /// decrypts to random bytes.
     pub is_encrypted: bool,
 }
 
 /// A disk operation that failed.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{operation} of {length} bytes at {offset} on {path}: {kind}")]
+#[error("{}", self.to_message())]
 pub struct DiskError {
     /// What went wrong.
     pub kind: DiskErrorKind,
-    /// What was being done.
+    /// The operation that failed.
     pub operation: Operation,
     /// Disk, as in [`DiskProperties::path`].
     pub path: String,
     /// Byte offset of the operation.
     pub offset: u64,
-    /// Bytes of the operation.
+    /// Length of the operation in bytes.
     pub length: u64,
+}
+
+impl ToMessage for DiskError {
+    fn to_message(&self) -> Message {
+        let Self { kind, operation, path, offset, length } = self;
+        match operation {
+            Operation::Flush => message!("disk-flush-failed", path, kind),
+            _ => message!("disk-operation-failed", operation, length, offset, path, kind),
+        }
+    }
 }
 
 /// Matchable cause of a [`DiskError`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum DiskErrorKind {
-    /// The device reported an input or output error; the number is the errno.
-    #[error("input/output error (errno {0})")]
+    /// The device reported an I/O error with this errno.
     Io(i32),
-    /// The file system under a file disk is full: a full pool, not a broken disk.
-    #[error("no space left under the file")]
+    /// The file system that holds a file-backed disk is full. This counts as a full pool, not as a failed disk.
     NoSpace,
-    /// The device is gone.
-    #[error("the device is gone")]
+    /// The device was removed.
     Gone,
-    /// Fewer bytes than asked for: the file was truncated.
-    #[error("the file is shorter than the disk")]
+    /// A short read: the file was truncated.
     Short,
+}
+
+impl ToMessage for DiskErrorKind {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Io(errno) => message!("disk-io-error", errno),
+            Self::NoSpace => message!("disk-file-system-full"),
+            Self::Gone => message!("disk-device-removed"),
+            Self::Short => message!("disk-file-truncated"),
+        }
+    }
 }
 
 /// The operations of a [`Disk`], for errors and counters.
@@ -120,7 +142,7 @@ impl std::fmt::Display for Operation {
     }
 }
 
-/// Checks what every caller of a [`Disk`] has promised about an operation.
+/// Asserts the alignment and bounds that every [`Disk`] operation requires.
 pub fn assert_transfer(properties: &DiskProperties, offset: u64, length: u64) {
     let block = BLOCK_SIZE as u64;
     assert!(
@@ -130,7 +152,7 @@ pub fn assert_transfer(properties: &DiskProperties, offset: u64, length: u64) {
     );
     assert!(
         offset.checked_add(length).is_some_and(|end| end <= properties.size_bytes),
-        "{length} bytes at {offset} of {}: behind the end at {}",
+        "{length} bytes at {offset} of {}: past the end at {}",
         properties.path,
         properties.size_bytes,
     );

@@ -1,18 +1,20 @@
 //! The lock that keeps a second daemon off a disk.
 //!
-//! A BSD lock (flock) on the very opening that carries the input and output: it is free again only
-//! when the last reference to that opening has left the kernel, so whoever gets it next also waits
-//! out what a killed process had in flight. Advisory: it stops those who ask.
+//! It is a BSD lock (flock) on the same open file that is used for I/O. The kernel releases it only when the last
+//! reference to that open file is gone, so the next holder also waits for the in-flight I/O of a killed process. The
+//! lock is advisory.
 //!
-//! Only for files. A block device is claimed with `O_EXCL` (see `device`), which lasts as long. udev takes a BSD lock on a
-//! device as a request to leave it alone, and would not maintain its `/dev/disk/by-id` links.
+//! It is used for files only. A block device is claimed with `O_EXCL` (see `device`), which lasts just as long. udev
+//! treats a BSD lock on a device as a request to leave it alone, and would not maintain its `/dev/disk/by-id` links.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-/// Locks `file` for this opening alone, waiting at most `patience` for another holder to leave.
+use gemel_message::message;
+
+/// Locks `file` exclusively, waiting at most `patience` for another holder to release it.
 ///
 /// # Errors
 /// [`LockError`].
@@ -33,7 +35,7 @@ pub(super) fn lock(file: &File, patience: Duration) -> Result<(), LockError> {
     })
 }
 
-/// Repeats `attempt` while it fails with `busy`, for about `patience`; then gives its last result.
+/// Retries `attempt` for about `patience` while it fails with `busy`. Returns its last result.
 pub(super) fn while_busy<T>(
     busy: i32,
     patience: Duration,
@@ -53,16 +55,16 @@ pub(super) fn while_busy<T>(
 
 /// Why a disk could not be locked.
 pub(super) enum LockError {
-    /// Another opening holds the lock.
+    /// Another open file holds the lock.
     Held {
-        /// Who that seems to be, as far as the system tells.
+        /// The process that holds it, if known.
         holder: Option<String>,
     },
-    /// The file system has no locks, or fails.
+    /// The file system does not support locks, or returned an error.
     System(std::io::Error),
 }
 
-/// The process that /proc/locks names for `file`. Only for messages: it may be gone by now.
+/// The lock holder of `file` according to /proc/locks. Only for messages: the process may have exited since.
 fn holder_of(file: &File) -> Option<String> {
     let metadata = file.metadata().ok()?;
     let (major, minor) = (libc::major(metadata.dev()), libc::minor(metadata.dev()));
@@ -75,8 +77,9 @@ fn holder_of(file: &File) -> Option<String> {
             .then(|| fields[4].to_owned())
     })?;
     let name = std::fs::read_to_string(format!("/proc/{process}/comm")).unwrap_or_default();
-    Some(format!("process {process} {}", name.trim()).trim_end().to_owned())
+    let process = format!("{process} {}", name.trim());
+    Some(message!("disk-lock-holder", process = process.trim_end()).into())
 }
 
-/// How often a held lock is tried again.
+/// Interval between attempts to take a held lock.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);

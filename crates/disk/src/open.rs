@@ -1,9 +1,8 @@
-//! Opening a disk: what the path is, direct I/O, the lock, the size, the flush group.
+//! Opening a disk: its file type, direct I/O, lock, size and flush group.
 //!
-//! Guarantees: what is opened is a block device or a regular file, is locked for this opening alone,
-//! and nothing of it has been changed. Block devices are opened for direct I/O always; files where
-//! their file system can, else through the page cache with a warning.
-//! Left to others: whether what is on the disk is ours (superblocks: `array`).
+//! Guarantees: an opened disk is a block device or a regular file, is locked exclusively, and has not been modified.
+//! Block devices always use direct I/O. Files use it if their file system supports it, and otherwise the page cache,
+//! with a warning. `array` checks the superblocks to see whether the disk belongs to a pool.
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -17,12 +16,13 @@ use super::lock::{LockError, lock, while_busy};
 use super::request::{DiscardMethod, OpenFile};
 use super::{Disk, DiskProperties, device, file};
 use gemel_base::units::BLOCK_SIZE;
+use gemel_message::{Message, ToMessage, message};
 
-/// Opens the block device or file at `path` and locks it until the disk is dropped and its last
-/// operation has left the kernel.
+/// Opens the block device or file at `path`. It stays locked until the disk is dropped and the kernel has completed its
+/// last operation.
 ///
 /// # Errors
-/// [`OpenError`], whose text says what to do.
+/// [`OpenError`], whose message says what to do.
 pub fn open(engine: &Engine, path: &Path, options: &OpenOptions) -> Result<Rc<dyn Disk>, OpenError> {
     Ok(Opened::open(path, options)?.carried_by(engine))
 }
@@ -30,8 +30,8 @@ pub fn open(engine: &Engine, path: &Path, options: &OpenOptions) -> Result<Rc<dy
 /// How to open a disk.
 #[derive(Clone, Debug)]
 pub struct OpenOptions {
-    /// How long to wait for another holder of the lock to leave: one that was killed still has its
-    /// operations in the kernel for a moment.
+    /// How long to wait for another holder to release the lock. A killed process briefly keeps it while the kernel
+    /// completes its operations.
     pub lock_patience: Duration,
 }
 
@@ -43,59 +43,78 @@ impl Default for OpenOptions {
 
 /// A disk that could not be opened.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: {reason}", path.display())]
+#[error("{}", self.to_message())]
 pub struct OpenError {
-    /// Path that was to be opened.
+    /// The path of the disk.
     pub path: PathBuf,
-    /// Why not.
+    /// The cause.
     pub reason: OpenRefusal,
+}
+
+impl ToMessage for OpenError {
+    fn to_message(&self) -> Message {
+        message!("disk-not-opened", path = self.path.display(), reason = self.reason)
+    }
 }
 
 /// Matchable cause of an [`OpenError`].
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum OpenRefusal {
-    /// Nothing is there.
-    #[error("no such disk; check the path, or create a file disk first")]
+    /// The path does not exist.
     NotFound,
     /// Neither a block device nor a regular file.
-    #[error("is a {what}; a disk is a block device or a regular file")]
     NotADisk {
-        /// What it is.
+        /// The type of file.
         what: &'static str,
     },
-    /// Another process has it.
-    #[error("in use{}; stop that one first: two users would destroy each other's data", by(.holder))]
+    /// Another process holds the lock.
     InUse {
-        /// Who, as far as the system tells.
+        /// That process, if known.
         holder: Option<String>,
     },
     /// The device is mounted or claimed.
-    #[error("in use: mounted, part of another volume or claimed by another process; free it first")]
     Claimed,
-    /// Not one whole block.
-    #[error("has {size_bytes} bytes; a disk has at least {BLOCK_SIZE}")]
+    /// Smaller than one block.
     TooSmall {
         /// Size found.
         size_bytes: u64,
     },
     /// Sectors larger than a block.
-    #[error("has sectors of {sector_bytes} bytes; at most {BLOCK_SIZE} are supported")]
     SectorSize {
         /// Size found.
         sector_bytes: u32,
     },
-    /// The system refused.
-    #[error("{action} failed: {source}")]
+    /// A system call failed.
     System {
-        /// What was tried.
+        /// The step that failed.
         action: &'static str,
         /// The system's error.
         source: io::Error,
     },
 }
 
-/// A disk that is open and locked, without an engine yet. Opening may take long: it can be done on another thread than the
-/// engine's.
+impl ToMessage for OpenRefusal {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::NotFound => message!("disk-path-not-found"),
+            Self::NotADisk { what } => message!("disk-wrong-file-type", kind = selector(what)),
+            Self::InUse { holder: Some(holder) } => message!("disk-locked-by", holder),
+            Self::InUse { holder: None } => message!("disk-locked"),
+            Self::Claimed => message!("disk-device-busy"),
+            Self::TooSmall { size_bytes } => message!("disk-below-one-block", size_bytes, min = BLOCK_SIZE),
+            Self::SectorSize { sector_bytes } => {
+                message!("disk-sector-size-unsupported", sector_bytes, max = BLOCK_SIZE)
+            }
+            Self::System { action, source } => {
+                message!("disk-system-call-failed", action = selector(action), source)
+            }
+        }
+    }
+}
+
+/// A disk that is open and locked but has no engine yet. Opening can be slow, so it may be done on a thread other than
+/// the engine's.
 pub struct Opened {
     path: PathBuf,
     file: File,
@@ -105,15 +124,15 @@ pub struct Opened {
 }
 
 impl Opened {
-    /// Opens and locks what is at `path`, as [`open`] does.
+    /// Opens and locks `path`, as [`open`] does.
     ///
     /// # Errors
-    /// [`OpenError`], whose text says what to do.
+    /// [`OpenError`], whose message says what to do.
     pub fn open(path: &Path, options: &OpenOptions) -> Result<Self, OpenError> {
         Self::new(path, options).map_err(|reason| OpenError { path: path.to_owned(), reason })
     }
 
-    /// The disk, with this engine for its operations.
+    /// Attaches the disk to an engine.
     #[must_use]
     pub fn carried_by(self, engine: &Engine) -> Rc<dyn Disk> {
         let properties = DiskProperties {
@@ -127,12 +146,12 @@ impl Opened {
     }
 
     fn new(path: &Path, options: &OpenOptions) -> Result<Self, OpenRefusal> {
-        // Looked at before it is opened, since opening a tape or a pipe has effects.
-        let kind = Kind::of(&std::fs::metadata(path).map_err(system("looking at it"))?)?;
+        // Check the type first: opening a tape or a pipe has side effects.
+        let kind = Kind::of(&std::fs::metadata(path).map_err(system("querying"))?)?;
         let (file, direct) = open_file(path, kind, options.lock_patience)?;
-        let metadata = file.metadata().map_err(system("looking at it"))?;
+        let metadata = file.metadata().map_err(system("querying"))?;
         if Kind::of(&metadata)? != kind {
-            return Err(OpenRefusal::NotADisk { what: "path that changes while it is opened" });
+            return Err(OpenRefusal::NotADisk { what: "changing path" });
         }
         if kind == Kind::BlockDevice {
             return Self::block_device(path, file);
@@ -145,12 +164,12 @@ impl Opened {
     }
 
     fn block_device(path: &Path, file: File) -> Result<Self, OpenRefusal> {
-        let sector_bytes = device::sector_bytes(&file).map_err(system("asking for its sector size"))?;
+        let sector_bytes = device::sector_bytes(&file).map_err(system("reading the sector size"))?;
         if sector_bytes as usize > BLOCK_SIZE {
             return Err(OpenRefusal::SectorSize { sector_bytes });
         }
-        let size_bytes = usable(device::size_bytes(&file).map_err(system("asking for its size"))?)?;
-        let flush_group = Some(device::flush_group(&file).map_err(system("looking at it"))?);
+        let size_bytes = usable(device::size_bytes(&file).map_err(system("reading the size"))?)?;
+        let flush_group = Some(device::flush_group(&file).map_err(system("querying"))?);
         let (path, discard) = (path.to_owned(), DiscardMethod::BlockDiscard);
         Ok(Self { path, file, size_bytes, flush_group, discard })
     }
@@ -158,9 +177,9 @@ impl Opened {
     fn file(path: &Path, file: File, direct: bool, size_bytes: u64) -> Result<Self, OpenRefusal> {
         let size_bytes = usable(size_bytes)?;
         let flush_group = if direct {
-            file::flush_group(&file, size_bytes).map_err(system("looking at its extents"))?
+            file::flush_group(&file, size_bytes).map_err(system("reading the extents"))?
         } else {
-            tracing::warn!(path = %path.display(), "no direct I/O on this file system: disk goes through the page cache");
+            tracing::warn!(path = %path.display(), "the file system does not support direct I/O: using the page cache");
             None
         };
         let discard = if flush_group.is_some() { DiscardMethod::None } else { DiscardMethod::PunchHole };
@@ -184,13 +203,14 @@ impl Kind {
             kind if kind.is_char_device() => "character device",
             kind if kind.is_fifo() => "pipe",
             kind if kind.is_socket() => "socket",
-            _ => "file of an unknown kind",
+            _ => "file of unknown type",
         };
         Err(OpenRefusal::NotADisk { what })
     }
 }
 
-/// Opens with direct I/O, waiting for a killed process's claim to a device to end; a file whose file system refuses that, without. Says which.
+/// Opens the disk for direct I/O, waiting for a killed process to release a device. Falls back to buffered I/O for a
+/// file whose file system does not support direct I/O. Also returns whether I/O is direct.
 fn open_file(path: &Path, kind: Kind, patience: Duration) -> Result<(File, bool), OpenRefusal> {
     let claim = if kind == Kind::BlockDevice { device::OPEN_FLAGS } else { 0 };
     let open = |flags| File::options().read(true).write(true).custom_flags(flags).open(path);
@@ -218,6 +238,7 @@ fn system(action: &'static str) -> impl Fn(io::Error) -> OpenRefusal {
     }
 }
 
-fn by(holder: &Option<String>) -> String {
-    holder.as_ref().map(|holder| format!(" by {holder}")).unwrap_or_default()
+/// The Fluent variant key for a file type or an action.
+fn selector(words: &str) -> String {
+    words.replace(' ', "-")
 }

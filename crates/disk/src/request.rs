@@ -1,8 +1,8 @@
-//! One operation on its way through an engine: what it does, how far it has come, what its end means.
+//! One operation in an engine: its parameters, its progress and its result.
 //!
-//! Invariant: the memory of an operation is owned by its [`Work`] from the start to the end, so
-//! neither a dropped future nor a late kernel can meet freed memory. Short transfers go on where
-//! they stopped; interrupted ones start again; everything else is final and is reported once.
+//! Invariant: a [`Work`] owns the memory of its operation from start to finish, so neither a dropped future nor a late
+//! completion can cause a use after free. Short transfers resume where they stopped, and interrupted ones are retried.
+//! Every other result is final and is reported once.
 
 use std::os::fd::RawFd;
 
@@ -11,15 +11,15 @@ use bytes::Bytes;
 use super::DiskErrorKind;
 use gemel_base::buffer::AlignedBuf;
 
-/// What an operation does, with its memory.
+/// An operation and its memory.
 pub(super) enum Work {
     /// Fill `buffer` from `offset` on.
     Read { offset: u64, buffer: AlignedBuf, done: usize, stalls: u32 },
     /// Write `pieces` from `offset` on.
     Write { offset: u64, pieces: Vec<Bytes>, length: u64, done: u64, stalls: u32 },
-    /// Put completed writes on stable media.
+    /// Make completed writes durable.
     Flush,
-    /// Forget a range.
+    /// Discard a range.
     Discard { offset: u64, length: u64 },
 }
 
@@ -33,7 +33,7 @@ impl Work {
         Self::Write { offset, pieces, length, done: 0, stalls: 0 }
     }
 
-    /// Where the rest of a transfer goes on.
+    /// The offset at which a transfer resumes.
     pub(super) fn position(&self) -> u64 {
         match self {
             Self::Read { offset, done, .. } => offset + *done as u64,
@@ -43,9 +43,9 @@ impl Work {
         }
     }
 
-    /// Lists the memory of the rest of a transfer in `segments`: adjacent pieces as one, at most as
-    /// many segments as one system call takes. The list points into `self` and is good for as long
-    /// as `self` lives, wherever it is moved to: pieces and buffers live on the heap.
+    /// Fills `segments` with the iovecs for the rest of a transfer. Adjacent pieces are merged, and the list is limited
+    /// to what one system call accepts. It points into `self` and stays valid while `self` lives, even if `self` is
+    /// moved: pieces and buffers are on the heap.
     pub(super) fn segments(&mut self, segments: &mut Vec<libc::iovec>) {
         segments.clear();
         match self {
@@ -70,18 +70,18 @@ impl Work {
         }
     }
 
-    /// Takes the result of a system call, bytes or errno, and says whether another is needed.
+    /// Processes the result of a system call (bytes or errno), and returns whether another call is needed.
     pub(super) fn advance(&mut self, result: Result<usize, i32>) -> Progress {
         let moved = match result {
             Ok(moved) => moved,
             Err(libc::EINTR) => return Progress::Again,
-            // The kernel had not started; it may lack memory for the moment.
+            // The kernel did not start the transfer. It may be temporarily short of memory.
             Err(libc::EAGAIN) if self.may_try_again() => return Progress::Again,
             Err(errno) => return self.failed(errno),
         };
         match self {
             Self::Read { buffer, done, .. } => {
-                // Direct transfers go on at sector boundaries only; an odd end is the end of the file.
+                // Direct I/O can resume only at a sector boundary. A partial sector means the end of the file.
                 let whole = whole_sectors(moved);
                 *done += whole;
                 match whole {
@@ -103,7 +103,7 @@ impl Work {
         }
     }
 
-    /// What is given back to the one who asked.
+    /// The result for the caller.
     pub(super) fn finish(self, outcome: Result<(), DiskErrorKind>) -> Finished {
         match self {
             Self::Read { buffer, .. } => Finished { buffer: Some(buffer), outcome },
@@ -123,7 +123,7 @@ impl Work {
 
     fn failed(&self, errno: i32) -> Progress {
         Progress::Done(match (self, errno) {
-            // Not every device or file system can: allowed by the trait.
+            // Not every device or file system supports discard, and the trait allows that.
             (Self::Discard { .. }, libc::EOPNOTSUPP | libc::ENOSYS | libc::ENOTTY | libc::EINVAL) => Ok(()),
             (_, libc::ENOSPC | libc::EDQUOT) => Err(DiskErrorKind::NoSpace),
             (_, libc::ENODEV | libc::ENXIO | libc::ENOMEDIUM) => Err(DiskErrorKind::Gone),
@@ -132,24 +132,24 @@ impl Work {
     }
 }
 
-/// Whether an operation is over.
+/// Whether an operation is complete.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
     /// Another system call is needed.
     Again,
-    /// It is over.
+    /// It is complete.
     Done(Result<(), DiskErrorKind>),
 }
 
-/// The end of an operation.
+/// The result of an operation.
 pub(super) struct Finished {
-    /// The buffer of a read, filled if `outcome` is good.
+    /// The buffer of a read, filled if `outcome` is `Ok`.
     pub(super) buffer: Option<AlignedBuf>,
     pub(super) outcome: Result<(), DiskErrorKind>,
 }
 
-/// An open block device or regular file, as both engines use it. Its lock is tied to this opening
-/// and is released when the last operation on it has left the kernel.
+/// An open block device or regular file, as both engines use it. Its lock is released when the kernel has completed the
+/// last operation on it.
 pub(super) struct OpenFile {
     pub(super) file: std::fs::File,
     pub(super) discard: DiscardMethod,
@@ -161,14 +161,14 @@ impl OpenFile {
     }
 }
 
-/// How a range is given back.
+/// How a range is discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DiscardMethod {
-    /// Not at all: a fully written file must stay so (see `file`).
+    /// Discards are ignored: a fully written file must stay fully written (see `file`).
     None,
-    /// A hole in a file.
+    /// By punching a hole in the file.
     PunchHole,
-    /// An ioctl of the block device, which blocks.
+    /// By a blocking ioctl on the block device.
     BlockDiscard,
 }
 
@@ -195,13 +195,13 @@ fn whole_sectors(bytes: usize) -> usize {
 /// The kernel takes at most this many segments in one call (UIO_MAXIOV).
 const MOST_SEGMENTS: usize = 1024;
 
-/// Bytes of one system call: below the kernel's own limit of 2 GiB less a page.
+/// Maximum bytes per system call: below the kernel's limit of 2 GiB minus one page.
 const LONGEST_TRANSFER: usize = 1 << 30;
 
-/// The smallest unit in which direct transfers stop and go on.
+/// The granularity at which direct I/O stops and resumes.
 const SECTOR_BYTES: usize = 512;
 
-/// How often the kernel may say that it could not start a transfer.
+/// Maximum retries of a transfer that the kernel could not start.
 const MOST_STALLS: u32 = 1000;
 
 #[cfg(test)]

@@ -1,17 +1,17 @@
 //! Signatures that other software leaves on a disk: file systems, partition tables, RAID and volume managers.
 //!
-//! They are read through the page cache, by path, because some lie in the last sectors, behind the last whole block.
-//! A RAID signature that stays on a disk makes md assemble that disk at the next boot.
+//! They are read by path through the page cache, because some are in the last sectors, after the last whole block. A
+//! leftover RAID signature makes md assemble the disk at the next boot.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// What the signatures on the disk at `path` stand for, each once, for people.
+/// Describes the signatures on the disk at `path`, without duplicates.
 ///
 /// # Errors
-/// When the disk can't be read.
+/// If the disk cannot be read.
 pub fn find(path: &Path) -> io::Result<Vec<String>> {
     let file = File::open(path)?;
     let mut names = Vec::new();
@@ -27,10 +27,10 @@ pub fn find(path: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Overwrites the magic bytes of every signature with zeros, durably.
+/// Durably overwrites the magic bytes of every signature with zeros.
 ///
 /// # Errors
-/// When the disk can't be read or written.
+/// If the disk cannot be read or written.
 pub fn wipe(path: &Path) -> io::Result<()> {
     let found = present(&File::open(path)?)?;
     if found.is_empty() {
@@ -47,7 +47,7 @@ struct Signature {
     name: &'static str,
     magic: &'static [u8],
     offset: u64,
-    /// Offset and length of the name that people gave it.
+    /// Offset and length of its label.
     label: Option<(u64, usize)>,
 }
 
@@ -76,7 +76,7 @@ fn present(mut file: &File) -> io::Result<Vec<Signature>> {
 
 /// Every signature that a disk of `size` bytes may have.
 fn known(size: u64) -> Vec<Signature> {
-    // So far before the end, and rounded down to a multiple of `unit`.
+    // The offset `back` bytes before the end, rounded down to a multiple of `unit`.
     let end = |back: u64, unit: u64| size.checked_sub(back).map(|offset| offset / unit * unit);
     let mut all = Vec::new();
     let mut add = |name, magic, label, offsets: &[Option<u64>]| {

@@ -1,10 +1,9 @@
-//! Disk operations on a small fixed pool of threads: the fallback where io_uring is not permitted,
-//! and the helper for the few calls that io_uring lacks.
+//! Disk I/O on a small fixed thread pool. It is the fallback where io_uring is not permitted, and it makes the few
+//! calls that io_uring lacks.
 //!
-//! Guarantees: an operation's memory is owned by its job until the thread is done with it; dropping
-//! the engine finishes all jobs first. Requests and completions cross in two queues under a lock
-//! each (they are the border between threads); an eventfd tells the data path of completions.
-//! Left to others: what an operation is (`request`).
+//! Guarantees: a job owns its operation's memory until the thread is done with it. Dropping the engine finishes all
+//! jobs first. Requests and completions pass between threads through two locked queues, and an eventfd signals
+//! completions to the data path. `request` defines the operations.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -30,18 +29,18 @@ impl ThreadEngine {
     /// Starts the threads.
     ///
     /// # Errors
-    /// When the system gives no threads or no eventfd.
+    /// If the threads or the eventfd cannot be created.
     pub fn start() -> std::io::Result<Rc<Self>> {
         Ok(Rc::new(Self { pool: Pool::start(ENGINE_THREADS)?, waiting: RefCell::default() }))
     }
 
-    /// Completes the operations that the threads have finished; how many.
+    /// Completes the operations that the threads have finished. Returns their number.
     pub fn reap(&self) -> usize {
         let finished = self.pool.take_finished();
         let count = finished.len();
         for job in finished {
             let waiting = self.waiting.borrow_mut().remove(job.number);
-            // Nobody may be waiting any more; the operation is done all the same.
+            // The caller may have stopped waiting. The operation is complete regardless.
             let _ = waiting.send(job.work.finish(job.outcome));
         }
         count
@@ -88,7 +87,7 @@ impl Channel for ThreadChannel {
     }
 }
 
-/// Threads that carry out jobs.
+/// The threads that run jobs.
 pub(super) struct Pool {
     shared: Arc<Shared>,
     event: Arc<OwnedFd>,
@@ -102,7 +101,7 @@ impl Pool {
         if raw < 0 {
             return Err(std::io::Error::last_os_error());
         }
-        // SAFETY: the descriptor was just opened and belongs to nobody else.
+        // SAFETY: the descriptor was just opened and has no other owner.
         let event = Arc::new(unsafe { OwnedFd::from_raw_fd(raw) });
         let mut pool = Self { shared: Arc::default(), event, threads: Vec::new() };
         for index in 0..threads {
@@ -120,9 +119,9 @@ impl Pool {
 
     /// The jobs that were finished since the last call.
     pub(super) fn take_finished(&self) -> Vec<Job> {
-        // The event is cleared first: a job that finishes in between raises it again.
+        // Clear the event first: a job that finishes in between raises it again.
         let mut count = [0u8; 8];
-        // SAFETY: the buffer holds the eight bytes that an eventfd gives.
+        // SAFETY: the buffer has room for the eight bytes that an eventfd returns.
         unsafe { libc::read(self.event.as_raw_fd(), count.as_mut_ptr().cast(), count.len()) };
         std::mem::take(&mut *lock(&self.shared.finished))
     }
@@ -138,7 +137,7 @@ impl Drop for Pool {
         lock(&self.shared.jobs).closed = true;
         self.shared.arrived.notify_all();
         for thread in self.threads.drain(..) {
-            // A panic of the thread has been reported by the thread itself.
+            // A thread that panicked has already reported that.
             let _ = thread.join();
         }
     }
@@ -146,7 +145,7 @@ impl Drop for Pool {
 
 /// An operation for a thread.
 pub(super) struct Job {
-    /// Number by which the one who pushed it knows it.
+    /// The submitter's identifier for the job.
     pub(super) number: usize,
     pub(super) file: Arc<OpenFile>,
     pub(super) work: Work,
@@ -164,14 +163,14 @@ struct Shared {
 #[derive(Default)]
 struct Jobs {
     waiting: VecDeque<Job>,
-    /// The descriptor of each job that a thread is at.
+    /// The descriptor of each running job.
     running: Vec<RawFd>,
-    /// No more jobs will come; threads end when none is left.
+    /// No more jobs will be submitted. Threads exit when the queue is empty.
     closed: bool,
 }
 
 impl Jobs {
-    /// The oldest job of a disk that does not have its share of the threads yet.
+    /// Takes the oldest job of a disk that is below its thread limit.
     fn take(&mut self) -> Option<Job> {
         let has_room = |job: &Job| {
             self.running.iter().filter(|running| **running == job.file.descriptor()).count()
@@ -200,8 +199,8 @@ impl Shared {
             drop(finished);
             if first {
                 let one = 1u64.to_ne_bytes();
-                // SAFETY: the buffer holds the eight bytes that an eventfd takes. It can't overflow:
-                // it is cleared before the list that it announces.
+                // SAFETY: the buffer holds the eight bytes that an eventfd takes. The counter cannot overflow: it is
+                // cleared each time before the list is taken.
                 unsafe { libc::write(event.as_raw_fd(), one.as_ptr().cast(), one.len()) };
             }
         }
@@ -243,7 +242,7 @@ fn carry_out(file: &OpenFile, work: &mut Work) -> Result<(), super::DiskErrorKin
 
 fn write_vectored(file: &OpenFile, segments: &[libc::iovec], offset: u64) -> std::io::Result<usize> {
     let count = i32::try_from(segments.len()).expect("the number of segments is limited");
-    // SAFETY: the segments point into the job's pieces, which it owns and nobody changes.
+    // SAFETY: the segments point into the job's pieces, which the job owns and which are immutable.
     let moved = unsafe { libc::pwritev64(file.descriptor(), segments.as_ptr(), count, signed(offset)?) };
     usize::try_from(moved).map_err(|_| std::io::Error::last_os_error())
 }
@@ -270,13 +269,13 @@ fn signed(number: u64) -> std::io::Result<i64> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The queues are consistent between any two statements, so a panic elsewhere spoils nothing.
+    // The queues are consistent between any two statements, so a poisoned lock is safe to use.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Enough to keep a few disks busy; more threads cost more than they give on a small machine.
+/// Enough to keep a few disks busy. On a small machine, more threads cost more than they gain.
 const ENGINE_THREADS: usize = 16;
-/// Leaves threads to the other disks when one or two hang.
+/// Leaves threads for the other disks when one or two hang.
 const MAX_THREADS_PER_DISK: usize = 6;
 
 #[cfg(test)]

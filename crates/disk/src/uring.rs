@@ -1,22 +1,21 @@
-//! Disk operations on one io_uring: the engine of the data path.
+//! Disk I/O on one io_uring: the engine of the data path.
 //!
-//! Operations are queued and handed to the kernel in one system call for each turn of the event
-//! loop ([`UringEngine::submit`], or earlier when a ring's worth has gathered); completions are read
-//! from shared memory ([`UringEngine::reap`]). Guarantees: the memory of an operation is owned by
-//! its slot until the kernel is done with it, whatever becomes of the future; dropping the engine
-//! waits for the kernel; never more is in flight than the completion queue holds, so it can't
-//! overflow. Works from Linux 5.15 on; newer set-up flags are used where the kernel has them.
-//! Left to others: what an operation is (`request`), opening (`open`).
+//! Operations are queued, and submitted in one system call per iteration of the event loop ([`UringEngine::submit`]),
+//! or earlier if they fill the ring. Completions are read from shared memory ([`UringEngine::reap`]).
+//!
+//! Guarantees: a slot owns its operation's memory until the kernel is done with it, even if the future is dropped.
+//! Dropping the engine waits for the kernel. The operations in flight never exceed the capacity of the completion
+//! queue, so it cannot overflow. Linux 5.15 is required; newer setup flags are used if available. `request` defines the
+//! operations, and `open` opens disks.
 //!
 //! Measured (Linux 6.18, virtual disk, 2 busy cores; `benches/disk.rs` and fio, medians of three):
-//! - Cooperative task running against the plain set-up: no difference above the noise of 25 %
-//!   (4 us of CPU for a 4 KiB operation at depth 32, 18 to 23 at depth 1). Kept, since it saves
-//!   interrupts of a thread that computes.
+//! - Cooperative task running: no difference from the plain setup beyond the noise of 25 % (4 us of CPU for a 4 KiB
+//!   operation at depth 32, 18 to 23 at depth 1). Used, because it avoids interrupting a busy thread.
 //! - Deferred task running: a thread that slept in poll(2) on the ring was not woken. Not used.
-//! - Registered files: 0 to 4 % of the CPU of a 4 KiB read. Used, as they cost nothing.
-//! - Registered buffers: 1 to 14 % of the same. Not used yet: they want the buffer pool to allocate
-//!   from registered memory, which is the larger change.
-//! - A flush runs on a kernel worker, as every fsync in a ring does: about 15 us of CPU.
+//! - Registered files: save 0 to 4 % of the CPU time of a 4 KiB read. Used, because they cost nothing.
+//! - Registered buffers: save 1 to 14 % of the same. Not used: the buffer pool would have to allocate from registered
+//!   memory.
+//! - A flush runs on a kernel worker, like every fsync in a ring: about 15 us of CPU.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -45,10 +44,10 @@ impl UringEngine {
     /// When the kernel has no io_uring or does not permit it (`ENOSYS`, `EPERM`), or lacks memory.
     pub fn start() -> std::io::Result<Rc<Self>> {
         let ring = build_ring()?;
-        // A table of empty places: without it (it needs locked memory) plain descriptors do.
+        // An empty registered file table. It needs locked memory; without it, plain descriptors are used.
         let has_table = ring.submitter().register_files(&[-1; FILE_PLACES as usize]).is_ok();
         let free_places = if has_table { (0..FILE_PLACES).rev().collect() } else { Vec::new() };
-        // The default is four a processor. Where this fails the default does.
+        // The default, four per processor, still applies if this fails.
         let _ = ring.submitter().register_iowq_max_workers(&mut [WORKERS, 0]);
         let descriptor = ring.as_raw_fd();
         let inner = Inner {
@@ -65,13 +64,13 @@ impl UringEngine {
         Ok(Rc::new(Self { inner: RefCell::new(inner), descriptor }))
     }
 
-    /// Hands everything queued to the kernel. To be called before the event loop parks.
+    /// Submits all queued operations to the kernel. Call it before the event loop sleeps.
     pub fn submit(&self) {
         self.inner.borrow_mut().submit();
     }
 
-    /// Completes the operations that the kernel has finished; how many. Costs a system call only
-    /// when the kernel says that it has work to do first.
+    /// Completes the operations that the kernel has finished, and returns their number. Makes a system call only if the
+    /// kernel has pending task work.
     pub fn reap(&self) -> usize {
         let mut completions = self.inner.borrow_mut().take_completions();
         let count = completions.len();
@@ -81,7 +80,7 @@ impl UringEngine {
                 continue;
             }
             let over = self.inner.borrow_mut().handle_completion(number, result);
-            // Without the borrow: dropping the slot may close its file.
+            // Outside the borrow: dropping the slot may close its file.
             if let Some((slot, outcome)) = over {
                 slot.complete(outcome);
             }
@@ -96,7 +95,7 @@ impl UringEngine {
         self.inner.borrow().slots.len()
     }
 
-    /// Whether a worker is at something that blocks: a flush, or a discard.
+    /// Whether a worker is running a blocking operation: a flush or a discard.
     pub(super) fn has_blocking_work(&self) -> bool {
         self.inner.borrow().blocking > 0
     }
@@ -143,7 +142,7 @@ impl AsRawFd for UringEngine {
 
 impl Drop for UringEngine {
     fn drop(&mut self) {
-        // The kernel reads and writes the slots' memory until it says that it is done.
+        // The kernel accesses the slots' memory until it reports completion.
         while self.in_flight() > 0 {
             self.inner.borrow_mut().wait();
             self.reap();
@@ -165,16 +164,16 @@ impl Channel for UringChannel {
     }
 }
 
-/// A file in the ring's table of files.
+/// A file in the ring's registered file table.
 struct RegisteredFile {
     file: Arc<OpenFile>,
-    /// Its place in the table; none when the table is full or missing.
+    /// Its index in the table; `None` if the table is full or missing.
     place: Option<u32>,
     engine: Weak<UringEngine>,
     share: RefCell<Share>,
 }
 
-/// A disk's part of the ring. It is limited, so that a disk that hangs leaves entries and kernel workers to the others.
+/// A disk's share of the ring. It is limited so that a hung disk leaves entries and kernel workers for the others.
 #[derive(Default)]
 struct Share {
     running: u32,
@@ -194,7 +193,7 @@ impl Share {
         has_room
     }
 
-    /// An operation has ended. Gives the slot that starts in its place.
+    /// Records that an operation has finished. Returns the queued slot to start next.
     fn release(&mut self) -> Option<usize> {
         let next = self.waiting.pop_front();
         self.running -= u32::from(next.is_none());
@@ -204,10 +203,10 @@ impl Share {
 
 impl Drop for RegisteredFile {
     fn drop(&mut self) {
-        // When the engine is being dropped, the table goes with it.
+        // If the engine is being dropped, so is the table.
         let (Some(place), Some(engine)) = (self.place, self.engine.upgrade()) else { return };
         let inner = &mut *engine.inner.borrow_mut();
-        // A place that can't be cleared is not used again.
+        // An index that cannot be cleared is not reused.
         if inner.ring.submitter().register_files_update(place, &[-1]).is_ok() {
             inner.free_places.push(place);
         }
@@ -225,14 +224,14 @@ struct Slot {
 }
 
 impl Slot {
-    /// The entry that does the rest of the operation.
+    /// The submission queue entry for the rest of the operation.
     fn entry(&mut self) -> squeue::Entry {
         let file = &self.file;
         let (descriptor, flags) = match file.place {
             Some(place) => (types::Fd(place.cast_signed()), squeue::Flags::FIXED_FILE),
             None => (types::Fd(file.file.descriptor()), squeue::Flags::empty()),
         };
-        let work = self.work.as_mut().expect("an operation on its way to the ring is not elsewhere");
+        let work = self.work.as_mut().expect("the helper does not have a queued operation");
         let position = work.position();
         work.segments(&mut self.segments);
         let count = u32::try_from(self.segments.len()).expect("the number of segments is limited");
@@ -256,16 +255,16 @@ impl Slot {
         entry.flags(flags)
     }
 
-    /// Whether the kernel has a worker thread do it.
+    /// Whether the kernel runs it on a worker thread.
     fn blocks(&self) -> bool {
         matches!(self.work, Some(Work::Flush | Work::Discard { .. }))
     }
 
     fn complete(self, outcome: Result<(), super::DiskErrorKind>) {
-        let work = self.work.expect("a completed operation is with nobody else");
-        // The lock on a closed disk must be free by the time that its last operation completes.
+        let work = self.work.expect("the helper does not have a completed operation");
+        // The lock of a closed disk must be released by the time its last operation completes.
         drop(self.file);
-        // Nobody may be waiting any more; the operation is done all the same.
+        // The caller may have stopped waiting. The operation is complete regardless.
         let _ = self.done.send(work.finish(outcome));
     }
 }
@@ -273,25 +272,25 @@ impl Slot {
 struct Inner {
     ring: IoUring,
     slots: Slab<Slot>,
-    /// Slots to be handed to the kernel, in order.
+    /// Slots waiting to be submitted, in order.
     backlog: VecDeque<usize>,
-    /// Entries that the kernel has or that lie in the submission queue.
+    /// Entries in the kernel or in the submission queue.
     in_kernel: usize,
     most_in_kernel: usize,
-    /// Operations started that a worker thread carries out.
+    /// Started operations that run on a worker thread.
     blocking: usize,
     free_places: Vec<u32>,
     /// Started when it is first needed.
     helper: Option<Helper>,
-    /// Scratch of `reap`, kept for its memory.
+    /// Scratch space for `reap`, kept to avoid allocation.
     completions: Vec<(usize, i32)>,
 }
 
-/// A thread for the calls that io_uring lacks (the discard ioctl); the ring watches its event.
+/// A thread for the calls that io_uring lacks (the discard ioctl). The ring polls its eventfd.
 struct Helper {
     pool: Pool,
     outstanding: usize,
-    /// Whether a poll of the event is in the ring or on its way there.
+    /// Whether a poll of the eventfd is in the ring or in the backlog.
     watched: bool,
 }
 
@@ -318,13 +317,13 @@ impl Inner {
             self.helper = Pool::start(1).ok().map(|pool| Helper { pool, outstanding: 0, watched: false });
         }
         let Some(helper) = &mut self.helper else {
-            // No thread is to be had: a discard may be left undone.
+            // No thread is available. Skipping a discard is allowed.
             self.blocking -= 1;
             self.slots.remove(number).complete(Ok(()));
             return;
         };
         let slot = &mut self.slots[number];
-        let work = slot.work.take().expect("a new operation is with nobody else");
+        let work = slot.work.take().expect("the helper does not have a new operation");
         let file = slot.file.file.clone();
         helper.pool.push(Job { number, file, work, outcome: Ok(()) });
         helper.outstanding += 1;
@@ -350,13 +349,13 @@ impl Inner {
                         return;
                     }
                     Some(libc::EAGAIN | libc::EBUSY) => std::thread::yield_now(),
-                    _ => panic!("the ring refuses to work: {error}"),
+                    _ => panic!("io_uring submission failed: {error}"),
                 },
             }
         }
     }
 
-    /// Moves operations from the backlog to the submission queue as far as there is room.
+    /// Moves operations from the backlog to the submission queue until it is full.
     fn fill(&mut self) {
         while self.in_kernel < self.most_in_kernel && !self.ring.submission().is_full() {
             let Some(number) = self.backlog.pop_front() else { return };
@@ -367,9 +366,9 @@ impl Inner {
                 _ => self.slots[number].entry(),
             };
             let entry = entry.user_data(number as u64);
-            // SAFETY: the entry points into the slot's work and segments, which stay where they are
-            // on the heap and alive until the entry's completion has been taken from the ring; the
-            // descriptor stays open as long, by the slot's file.
+            // SAFETY: the entry points into the slot's work and segments. These stay alive and at the same heap address
+            // until the entry's completion has been taken from the ring. The slot's file keeps the descriptor open as
+            // long.
             let pushed = unsafe { self.ring.submission().push(&entry) };
             assert!(pushed.is_ok(), "the submission queue was not full");
             self.in_kernel += 1;
@@ -383,15 +382,15 @@ impl Inner {
             let errno = error.raw_os_error();
             assert!(
                 matches!(errno, Some(libc::EINTR | libc::EAGAIN | libc::EBUSY)),
-                "the ring refuses to wait: {error}"
+                "io_uring wait failed: {error}"
             );
         }
     }
 
     fn take_completions(&mut self) -> Vec<(usize, i32)> {
         if self.ring.submission().taskrun() {
-            // The kernel keeps finished work until this thread enters it. An error means that
-            // nothing was done; the next turn comes here again.
+            // The kernel holds finished work until this thread enters it. An error means that nothing was done, and the
+            // next iteration retries.
             let _ = self.ring.submit();
         }
         let mut completions = std::mem::take(&mut self.completions);
@@ -403,13 +402,14 @@ impl Inner {
         completions
     }
 
-    /// Takes the result of one entry; the slot and its outcome if the operation is over.
+    /// Processes the result of one entry. Returns the slot and its outcome if the operation is complete.
     fn handle_completion(
         &mut self,
         number: usize,
         result: i32,
     ) -> Option<(Slot, Result<(), super::DiskErrorKind>)> {
-        let work = self.slots[number].work.as_mut().expect("an operation in the ring is not elsewhere");
+        let work =
+            self.slots[number].work.as_mut().expect("the helper does not have an operation in the ring");
         let result = usize::try_from(result).map_err(|_| -result);
         match work.advance(result) {
             Progress::Again => {
@@ -430,7 +430,7 @@ fn length_of(segment: &libc::iovec) -> u32 {
     u32::try_from(segment.iov_len).expect("the length of a transfer is limited")
 }
 
-/// The newest set-up that this kernel accepts.
+/// Builds a ring with the newest setup flags that this kernel accepts.
 fn build_ring() -> std::io::Result<IoUring> {
     let mut refusal = None;
     for setup in [Setup::Cooperative, Setup::Plain] {
@@ -441,7 +441,7 @@ fn build_ring() -> std::io::Result<IoUring> {
         }
         match builder.build(SUBMISSION_ENTRIES) {
             Ok(ring) => return Ok(ring),
-            // An unknown flag; anything else is not the flags' fault.
+            // An unknown flag. Other errors are not caused by the flags.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => refusal = Some(error),
             Err(error) => return Err(error),
         }
@@ -451,28 +451,28 @@ fn build_ring() -> std::io::Result<IoUring> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Setup {
-    /// One thread submits, and completions wait until it enters the kernel anyway (Linux 6.0).
+    /// A single thread submits, and completions wait until it next enters the kernel (Linux 6.0).
     Cooperative,
-    /// What Linux 5.15 has.
+    /// No setup flags (Linux 5.15).
     Plain,
 }
 
-/// Entries handed over in one system call.
+/// Maximum entries submitted in one system call.
 const SUBMISSION_ENTRIES: u32 = 256;
 
-/// Operations in the kernel at a time; the rest wait in the backlog.
+/// Maximum operations in the kernel. The rest wait in the backlog.
 const COMPLETION_ENTRIES: u32 = 4096;
 
-/// Disks whose descriptors the ring keeps.
+/// Size of the registered file table.
 const FILE_PLACES: u32 = 64;
 
-/// Operations of one disk in the kernel at a time. Each may block a kernel worker.
+/// Maximum operations of one disk in the kernel. Each may block a kernel worker.
 const MAX_RUNNING_PER_DISK: u32 = 256;
 
-/// Threads that the kernel may start, on demand, for what blocks: some are left when three disks hang.
+/// Maximum kernel workers for blocking operations, started on demand. Some remain when three disks hang.
 const WORKERS: u32 = 4 * MAX_RUNNING_PER_DISK;
 
-/// The entry that watches the helper's event, among the numbers of slots.
+/// The slot number reserved for the entry that polls the helper's eventfd.
 const HELPER: usize = usize::MAX;
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
-//! Bounds the memory that commands take, their data and their execution, over all connections of a node.
+//! Limits the memory that commands use for their data and execution, over all connections of a node.
 //!
-//! Each connection may always hold its guarantee; what is beyond comes out of one shared limit. So
-//! data never takes more than `limit + connections x guarantee`, and a connection that asks for little
-//! is never stopped by those that ask for much. Who finds the limit exhausted waits in line and is
-//! woken in turn. What can't wait goes past the line, and a quarter of the limit is kept for that, so that neither
-//! starves the other. A charge is given back when it is dropped.
+//! Each connection can always use its guaranteed amount. Anything beyond that comes from one shared limit. So data
+//! never takes more than `limit + connections x guarantee`, and a connection with small demands is never blocked by
+//! those with large ones. When the limit is exhausted, connections queue and are woken in order. Commands that cannot
+//! wait bypass the queue, and a quarter of the limit is reserved for them, so that neither group starves the other. A
+//! charge is released when it is dropped.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-/// Called when a waiting connection may try again; it must only note that fact, and not call back.
+/// Called when a waiting connection may retry. It must only record that, and must not call back.
 pub type Wake = Rc<dyn Fn()>;
 
 /// Memory for commands, of all connections together.
@@ -20,11 +20,11 @@ pub struct DataBudget(Rc<Shared>);
 struct Shared {
     limit_bytes: u64,
     guarantee_bytes: u64,
-    /// Taken out of the limit: what connections hold beyond their guarantees.
+    /// Bytes taken from the shared limit: the connections' usage beyond their guarantees.
     used_bytes: Cell<u64>,
-    /// Of them, by what went past the line.
+    /// The part of `used_bytes` that bypassed the queue.
     passed_bytes: Cell<u64>,
-    /// Who waits, in order, each at most once.
+    /// The queue of waiting connections. Each appears at most once.
     waiting: RefCell<VecDeque<(u64, Wake)>>,
     next_member: Cell<u64>,
 }
@@ -55,7 +55,7 @@ impl DataBudget {
         self.0.limit_bytes.saturating_add(self.0.guarantee_bytes)
     }
 
-    /// The part of one connection. `wake` tells it to try again after a refusal.
+    /// Creates one connection's share. `wake` tells it to retry after a refusal.
     #[must_use]
     pub(super) fn member(&self, wake: Wake) -> MemberBudget {
         let number = self.0.next_member.get();
@@ -70,14 +70,14 @@ impl std::fmt::Debug for DataBudget {
     }
 }
 
-/// When memory is asked for.
+/// The kind of memory request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// For a command that can wait, and has not.
+    /// For a command that can wait and has not waited yet.
     New,
-    /// For one that waits, after the connection was woken.
+    /// For a waiting command, after the connection was woken.
     Waiting,
-    /// For one that can't wait, as its data is coming already.
+    /// For a command that cannot wait, because its unsolicited data is already arriving.
     Unasked,
 }
 
@@ -99,8 +99,8 @@ impl std::fmt::Debug for Member {
 }
 
 impl MemberBudget {
-    /// Takes `bytes`, or says that they are not there now. After a refusal the caller either waits
-    /// in line ([`Self::wait`]) or does without.
+    /// Takes `bytes`, or returns `None` if they are not available. The caller then either queues ([`Self::wait`]) or
+    /// does without.
     pub(super) fn try_charge(&self, bytes: u64, claim: Claim) -> Option<Charge> {
         let member = &self.0;
         let shared = &member.shared;
@@ -117,7 +117,7 @@ impl MemberBudget {
             let room = match claim {
                 Claim::Unasked if !is_turn => free.min(kept),
                 _ if !is_turn => 0,
-                // Who waits leaves room for what can't; alone it may have everything.
+                // A waiter leaves the reserve free for commands that cannot wait, unless nothing else is in use.
                 Claim::Waiting if used > 0 => free.saturating_sub(kept),
                 _ => free,
             };
@@ -132,7 +132,7 @@ impl MemberBudget {
         Some(Charge { member: self.0.clone(), bytes, passed })
     }
 
-    /// Gets in line.
+    /// Joins the queue.
     pub(super) fn wait(&self) {
         let mut waiting = self.0.shared.waiting.borrow_mut();
         if waiting.iter().all(|(number, _)| *number != self.0.number) {
@@ -140,7 +140,7 @@ impl MemberBudget {
         }
     }
 
-    /// Leaves the line, so that the next one gets its turn.
+    /// Leaves the queue, and wakes the next connection if this one was first.
     pub(super) fn stop_waiting(&self) {
         let shared = &self.0.shared;
         let was_first = shared.waiting.borrow().front().is_some_and(|(number, _)| *number == self.0.number);
@@ -150,7 +150,7 @@ impl MemberBudget {
         }
     }
 
-    /// Whether memory is so short that the connection should take on less.
+    /// Whether memory is so low that the connection should accept fewer commands.
     pub(super) fn is_short(&self) -> bool {
         let shared = &self.0.shared;
         !shared.waiting.borrow().is_empty() || shared.used_bytes.get() > shared.limit_bytes / 4 * 3
@@ -164,7 +164,7 @@ impl Drop for MemberBudget {
 }
 
 impl Member {
-    /// What this connection takes out of the shared limit when it holds `more` bytes in addition.
+    /// This connection's usage of the shared limit if it held `more` additional bytes.
     fn share_after(&self, more: u64) -> u64 {
         (self.held_bytes.get() + more).saturating_sub(self.shared.guarantee_bytes)
     }
@@ -184,7 +184,7 @@ impl Shared {
 pub(super) struct Charge {
     member: Rc<Member>,
     bytes: u64,
-    /// What it took out of the limit past the line.
+    /// Bytes that it took from the limit while bypassing the queue.
     passed: u64,
 }
 
@@ -196,8 +196,8 @@ impl Drop for Charge {
         let freed = before - member.share_after(0);
         member.shared.used_bytes.set(member.shared.used_bytes.get() - freed);
         member.shared.passed_bytes.set(member.shared.passed_bytes.get() - self.passed);
-        // Also without anything freed for others: the first in line may be this very connection,
-        // back within its guarantee.
+        // Wake even if nothing was freed for others: the first in the queue may be this connection, which is now back
+        // within its guarantee.
         member.shared.wake_first();
     }
 }

@@ -1,8 +1,7 @@
-//! Entry points for fuzzing, as library functions so that stable tests replay the corpora.
+//! Fuzzing entry points, as library functions so that stable tests can replay the corpora.
 //!
-//! Each takes arbitrary bytes, must not panic, and asserts what holds for every input: what is parsed
-//! can be sent and parsed again, what a connection sends is well formed, and its memory stays within
-//! its budget.
+//! Each takes arbitrary bytes, must not panic, and asserts properties that hold for every input: parsed values survive
+//! a round trip, a connection sends only well-formed PDUs, and its memory stays within its budget.
 
 use std::io::IoSlice;
 use std::rc::Rc;
@@ -28,7 +27,7 @@ use super::text::{TextWriter, parse_keys};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::Instant;
 
-/// PDUs of both directions, one behind the other. The first byte chooses the digests.
+/// A sequence of PDUs of both directions. The first byte selects the digests.
 pub fn pdu(data: &[u8]) {
     let Some((choice, mut rest)) = data.split_first() else { return };
     let digests = Digests { header: choice & 1 != 0, data: choice & 2 != 0 };
@@ -141,7 +140,7 @@ impl World {
         }
     }
 
-    /// Logs in where no CHAP is wanted.
+    /// Logs in, for a policy without CHAP.
     fn log_in(&mut self, with_digests: bool) {
         let mut text = TextWriter::default();
         text.push("InitiatorName", INITIATOR);
@@ -171,7 +170,7 @@ impl World {
         }
     }
 
-    /// Does a driver's part.
+    /// Acts as the driver.
     fn drive(&mut self) {
         while let Some(event) = self.connection.poll_event() {
             self.handle(event);
@@ -231,7 +230,7 @@ impl World {
         self.connection.complete_command(task, result, self.now);
     }
 
-    /// Takes what is sent and checks that it is PDUs of a target.
+    /// Collects the sent bytes and checks that they are valid target PDUs.
     fn transmit(&mut self) {
         let mut sent = Vec::new();
         while !self.connection.is_flushed() {

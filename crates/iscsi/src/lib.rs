@@ -1,9 +1,9 @@
 //! The iSCSI target side (RFC 7143) as pure state machines: bytes in, effects out.
 //!
-//! Nothing here knows a socket, a clock or a runtime: the driver moves the bytes and passes the
-//! present and random bytes in. One [`Connection`] for each TCP connection;
-//! one [`Sessions`] and one [`DataBudget`] for all of them.
-//! CDBs, status and sense are opaque here (`scsi` makes and reads them; the daemon joins the two).
+//! This crate uses no socket, clock or runtime. The caller, called the *driver*, moves the bytes and passes in the
+//! current time and random bytes. There is one [`Connection`] per TCP connection, and one [`Sessions`] and one
+//! [`DataBudget`] for all of them. CDBs, status and sense data are opaque here: `scsi` interprets them, and the daemon
+//! connects the two crates.
 
 pub mod budget;
 pub mod connection;
@@ -23,3 +23,5 @@ pub use names::IscsiName;
 pub use policy::LoginPolicy;
 pub use sessions::Sessions;
 pub use settings::TargetSettings;
+
+gemel_message::catalog!("iscsi");

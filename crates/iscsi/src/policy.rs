@@ -1,12 +1,12 @@
-//! Who may log in to what: asked by login and discovery, answered by the daemon.
+//! Authentication and access control: login and discovery query this policy, and the daemon implements it.
 
 use super::names::IscsiName;
 
-/// The administrator's decisions. Asked synchronously, so it answers from memory.
+/// The administrator's access rules. Calls are synchronous, so an implementation must answer from memory.
 pub trait LoginPolicy {
-    /// How `initiator` has to prove itself, for a normal session with `target` or (without one) for
-    /// discovery. Asked before anything is known to be true about the initiator: for a pair that is
-    /// not allowed it should answer as it does for others, so that nothing can be guessed from it.
+    /// The authentication that `initiator` needs for a normal session with `target`, or for discovery if there is none.
+    /// The initiator is not authenticated yet, so a pair that is not allowed should get the same answer as others, to
+    /// reveal nothing.
     fn authentication(&self, initiator: &IscsiName, target: Option<&IscsiName>) -> Authentication;
 
     /// Whether the authenticated `initiator` may use `target` at `portal`.
@@ -17,16 +17,16 @@ pub trait LoginPolicy {
     fn targets(&self, initiator: &IscsiName, portal: &Portal) -> Vec<DiscoveredTarget>;
 }
 
-/// What an initiator has to do before it is believed.
+/// The authentication required of an initiator.
 #[derive(Clone, Debug)]
 pub enum Authentication {
     /// AuthMethod=None.
     None,
-    /// CHAP; and mutual CHAP where the initiator asks for it and `outgoing` is there.
+    /// CHAP, and mutual CHAP if the initiator requests it and `outgoing` is set.
     Chap {
-        /// What the initiator proves that it knows.
+        /// The initiator's credential.
         incoming: ChapCredential,
-        /// What we prove that we know.
+        /// The target's credential.
         outgoing: Option<ChapCredential>,
     },
 }
@@ -36,11 +36,11 @@ pub enum Authentication {
 pub struct ChapCredential {
     /// CHAP_N.
     pub name: String,
-    /// What both sides know.
+    /// The shared secret.
     pub secret: ChapSecret,
 }
 
-/// A CHAP secret. Shows itself to nobody but the hash.
+/// A CHAP secret. It is revealed only to the hash function.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ChapSecret(Vec<u8>);
 
@@ -63,10 +63,10 @@ impl std::fmt::Debug for ChapSecret {
     }
 }
 
-/// Answer to "may this initiator use this target?".
+/// Whether an initiator may use a target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Authorization {
-    /// Yes.
+    /// Access is granted.
     Granted,
     /// The initiator is not on the target's access list.
     Denied,
@@ -76,11 +76,11 @@ pub enum Authorization {
     Removed,
     /// The target exists but can't serve now.
     Unavailable,
-    /// Yes, but for now at this `ADDRESS:PORT`.
+    /// Access is granted, but the target is temporarily at this `ADDRESS:PORT`.
     Moved(String),
 }
 
-/// A place where targets can be reached.
+/// A network address at which targets can be reached.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Portal {
     /// `ADDRESS:PORT`, with an IPv6 address in brackets.
@@ -94,6 +94,6 @@ pub struct Portal {
 pub struct DiscoveredTarget {
     /// Its name.
     pub name: IscsiName,
-    /// All places where it can be reached.
+    /// All portals at which it can be reached.
     pub portals: Vec<Portal>,
 }

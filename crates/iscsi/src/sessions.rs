@@ -1,10 +1,10 @@
-//! Which session belongs to which connection, and reinstatement (RFC 7143 section 6.3.5).
+//! Maps sessions to connections, and handles session reinstatement (RFC 7143 section 6.3.5).
 //!
-//! A session is identified by initiator name, ISID, target and target portal group. A login for an
-//! identity that has a session takes its place, but only once everything that the old one still had
-//! running has drained: [`Sessions`] says which connection to drop and, when the driver reports that
-//! one's end, which login goes on. So no write of an old session lands after its successor began.
-//! A pure structure: connections are whatever numbers the driver gives them.
+//! A session is identified by initiator name, ISID, target and target portal group. A login for an identity that
+//! already has a session replaces it, but only after the old session's tasks have drained. [`Sessions`] returns the
+//! connection to drop and, when the driver reports its end, the login that may proceed. So no write of an old session
+//! lands after its successor has started. This is a pure data structure: connections are numbers that the driver
+//! assigns.
 
 use std::collections::HashMap;
 
@@ -25,12 +25,12 @@ pub struct Tsih(pub u16);
 pub struct Sessions {
     limit: usize,
     normal: HashMap<SessionIdentity, Entry>,
-    /// Where each connection that has a session or waits for one is found.
+    /// The membership of each connection that has a session or is waiting for one.
     connections: HashMap<ConnectionId, Membership>,
     next_tsih: u16,
 }
 
-/// What makes two logins mean the same session.
+/// The fields that identify a session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SessionIdentity {
     /// InitiatorName.
@@ -58,22 +58,23 @@ enum Membership {
     Normal(SessionIdentity),
 }
 
-/// Answer to a login that wants to become a session.
+/// The answer to a login's request for a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Begin now.
+    /// The session may start now.
     Admitted(Tsih),
     /// Drop this connection, and wait until [`Sessions::release`] names the waiting one.
     Wait {
-        /// Connection whose session, or whose own wait, is being taken over.
+        /// The connection whose session, or whose place as successor, is being taken over.
         drop: ConnectionId,
     },
-    /// No.
+    /// The session is refused.
     Refused(LoginStatus),
 }
 
 impl Sessions {
-    /// No sessions yet, and at most `limit` at a time. Discovery sessions, which may be anybody's, have a limit of their own.
+    /// Creates an empty table for at most `limit` sessions. Discovery sessions, which anyone may open, have their own
+    /// limit.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         // TSIH has 16 bits without zero.
@@ -83,7 +84,7 @@ impl Sessions {
 
     /// Asks for a session for the login on `connection`.
     pub fn request(&mut self, connection: ConnectionId, request: &SessionRequest) -> Admission {
-        debug_assert!(!self.connections.contains_key(&connection), "one login a connection");
+        debug_assert!(!self.connections.contains_key(&connection), "one login per connection");
         let SessionKind::Normal { target } = &request.kind else {
             return self.admit_discovery(connection, request.tsih);
         };
@@ -97,8 +98,7 @@ impl Sessions {
             if request.tsih != 0 && request.tsih != entry.tsih.0 {
                 return Admission::Refused(LoginStatus::SESSION_DOES_NOT_EXIST);
             }
-            // With one connection a session, a known TSIH can only reinstate that connection
-            // (section 6.3.4); a further one has no place.
+            // With one connection per session, a known TSIH can only reinstate that connection (section 6.3.4).
             if request.tsih != 0 && request.connection_id != entry.connection_id {
                 return Admission::Refused(LoginStatus::TOO_MANY_CONNECTIONS);
             }
@@ -123,14 +123,13 @@ impl Sessions {
         Admission::Admitted(tsih)
     }
 
-    /// Reports that `connection` is gone and that nothing it was handed is running any more. Gives
-    /// the login that may go on now, with its TSIH. For a connection without a session or a wait for
-    /// one nothing happens.
+    /// Reports that `connection` has closed and none of its commands is still running. Returns the login that may now
+    /// proceed, with its TSIH. Does nothing for a connection that neither has a session nor waits for one.
     pub fn release(&mut self, connection: ConnectionId) -> Option<(ConnectionId, Tsih)> {
         let Membership::Normal(identity) = self.connections.remove(&connection)? else { return None };
         let entry = self.normal.get_mut(&identity)?;
         if entry.owner != connection {
-            // A waiting login gave up; the session that it wanted to replace is going all the same.
+            // A waiting login gave up. The session that it was to replace still ends.
             if entry.successor.is_some_and(|(waiting, _)| waiting == connection) {
                 entry.successor = None;
             }
@@ -149,13 +148,12 @@ impl Sessions {
         }
     }
 
-    /// Connections of the sessions with `target`, and of logins that wait for one: what to drop when
-    /// the target goes away.
+    /// The connections that have or await a session with `target`. Drop them when the target is removed.
     pub fn connections_of_target(&self, target: &IscsiName) -> Vec<ConnectionId> {
         self.connections_where(|identity| identity.target == *target)
     }
 
-    /// Connections of an initiator's sessions with `target`: what to drop when its access is taken.
+    /// The connections of an initiator's sessions with `target`. Drop them when its access is revoked.
     pub fn connections_of(&self, initiator: &IscsiName, target: &IscsiName) -> Vec<ConnectionId> {
         self.connections_where(|identity| identity.initiator == *initiator && identity.target == *target)
     }
@@ -176,7 +174,7 @@ impl Sessions {
         self.connections.values().filter(is_discovery).count()
     }
 
-    /// Whether there is none.
+    /// Whether there are no sessions.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.normal.is_empty() && self.connections.is_empty()
@@ -205,7 +203,7 @@ impl Sessions {
         found
     }
 
-    /// A TSIH that no session has. The limits leave one over.
+    /// An unused TSIH. The session limits guarantee that one exists.
     fn allocate_tsih(&mut self) -> Tsih {
         loop {
             let candidate = Tsih(self.next_tsih);
@@ -222,7 +220,7 @@ impl Sessions {
     }
 }
 
-/// Discovery sessions at a time.
+/// Maximum number of discovery sessions.
 const DISCOVERY_SESSIONS: usize = 64;
 
 #[cfg(test)]
@@ -313,7 +311,7 @@ mod tests {
         assert_eq!(sessions.request(ConnectionId(6), &request(2, 0, TARGET)), Admission::Admitted(Tsih(2)));
         let third = sessions.request(ConnectionId(3), &request(3, 0, TARGET));
         assert_eq!(third, Admission::Refused(LoginStatus::OUT_OF_RESOURCES));
-        // Reinstatement takes no further place.
+        // Reinstatement does not count as another session.
         let wait = sessions.request(ConnectionId(4), &request(1, 0, TARGET));
         assert_eq!(wait, Admission::Wait { drop: ConnectionId(1) });
         sessions.release(ConnectionId(2));

@@ -1,4 +1,4 @@
-//! What a target offers, and what a connection has agreed on.
+//! The target's settings, and the parameters that a connection has negotiated.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ pub struct TargetSettings {
     pub first_burst_length: u32,
     /// Largest MaxOutstandingR2T that we agree to.
     pub outstanding_r2t: u16,
-    /// Commands of a session in work at a time; the command window follows from it.
+    /// Maximum concurrent commands of a session, which determines the command window.
     pub queue_depth: u32,
-    /// Most data of one command that is received or returned, in bytes. A command that announces more
-    /// transfers only so much.
+    /// Maximum data that one command receives or returns, in bytes. A command that announces more transfers only this
+    /// much.
     pub transfer_length: u32,
     /// Whether we agree to header digests.
     pub header_digest: DigestOffer,
@@ -27,22 +27,22 @@ pub struct TargetSettings {
     pub data_digest: DigestOffer,
     /// TargetAlias, sent at login unless empty.
     pub alias: String,
-    /// Time from connection to full feature phase.
+    /// Maximum time from connection to full feature phase.
     pub login_timeout: Duration,
-    /// Silence after which the initiator is pinged.
+    /// Idle time after which the initiator is pinged.
     pub ping_interval: Duration,
-    /// Silence after the ping, or lack of progress in a transfer, that ends the connection.
+    /// Time without a response to the ping, or without progress in a transfer, after which the connection is closed.
     pub ping_timeout: Duration,
     /// Time that initiators get to log out when they are asked to.
     pub logout_timeout: Duration,
 }
 
-/// How a digest is agreed on.
+/// How a digest is negotiated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DigestOffer {
     /// The initiator's first choice is taken.
     Allow,
-    /// CRC32C wherever the initiator can.
+    /// CRC32C whenever the initiator supports it.
     Prefer,
     /// Never.
     Refuse,
@@ -93,7 +93,7 @@ impl TargetSettings {
 
 /// A setting outside its range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{name} is {value}, it must be {minimum} to {maximum}")]
+#[error("{name} is {value}, but must be between {minimum} and {maximum}")]
 pub struct SettingsError {
     /// Field of [`TargetSettings`].
     pub name: &'static str,
@@ -105,7 +105,7 @@ pub struct SettingsError {
     pub maximum: u32,
 }
 
-/// What login has agreed on. Starts with the defaults of RFC 7143 section 13.
+/// The parameters negotiated at login. They start with the defaults of RFC 7143 section 13.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parameters {
     /// Digests in use after login.

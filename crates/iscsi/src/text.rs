@@ -1,14 +1,15 @@
 //! The `key=value` text of login and text negotiation (RFC 7143 section 6.1), within limits.
 
 use base64::Engine;
+use gemel_message::{Message, ToMessage, message};
 
 /// Longest key name in bytes (section 6.1).
 pub const MAXIMUM_KEY_LENGTH: usize = 63;
 /// Longest value in bytes: the largest that the standard asks for (section 6.1, binary values).
 pub const MAXIMUM_VALUE_LENGTH: usize = 8192;
-/// Most keys of one request. The standard knows some thirty.
+/// Maximum keys in one request. The standard defines about thirty.
 pub const MAXIMUM_KEYS: usize = 64;
-/// Most text of one request over all its continuations.
+/// Maximum text of one request, over all its continuations.
 pub const MAXIMUM_TEXT_LENGTH: usize = 16 * 1024;
 
 /// One key with its value.
@@ -20,10 +21,10 @@ pub struct KeyValue<'a> {
     pub value: &'a str,
 }
 
-/// Cuts a whole text into its keys, in their order.
+/// Splits a complete text into its keys, in order.
 ///
 /// # Errors
-/// Text that breaks the form or the limits, or names a key twice.
+/// If the text is malformed, exceeds the limits, or has a key twice.
 pub fn parse_keys(bytes: &[u8]) -> Result<Vec<KeyValue<'_>>, TextError> {
     let mut keys: Vec<KeyValue<'_>> = Vec::new();
     let mut rest = bytes;
@@ -54,33 +55,41 @@ pub fn parse_keys(bytes: &[u8]) -> Result<Vec<KeyValue<'_>>, TextError> {
     Ok(keys)
 }
 
-/// Why a text can't be used.
+/// The reason why a text is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum TextError {
     /// The last value lacks its NUL.
-    #[error("text does not end with a NUL")]
     Unterminated,
     /// Not UTF-8.
-    #[error("text is not UTF-8")]
     NotUtf8,
     /// A key without `=`.
-    #[error("a key has no value")]
     NoValue,
     /// A key name of a wrong form or length.
-    #[error("a key name is malformed")]
     KeyName,
     /// A value above [`MAXIMUM_VALUE_LENGTH`].
-    #[error("a value is too long")]
     ValueTooLong,
     /// More than [`MAXIMUM_KEYS`].
-    #[error("too many keys")]
     TooManyKeys,
     /// More than [`MAXIMUM_TEXT_LENGTH`].
-    #[error("too much text")]
     TooLong,
     /// The same key twice.
-    #[error("a key appears twice")]
     Repeated,
+}
+
+impl ToMessage for TextError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Unterminated => message!("iscsi-text-unterminated"),
+            Self::NotUtf8 => message!("iscsi-text-not-utf8"),
+            Self::NoValue => message!("iscsi-text-value-missing"),
+            Self::KeyName => message!("iscsi-text-key-malformed"),
+            Self::ValueTooLong => message!("iscsi-text-value-too-long"),
+            Self::TooManyKeys => message!("iscsi-text-too-many-keys"),
+            Self::TooLong => message!("iscsi-text-too-long"),
+            Self::Repeated => message!("iscsi-text-key-repeated"),
+        }
+    }
 }
 
 /// Collects the text of a request that is continued over several PDUs (the C bit).
@@ -157,7 +166,7 @@ pub fn parse_number(value: &str) -> Option<u32> {
         Some(digits) => (digits, 16),
         None => (value, 10),
     };
-    // A sign would pass the library's parser.
+    // The standard library's parser would accept a sign.
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
     }
@@ -184,21 +193,12 @@ pub fn parse_binary(value: &str, maximum: usize) -> Option<Vec<u8>> {
 /// A binary value in hexadecimal, as it is sent.
 #[must_use]
 pub fn binary_text(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    let mut text = String::with_capacity(2 + 2 * bytes.len());
-    text.push_str("0x");
-    for byte in bytes {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
+    format!("0x{}", hex::encode(bytes))
 }
 
 fn parse_hexadecimal(digits: &str) -> Option<Vec<u8>> {
-    let nibble = |digit: u8| char::from(digit).to_digit(16).map(|value| value as u8);
-    let (odd, pairs) = digits.as_bytes().as_rchunks::<2>();
-    let first = odd.iter().map(|low| nibble(*low));
-    first.chain(pairs.iter().map(|[high, low]| Some(nibble(*high)? << 4 | nibble(*low)?))).collect()
+    let padding = if digits.len().is_multiple_of(2) { "" } else { "0" };
+    hex::decode(format!("{padding}{digits}")).ok()
 }
 
 fn is_key_byte(byte: u8) -> bool {

@@ -1,4 +1,4 @@
-//! Takes the peer's calls, and hands on what they carry.
+//! Accepts the peer's connections, and passes their messages to the handlers.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,14 +21,15 @@ use super::liveness::until_silent;
 use super::{
     CONNECTION_WINDOW_BYTES, Carried, CarryHandler, Greeting, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
     MAX_TIMEOUT_DOUBLINGS, MOST_FRAME_BYTES, MirrorSetupError, MirrorStatus, STREAM_WINDOW_BYTES, Sender,
-    Service, TRANSPORT_FRAME_BYTES, Users, unreadable,
+    Service, TRANSPORT_FRAME_BYTES, Users,
 };
+use gemel_message::{Message, message};
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, root_cause};
 use gemel_peer::messages::MirrorFrame;
 use gemel_peer::messages::mirror_server::{Mirror, MirrorServer};
 use gemel_peer::metered::Meter;
 
-/// The service. It greets the caller and hands the streams to the thread that owns the data, once a call.
+/// The gRPC service. It exchanges hellos, then hands each connection's streams to the data thread.
 struct MirrorService {
     greeting: Arc<Greeting>,
     mirrors: mpsc::Sender<Accepted>,
@@ -36,7 +37,7 @@ struct MirrorService {
     meters: Meters,
 }
 
-/// The meter of each connection of a listener, by the caller's address. A lock because the transport's types have to be `Send`.
+/// The meter of each connection of a listener, by client address. A lock because the transport's types must be `Send`.
 #[derive(Clone, Default)]
 struct Meters(Arc<Mutex<BTreeMap<Option<SocketAddr>, Meter>>>);
 
@@ -48,25 +49,25 @@ impl Meters {
     }
 }
 
-/// A call of the peer, with both hellos said.
+/// A connection from the peer, after the exchange of hellos.
 struct Accepted {
     address: String,
     incoming: Streaming<MirrorFrame>,
     outbox: Outbox,
-    /// Of the protocol, that both ends speak.
+    /// The negotiated protocol version.
     version: u32,
     meter: Meter,
-    /// Silence after which it is dead.
+    /// The connection is dead after receiving nothing for this long.
     silence: Duration,
 }
 
-/// Begins to listen.
+/// Starts listening.
 pub(super) fn start(
     greeting: &Arc<Greeting>,
     listeners: Vec<TcpListener>,
     users: &Users,
 ) -> Result<Vec<AbortHandle>, MirrorSetupError> {
-    let failed = |error: &dyn std::error::Error| MirrorSetupError(root_cause(error));
+    let failed = |error: &dyn std::error::Error| MirrorSetupError(Message::plain(root_cause(error)));
     let mut tasks = Vec::new();
     let mut take = |user: &super::User| {
         let (sender, accepted) = mpsc::channel(1);
@@ -94,13 +95,14 @@ pub(super) fn start(
             forwards: forwards.clone(),
         };
         let service = MirrorServer::new(service).max_decoding_message_size(MOST_FRAME_BYTES);
-        // Else answers wait for the acknowledgement of those before them; the server's own setting is for its own listeners.
+        // Without this, responses wait for the ACK of earlier ones. The server's own setting applies only to listeners
+        // it creates.
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
         let incoming = incoming.map_ok(move |stream| meters.of(stream.peer_addr().ok()).attach(stream));
         let serving = server.add_service(service).serve_with_incoming(incoming);
         let task = tokio::spawn(async move {
             if let Err(error) = serving.await {
-                tracing::error!(%error, "the peer's mirrors are not taken any more");
+                tracing::error!(%error, "stopped accepting mirror connections");
             }
         });
         tasks.push(task.abort_handle());
@@ -126,8 +128,8 @@ impl Mirror for MirrorService {
         &self,
         request: Request<Streaming<MirrorFrame>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        let taken =
-            self.forwards.as_ref().ok_or_else(|| Status::unimplemented("nothing is forwarded here"))?;
+        let unsupported = || Status::unimplemented(message!("mirror-link-no-forwarding"));
+        let taken = self.forwards.as_ref().ok_or_else(unsupported)?;
         self.greet(request, Service::Forwards, taken).await
     }
 }
@@ -145,27 +147,27 @@ impl MirrorService {
         let meter = self.meters.of(request.remote_addr());
         let mut incoming = request.into_inner();
         let first = timeout(HANDSHAKE_TIMEOUT, incoming.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded("no hello"))??;
+        let first = first.map_err(|_| Status::deadline_exceeded(message!("mirror-link-hello-timeout")))??;
         let hello = first.and_then(|frame| frame.hello);
-        let hello = hello.ok_or_else(|| Status::invalid_argument("the first frame is not a hello"))?;
+        let hello = hello.ok_or_else(|| Status::invalid_argument(message!("mirror-link-hello-expected")))?;
         let greeted = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer))?;
         let certificates = certificates.as_ref().map(|certificates| certificates.as_slice());
         keys.check_caller(certificates, &greeted.name, greeted.kind)
             .map_err(|error| Status::permission_denied(format!("{error}: {}", greeted.name)))?;
         let (outbox, frames) = queue(introduction.hello(service.protocol()));
         let silence = match service {
-            // The caller decides: nobody here waits for this connection.
+            // The client applies the real timeout: nothing on this node waits for this connection.
             Service::Mirrors => self.greeting.timeout * (1 << MAX_TIMEOUT_DOUBLINGS),
             Service::Forwards => self.greeting.timeout,
         };
         let accepted = Accepted { address, incoming, outbox, version: greeted.version, meter, silence };
         let handed = taken.send(accepted).await;
-        handed.map_err(|_| Status::unavailable("this node is stopping"))?;
+        handed.map_err(|_| Status::unavailable(message!("mirror-link-node-stopping")))?;
         Ok(Response::new(Box::pin(frames)))
     }
 }
 
-/// Reads the newest call of the peer; older ones are over.
+/// Reads from the peer's newest connection, and closes older ones.
 async fn take_calls(
     mut accepted: mpsc::Receiver<Accepted>,
     handler: Rc<dyn CarryHandler>,
@@ -174,23 +176,23 @@ async fn take_calls(
     let mut newest = None;
     while let Some(call) = accepted.recv().await {
         let (keep, over) = oneshot::channel();
-        // Dropping the older half ends that call.
+        // Dropping the previous sender ends the previous connection.
         newest.replace(keep);
         let address = call.address.clone();
         status.borrow_mut().from_peer.address = Some(address.clone());
         let (handler, status) = (handler.clone(), status.clone());
         tokio::task::spawn_local(async move {
             let reason = call.read(&*handler, over).await;
-            tracing::warn!(address, reason, "a call of the peer has ended");
+            tracing::warn!(address, reason, "connection from the peer closed");
             let from_peer = &mut status.borrow_mut().from_peer;
-            from_peer.reason = format!("{address}: {reason}");
+            from_peer.reason = message!("mirror-link-closed-at", address, reason).into();
             from_peer.address.take_if(|present| *present == address);
         });
     }
 }
 
 impl Accepted {
-    /// Reads the call to its end; the reason.
+    /// Reads until the connection ends, and returns the reason.
     async fn read(self, handler: &dyn CarryHandler, over: oneshot::Receiver<()>) -> String {
         let Self { mut incoming, outbox, version, meter, silence, .. } = self;
         let outbox = Rc::new(outbox);
@@ -201,7 +203,7 @@ impl Accepted {
             drop(is_dead);
             std::future::pending().await
         };
-        // A message that is being taken is never cut short.
+        // The handling of a message is never cancelled midway.
         let status = tokio::select! {
             status = read(&mut incoming, &*receiver, &outbox, over, dead) => status,
             never = watching => never,
@@ -222,30 +224,28 @@ async fn read(
     loop {
         let frame = tokio::select! {
             biased;
-            _ = &mut over => return Status::aborted(REPLACED),
-            _ = &mut dead => return Status::unavailable("nothing arrives any more"),
+            _ = &mut over => return Status::aborted(message!("mirror-link-replaced")),
+            _ = &mut dead => return Status::unavailable(message!("mirror-link-timed-out")),
             frame = incoming.message() => frame,
         };
         let frame = match frame {
             Ok(Some(frame)) => frame,
-            Ok(None) => return Status::ok("the peer has ended it"),
+            Ok(None) => return Status::ok(message!("mirror-link-closed-by-peer")),
             Err(status) => return status,
         };
         if frame.hello.is_some() {
-            return Status::invalid_argument("a second hello");
+            return Status::invalid_argument(message!("mirror-link-second-hello"));
         }
         for message in frame.messages {
             if receiver.waits_for_room() {
                 outbox.room().await;
             }
             if over.try_recv() == Err(oneshot::error::TryRecvError::Closed) {
-                return Status::aborted(REPLACED);
+                return Status::aborted(message!("mirror-link-replaced"));
             }
             if let Err(error) = receiver.receive(message.into_bytes()).await {
-                return Status::invalid_argument(unreadable("a message", &error));
+                return Status::invalid_argument(message!("mirror-link-invalid-message", error));
             }
         }
     }
 }
-
-const REPLACED: &str = "a newer call has taken its place, or the node is stopping";

@@ -1,4 +1,4 @@
-//! Calls the peer, and carries this node's mirrors, or what it forwards, over the call.
+//! Dials the peer, and sends this node's mirrored writes or forwarded commands over the connection.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -15,19 +15,19 @@ use tonic::{Request, Streaming};
 
 use super::frame::{Outbox, queue};
 use super::liveness::until_silent;
-use super::unreadable;
 use super::{
     CONNECTION_WINDOW_BYTES, CarryHandler, Greeting, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
     MAX_TIMEOUT_DOUBLINGS, MOST_FRAME_BYTES, MirrorStatus, STREAM_WINDOW_BYTES, Sender, Service,
     TRANSPORT_FRAME_BYTES, TellRefused,
 };
+use gemel_message::message;
 use gemel_peer::dial::dial_metered;
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY, Trouble};
 use gemel_peer::messages::MirrorFrame;
 use gemel_peer::messages::mirror_client::MirrorClient;
 use gemel_peer::metered::Meter;
 
-/// Calls the peer again and again.
+/// Keeps a connection to the peer, redialing as needed.
 pub(super) struct Caller {
     pub(super) greeting: Arc<Greeting>,
     pub(super) service: Service,
@@ -36,7 +36,7 @@ pub(super) struct Caller {
     pub(super) tell_refused: TellRefused,
 }
 
-/// A call that is answered. Its end is told, however it ends.
+/// An established connection. Dropping it notifies the handler, however it ended.
 struct Connected<'a> {
     caller: &'a Caller,
     outbox: Rc<Outbox>,
@@ -46,9 +46,10 @@ impl Caller {
     pub(super) async fn run(self) {
         let addresses = self.greeting.peer.mirror_addresses();
         let mut wait = MIN_REDIAL_DELAY;
-        // What is wrong is said once, until there has been a connection.
+        // Each failure is reported once, until a connection has been established.
         let mut said = BTreeSet::new();
-        // Connections in a row that timed out soon. When that happens at every address, the peer is slow rather than a link dead.
+        // Consecutive connections that timed out early. If that happens on every address, the peer is slow and the
+        // links are not dead.
         let mut timeouts = 0;
         for address in addresses.iter().cycle() {
             let began = Instant::now();
@@ -56,7 +57,8 @@ impl Caller {
             let silence = self.greeting.timeout * (1 << doublings);
             let trouble = self.call(address, silence).await.err().unwrap_or_else(|| {
                 timeouts += 1;
-                Trouble::unreachable(format!("nothing arrived for {:.1} s", silence.as_secs_f64()))
+                let seconds = format!("{:.1}", silence.as_secs_f64());
+                Trouble::unreachable(message!("mirror-link-nothing-received", seconds))
             });
             if began.elapsed() >= STABLE {
                 timeouts = 0;
@@ -73,13 +75,13 @@ impl Caller {
             }
             if said.insert(reason.clone()) {
                 let (peer, service) = (&self.greeting.peer.name, self.service.name());
-                tracing::warn!(%peer, service, reason, "no call");
+                tracing::warn!(%peer, service, reason, "no connection to the peer");
                 if is_refusal {
                     (self.tell_refused)(service, &reason);
                 }
             }
             if was_connected && began.elapsed() > MAX_REDIAL_DELAY {
-                wait = MIN_REDIAL_DELAY; // to the other address, without delay
+                wait = MIN_REDIAL_DELAY; // try the other address at once
             } else {
                 tokio::time::sleep(wait).await;
                 wait = (wait * 2).min(MAX_REDIAL_DELAY);
@@ -87,25 +89,26 @@ impl Caller {
         }
     }
 
-    /// One call, until nothing has arrived for `silence`, or to another end.
+    /// Runs one connection. Returns `Ok` if it received nothing for `silence`, and an error if it ended otherwise.
     async fn call(&self, address: &str, silence: Duration) -> Result<(), Trouble> {
         let Greeting { introduction, peer, .. } = &*self.greeting;
         let meter = Meter::default();
         let channel = self.connect(address, meter.clone()).await.map_err(Trouble::unreachable)?;
         let mut client = MirrorClient::new(channel).max_decoding_message_size(MOST_FRAME_BYTES);
         let (outbox, frames) = queue(introduction.hello(self.service.protocol()));
-        // A refusal comes as an error of the call; an error of our own never goes into the stream.
+        // A rejection arrives as the call's error. Local errors are never put into the stream.
         let frames = frames.filter_map(|frame| std::future::ready(frame.ok()));
         let frames = Request::new(frames);
         let called = match self.service {
             Service::Mirrors => timeout(HANDSHAKE_TIMEOUT, client.carry(frames)).await,
             Service::Forwards => timeout(HANDSHAKE_TIMEOUT, client.forward(frames)).await,
         };
-        let mut incoming = called.map_err(|_| Trouble::unreachable("no answer to the call"))??.into_inner();
+        let called = called.map_err(|_| Trouble::unreachable(message!("mirror-link-request-timeout")))?;
+        let mut incoming = called?.into_inner();
         let first = timeout(HANDSHAKE_TIMEOUT, incoming.message()).await;
-        let first = first.map_err(|_| Trouble::unreachable("no hello"))??;
+        let first = first.map_err(|_| Trouble::unreachable(message!("mirror-link-hello-timeout")))??;
         let hello = first.and_then(|frame| frame.hello);
-        let hello = hello.ok_or_else(|| Trouble::refused("the first frame is not a hello"))?;
+        let hello = hello.ok_or_else(|| Trouble::refused(message!("mirror-link-hello-expected")))?;
         let greeted = introduction.check(&hello, self.service.protocol(), std::slice::from_ref(peer));
         let greeted = greeted.map_err(|status| Trouble::refused(status.message()))?;
         {
@@ -144,9 +147,9 @@ impl<'a> Connected<'a> {
     async fn read(&self, mut incoming: Streaming<MirrorFrame>) -> Result<Infallible, Trouble> {
         loop {
             let frame = incoming.message().await?;
-            let frame = frame.ok_or_else(|| Trouble::unreachable("the peer has ended it"))?;
+            let frame = frame.ok_or_else(|| Trouble::unreachable(message!("mirror-link-closed-by-peer")))?;
             if frame.hello.is_some() {
-                return Err(Trouble::refused("a second hello"));
+                return Err(Trouble::refused(message!("mirror-link-second-hello")));
             }
             if frame.messages.is_empty() {
                 self.caller.handler.heartbeat();
@@ -154,7 +157,8 @@ impl<'a> Connected<'a> {
             for message in frame.messages {
                 let answer: Bytes = message.into_bytes();
                 let received = self.caller.handler.received(answer);
-                received.map_err(|error| Trouble::refused(unreadable("an answer", &error)))?;
+                received
+                    .map_err(|error| Trouble::refused(message!("mirror-link-invalid-response", error)))?;
             }
         }
     }
@@ -162,11 +166,11 @@ impl<'a> Connected<'a> {
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
-        // Whoever still has the link sends into nothing.
+        // Anything still sent on this link is dropped.
         self.outbox.end(None);
         self.caller.handler.disconnected();
     }
 }
 
-/// A connection that lasted so long did not end because the timeout is too short.
+/// A connection that lasted this long did not end because the timeout is too short.
 const STABLE: Duration = Duration::from_secs(30);

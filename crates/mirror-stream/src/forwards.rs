@@ -1,4 +1,4 @@
-//! Forwarded commands on the connections: decoded on their way in, encoded on their way out.
+//! Encodes and decodes forwarded SCSI commands.
 
 use std::rc::Rc;
 
@@ -11,28 +11,28 @@ use gemel_scsi::forward::message::{FromServing, ToServing};
 use gemel_scsi::forward::service::{Connection, Service};
 use gemel_volume::device::BlockDevice;
 
-/// Who forwards commands and executes those of the peer.
+/// Forwards commands to the peer, and executes the commands that the peer forwards.
 pub trait ForwardHandler {
-    /// A connection to the peer is there.
+    /// A connection to the peer was established.
     fn connected(&self, link: Rc<dyn ForwardLink>);
-    /// It is gone.
+    /// The connection was closed.
     fn disconnected(&self);
-    /// Takes an answer that came over it.
+    /// Handles a response received on the connection.
     fn received(&self, answer: FromServing);
-    /// A connection of the peer; `answer` queues what is sent back.
+    /// Accepts a connection from the peer. `answer` queues a response.
     fn accept(&self, answer: Rc<dyn Fn(FromServing)>) -> Rc<dyn ForwardIncoming>;
 }
 
-/// A connection of the peer.
+/// A connection from the peer.
 pub trait ForwardIncoming {
-    /// Takes a message, at once; or says why the connection has to end.
+    /// Handles a message without waiting.
     ///
     /// # Errors
-    /// What no front does.
+    /// A protocol violation by the sender, which ends the connection.
     fn receive(&self, message: ToServing) -> Result<(), String>;
 }
 
-/// Both ends of a node: what it forwards, and what it serves.
+/// A node's two sides: one forwards commands, and the other serves them.
 impl<D: BlockDevice + 'static> ForwardHandler for (Front, Service<D>) {
     fn connected(&self, link: Rc<dyn ForwardLink>) {
         self.0.connected(link);
@@ -57,7 +57,7 @@ impl<D: BlockDevice + 'static> ForwardIncoming for Connection<D> {
     }
 }
 
-/// The handler, behind the encoding.
+/// Adapts a [`ForwardHandler`] to encoded messages.
 pub(super) struct Forwards(pub(super) Rc<dyn ForwardHandler>);
 
 impl CarryHandler for Forwards {

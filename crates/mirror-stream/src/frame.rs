@@ -1,4 +1,4 @@
-//! Frames of a mirror's stream: the queue from which they are filled.
+//! The send queue of a connection, and the batching of its messages into frames.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -14,14 +14,13 @@ use tonic::Status;
 use gemel_peer::messages::{Hello, MirrorFrame};
 use gemel_peer::mirror_message::MirrorMessage;
 
-/// The sending half of a connection's queue, on the thread of the data. Sending never waits.
+/// The sending half of a connection's queue, on the data thread. Sending never blocks.
 pub(super) struct Outbox {
     queue: RefCell<Option<mpsc::UnboundedSender<Queued>>>,
     backlog: Arc<Backlog>,
 }
 
-/// The half that the transport takes frames from: the hello, then whatever waits, in frames of about
-/// [`BATCH_BYTES`].
+/// The half that the transport reads: first the hello, then the queued messages in frames of about [`BATCH_BYTES`].
 pub(super) struct Frames {
     hello: Option<Hello>,
     queue: mpsc::UnboundedReceiver<Queued>,
@@ -35,14 +34,14 @@ enum Queued {
     End(Status),
 }
 
-/// Bytes that wait in the queue.
+/// The number of queued bytes.
 #[derive(Default)]
 struct Backlog {
     bytes: AtomicUsize,
     shrunk: Notify,
 }
 
-/// A queue of a connection whose first frame is this hello.
+/// Creates the queue of a connection whose first frame is `hello`.
 pub(super) fn queue(hello: Hello) -> (Outbox, Frames) {
     let (sender, queue) = mpsc::unbounded_channel();
     let backlog = Arc::new(Backlog::default());
@@ -51,7 +50,7 @@ pub(super) fn queue(hello: Hello) -> (Outbox, Frames) {
 }
 
 impl Outbox {
-    /// Queues a message, or loses it when the connection has ended.
+    /// Queues a message, or drops it if the connection has ended.
     pub(super) fn send(&self, pieces: Vec<Bytes>) {
         let message = MirrorMessage::new(pieces);
         if let Some(queue) = &*self.queue.borrow() {
@@ -62,21 +61,21 @@ impl Outbox {
 
     /// Queues a frame without messages ([`super::liveness`]).
     pub(super) fn heartbeat(&self) {
-        // What waits to be sent says as much.
+        // Queued data serves as a heartbeat too.
         let is_idle = self.backlog.bytes.load(Ordering::Relaxed) == 0;
         if let Some(queue) = self.queue.borrow().as_ref().filter(|_| is_idle) {
             let _ = queue.send(Queued::Heartbeat);
         }
     }
 
-    /// Ends this direction, behind what was sent. Whoever is called hears the status; a caller's is not sent.
+    /// Closes this direction after the queued messages. Only the server side transmits the status.
     pub(super) fn end(&self, status: Option<Status>) {
         if let (Some(queue), Some(status)) = (self.queue.take(), status) {
             let _ = queue.send(Queued::End(status));
         }
     }
 
-    /// Complete when so little waits to be sent that more may be asked for.
+    /// Waits until the backlog is small enough to accept another request.
     pub(super) async fn room(&self) {
         while self.backlog.bytes.load(Ordering::Relaxed) > MOST_BACKLOG_BYTES {
             self.backlog.shrunk.notified().await;
@@ -93,7 +92,7 @@ impl Frames {
 
 impl Drop for Frames {
     fn drop(&mut self) {
-        // Nothing is sent any more, so nobody has to wait until it is.
+        // Nothing more will be sent, so wake any task that waits for the backlog.
         self.queue.close();
         self.backlog.bytes.store(0, Ordering::Relaxed);
         self.backlog.shrunk.notify_one();
@@ -135,10 +134,10 @@ impl Stream for Frames {
     }
 }
 
-/// A frame is sent when it has so much, or when nothing else waits: what is on its way can be taken up while the
-/// next one is filled.
+/// A frame is sent when it reaches this size or the queue is empty, so that the peer can process one frame while the
+/// next is filled.
 const BATCH_BYTES: usize = 64 << 10;
-/// No further message is taken while more answers than this wait to be sent.
+/// No further message is read while more than this many bytes of responses are queued.
 const MOST_BACKLOG_BYTES: usize = 4 << 20;
 
 #[cfg(test)]

@@ -1,23 +1,23 @@
-//! The connections that carry mirrors, and forwarded commands, between the two nodes, on the thread that owns the data.
+//! The connections between the two nodes for mirrored writes and forwarded commands. They run on the data thread.
 //!
-//! Each node calls the other one, at one of its addresses after the other: once for the volumes that it serves itself,
-//! and once, over a connection of its own, for commands to those that the other one serves; and takes the other's
-//! calls. Everything runs on the `LocalSet` that [`MirrorConnections::start`] is called
-//! in: between the transport and whoever sends or receives there is no other thread and, for what arrives, no queue.
+//! Each node dials the other, trying its addresses in turn, and accepts the other's connections. It opens one
+//! connection to mirror the volumes that it serves, and a second to forward commands for the volumes that the peer
+//! serves. Everything runs on the `LocalSet` in which [`MirrorConnections::start`] is called: there is no other thread
+//! between the transport and the handlers, and no queue for received messages.
 //!
-//! Guarantees: nothing enters or leaves before both hellos have been checked; messages come in order, the next one of
-//! a connection only when [`Incoming::receive`] has completed; a link on which nothing arrives is given up
-//! (`liveness`), and the other address is called. Of two calls of the peer only the newer one is listened to.
+//! Guarantees: nothing is sent or received before both hellos have been checked; messages are delivered in order, each
+//! only after [`Incoming::receive`] has completed for the previous one; a link that receives nothing is closed
+//! (`liveness`), and the other address is dialed. If the peer opens a second connection, only the newer one is read.
 //!
-//! Memory: what waits to be sent to the replica shares its data with the mirror's chain, and is bounded by its
-//! windows. What arrives is not read before the last message has been taken, so it is bounded by the windows of
-//! HTTP/2 and one frame. No message is taken while too many answers wait for the peer to read them.
+//! Memory: messages queued for the replica share their data with the mirror's chain, and are bounded by its windows.
+//! Nothing is read until the previous message has been handled, so received data is bounded by the HTTP/2 windows plus
+//! one frame. No message is handled while too many responses are waiting for the peer to read them.
 //!
-//! Forwarded commands are taken at once, whatever they wait for, and bounded by who sends them. They share nothing with
-//! mirrors but the network, so a mirror write never waits for a forward.
+//! Forwarded commands are accepted immediately, even if they have to wait, and the sender limits their number. They
+//! share only the network with mirroring, so a mirrored write never waits for a forwarded command.
 //!
-//! Left to others: what the messages say ([`gemel_mirror`], [`gemel_scsi::forward`]), and what to do without a connection
-//! ([`gemel_pair`]).
+//! Left to others: the contents of messages ([`gemel_mirror`], [`gemel_scsi::forward`]), and what to do without a
+//! connection ([`gemel_pair`]).
 
 mod accept;
 mod call;
@@ -42,6 +42,7 @@ use frame::Outbox;
 
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY, Protocol};
+use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::{FromReplica, ReplicaLink, ReplicaStream, ToReplica};
 use gemel_pair::Node;
 use gemel_peer::hello::Introduction;
@@ -49,24 +50,26 @@ use gemel_peer::settings::PeerAddress;
 use gemel_peer::tls::Keys;
 use gemel_store_api::{ChangeLog, SnapshotStore};
 
-/// Who uses the connections.
+gemel_message::catalog!("mirror-stream");
+
+/// Handles the events of the mirror connections.
 pub trait MirrorHandler {
-    /// A connection that carries this node's mirrors to the peer is there.
+    /// The connection that carries this node's mirrored writes to the peer was established.
     fn connected(&self, link: Rc<dyn ReplicaLink>);
-    /// It is gone.
+    /// The connection was closed.
     fn disconnected(&self);
-    /// Takes an answer that came over it.
+    /// Handles a response received on the connection.
     fn received(&self, answer: FromReplica);
-    /// The peer says that data keeps arriving over it.
+    /// The peer reports that it is still receiving data.
     fn heartbeat(&self) {}
-    /// A connection that carries the peer's mirrors to this node; `answer` queues what is sent back, and says whether the peer's
-    /// release knows that.
+    /// Accepts the connection that carries the peer's mirrored writes to this node. `answer` queues a response, and
+    /// returns whether the peer's release supports it.
     fn accept(&self, answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming>;
 }
 
-/// A connection of the peer.
+/// A connection from the peer.
 pub trait Incoming {
-    /// Takes a message. Complete when the one after it may come.
+    /// Handles a message. Completes when the next one may be delivered.
     fn receive(&self, message: ToReplica) -> LocalBoxFuture<'_, ()>;
 }
 
@@ -98,36 +101,36 @@ impl<S: SnapshotStore + ChangeLog + 'static> Incoming for ReplicaStream<S> {
     }
 }
 
-/// Who uses connections, in encoded messages.
+/// Handles the events of a connection, with encoded messages.
 trait CarryHandler {
-    /// A connection to the peer is there.
+    /// A connection to the peer was established.
     fn connected(&self, sender: Sender);
-    /// It is gone.
+    /// The connection was closed.
     fn disconnected(&self);
-    /// Takes an answer that came over it, or says why it can't be read.
+    /// Handles a response, or returns why it cannot be decoded.
     fn received(&self, answer: Bytes) -> Result<(), String>;
-    /// The peer says that data keeps arriving over it.
+    /// The peer reports that it is still receiving data.
     fn heartbeat(&self) {}
-    /// A connection of the peer, with the way back.
+    /// Accepts a connection from the peer. `sender` sends the responses.
     fn accept(&self, sender: Sender) -> Rc<dyn Carried>;
 }
 
-/// A connection of the peer, in encoded messages.
+/// A connection from the peer, with encoded messages.
 trait Carried {
-    /// Takes a message, or says why it can't be read. Complete when the one after it may come.
+    /// Handles a message, or returns why it cannot be decoded. Completes when the next one may be delivered.
     fn receive(&self, message: Bytes) -> LocalBoxFuture<'_, Result<(), String>>;
 
-    /// Whether messages wait while many answers have not been read: not where the sender bounds both.
+    /// Whether to stop reading while many responses are queued. Not needed if the sender limits both.
     fn waits_for_room(&self) -> bool {
         true
     }
 }
 
-/// Sends over a connection, while there is one. Never waits.
+/// Sends over a connection while it is open. Never blocks.
 #[derive(Clone)]
 struct Sender {
     outbox: Rc<Outbox>,
-    /// Of the protocol, that both ends speak.
+    /// The negotiated protocol version.
     version: u32,
 }
 
@@ -151,7 +154,7 @@ impl ReplicaLink for Sender {
     }
 }
 
-/// The user of mirrors, who decodes them.
+/// Adapts a [`MirrorHandler`] to encoded messages.
 struct Mirrors(Rc<dyn MirrorHandler>);
 
 impl CarryHandler for Mirrors {
@@ -174,7 +177,7 @@ impl CarryHandler for Mirrors {
 
     fn accept(&self, sender: Sender) -> Rc<dyn Carried> {
         let incoming = self.0.accept(Box::new(move |answer| {
-            // An older release would end the connection.
+            // An older release would close the connection on this response.
             let is_known = sender.heals_history() || !matches!(answer, FromReplica::DamagedAt { .. });
             if is_known {
                 sender.send(vec![answer.encode()]);
@@ -202,11 +205,7 @@ impl Carried for CarriedMirrors {
     }
 }
 
-fn unreadable(what: &str, error: &str) -> String {
-    format!("{what} that cannot be read: {error}")
-}
-
-/// What a connection is for.
+/// The purpose of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Service {
     Mirrors,
@@ -229,71 +228,77 @@ impl Service {
     }
 }
 
-/// Who uses the connections of one service, and how they are.
+/// The handler and the connection status of one service.
 struct User {
     handler: Rc<dyn CarryHandler>,
     status: Rc<RefCell<MirrorStatus>>,
 }
 
-/// Of both services.
+/// The handlers of both services.
 struct Users {
     mirrors: User,
     forwards: Option<User>,
 }
 
-/// Takes the name of a service, and why it is refused.
+/// A callback that receives the name of a service, and the reason why its connection was rejected.
 pub type TellRefused = Arc<dyn Fn(&'static str, &str) + Send + Sync>;
 
-/// What the connections need.
+/// The parameters for starting the connections.
 pub struct MirrorSetup {
-    /// Who this node is.
+    /// This node's identity.
     pub introduction: Introduction,
-    /// What it proves that with.
+    /// This node's TLS credentials.
     pub keys: Keys,
     /// The other node.
     pub peer: PeerAddress,
-    /// Sockets that listen for it; not blocking.
+    /// Non-blocking listening sockets.
     pub listeners: Vec<TcpListener>,
-    /// Is told when the two nodes refuse each other: once for each reason, until there has been a connection.
+    /// Called when one node rejects the other: once per reason, until a connection has been established.
     pub tell_refused: TellRefused,
 }
 
-/// Why there can be no connections.
+/// Why the connections could not be set up.
 #[derive(Debug, thiserror::Error)]
-#[error("connections of mirrors cannot be set up: {0}")]
-pub struct MirrorSetupError(String);
+#[error("{}", self.to_message())]
+pub struct MirrorSetupError(Message);
 
-/// How the connections are.
+impl ToMessage for MirrorSetupError {
+    fn to_message(&self) -> Message {
+        message!("mirror-link-setup-failed", error = self.0)
+    }
+}
+
+/// The status of both directions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorStatus {
-    /// The one that carries this node's mirrors.
+    /// The connection that carries this node's writes.
     pub to_peer: DirectionStatus,
-    /// The one that carries the peer's.
+    /// The connection that carries the peer's writes.
     pub from_peer: DirectionStatus,
 }
 
-/// How a connection is.
+/// The status of one direction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DirectionStatus {
-    /// The address at the other end, while there is a connection.
+    /// The remote address, while connected.
     pub address: Option<String>,
-    /// Why the last one ended, or why there was none.
+    /// Why the last connection ended or failed.
     pub reason: String,
-    /// Whether one of the two nodes refuses the other for that reason.
+    /// Whether one node rejects the other for `reason`.
     pub is_refused: bool,
 }
 
-/// Both directions, for as long as this is kept.
+/// The connections in both directions. They are closed on drop.
 pub struct MirrorConnections {
     users: Users,
     tasks: Vec<AbortHandle>,
 }
 
 impl MirrorConnections {
-    /// Listens for the peer and begins to call it, on the `LocalSet` of the caller.
+    /// Starts listening for the peer and dialing it, on the caller's `LocalSet`.
     ///
     /// # Errors
-    /// [`MirrorSetupError`]: the sockets, or the keys.
+    /// [`MirrorSetupError`] if the sockets or the keys are unusable.
     pub fn start(
         setup: MirrorSetup,
         mirrors: Rc<dyn MirrorHandler>,
@@ -302,7 +307,7 @@ impl MirrorConnections {
         Self::with_timeout(setup, mirrors, forwards, gemel_pair::Patience::LAN.replica)
     }
 
-    /// [`Self::start`], where a connection is dead after `timeout` of silence.
+    /// Like [`Self::start`], but a connection is dead after receiving nothing for `timeout`.
     ///
     /// # Errors
     /// As [`Self::start`].
@@ -333,13 +338,13 @@ impl MirrorConnections {
         Ok(Self { users, tasks })
     }
 
-    /// How the connections of mirrors are.
+    /// The status of the mirror connections.
     #[must_use]
     pub fn status(&self) -> MirrorStatus {
         self.users.mirrors.status.borrow().clone()
     }
 
-    /// How those of forwarded commands are.
+    /// The status of the connections for forwarded commands.
     #[must_use]
     pub fn forward_status(&self) -> MirrorStatus {
         self.users.forwards.as_ref().map(|user| user.status.borrow().clone()).unwrap_or_default()
@@ -352,25 +357,25 @@ impl Drop for MirrorConnections {
     }
 }
 
-/// What is said and checked at the beginning of every connection.
+/// The parameters for the handshake of every connection.
 struct Greeting {
     introduction: Introduction,
     keys: Keys,
     peer: PeerAddress,
-    /// Silence after which a connection is dead.
+    /// A connection is dead after receiving nothing for this long.
     timeout: Duration,
 }
 
-/// A peer that says nothing is asked after this time whether it is there.
+/// An idle peer is pinged after this time.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
-/// A ping may wait behind a whole window of data, so its answer is not what decides (`liveness`).
+/// Long, because a ping may wait behind a whole window of data. `liveness` detects dead connections instead.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(600);
-/// The timeout of mirror connections doubles so often at most while they keep timing out.
+/// How often the timeout of mirror connections may double while they keep timing out.
 const MAX_TIMEOUT_DOUBLINGS: u32 = 4;
-/// Bytes that may be on their way, or wait to be taken, in each direction.
+/// Bytes that may be in flight or unread, in each direction.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
-/// Size of HTTP/2's own frames.
+/// The size of HTTP/2 frames.
 const TRANSPORT_FRAME_BYTES: u32 = 64 << 10;
-/// The largest append fits.
+/// Large enough for the largest append.
 const MOST_FRAME_BYTES: usize = 32 << 20;

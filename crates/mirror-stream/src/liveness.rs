@@ -1,8 +1,9 @@
-//! Tells a slow connection from a dead one.
+//! Distinguishes a slow connection from a dead one.
 //!
-//! A connection is dead when no byte arrives for a while. On an idle one, HTTP/2's pings arrive. On a busy one they wait
-//! behind data, and a large message may take seconds, so the receiver sends a *heartbeat*, an empty frame, while data keeps
-//! arriving. For the sender a heartbeat also means that what it waits for is still on its way.
+//! A connection is dead when it receives no bytes for a while. An idle connection receives HTTP/2 pings. On a busy one
+//! the pings wait behind data, and a large message may take seconds, so the receiver sends a *heartbeat* (an empty
+//! frame) while data keeps arriving. A heartbeat also tells the sender that its outstanding requests are still in
+//! transit.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use gemel_peer::metered::Meter;
 pub(super) async fn until_silent(meter: &Meter, outbox: &Outbox, timeout: Duration) {
     let (mut received, mut silence, mut was_busy) = (meter.received(), Duration::ZERO, false);
     while silence < timeout {
-        // Counted in ticks: time in which this thread did not run says nothing about the peer.
+        // Counted in ticks, so that time in which this thread did not run is not blamed on the peer.
         tokio::time::sleep(TICK).await;
         let arrived = meter.received() - received;
         received += arrived;
@@ -27,5 +28,5 @@ pub(super) async fn until_silent(meter: &Meter, outbox: &Outbox, timeout: Durati
 }
 
 const TICK: Duration = Duration::from_millis(100);
-/// More in a tick than pings and heartbeats make, and less than a link of 100 kbit/s carries.
+/// More bytes per tick than pings and heartbeats produce, and fewer than a 100 kbit/s link carries.
 const BUSY_BYTES: u64 = 1024;

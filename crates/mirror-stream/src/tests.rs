@@ -1,5 +1,5 @@
-//! Two nodes in one process, over real connections: what is sent arrives in order, a cut or dead link is replaced,
-//! strangers and nonsense are refused with a reason. Also measures, see [`figures`].
+//! Two nodes in one process, over real connections: messages arrive in order, a cut or dead link is replaced, and
+//! strangers and invalid frames are rejected with a reason. [`figures`] is a benchmark.
 
 mod figures;
 
@@ -54,7 +54,7 @@ impl Room {
         Keys::load(&self.folder.path().join(directory), UUID).unwrap()
     }
 
-    /// A node and the addresses at which it finds the other one.
+    /// The setup of a node, with the addresses of its peer.
     fn setup(&self, own: &str, listener: TcpListener, peer: &[SocketAddr]) -> MirrorSetup {
         let other = if own == "a" { "b" } else { "a" };
         MirrorSetup {
@@ -97,7 +97,7 @@ fn run(test: impl Future<Output = ()>) {
 async fn until(what: &str, condition: impl Fn() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < LIMIT / 2, "waited in vain until {what}");
+        assert!(started.elapsed() < LIMIT / 2, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -119,7 +119,7 @@ fn write(number: u32, blocks: u64) -> ToReplica {
     }
 }
 
-/// A node that notes what happens and answers every write.
+/// A node that records its events and acknowledges every write.
 #[derive(Default)]
 struct Recorder {
     link: RefCell<Option<Rc<dyn ReplicaLink>>>,
@@ -133,7 +133,7 @@ struct Recorder {
 struct Taker {
     messages: RefCell<Vec<ToReplica>>,
     is_busy: Cell<bool>,
-    /// A `receive` does not complete meanwhile.
+    /// While set, `receive` does not complete.
     is_held: Cell<bool>,
 }
 
@@ -204,7 +204,7 @@ impl Site {
         self.connections.status().to_peer
     }
 
-    /// A write to the peer comes back as an answer.
+    /// Checks that a write to the peer is acknowledged.
     async fn exchanges(&self) {
         until("there is a connection", || self.node.is_connected()).await;
         let before = self.node.answers.borrow().len();
@@ -218,7 +218,7 @@ fn pair(room: &Room) -> (Site, Site) {
     (Site::start(room.setup("a", a, &[b_address])), Site::start(room.setup("b", b, &[a_address])))
 }
 
-/// A link that can be cut, or go silent without a word.
+/// A link that can be cut, or can silently drop all traffic.
 struct Cable {
     address: SocketAddr,
     task: AbortHandle,
@@ -246,7 +246,7 @@ impl Cable {
         self.ends.borrow_mut().drain(..).for_each(|end| end.abort());
     }
 
-    /// For good: nobody answers any more.
+    /// Cuts the link permanently.
     fn remove(&self) {
         self.task.abort();
         self.cut();
@@ -309,7 +309,7 @@ fn the_next_message_comes_when_the_last_one_has_been_taken() {
         for number in 0..64 {
             a.node.send(write(number, 256));
         }
-        // Longer than the patience of the link, which is alive all the same.
+        // Longer than the link's timeout; the link must stay up.
         tokio::time::sleep(Duration::from_millis(1500)).await;
         assert_eq!(b.node.taker.messages.borrow().len(), 1);
         b.node.taker.is_held.set(false);
@@ -329,7 +329,7 @@ fn a_link_that_is_cut_or_dead_is_replaced_by_the_other_address() {
         a.exchanges().await;
         assert_eq!(a.to_peer().address, Some(first.address.to_string()));
         let old = a.node.link.borrow().clone().unwrap();
-        // A call that has lasted is followed at once by one at the other address.
+        // After a long-lived connection, the other address is dialed at once.
         tokio::time::sleep(Duration::from_millis(1100)).await;
         first.cut();
         until("the loss is noticed", || a.node.disconnects.get() == 1).await;
@@ -376,7 +376,7 @@ fn strangers_are_refused_with_a_reason() {
     let room = Room::new();
     let foreign = room.folder.path().join("foreign");
     Authority::create(UUID).unwrap().issue(&"b".parse().unwrap(), &foreign).unwrap();
-    // With the true authority's certificate, so that it is the other side that refuses.
+    // Trust the real CA, so that the rejection comes from the other side.
     std::fs::copy(room.folder.path().join("a/ca.pem"), foreign.join("ca.pem")).unwrap();
     run(async {
         let (a, a_address) = listen(1);
@@ -389,10 +389,10 @@ fn strangers_are_refused_with_a_reason() {
         let tell = Arc::new(move |service: &'static str, _: &str| telling.send(service).unwrap());
         let cases = [
             (MirrorSetup { keys: Keys::load(Path::new(&foreign), UUID).unwrap(), ..good() }, ""),
-            (MirrorSetup { keys: room.keys("w"), ..good() }, "certificate is not that of the member"),
+            (MirrorSetup { keys: room.keys("w"), ..good() }, "certificate does not match the member"),
             (
                 MirrorSetup { introduction: introduction("w"), keys: room.keys("w"), ..good() },
-                "knows no member",
+                "has no member",
             ),
             (MirrorSetup { introduction: other_cluster, ..good() }, "belongs to cluster"),
             (
@@ -408,7 +408,7 @@ fn strangers_are_refused_with_a_reason() {
             assert!(!stranger.node.is_connected() && a.connections.status().from_peer.address.is_none());
         }
         assert_eq!(told.try_iter().collect::<Vec<_>>(), ["mirrors"], "once");
-        // One that speaks a newer version besides.
+        // A peer that also supports a newer version.
         let speaks = Spoken::default().with(&["mirror=1..9".parse().unwrap()]);
         let known =
             Site::start(MirrorSetup { introduction: Introduction { speaks, ..introduction("b") }, ..good() });
@@ -416,7 +416,7 @@ fn strangers_are_refused_with_a_reason() {
     });
 }
 
-/// Calls a node by hand, with these frames behind the hello; what the node says in the end.
+/// Sends these raw frames to a node, and returns its final status message.
 async fn call_with(
     room: &Room,
     address: SocketAddr,
@@ -456,7 +456,7 @@ fn nonsense_ends_the_connection_with_a_reason() {
     let cases = [
         (vec![hello.clone(), with(vec![Bytes::from_static(&[9; 40])])], "mirror messages of format 9"),
         (vec![hello.clone(), with(write(1, 1).encode()), with(damaged)], "block 0 arrived damaged"),
-        (vec![hello.clone(), with(vec![])], "cannot be read"),
+        (vec![hello.clone(), with(vec![])], "cannot decode"),
         (vec![hello.clone(), hello.clone()], "a second hello"),
         (vec![with(write(1, 1).encode())], "the first frame is not a hello"),
         (vec![version], "version 9 of the mirror protocol"),

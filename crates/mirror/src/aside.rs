@@ -1,11 +1,12 @@
-//! What a replica *sets aside*: protected snapshots that the volume has no more.
+//! Protected snapshots that the volume no longer has, and that a replica *sets aside*.
 //!
-//! Nobody may delete a protected snapshot before its time, also not by a force that makes a node without it the volume. So
-//! when the node that has it comes back, its store keeps it, outside the volume's list.
+//! A protected snapshot cannot be deleted before its protection expires, not even by forcing a node that lacks it to
+//! become primary. When the node that has the snapshot returns, its store keeps it outside the volume's snapshot list.
 //!
-//! What the volume is brought up to date with is newer, and changes nothing in it. But snapshots that the source has and this
-//! replica lacks may be older: what they show would come to light in what is set aside where that has no entry of its own
-//! behind them. There it gets one, and behind it the blocks are again what they are to be for everybody else.
+//! The current data that a resync copies is newer than a set-aside snapshot and does not affect it. But the source may
+//! have older snapshots that this replica lacks. Their blocks would show through in a set-aside snapshot wherever it
+//! has no later entry of its own. In that case an entry is added to preserve the set-aside snapshot's content, and
+//! another one after it restores the copied content for all later views.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,11 +18,12 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockWrite, ChangeLog, SnapshotEntry, SnapshotStore, StoreError};
 use gemel_volume::snapshot::SnapshotRecord;
 
-/// Appends in their order, each under its version.
+/// Appends in order, each with its version.
 pub(super) type Appends = Vec<(Version, Vec<BlockWrite>)>;
 
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
-    /// Of snapshots that the source does not have, those that have to stay; none when that can't be told yet.
+    /// Of the snapshots that the source lacks, returns those that must be kept. `None` if that cannot be determined
+    /// yet.
     pub(super) async fn given_up<'a>(
         &self,
         chain: &Chain,
@@ -30,7 +32,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let mut given_up = Vec::new();
         let complete_through = self.coverage(chain.volume).least(chain.last.get());
         for SnapshotEntry { version, record } in unlisted {
-            // What a resync that was under way had not reached is not what the snapshot shows, which is what came before it.
+            // A snapshot shows the writes before it, so it is incomplete if an interrupted resync had not copied them
+            // all.
             let is_complete = version.before().is_covered_by(complete_through);
             let Some(record) = SnapshotRecord::decode(record).ok().filter(|_| is_complete) else { continue };
             if self.must_stay(chain, *version, &record).await? && !mutant::is(Mutant::ProtectedGivenUp) {
@@ -40,7 +43,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         Some(given_up)
     }
 
-    /// Who has just started may not know yet what the source knows of the history.
+    /// Retries, because a node that has just started may know less of the epoch history than the source.
     async fn must_stay(&self, chain: &Chain, snapshot: Version, record: &SnapshotRecord) -> Option<bool> {
         for _ in 0..LOOKS {
             let must_stay = self.records.must_stay(chain.volume, chain.stream.epoch, snapshot, record);
@@ -52,7 +55,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         None
     }
 
-    /// What is to be appended so that the views from `version` on show these blocks, and what is set aside stays what it is.
+    /// Returns the appends that make the views from `version` on show these blocks, without changing any set-aside
+    /// snapshot.
     pub(super) async fn spare_aside(
         &self,
         volume: VolumeId,
@@ -64,7 +68,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         if newer.is_empty() || mutant::is(Mutant::HistoryInSetAside) {
             return Ok(vec![(version, writes)]);
         }
-        // What was taken before has to be seen.
+        // Makes earlier appends visible to the lookups below.
         self.store.flush().await?;
         let (mut first, mut last): (BTreeMap<_, Vec<_>>, BTreeMap<_, Vec<_>>) = Default::default();
         for write in &writes {
@@ -88,7 +92,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         Ok(first.into_iter().chain([(version, writes)]).chain(last).collect())
     }
 
-    /// What a snapshot shows of a block, as a write of it.
+    /// A block's content in a snapshot, as a write.
     async fn shown(
         &self,
         volume: VolumeId,
@@ -96,7 +100,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         address: BlockAddress,
     ) -> Result<BlockWrite, StoreError> {
         match self.store.read_at(volume, at, address, 1).await {
-            // Zeros as well: a hole over nothing would leave no trace.
+            // Zeros are written as data too: the store would not record a hole that hides nothing.
             Ok(pieces) => {
                 let data = pieces.concat();
                 Ok(BlockWrite::Data { address, checksum: Crc32::of(&data), data: data.into() })
@@ -110,7 +114,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     }
 }
 
-/// Whether a write of several blocks leaves in one of them what another one has.
+/// Whether `write`, which may cover several blocks, gives a block the same content as `shown`.
 fn is_same(shown: &BlockWrite, write: &BlockWrite) -> bool {
     match (shown, write) {
         (BlockWrite::Data { data: shown, .. }, BlockWrite::Data { data, .. }) => shown == data,
@@ -128,6 +132,6 @@ fn of_one_block(write: &BlockWrite, address: BlockAddress) -> BlockWrite {
     }
 }
 
-/// How often, and with which pauses, it is looked whether the history is known. Other volumes wait meanwhile.
+/// How often, and at what interval, to poll for the epoch history. Other volumes wait in the meantime.
 const LOOKS: u32 = 10;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(50);

@@ -1,4 +1,4 @@
-//! Appends of one volume, from their start until nobody needs them any more.
+//! The write chain: a volume's appends on the primary, from submission until they are retired.
 
 use std::collections::VecDeque;
 use std::task::Waker;
@@ -11,23 +11,23 @@ use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, Version};
 use gemel_store_api::BlockWrite;
 
-/// What is in flight, oldest first. Epochs and sequence numbers grow, and each side has a version only
-/// with all before it.
+/// The appends in flight, oldest first. Epochs never decrease and sequence numbers increase. A node that has a version
+/// also has all earlier ones.
 pub(super) struct Chain {
     entries: VecDeque<Entry>,
     /// Latest version, in flight or not.
     last: Version,
-    /// Latest version that was removed.
+    /// Latest version that was retired from the chain.
     let_go: Version,
-    /// The version that the chain began behind, if the local store may have it in part only.
+    /// The version after which the chain started, if that append may be torn in the local store.
     torn: Option<Version>,
     /// Latest version that the local store has on stable media.
     local: Version,
-    /// Latest version that the replica has on stable media, as it said in the present epoch.
+    /// Latest version that the replica has acknowledged as durable in the current epoch.
     confirmed: Version,
-    /// Whether the replica has everything before what it confirms.
+    /// Whether the replica is complete: it has everything before the versions that it acknowledges.
     is_whole: bool,
-    /// How far the present stream is; none where there is no stream that carries the chain.
+    /// Latest version sent on the current stream; `None` if no stream carries the chain.
     sent: Option<Version>,
 }
 
@@ -38,7 +38,7 @@ struct Entry {
     wakers: Vec<Waker>,
 }
 
-/// A link as it is sent.
+/// An entry of the chain, ready to be sent.
 pub(super) struct Link {
     pub(super) version: Version,
     pub(super) previous: Version,
@@ -48,7 +48,7 @@ pub(super) struct Link {
 }
 
 impl Chain {
-    /// A chain that goes on behind what the local store has.
+    /// Creates a chain that continues after the local store's latest version.
     pub(super) fn new(held: Held) -> Self {
         let latest = held.latest;
         let is_torn = held.whole_through != latest;
@@ -64,7 +64,7 @@ impl Chain {
         }
     }
 
-    /// Adds a link.
+    /// Adds an append.
     pub(super) fn push(&mut self, version: Version, writes: Vec<BlockWrite>, since: Instant) {
         let previous = std::mem::replace(&mut self.last, version);
         let grows = previous.epoch <= version.epoch && previous.sequence < version.sequence;
@@ -76,7 +76,7 @@ impl Chain {
         self.local = self.local.max(version);
     }
 
-    /// Whether the replica can have that: it was sent.
+    /// Records the replica's acknowledgement. Returns false if that version was never sent.
     pub(super) fn replica_has(&mut self, version: Version) -> bool {
         let was_sent = self.sent.is_some_and(|sent| version <= sent);
         if was_sent {
@@ -85,7 +85,7 @@ impl Chain {
         was_sent
     }
 
-    /// Whether the chain has everything that a replica whose latest version is `durable` may lack.
+    /// Whether the chain holds every append that a replica whose latest version is `durable` may lack.
     pub(super) fn goes_on_from(&self, durable: Version) -> bool {
         if mutant::is(Mutant::GapTaken) {
             return true;
@@ -96,8 +96,8 @@ impl Chain {
         durable == self.let_go || (durable > self.let_go && self.has(durable))
     }
 
-    /// Whether a replica that obeys the protocol can have this as its latest version, where streams are of
-    /// `epoch`. One that was primary may be ahead, in an older epoch; then nothing here is that old.
+    /// Whether a replica that follows the protocol can report `durable` as its latest version on a stream of `epoch`. A
+    /// former primary may be ahead in an older epoch, but then the chain holds no append that old.
     pub(super) fn is_possible(&self, durable: Version, epoch: u32) -> bool {
         let is_ahead = durable > self.last && durable.epoch < epoch && self.entries.is_empty();
         let next = self.entries.front().map_or(self.last, |entry| entry.version);
@@ -108,31 +108,31 @@ impl Chain {
         self.entries.binary_search_by_key(&version, |entry| entry.version).is_ok()
     }
 
-    /// A stream carries the chain from behind `durable` on.
+    /// Starts sending the appends after `durable` on a new stream.
     pub(super) fn begin(&mut self, durable: Version, is_whole: bool) {
         self.sent = Some(durable);
         self.is_whole = is_whole;
         self.confirmed = durable;
     }
 
-    /// Nothing carries the chain any more.
+    /// Records that no stream carries the chain.
     pub(super) fn end_stream(&mut self) {
         self.sent = None;
     }
 
-    /// What was confirmed does not count any more: the epoch is another one.
+    /// Discards the replica's acknowledgements, which do not count in a new epoch.
     pub(super) fn forget_confirmations(&mut self) {
         if !mutant::is(Mutant::OldConfirmationCounts) {
             self.confirmed = Version::default();
         }
     }
 
-    /// The replica has everything before what it confirms.
+    /// Marks the replica as complete: it has everything before the versions that it acknowledges.
     pub(super) fn fill_gap(&mut self) {
         self.is_whole = self.sent.is_some();
     }
 
-    /// The next link to send, which counts as sent.
+    /// Returns the next append to send, and marks it as sent.
     pub(super) fn take_unsent(&mut self) -> Option<Link> {
         let previous = self.sent?;
         let index = self.entries.partition_point(|entry| entry.version <= previous);
@@ -142,7 +142,7 @@ impl Chain {
         Some(Link { version, previous, bytes: size_of_writes(&writes), writes, since: entry.since })
     }
 
-    /// How far the present stream is.
+    /// Latest version sent on the current stream.
     pub(super) fn sent(&self) -> Option<Version> {
         self.sent
     }
@@ -152,14 +152,13 @@ impl Chain {
         self.last
     }
 
-    /// Latest version that was removed: everything newer goes over the present stream, or is at the
-    /// replica.
+    /// Latest retired version. Every newer append is either sent on the current stream or already on the replica.
     pub(super) fn let_go(&self) -> Version {
         self.let_go
     }
 
-    /// Removes what is done; who waited for it. With a stream, what needs nobody else is done once it was
-    /// sent, so that a slow stream slows hosts down rather than filling memory.
+    /// Retires settled appends and returns their waiters. While there is a stream, an append that does not need the
+    /// replica's acknowledgement must still have been sent, so a slow stream throttles hosts instead of filling memory.
     pub(super) fn settle(&mut self, requirement: Requirement) -> Vec<Waker> {
         let mut woken = Vec::new();
         while let Some(entry) = self.entries.front() {
@@ -175,12 +174,13 @@ impl Chain {
         woken
     }
 
-    /// Everyone who waits.
+    /// Takes all waiters.
     pub(super) fn all_wakers(&mut self) -> Vec<Waker> {
         self.entries.iter_mut().flat_map(|entry| std::mem::take(&mut entry.wakers)).collect()
     }
 
-    /// Whether nothing up to `version` is in flight; else `waker` is woken when that may have changed.
+    /// Whether nothing up to `version` is in flight. Otherwise registers `waker` to be woken when that may have
+    /// changed.
     pub(super) fn is_settled_or_wakes(&mut self, version: Version, waker: &Waker) -> bool {
         let after = self.entries.partition_point(|entry| entry.version <= version);
         let Some(last) = after.checked_sub(1) else { return true };
@@ -202,16 +202,16 @@ impl Chain {
         newest.map(|entry| entry.version)
     }
 
-    /// Whether blocks in flight share the data of others.
+    /// Whether an append in flight shares the data of other blocks.
     pub(super) fn has_shared(&self) -> bool {
         let is_shared = |write: &BlockWrite| matches!(write, BlockWrite::Shared { .. });
-        // Each is alone in its append.
+        // Such a write is always the only one in its append.
         self.entries.iter().any(|entry| entry.writes.first().is_some_and(is_shared))
     }
 
-    /// What is in flight about snapshots, oldest first.
+    /// The snapshot creations and deletions in flight, oldest first.
     pub(super) fn statements(&self) -> impl Iterator<Item = (Version, &BlockWrite)> {
-        // Each is alone in its append.
+        // Such a write is always the only one in its append.
         self.entries.iter().filter_map(|entry| match entry.writes.first()? {
             statement @ (BlockWrite::Snapshot { .. } | BlockWrite::SnapshotDropped { .. }) => {
                 Some((entry.version, statement))
@@ -223,18 +223,18 @@ impl Chain {
         })
     }
 
-    /// Since when the oldest link waits for the replica's answer.
+    /// Submission time of the oldest append that the replica has not acknowledged.
     pub(super) fn unconfirmed_since(&self) -> Option<Instant> {
         let unconfirmed = |entry: &&Entry| !self.is_whole || entry.version > self.confirmed;
         self.entries.iter().find(unconfirmed).map(|entry| entry.since)
     }
 
-    /// Whether the replica has everything but what is in the chain, over the present stream.
+    /// Whether the replica on the current stream has everything except the appends in the chain.
     pub(super) fn is_replica_whole(&self) -> bool {
         self.sent.is_some() && self.is_whole && self.confirmed >= self.let_go
     }
 
-    /// Whether the replica gets everything, and lacks only what was let go before it had answered.
+    /// Whether the replica receives every append, and lacks only those retired before it acknowledged them.
     pub(super) fn is_replica_trailing(&self) -> bool {
         self.sent.is_some() && self.is_whole && self.confirmed < self.let_go
     }
@@ -244,7 +244,7 @@ impl Chain {
         self.is_replica_whole() && self.confirmed >= self.last
     }
 
-    /// The version through which both have everything.
+    /// The version through which both nodes have everything.
     pub(super) fn both_have(&self) -> Option<Version> {
         self.is_replica_whole().then(|| self.confirmed.min(self.local))
     }

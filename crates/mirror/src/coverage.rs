@@ -1,30 +1,30 @@
-//! What a replica has, by address, while it is brought up to date.
+//! Resync coverage: which versions a replica has in each address range during a resync.
 //!
-//! Invariants of a partial coverage: its steps ascend, the last one reaches to the end of every volume, and
-//! each says what is durable, or less. So an old one, or a coarser one, is right too.
+//! Invariants of a partial coverage: its steps ascend, the last step extends to the end of any volume, and no step
+//! claims more than is durable. So an older or coarser coverage is also valid.
 
 use super::mutant::{self, Mutant};
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::units::{BlockAddress, Version};
 
-/// What a node's store has of a volume.
+/// The versions of a volume that a node's store holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Held {
     /// The newest version.
     pub latest: Version,
-    /// The newest one that is there as a whole, with whatever came before.
+    /// The newest version that is stored completely, along with all earlier ones.
     pub whole_through: Version,
 }
 
 impl Held {
-    /// What has been there, or was appended, since the node was started.
+    /// For a store that is known to have all of `latest`, for example because it was appended since the node started.
     #[must_use]
     pub fn all_through(latest: Version) -> Self {
         Self { latest, whole_through: latest }
     }
 
-    /// What a store that was not closed cleanly has recovered, with nothing appended since: blocks of the
-    /// newest append may be lost, as appends of several blocks may lie in several batches of the log.
+    /// For a store that recovered from an unclean shutdown and has had no append since. The newest append may be torn,
+    /// because a multi-block append can span several batches of the log.
     #[must_use]
     pub fn recovered(newest: Version) -> Self {
         let is_whole = mutant::is(Mutant::TornAppendWhole);
@@ -32,21 +32,21 @@ impl Held {
     }
 }
 
-/// Through which version a replica has everything.
+/// The version through which a replica has all writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Coverage {
-    /// Through the latest one in its store.
+    /// Complete through the latest version in its store.
     Whole,
-    /// Through another one in each part of the volume.
+    /// Complete through a separate version in each address range.
     Partial(Vec<CoverageStep>),
 }
 
-/// The blocks from the step before on.
+/// One address range of a partial coverage. It starts where the previous step ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CoverageStep {
-    /// The block behind the last one.
+    /// End of the range (exclusive).
     pub end: BlockAddress,
-    /// Through which version everything is there.
+    /// The version through which the range has all writes.
     pub through: Version,
 }
 
@@ -57,7 +57,7 @@ impl Coverage {
         Self::Partial(vec![CoverageStep { end: END, through: version }])
     }
 
-    /// A partial coverage, if these steps are one.
+    /// Returns a partial coverage, or `None` if the steps are invalid.
     #[must_use]
     pub fn of_steps(steps: Vec<CoverageStep>) -> Option<Self> {
         let ascends = steps.is_sorted_by(|one, next| one.end < next.end);
@@ -66,7 +66,7 @@ impl Coverage {
         (ascends && reaches_the_end && begins && steps.len() <= MOST_STEPS).then_some(Self::Partial(steps))
     }
 
-    /// The steps, where the latest version in the store is `latest`.
+    /// The steps, given that the store's latest version is `latest`.
     #[must_use]
     pub fn steps(&self, latest: Version) -> Vec<CoverageStep> {
         match self {
@@ -75,14 +75,14 @@ impl Coverage {
         }
     }
 
-    /// The newest version through which everything is there, wherever: what is left of the history when
-    /// this replica has to do.
+    /// The newest version through which every range has all writes. This is the history that survives if the replica is
+    /// forced to become primary.
     #[must_use]
     pub fn least(&self, latest: Version) -> Version {
         self.steps(latest).iter().fold(latest, |least, step| least.common_with(step.through))
     }
 
-    /// This, with everything through `through` in the blocks before `end`.
+    /// Returns this coverage with the blocks before `end` complete through `through`.
     #[must_use]
     pub fn raised(&self, end: BlockAddress, through: Version) -> Self {
         let Self::Partial(steps) = self else { return Self::Whole };
@@ -99,7 +99,7 @@ impl Coverage {
 }
 
 impl Coverage {
-    /// As bytes, for a replica's record: version 1 of that format.
+    /// Encodes the coverage for the replica's metadata, in format version 1.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![RECORD_VERSION];
@@ -113,7 +113,7 @@ impl Coverage {
         bytes
     }
 
-    /// What [`Self::encode`] made; none when a newer program did, or nobody.
+    /// Reverses [`Self::encode`]. `None` if the bytes are invalid or come from a newer release.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader::new(bytes);
@@ -132,7 +132,7 @@ impl Coverage {
 
 const RECORD_VERSION: u8 = 1;
 
-/// Gives up the narrowest step but the last one: its blocks count with those behind them.
+/// Merges the narrowest step, excluding the last one, into the step after it.
 fn merge_narrowest(steps: &mut Vec<CoverageStep>) {
     let start = |index: usize| index.checked_sub(1).map_or(0, |before| steps[before].end.0);
     let width = |index: &usize| steps[*index].end.0 - start(*index);
@@ -141,9 +141,9 @@ fn merge_narrowest(steps: &mut Vec<CoverageStep>) {
     steps[narrowest].through = steps[narrowest].through.common_with(given_up.through);
 }
 
-/// Behind the last block of every volume.
+/// An address past the last block of any volume.
 pub const END: BlockAddress = BlockAddress(u64::MAX);
-/// Most steps: streams that broke in the middle of a resync, about.
+/// Maximum number of steps. Each interruption of a resync adds about one.
 pub const MOST_STEPS: usize = 16;
 
 #[cfg(test)]

@@ -1,17 +1,18 @@
-//! Blocks that one replica's disks can't give back come from the other one.
+//! Self-healing: repairs unreadable blocks on one node from the other node's copy.
 //!
-//! Of a block at the primary: it asks the replica, gives the host what came, and appends it here again as a copy, with
-//! the version of the latest append. Of a block at the replica: that says so, and the primary sends what it has, for
-//! the same kind of append there.
+//! If the primary cannot read a block, it fetches the block from the replica, returns it to the host, and appends it
+//! locally as a copy with the version of the latest append. If the replica cannot read a block, it reports that, and
+//! the primary sends its data for the same kind of append on the replica.
 //!
-//! Invariant: what is asked for, or sent, is what the block is at the latest append of the volume, and nothing else is
-//! ever written in its place. So both happen only while the replica has everything but what is in flight, with nothing
-//! in flight of that block; an append of it in the meantime voids the answer. The value is verified by its
-//! checksum when it is read on one side and when it arrives on the other.
+//! Invariant: the data fetched or sent is the block's content as of the volume's latest append, and nothing else is
+//! ever written in its place. So a repair runs only while the replica has everything except the appends in flight, and
+//! none of those touches the block. An append to the block in the meantime invalidates the reply. The checksum is
+//! verified when one node reads the data and again when the other receives it.
 //!
-//! **What only snapshots show** is asked for, and sent, by the snapshot, and goes back to where it was
-//! ([`SnapshotStore::restore`]). Invariant: it is what the snapshot shows, never what the block is now. That does not change, so nothing
-//! voids an answer; but only a replica that has everything has the snapshots of its primary, and shows the same in them.
+//! **Blocks that only snapshots reference** are fetched and sent per snapshot, and restored in place
+//! ([`SnapshotStore::restore`]). Invariant: the data is the snapshot's content, never the block's current content.
+//! Snapshots are immutable, so nothing invalidates such a reply. But only a complete replica has the primary's
+//! snapshots with the same content.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -30,28 +31,28 @@ use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockStore, BlockWrite, ChangeLog, ChangedRun, SnapshotStore, StoreError};
 
-/// What a primary does for damaged blocks at present.
+/// The primary's block repairs in progress.
 #[derive(Default)]
 pub(super) struct Healing {
     next: Cell<u64>,
-    /// Blocks that something is done for, by number.
+    /// Blocks under repair, by request number.
     watched: RefCell<BTreeMap<u64, Watched>>,
-    /// Blocks that came from the replica, since the mirror began.
+    /// Blocks fetched from the replica since the mirror started.
     fetched: Cell<u64>,
-    /// Blocks that were sent to the replica for that.
+    /// Blocks sent to repair the replica.
     mended: Cell<u64>,
 }
 
 struct Watched {
     address: BlockAddress,
-    /// An append has changed it since.
+    /// An append has changed the block since the repair started.
     is_changed: bool,
     since: Instant,
     answer: Option<oneshot::Sender<Option<Bytes>>>,
 }
 
 impl Healing {
-    /// Appends of these blocks have begun.
+    /// Records that appends to these blocks have started.
     pub(super) fn changed(&self, writes: &[BlockWrite]) {
         for watched in self.watched.borrow_mut().values_mut() {
             let block = watched.address.0..watched.address.0 + 1;
@@ -59,34 +60,34 @@ impl Healing {
         }
     }
 
-    /// Whether there is room for another block; what finds none is found again by the next scrub.
+    /// Whether another repair may start. The next scrub finds skipped blocks again.
     pub(super) fn has_room(&self) -> bool {
         self.watched.borrow().len() < MOST_WATCHED
     }
 
-    /// Since when the replica has owed the answer to a question.
+    /// Start time of the oldest fetch that the replica has not answered.
     pub(super) fn waits_since(&self) -> Option<Instant> {
         let watched = self.watched.borrow();
         watched.values().filter(|watched| watched.answer.is_some()).map(|watched| watched.since).min()
     }
 
-    /// The stream has ended: there will be no answers.
+    /// Fails the pending fetches, because the stream has ended.
     pub(super) fn end_stream(&self) {
         self.watched.borrow_mut().values_mut().for_each(|watched| watched.answer = None);
     }
 
-    /// The replica's answer. False when nothing was asked.
+    /// Handles the replica's reply. Returns false if there never was such a request.
     pub(super) fn fetched(&self, number: u64, block: Option<Bytes>) -> bool {
         let mut watched = self.watched.borrow_mut();
         let Some(answer) = watched.get_mut(&number).and_then(|watched| watched.answer.take()) else {
-            return number < self.next.get(); // whoever asked has gone
+            return number < self.next.get(); // the requester is gone
         };
         let _ = answer.send(block);
         true
     }
 }
 
-/// A block under watch, as long as this lives.
+/// Guard that watches a block for appends until it is dropped.
 struct Watch<'a, S> {
     shared: &'a Shared<S>,
     number: u64,
@@ -118,7 +119,7 @@ impl<S> Drop for Watch<'_, S> {
 }
 
 impl<S> Shared<S> {
-    /// Whether the replica has what the block is at the latest append.
+    /// Whether the replica has the block's content as of the latest append.
     fn is_level_at(&self, address: BlockAddress) -> bool {
         let chain = self.chain.borrow();
         chain.is_replica_whole() && chain.newest_in(address, 1).is_none()
@@ -126,20 +127,20 @@ impl<S> Shared<S> {
 }
 
 impl<S: SnapshotStore + 'static> Mirror<S> {
-    /// Blocks that came from the replica, and that were sent to it, as the other one's disks could not give them back.
+    /// The number of unreadable blocks repaired from the replica, and the number sent to repair the replica.
     #[must_use]
     pub fn healed(&self) -> (u64, u64) {
         (self.shared.healing.fetched.get(), self.shared.healing.mended.get())
     }
 
-    /// Gets a block from the replica that the local store can't give, and writes it again here. What it holds; an error
-    /// when the replica does not have it, or can't be asked.
+    /// Fetches a block that the local store cannot read from the replica, and rewrites it locally. Fails if the replica
+    /// lacks the block or cannot be asked.
     pub(super) async fn fetch(&self, address: BlockAddress) -> Result<(), StoreError> {
         let shared = &self.shared;
         let lost = StoreError::Medium { volume: shared.volume, address };
         for _ in 0..MOST_TRIES {
             shared.until_settled(address, 1).await?;
-            // Somebody may have written it, or brought it back, meanwhile.
+            // The block may have been overwritten or repaired in the meantime.
             match shared.local.read(shared.volume, address, 1).await {
                 Err(StoreError::Medium { .. }) => {}
                 read => return read.map(drop),
@@ -161,13 +162,13 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
             if watch.is_changed() {
                 continue;
             }
-            // Nothing was appended to the block since the replica was asked: this is what it is at the latest append.
+            // The block has had no append since the request, so this is its content as of the latest append.
             let version = shared.chain.borrow().last();
             let appended = shared.local.start_append(volume, version, writes);
             drop(watch);
             match appended {
                 Ok(appended) => appended.await?,
-                // It needs new space only as the newest snapshot shows it too: that is where it can go back to.
+                // The append needs new space only because the newest snapshot shares the block, so restore it there.
                 Err(StoreError::OutOfSpace) => {
                     let newest = shared.local.snapshot_versions(volume)?.last().copied();
                     return self.fetch_at(newest.ok_or(lost)?, address).await;
@@ -181,7 +182,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
 }
 
 impl<S: BlockStore + 'static> Shared<S> {
-    /// The replica's disks can't give a block back: sends what it is here.
+    /// Sends the local content of a block that the replica cannot read.
     pub(super) async fn mend(self: &Rc<Self>, address: BlockAddress) {
         let volume = self.volume;
         for _ in 0..MOST_TRIES {
@@ -189,7 +190,7 @@ impl<S: BlockStore + 'static> Shared<S> {
                 return;
             }
             if !self.is_level_at(address) {
-                return; // it is asked for again
+                return; // the replica will ask again
             }
             let watch = Watch::begin(self, address, None);
             let Ok(blocks) = self.local.read(volume, address, 1).await else { return };
@@ -207,8 +208,8 @@ impl<S: BlockStore + 'static> Shared<S> {
 }
 
 impl<S: SnapshotStore + 'static> Mirror<S> {
-    /// Gets from the replica what a snapshot shows of a block, and has the local store put it back. What it holds; an error when
-    /// the replica does not have it, or can't be asked.
+    /// Fetches a snapshot's block from the replica and restores it in the local store. Fails if the replica lacks the
+    /// block or cannot be asked.
     pub(super) async fn fetch_at(&self, at: Version, address: BlockAddress) -> Result<(), StoreError> {
         let shared = &self.shared;
         let (volume, lost) = (shared.volume, StoreError::Medium { volume: shared.volume, address });
@@ -230,12 +231,12 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Mirror<S> {
-    /// Gets from the replica what the disks here can't give back of a block: what it is, and what snapshots show of it.
-    /// Whether all of it can be read now.
+    /// Repairs the unreadable versions of a block from the replica, both current and in snapshots. Returns whether all
+    /// of them are readable afterwards.
     pub async fn heal(&self, address: BlockAddress) -> bool {
         let (local, volume) = (&*self.shared.local, self.shared.volume);
         let mut is_whole = true;
-        // These first: what comes back in its place need not be written once more. What is read does not matter.
+        // Snapshots first: a block restored in place does not need another append. The data read is not used.
         for at in views_of(local, volume, address).await.0 {
             is_whole &= self.read_at(volume, at, address, 1).await.is_ok();
         }
@@ -244,16 +245,16 @@ impl<S: SnapshotStore + ChangeLog + 'static> Mirror<S> {
 }
 
 impl<S: SnapshotStore + 'static> Shared<S> {
-    /// The replica's disks can't give back what a snapshot shows of a block: sends that.
+    /// Sends a snapshot's block that the replica cannot read.
     pub(super) async fn mend_at(self: &Rc<Self>, at: Version, address: BlockAddress) {
         let (volume, _watch) = (self.volume, Watch::begin(self, address, None));
         let Some(data) = block_at(&*self.local, volume, Some(at), address).await else {
-            // The disks here may have lost that too, and have the block as it is now.
+            // The snapshot's block may be lost here too, while the current block is still readable.
             return self.mend(address).await;
         };
         let is_settled = self.until_settled_through(at).await.is_ok();
         if !is_settled || !self.chain.borrow().is_replica_whole() || !self.replica_heals_history() {
-            return; // it is asked for again
+            return; // the replica will ask again
         }
         let write = BlockWrite::Data { address, checksum: Crc32::of(&data), data };
         self.send(|stream| ToReplica::MendAt { volume, stream, at, writes: vec![write] });
@@ -262,13 +263,13 @@ impl<S: SnapshotStore + 'static> Shared<S> {
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
-    /// The disks here can't give a block back: its primary is asked for it, if it is there. Whether it was.
+    /// Asks the primary for a block that is unreadable here. Returns whether a primary was connected to ask.
     pub fn damaged(&self, volume: VolumeId, address: BlockAddress) -> bool {
         self.tell_primary(volume, |stream| FromReplica::Damaged { volume, stream, address })
     }
 
-    /// Asks the primary, if it is there, for what the disks here can't give back of a block: what it is, and what snapshots
-    /// show of it. Whether nothing of it was lacking.
+    /// Asks the primary, if it is connected, for the unreadable versions of a block, both current and in snapshots.
+    /// Returns true if none was unreadable.
     pub async fn heal(&self, volume: VolumeId, address: BlockAddress) -> bool {
         let store = &*self.shared.store;
         let is_lost = |read: Result<Vec<Bytes>, StoreError>| matches!(read, Err(StoreError::Medium { .. }));
@@ -280,7 +281,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
             is_asked = is_lost
                 && self.tell_primary(volume, |stream| FromReplica::DamagedAt { volume, stream, at, address });
         }
-        // What comes back in its place need not be written once more.
+        // A block restored in place does not need another append.
         if !(is_asked && is_newest_shown) && is_lost(store.read(volume, address, 1).await) {
             self.damaged(volume, address);
             return false;
@@ -290,12 +291,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
-    /// What the block is here, or what a snapshot shows of it; the primary knows that nothing of that is in flight.
+    /// Replies with a block's content, current or in a snapshot. The primary ensures that no append to it is in flight.
     pub(super) fn fetch(&self, chain: &Rc<Chain>, number: u64, at: Option<Version>, address: BlockAddress) {
         let (shared, chain) = (self.shared.clone(), chain.clone());
         self.shared.runtime.spawn(Box::pin(async move {
             let (volume, stream) = (chain.volume, chain.stream);
-            // What was taken is settled first: a rollback may be among it.
+            // Flush the accepted appends first: one of them may be a rollback.
             let block = match shared.store.flush().await {
                 Ok(()) => block_at(&*shared.store, volume, at, address).await,
                 Err(_) => None,
@@ -306,7 +307,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         }));
     }
 
-    /// A copy of a block that was said to be damaged; it has the version of the latest write.
+    /// Appends the repair copy of a block that was reported as damaged. It carries the version of the latest write.
     pub(super) fn mend(&self, chain: &Rc<Chain>, version: Version, writes: Vec<BlockWrite>) {
         if version != chain.last.get() || writes.is_empty() {
             return chain.fail(ReplicaFailure::Protocol);
@@ -314,13 +315,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         let bytes = size_of_writes(&writes);
         match self.shared.store.start_append(chain.volume, version, writes) {
             Ok(durable) => self.answer_when_durable(chain, bytes, durable, |_| {}),
-            // It is only a repair, which is asked for again.
+            // This is only a repair, and it will be requested again.
             Err(StoreError::OutOfSpace) => {}
             Err(error) => self.shared.fail(chain, error.into()),
         }
     }
 
-    /// What a snapshot shows of a block that was said to be damaged. What can't be put back the next scrub finds again.
+    /// Restores a snapshot's block that was reported as damaged. If that fails, the next scrub finds the block again.
     pub(super) fn mend_at(&self, chain: &Rc<Chain>, at: Version, writes: Vec<BlockWrite>) {
         let (store, volume, bytes) = (self.shared.store.clone(), chain.volume, size_of_writes(&writes));
         let restored = async move {
@@ -336,7 +337,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
     }
 }
 
-/// Snapshots that together show all that any of them shows of a block, ascending; and whether the last one shows what it is now.
+/// Returns snapshots, ascending, that together show every version of a block that any snapshot shows, and whether the
+/// last of them shows the current content.
 async fn views_of<S: SnapshotStore + ChangeLog>(
     store: &S,
     volume: VolumeId,
@@ -355,7 +357,7 @@ async fn views_of<S: SnapshotStore + ChangeLog>(
     (views, entries.last().and_then(first_of).is_some())
 }
 
-/// What a block is, or what a snapshot shows of it; none when the disks can't give it back.
+/// Reads a block, current or in a snapshot. `None` if it is unreadable.
 pub(super) async fn block_at<S: SnapshotStore>(
     store: &S,
     volume: VolumeId,
@@ -369,7 +371,7 @@ pub(super) async fn block_at<S: SnapshotStore>(
     read.ok().and_then(|blocks| blocks.into_iter().next())
 }
 
-/// The block that a medium error is about, if it is one of `volume`.
+/// The address in a medium error, if the error concerns `volume`.
 pub(super) fn damaged(error: &StoreError, volume: VolumeId) -> Option<BlockAddress> {
     match error {
         StoreError::Medium { volume: of, address } if *of == volume => Some(*address),
@@ -377,6 +379,6 @@ pub(super) fn damaged(error: &StoreError, volume: VolumeId) -> Option<BlockAddre
     }
 }
 
-/// A block that is written over and over needs no healing.
+/// A block that is overwritten repeatedly needs no repair.
 const MOST_TRIES: u32 = 8;
 const MOST_WATCHED: usize = 4096;

@@ -1,8 +1,8 @@
-//! What the primary sends to a replica that joins, beside the chain: copies, with credits of their own,
-//! questions, and how far the copying is.
+//! The primary's handle on a replica that is being resynced. Alongside the write chain it sends copies (which have
+//! their own credits), report requests and the resync cursor.
 //!
-//! Invariant: a copy counts as done only when the replica has answered it on the stream that it was sent
-//! on; a stream that ends fails everything that waits, and all that a [`Joiner`] does afterwards.
+//! Invariant: a copy counts as done only when the replica has acknowledged it on the stream on which it was sent. When
+//! the stream ends, all pending operations fail, and so do all later ones of the [`Joiner`].
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -16,9 +16,10 @@ use super::pace::Place;
 use super::primary::Shared;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, Version};
+use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{BlockWrite, Changes};
 
-/// A replica that takes part and lacks something. Ends with its stream.
+/// The target of a resync: a replica that receives new writes but lacks older data. Valid until its stream ends.
 pub struct Joiner<S> {
     shared: Rc<Shared<S>>,
     stream: StreamId,
@@ -26,10 +27,16 @@ pub struct Joiner<S> {
     mirrored_after: Version,
 }
 
-/// The stream is not there any more: what was asked for may have happened or not.
+/// The stream has ended. The request may or may not have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the stream to the replica has ended")]
+#[error("{}", self.to_message())]
 pub struct StreamEnded;
+
+impl ToMessage for StreamEnded {
+    fn to_message(&self) -> Message {
+        message!("resync-stream-ended")
+    }
+}
 
 impl<S> Joiner<S> {
     pub(super) fn begin(
@@ -43,60 +50,62 @@ impl<S> Joiner<S> {
         Self { shared: shared.clone(), stream, steps, mirrored_after }
     }
 
-    /// What the replica had when it joined.
+    /// The replica's coverage when it joined.
     #[must_use]
     pub fn steps(&self) -> &[CoverageStep] {
         &self.steps
     }
 
-    /// Waits until the replica's snapshots are the source's; what it has then, which is less where it had to make one
-    /// that it is known to have had.
+    /// Waits until the replica's snapshot list matches the source's, and returns its coverage at that point. The
+    /// coverage is lower than before if the replica had to recreate a snapshot that it is known to have had.
     ///
     /// # Errors
-    /// When the stream ends first.
+    /// If the stream ends first.
     pub async fn reconciled(&self) -> Result<Vec<CoverageStep>, StreamEnded> {
         let steps = || self.shared.joining.borrow().as_ref().and_then(|joining| joining.reconciled.clone());
         self.until(|| steps().is_some()).await?;
         steps().ok_or(StreamEnded)
     }
 
-    /// What is newer than this went or goes to the replica as a write.
+    /// Appends newer than this version reach the replica as mirrored writes.
     #[must_use]
     pub fn mirrored_after(&self) -> Version {
         self.mirrored_after
     }
 
-    /// Waits until the append of `version` was sent.
+    /// Waits until the append of `version` has been sent.
     ///
     /// # Errors
-    /// When the stream ends first.
+    /// If the stream ends first.
     pub async fn until_sent(&self, version: Version) -> Result<(), StreamEnded> {
         let sent = || self.shared.chain.borrow().sent().is_some_and(|sent| sent >= version);
         self.until(sent).await
     }
 
-    /// Whether the replica can be told that a block is unreadable.
+    /// Whether the replica's release supports marking a block as unreadable.
     #[must_use]
     pub fn knows_unreadable(&self) -> bool {
         self.shared.replica_knows_every_write() == Some(true)
     }
 
-    /// Waits until there is room for a copy.
+    /// Waits until the window has room for a copy.
     ///
     /// # Errors
-    /// When the stream ends first.
+    /// If the stream ends first.
     pub async fn room(&self) -> Result<(), StreamEnded> {
         let limit = self.shared.window.borrow().limits().copy_bytes;
         let has_room = || self.shared.joining.borrow().as_ref().is_some_and(|joining| joining.bytes < limit);
         self.until(has_room).await
     }
 
-    /// Sends blocks as they are now. The caller holds them from their reading to this call, so that no
-    /// append of them is passed, and an append of this epoch has been sent. The future completes when the
-    /// replica has them on stable media; then the copy gives back its place, which is let go of too when the stream ends.
+    /// Sends the current content of blocks. The caller must hold their range lock from the read until this call, so
+    /// that the copy is not reordered with an append to them. An append of this epoch must already have been sent.
+    ///
+    /// The future completes when the blocks are on the replica's stable media. The permit is released then, or when the
+    /// stream ends.
     ///
     /// # Errors
-    /// At once or in the end, when the stream has ended.
+    /// If the stream has ended, either immediately or from the future.
     pub fn copy(
         &self,
         writes: Vec<BlockWrite>,
@@ -104,18 +113,18 @@ impl<S> Joiner<S> {
     ) -> Result<impl Future<Output = Result<(), StreamEnded>> + 'static, StreamEnded> {
         self.check()?;
         let version = self.shared.chain.borrow().sent().ok_or(StreamEnded)?;
-        assert_eq!(version.epoch, self.stream.epoch, "a copy before the mark of the epoch");
+        assert_eq!(version.epoch, self.stream.epoch, "a copy before the epoch's marker append");
         let (number, done) = self.add_copy(size_of_writes(&writes), place)?;
         let volume = self.shared.volume;
         self.shared.send(|stream| ToReplica::Copy { volume, stream, number, version, writes });
         Ok(done)
     }
 
-    /// Sends blocks as they are in the view at a snapshot that the replica has, as the list of the source was sent to
-    /// it. Otherwise as [`Joiner::copy`].
+    /// Sends the content of blocks in a snapshot. The replica has that snapshot because it has received the source's
+    /// list. Otherwise like [`Joiner::copy`].
     ///
     /// # Errors
-    /// At once or in the end, when the stream has ended.
+    /// If the stream has ended, either immediately or from the future.
     pub fn copy_history(
         &self,
         snapshot: Version,
@@ -141,10 +150,11 @@ impl<S> Joiner<S> {
         Ok((number, async move { done.await.map_err(|_| StreamEnded) }))
     }
 
-    /// What the replica has, from `from` on, that `since` does not cover: in the view at a snapshot, or now.
+    /// Asks the replica for its changes that `since` does not cover, starting at `from`, in a snapshot or the current
+    /// view.
     ///
     /// # Errors
-    /// When the stream ends first.
+    /// If the stream ends first.
     pub async fn report(
         &self,
         since: Version,
@@ -162,7 +172,7 @@ impl<S> Joiner<S> {
         answer.await.map_err(|_| StreamEnded)
     }
 
-    /// Tells the replica that all copies of the blocks before `cursor` have been answered.
+    /// Tells the replica that all copies of blocks before `cursor` have been acknowledged.
     pub fn passed(&self, cursor: BlockAddress) {
         if self.check().is_ok() {
             let volume = self.shared.volume;
@@ -170,10 +180,10 @@ impl<S> Joiner<S> {
         }
     }
 
-    /// All copies have been answered: waits until the replica has put that on record.
+    /// Waits until the replica has recorded the end of the resync. All copies must have been acknowledged.
     ///
     /// # Errors
-    /// When the stream ends first.
+    /// If the stream ends first.
     pub async fn finish(&self) -> Result<(), StreamEnded> {
         self.check()?;
         if let Some(joining) = self.shared.joining.borrow_mut().as_mut() {
@@ -199,7 +209,7 @@ impl<S> Joiner<S> {
     }
 }
 
-/// What a joiner waits for.
+/// The pending requests of a resync.
 pub(super) struct Joining {
     joined_at: Instant,
     reconciled: Option<Vec<CoverageStep>>,
@@ -212,7 +222,7 @@ pub(super) struct Joining {
 
 struct Copying {
     bytes: u64,
-    /// Given back with the answer.
+    /// Released when the copy is acknowledged.
     place: Place,
     since: Instant,
     done: oneshot::Sender<()>,
@@ -231,7 +241,7 @@ impl Joining {
         }
     }
 
-    /// Whether that was expected.
+    /// Handles the reply to the snapshot list. Returns whether it was expected.
     pub(super) fn reconciled(&mut self, coverage: Coverage) -> bool {
         let is_first = self.reconciled.is_none();
         let Coverage::Partial(steps) = coverage else { return false };
@@ -248,23 +258,23 @@ impl Joining {
         (self.last_number, receiver)
     }
 
-    /// Whether there was such a copy.
+    /// Handles a copy's acknowledgement. Returns whether that copy was pending.
     pub(super) fn copied(&mut self, number: u64, now: Instant) -> bool {
         let Some(copy) = self.copies.remove(&number) else { return false };
         self.bytes -= copy.bytes;
         copy.place.answered(now.since(copy.since));
-        // Nobody may be waiting any more.
+        // The receiver may have been dropped.
         let _ = copy.done.send(());
         true
     }
 
-    /// Whether that was asked.
+    /// Handles a report. Returns whether it is valid and was requested.
     pub(super) fn reported(&mut self, from: BlockAddress, changes: Changes) -> bool {
         let is_sound = is_ascending_from(from, &changes);
         let Some((_, _, asked)) = self.report.take_if(|(asked, ..)| is_sound && *asked == from) else {
             return false;
         };
-        // Nobody may be waiting any more.
+        // The receiver may have been dropped.
         let _ = asked.send(changes);
         true
     }
@@ -281,7 +291,7 @@ impl Joining {
     }
 }
 
-/// Whether a report leads on, in order and without end.
+/// Whether a report's runs ascend from `from` without overlap or overflow, and its continuation makes progress.
 fn is_ascending_from(from: BlockAddress, changes: &Changes) -> bool {
     let mut end = from;
     for run in &changes.runs {

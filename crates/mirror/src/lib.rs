@@ -1,16 +1,19 @@
-//! The mirror: every write of a volume on two nodes before it is acknowledged.
+//! Synchronous mirroring: every write to a volume is on two nodes before it is acknowledged.
 //!
-//! - `message`: what the two ends of a stream say.
-//! - `primary`: a block store whose appends complete on both replicas ([`Mirror`]); `chain` has what is in
-//!   flight, `window` the credits, `stream` the beginning and the end of streams.
-//! - `replica`: takes them in order, fenced by epochs ([`Replicas`]); `reconcile` is what it does about snapshots, `aside`
-//!   about those that nobody may delete.
-//! - `wire`: the messages as bytes.
-//! - `resync`: brings a replica up to date ([`Resync`]); `joiner` is what it sends with, `stages` what has to become
-//!   of each part, `coverage` what a replica has in the meantime. `snapshots` are those of the primary.
+//! - `message` defines the messages of a replication stream, and `wire` encodes them.
+//! - `primary` is a block store whose appends complete on both nodes ([`Mirror`]). `chain` tracks the appends in
+//!   flight, `window` does flow control, `stream` starts and ends streams, and `snapshots` serves the primary's
+//!   snapshots.
+//! - `replica` applies the writes in order, fenced by epochs ([`Replicas`]). `reconcile` updates its snapshot list, and
+//!   `aside` preserves protected snapshots.
+//! - `resync` copies the data that a replica lacks ([`Resync`]). [`Joiner`] sends the copies, `stages` decides what to
+//!   copy, and `coverage` records how far the replica is.
 //!
-//! Which node is primary in which epoch, and who is in sync, is decided in `cluster`; the rules are those of
-//! `docs/protocol.md`. How a stream is carried is the daemon's business.
+//! A replica is *complete* if it has every write up to its latest version. An append is *settled* once it is durable on
+//! every node that it requires. A *view* is a volume's content, either current or in a snapshot.
+//!
+//! `cluster` decides which node is primary in each epoch and which nodes are in sync, by the rules in
+//! `docs/protocol.md`. The daemon provides the transport for streams.
 
 mod aside;
 mod chain;
@@ -42,7 +45,9 @@ pub use resync::{Resync, ResyncError, ResyncProgress};
 pub use window::WindowLimits;
 pub use wire::WireError;
 
-/// As in `gemeld`: simulated worlds allocate all the time.
+gemel_message::catalog!("mirror");
+
+/// The same allocator as in `gemeld`, because simulations allocate heavily.
 #[cfg(test)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

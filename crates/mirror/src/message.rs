@@ -1,55 +1,56 @@
-//! What the two ends of a mirror stream say to each other.
+//! The messages of a replication stream.
 //!
-//! A connection carries the volumes whose primary its sender is; of each volume it carries one *stream*
-//! after the other. A stream belongs to one epoch, and everything that is said names it, so that nothing
-//! late counts for a newer one. The writes of a stream form a chain: each names the version of the one
-//! before it, so that a replica takes them in order, once and without a gap. Their versions are those of
-//! the epoch in which the volume gave them, which may be older than the stream's.
+//! A connection carries the volumes for which the sending node is primary. For each volume it carries one *stream* at a
+//! time. A stream belongs to one epoch, and every message names its stream, so a late message never counts for a newer
+//! stream. The writes of a stream form a chain: each names the version of its predecessor, so the replica applies them
+//! in order, once, and without gaps. A write keeps the version that the volume assigned, whose epoch may be older than
+//! the stream's.
 
 use bytes::Bytes;
 
 use super::coverage::Coverage;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{BlockWrite, Changes, SnapshotEntry, StoreError};
 
-/// A stream of one volume: streams of a newer epoch are newer, and within an epoch its only primary counts
-/// them.
+/// Identifies a stream of one volume. Streams are ordered by epoch, then by a number that the epoch's only primary
+/// assigns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
-    /// Epoch in which its primary serves the volume.
+    /// Epoch in which the primary serves the volume.
     pub epoch: u32,
-    /// Number in the epoch.
+    /// Number of the stream within the epoch.
     pub number: u64,
 }
 
-/// From the primary of a volume to its replica.
+/// A message from a volume's primary to its replica.
 #[derive(Clone, Debug)]
 pub enum ToReplica {
-    /// Before anything else of the stream: what older streams of the volume say is over.
+    /// The first message of a stream. It ends all older streams of the volume.
     Begin {
-        /// Volume that is spoken of.
+        /// The volume.
         volume: VolumeId,
         /// The new stream.
         stream: StreamId,
     },
-    /// The chain begins with a gap, which a resync fills: from here on the replica has not everything up
-    /// to its latest version.
+    /// The chain starts after a gap, which a resync will fill. From here on the replica is incomplete: it lacks data
+    /// older than its latest version.
     Join {
-        /// Volume that is spoken of.
+        /// The volume.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
     },
-    /// Behind `Join`, before the first write: which snapshots the replica is to have of those behind `after` (of all,
-    /// without it) through `through` (all, without it), whether they are older than what it has or newer.
+    /// The snapshots that the replica must have in a range of versions, whether they are older or newer than its data.
+    /// Sent after `Join` and before the first write.
     Snapshots {
-        /// Volume that is spoken of.
+        /// The volume.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
-        /// The newest snapshot that an earlier message of the stream was about.
+        /// Start of the range (exclusive): the newest snapshot in an earlier part of the list. `None` is unbounded.
         after: Option<Version>,
-        /// The newest that this one is about.
+        /// End of the range (inclusive). `None` is unbounded.
         through: Option<Version>,
         /// The snapshots, ascending.
         list: Vec<SnapshotEntry>,
@@ -58,33 +59,33 @@ pub enum ToReplica {
     Write {
         /// Volume that is written.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
         /// Version of all its blocks.
         version: Version,
-        /// Version of the write before it in the chain; the replica's own latest at the first one.
+        /// Version of the previous write in the chain. In the first write, the replica's own latest version.
         previous: Version,
         /// The changes. Their checksums are those that the primary computed over the host's data.
         writes: Vec<BlockWrite>,
     },
-    /// What blocks are after the latest write of the chain, whatever the replica has there.
+    /// Resync data: the content of blocks as of the chain's latest write. It overwrites whatever the replica has.
     Copy {
         /// Volume that is copied.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
         /// Number of the copy in the stream.
         number: u64,
-        /// Version of the latest write of the chain, of the stream's epoch.
+        /// Version of the chain's latest write, which is of the stream's epoch.
         version: Version,
         /// The blocks.
         writes: Vec<BlockWrite>,
     },
-    /// What blocks are in the view at a snapshot, whatever the replica has there.
+    /// Resync data: the content of blocks in a snapshot. It overwrites whatever the replica has in that view.
     History {
         /// Volume that is copied.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
         /// Number of the copy in the stream.
         number: u64,
@@ -93,84 +94,85 @@ pub enum ToReplica {
         /// The blocks.
         writes: Vec<BlockWrite>,
     },
-    /// Asks what the replica has that a version does not cover.
+    /// Asks for the replica's changes that a version does not cover.
     Report {
-        /// Volume that is asked about.
+        /// The volume.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
-        /// The version.
+        /// Changes that this version covers are left out.
         since: Version,
-        /// The snapshot in whose view it is asked about; none for what it has now.
+        /// The snapshot to report on; `None` for the current view.
         at: Option<Version>,
         /// First block.
         from: BlockAddress,
     },
-    /// Every block before this one is what it is at the primary: all copies of them have been answered.
+    /// The resync cursor. Every block before it matches the primary, and all copies of those blocks are acknowledged.
     Passed {
         /// Volume that is copied.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
-        /// The first block of which this is not said.
+        /// The first block that is not known to match.
         cursor: BlockAddress,
     },
-    /// Every block is what it is at the primary.
+    /// The end of a resync: every block matches the primary.
     Finish {
         /// Volume that was copied.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
     },
-    /// Both replicas have everything through this version, for good.
+    /// Both nodes permanently have everything through this version.
     Settled {
-        /// Volume that is spoken of.
+        /// The volume.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
         /// The version.
         version: Version,
     },
-    /// Asks for a block that the primary's disks can't give back.
+    /// Requests a block that the primary cannot read.
     Fetch {
         /// Volume of the block.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
-        /// Names the question in the answer.
+        /// Request number, echoed in the reply.
         number: u64,
         /// The block.
         address: BlockAddress,
     },
-    /// The same of what a snapshot shows. Only to who knows it: [`ReplicaLink::heals_history`](super::ReplicaLink).
+    /// Requests a snapshot's block that the primary cannot read. Sent only if the peer supports it:
+    /// [`ReplicaLink::heals_history`](super::ReplicaLink).
     FetchAt {
         /// Volume of the block.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
-        /// Names the question in the answer.
+        /// Request number, echoed in the reply.
         number: u64,
         /// Version of the snapshot.
         at: Version,
         /// The block.
         address: BlockAddress,
     },
-    /// What a block is that the replica has said to be damaged: an append of it, as a copy.
+    /// Repairs a block that the replica reported as damaged. It is appended as a copy.
     Mend {
         /// Volume of the block.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
         /// Version of the latest write of the chain.
         version: Version,
         /// The block.
         writes: Vec<BlockWrite>,
     },
-    /// What a snapshot shows of a block, which the replica has said to be damaged.
+    /// Repairs a snapshot's block that the replica reported as damaged.
     MendAt {
         /// Volume of the block.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
         /// Version of the snapshot.
         at: Version,
@@ -180,7 +182,7 @@ pub enum ToReplica {
 }
 
 impl ToReplica {
-    /// Which volume and stream it belongs to.
+    /// The volume and stream of the message.
     #[must_use]
     pub fn belongs_to(&self) -> (VolumeId, StreamId) {
         match self {
@@ -201,7 +203,7 @@ impl ToReplica {
         }
     }
 
-    /// What it writes over what the volume is now.
+    /// The writes that the message makes to the volume's current view.
     #[must_use]
     pub(super) fn newest_writes(&self) -> &[BlockWrite] {
         match self {
@@ -211,25 +213,25 @@ impl ToReplica {
     }
 }
 
-/// From the replica to the primary.
+/// A message from the replica to the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FromReplica {
-    /// The epoch is promised, durably, and writes of older streams have ended: the chain may go on.
+    /// The replica has durably promised the epoch, and the writes of older streams have finished. The chain may resume.
     Ready {
         /// Volume of the `Begin`.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
-        /// The latest version that is durable here: where the chain goes on.
+        /// The replica's latest durable version, after which the chain resumes.
         durable: Version,
-        /// Of which blocks everything through a version is here.
+        /// The replica's coverage.
         coverage: Coverage,
     },
     /// This write of the chain, and every one before it, is on stable media.
     Durable {
         /// Volume of the writes.
         volume: VolumeId,
-        /// Their stream.
+        /// The stream.
         stream: StreamId,
         /// Version of the latest of them.
         version: Version,
@@ -238,81 +240,81 @@ pub enum FromReplica {
     Copied {
         /// Volume of the copy.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
         /// Its number.
         number: u64,
     },
-    /// The replica's snapshots are those of the source: the answer to the last part of the list.
+    /// The replica's snapshot list matches the source's. This is the reply to the last part of the list.
     Reconciled {
-        /// Volume that is spoken of.
+        /// The volume.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
-        /// Of which blocks everything through a version is here, snapshots that it covers included.
+        /// The replica's coverage, which includes the content of the snapshots that it covers.
         coverage: Coverage,
     },
-    /// What the replica has that the version asked about does not cover.
+    /// The reply to `Report`: the replica's changes that the given version does not cover.
     Reported {
-        /// Volume asked about.
+        /// The volume.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
-        /// First block asked about.
+        /// First block of the request.
         from: BlockAddress,
-        /// What there is, and from where to ask on.
+        /// The changes, and the address at which to continue.
         changes: Changes,
     },
-    /// The end of the resync is on record: the replica has everything up to its latest version.
+    /// The replica has recorded the end of the resync, and has everything up to its latest version.
     Whole {
         /// Volume that was copied.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
     },
-    /// Nothing of that epoch is taken any more: a newer one was promised.
+    /// The replica rejects the stream's epoch because it has promised a newer one.
     Fenced {
-        /// Volume of what was refused.
+        /// Volume of the rejected message.
         volume: VolumeId,
-        /// The stream that is over.
+        /// The stream that has ended.
         stream: StreamId,
         /// The newer epoch.
         promised: u32,
     },
-    /// The replica cannot go on: its store failed, or the chain does not fit what it has.
+    /// The replica cannot continue: its store failed, or the chain does not match its data.
     Failed {
         /// Volume that is affected.
         volume: VolumeId,
         /// The stream that ends here.
         stream: StreamId,
-        /// Why.
+        /// The cause.
         reason: ReplicaFailure,
     },
-    /// What a block is here.
+    /// The reply to `Fetch` or `FetchAt`.
     Fetched {
         /// Volume of the block.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
-        /// Number of the question.
+        /// Number of the request.
         number: u64,
-        /// Its 4096 bytes, verified; none when the disks here can't give it either.
+        /// The block's 4096 bytes, verified; `None` if the replica cannot read it either.
         block: Option<Bytes>,
     },
-    /// The disks here can't give a block back.
+    /// The replica cannot read a block.
     Damaged {
         /// Volume of the block.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
         /// The block.
         address: BlockAddress,
     },
-    /// They can't give back what a snapshot shows of it. Only to who knows it.
+    /// The replica cannot read a snapshot's block. Sent only if the peer supports it.
     DamagedAt {
         /// Volume of the block.
         volume: VolumeId,
-        /// Its stream.
+        /// The stream.
         stream: StreamId,
         /// Version of the snapshot.
         at: Version,
@@ -322,7 +324,7 @@ pub enum FromReplica {
 }
 
 impl FromReplica {
-    /// Which volume and stream it belongs to.
+    /// The volume and stream of the message.
     #[must_use]
     pub fn belongs_to(&self) -> (VolumeId, StreamId) {
         match self {
@@ -341,35 +343,47 @@ impl FromReplica {
     }
 }
 
-/// Why a stream ends. The replica has to be brought up to date before it counts again.
+/// The reason why a stream failed. The replica must be resynced before it counts as in sync again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum ReplicaFailure {
-    /// Its store did not take a write.
-    #[error("the replica's store: {0}")]
+    /// The replica's store rejected a write.
     Store(#[from] StoreError),
-    /// A write does not follow what the replica has: something was lost on one side.
-    #[error("a write that follows version {expected:?} came to a replica at version {found:?}")]
+    /// A write does not follow the replica's latest version: one of the nodes has lost something.
     Gap {
-        /// What the write follows.
+        /// The version that the write follows.
         expected: Version,
-        /// What the replica has.
+        /// The replica's latest version.
         found: Version,
     },
-    /// The promise, or how far the resync is, could not be made durable; or its store has to be prepared first.
-    #[error("the replica's store is not ready; its own events say why, and it is tried again")]
+    /// The promise or the resync progress could not be made durable, or the replica's store must be prepared first.
     Records,
-    /// A message that no primary sends at this point.
-    #[error("the other side does not keep to the protocol of the mirror")]
+    /// A message that the protocol does not allow at this point.
     Protocol,
 }
 
-/// Bytes that the blocks of an append take in memory and on the wire, about.
+impl ToMessage for ReplicaFailure {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Store(error) => message!("replica-store-failed", error),
+            Self::Gap { expected, found } => message!(
+                "replica-write-gap",
+                expected = format!("{}/{}", expected.epoch, expected.sequence),
+                found = format!("{}/{}", found.epoch, found.sequence),
+            ),
+            Self::Records => message!("replica-store-not-ready"),
+            Self::Protocol => message!("mirror-protocol-violated"),
+        }
+    }
+}
+
+/// Approximate size of an append in memory and on the wire, in bytes.
 #[must_use]
 pub fn size_of_writes(writes: &[BlockWrite]) -> u64 {
     let size = |write: &BlockWrite| match write {
         BlockWrite::Data { data, .. } => data.len() as u64 + PER_CHANGE_BYTES,
         BlockWrite::Snapshot { record } => record.len() as u64 + PER_CHANGE_BYTES,
-        // What the record of shared blocks takes.
+        // The size of the log record for shared blocks.
         BlockWrite::Shared { blocks, .. } => blocks.count * 8 + PER_CHANGE_BYTES,
         BlockWrite::Hole { .. } | BlockWrite::Unreadable { .. } | BlockWrite::SnapshotDropped { .. } => {
             PER_CHANGE_BYTES

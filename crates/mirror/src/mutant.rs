@@ -1,26 +1,26 @@
-//! Seeded bugs of the mirror, for proof that its tests find such bugs. In no product: outside the crate's
-//! own tests [`is`] is the constant `false`.
+//! Seeded bugs that prove that the mirror's tests can find such bugs. They are never in a release build: outside tests,
+//! [`is`] is the constant `false`.
 
 use gemel_base::mutant::seeded_bugs;
 
 seeded_bugs! {
-    /// A mistake that a mirror like this one could make.
+    /// A plausible bug in the mirror.
     pub enum Mutant {
-        /// A chain goes on though the replica lacks what was let go.
+        /// The chain resumes although the replica lacks retired appends.
         GapTaken,
-        /// What was confirmed in an older epoch counts in the next one.
+        /// An acknowledgement from an older epoch counts in the next one.
         OldConfirmationCounts,
         /// An append completes before the local store has it.
         LocalNotAwaited,
-        /// A read does not wait for what it may have seen.
+        /// A read does not wait for in-flight appends that it may have seen.
         ReadInFlight,
-        /// Answers of an older stream count.
+        /// Replies on an older stream count.
         OldStreamAnswers,
-        /// Writes of an older stream are taken.
+        /// Writes of an older stream are accepted.
         OldStreamWrites,
-        /// Appends are answered before they are durable.
+        /// Appends are acknowledged before they are durable.
         AnswerBeforeDurable,
-        /// What the store of a replica refused counts as taken.
+        /// A write that the replica's store rejected counts as accepted.
         RefusedCountsAsTaken,
         /// The promise is not checked.
         NoFence,
@@ -28,49 +28,49 @@ seeded_bugs! {
         CopyPassesWrite,
         /// Blocks that only the replica has changed are not copied.
         ReplicaChangesKept,
-        /// Versions beyond the common point are told by their epoch first.
+        /// Versions beyond the common point are identified by comparing epochs first.
         CommonPointByOrder,
-        /// The cursor counts copies that have not been answered.
+        /// The cursor passes copies that have not been acknowledged.
         CursorBeforeCopies,
-        /// A replica with a gap says that it has everything.
+        /// A replica with a gap claims to be complete.
         JoinNotRecorded,
         /// Blocks without data are not copied.
         HolesNotCopied,
-        /// What was mirrored since another stream began counts as mirrored in this one.
+        /// Writes mirrored since an older stream started count as mirrored on the current one.
         MirroredInOlderStream,
         /// Stores forget holes as if there were no peer.
         HolesForgotten,
-        /// The newest append that a store recovered counts as whole.
+        /// The newest append that a store recovered is assumed not to be torn.
         TornAppendWhole,
-        /// A joining replica keeps the snapshots that it has, and no others.
+        /// A joining replica leaves its snapshot list unchanged.
         SnapshotNotReconciled,
-        /// What snapshots show is not copied.
+        /// The content of snapshots is not copied.
         HistoryStageSkipped,
-        /// What only the replica has stays in its snapshots.
+        /// Divergent data that only the replica has stays in its snapshots.
         VoidLeftInHistory,
-        /// A hole over a block of which history was put below is not stated again.
+        /// A hole is not sent again after snapshot data was inserted below it.
         HoleNotRestated,
-        /// What older snapshots show is not copied where newer ones show a wide hole.
+        /// The content of older snapshots is not copied where newer ones have a large hole.
         HistoryUnderHoleSkipped,
-        /// A replica that dropped a snapshot, in an epoch that is void, counts as having what it showed.
+        /// A replica that deleted a snapshot in a discarded epoch still counts as having its content.
         VoidDropCounts,
-        /// The last consistent state of a replica is dropped before it has another one.
+        /// A replica's last consistent state is deleted before it has a new one.
         KeptStateDroppedEarly,
-        /// A protected snapshot goes with the history that an operator has given up.
+        /// A protected snapshot is deleted along with the history that an administrator discarded.
         ProtectedGivenUp,
-        /// What older snapshots show comes to light in what is set aside.
+        /// The content of older snapshots shows through in set-aside snapshots.
         HistoryInSetAside,
-        /// Who is forced in the middle of a resync counts snapshots as the volume's that were not there in full.
+        /// A replica that is forced to become primary during a resync keeps incomplete snapshots as the volume's.
         IncompleteAdopted,
-        /// A rollback is shown before both replicas have it.
+        /// A rollback is visible before both nodes have it.
         RollbackInFlightShown,
-        /// A replica that goes away in the middle of a rollback keeps what it has as its last consistent state.
+        /// A replica that disconnects during a rollback keeps that state as its last consistent one.
         KeptStateInRollback,
-        /// A replica that is full refuses what it would only have to look up.
+        /// A full replica rejects writes that it could accept after a lookup.
         ReplicaUnprepared,
-        /// A block that came from the replica is written though an append has changed it meanwhile.
+        /// A block fetched from the replica is written although an append has changed it in the meantime.
         HealStale,
-        /// What a snapshot shows of a block is healed with what the block is now.
+        /// A snapshot's block is repaired with the block's current content.
         HistoryHealedWithNewest,
     }
 }

@@ -1,9 +1,9 @@
-//! How fast resyncs may copy, and how much they may have on its way: one limit for all that share it, so that many volumes
-//! together keep to it as well as one.
+//! The resync throttle: a rate limit and a window of bytes in flight. All resyncs that share a throttle observe these
+//! limits together, however many volumes there are.
 //!
-//! All copies of a node go through one queue, and so do the answers that other volumes wait for. With a window for each
-//! volume alone that queue would grow with their number. The window follows the link: it grows while copies are answered
-//! within [`TARGET_DELAY`], and shrinks when they take longer.
+//! All copies of a node go through one queue, as do the replies that other volumes wait for. With per-volume windows
+//! alone, that queue would grow with the number of volumes. The window adapts to the link: it grows while copies are
+//! acknowledged within [`TARGET_DELAY`], and shrinks when they take longer.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -15,20 +15,20 @@ use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::BLOCK_SIZE;
 
-/// A limit, and what has been let out under it. Without one at first: redundancy comes before speed.
+/// Throttles resyncs. By default there is no rate limit, because restoring redundancy takes priority over performance.
 #[derive(Default)]
 pub struct Pace {
     limit_bytes_per_second: Cell<Option<u64>>,
-    /// When the next copy may go out at that limit.
+    /// When the rate limit allows the next copy.
     next_copy: Cell<Instant>,
-    /// Bytes of copies that are on their way, or about to be.
+    /// Bytes of copies that are in flight or about to be sent.
     taken_bytes: Cell<u64>,
-    /// What the window has beyond [`MIN_WINDOW_BYTES`].
+    /// The window's size in excess of [`MIN_WINDOW_BYTES`].
     grown_bytes: Cell<u64>,
     given_back: Signal,
 }
 
-/// The place of a copy in the window that all resyncs of a node share, until it is dropped.
+/// A copy's share of the window that all resyncs of a node use. Dropping it releases the share.
 #[derive(Default)]
 pub struct Place {
     pace: Rc<Pace>,
@@ -36,18 +36,18 @@ pub struct Place {
 }
 
 impl Pace {
-    /// No faster than this from now on, all together.
+    /// Sets the combined rate limit of all resyncs that share this throttle.
     pub fn limit(&self, bytes_per_second: Option<u64>) {
         self.limit_bytes_per_second.set(bytes_per_second.map(|limit| limit.max(1)));
     }
 
-    /// One whose window has grown to its largest.
+    /// A throttle whose window is at its maximum.
     #[cfg(test)]
     pub(crate) fn wide_open() -> Self {
         Self { grown_bytes: Cell::new(COPY_BYTES - MIN_WINDOW_BYTES), ..Self::default() }
     }
 
-    /// Waits until a copy of up to so many bytes has a place in the window; one always fits an empty window.
+    /// Waits until the window has room for a copy of up to `bytes`. One copy always fits an empty window.
     pub async fn place(self: &Rc<Self>, bytes: u64) -> Place {
         let has_room = |taken: u64| taken == 0 || taken + bytes <= MIN_WINDOW_BYTES + self.grown_bytes.get();
         self.given_back.until(|| has_room(self.taken_bytes.get())).await;
@@ -55,7 +55,7 @@ impl Pace {
         Place { pace: self.clone(), bytes }
     }
 
-    /// Waits until a copy of so many bytes may go out.
+    /// Waits until the rate limit allows a copy of `bytes`.
     pub async fn keep(&self, runtime: &RuntimeHandle, bytes: u64) {
         let Some(limit) = self.limit_bytes_per_second.get() else { return };
         let now = runtime.now();
@@ -70,7 +70,7 @@ impl Pace {
 }
 
 impl Place {
-    /// The copy was answered `delay` after it was sent.
+    /// Adjusts the window for a copy that was acknowledged `delay` after it was sent.
     pub(super) fn answered(self, delay: Duration) {
         let grown = self.pace.grown_bytes.get();
         self.pace.grown_bytes.set(match delay <= TARGET_DELAY {
@@ -79,7 +79,7 @@ impl Place {
         });
     }
 
-    /// Gives back what the copy does not need.
+    /// Releases the bytes that the copy does not need.
     pub(super) fn shrink_to(&mut self, bytes: u64) {
         let surplus = self.bytes.saturating_sub(bytes);
         if surplus > 0 {
@@ -96,7 +96,7 @@ impl Drop for Place {
     }
 }
 
-/// How long copies may hold up what is queued behind them.
+/// How long copies may delay the messages queued behind them.
 const TARGET_DELAY: Duration = Duration::from_millis(500);
 const MIN_WINDOW_BYTES: u64 = CHUNK_BLOCKS * BLOCK_SIZE as u64;
 
@@ -127,7 +127,7 @@ mod tests {
         pace.limit(Some(100_000));
         executor.run_for(Duration::from_secs(1)).unwrap();
         assert!((95_000..=105_000).contains(&copied.get()), "{}", copied.get());
-        // Lifted, what waits goes out after what was let out before.
+        // After the limit is lifted, waiting copies still follow those already scheduled.
         pace.limit(None);
         executor.run_for(Duration::from_millis(100)).unwrap();
         assert_eq!(copied.get(), 500_000);

@@ -1,26 +1,27 @@
-//! The primary's end of a volume's mirror: a block store whose appends are on both replicas.
+//! The primary's side of a mirrored volume: a block store whose appends go to both nodes.
 //!
-//! Guarantees, as long as whoever decides the configuration sets the [`Requirement`] as it must:
-//! - an append completes when the local store has it on stable media and, with
-//!   [`Requirement::Both`], the replica as well, by an answer of the present epoch (I1);
-//! - a read returns nothing of an append that has not completed (I9): one that may have seen such a
-//!   block waits for it;
-//! - appends go to the local store and to the stream in one order, at the time of the call, and only
-//!   when the local store admitted them, so that both replicas hold the same;
-//! - what the replica may lack is kept and sent again: when a stream comes back, and when the epoch
-//!   changes ([`Mirror::next_epoch`]), in which case it keeps the version that it has;
-//! - what is on its way to the replica is bounded ([`WindowLimits`]): what does not fit stays in the
-//!   chain, and nothing is dropped; an append that needs nobody else completes only when it was sent.
+//! Guarantees, provided that the owner of the configuration sets the [`Requirement`] correctly:
+//! - An append completes when it is on the local store's stable media and, with [`Requirement::Both`], the replica has
+//!   acknowledged it as durable in the current epoch (I1).
+//! - A read never returns data of an append that has not completed (I9). A read that may have seen such a block waits
+//!   for the append.
+//! - Appends go to the local store and to the stream in the same order, which is fixed at the time of the call, and
+//!   only if the local store has admitted them. So both nodes hold the same data.
+//! - Appends that the replica may lack are kept, and are resent when a stream resumes and when the epoch changes
+//!   ([`Mirror::next_epoch`]). They keep their original versions.
+//! - The data in flight to the replica is bounded ([`WindowLimits`]). Appends that do not fit stay in the chain, and
+//!   none is dropped. An append that does not need the replica's acknowledgement still completes only after it was
+//!   sent.
 //!
-//! **Where both have the same.** Only appends have versions, and the local store takes each of them: a copy
-//! carries the version of the append before it. So the latest version of a replica is one that this node
-//! has given, and two replicas that say that they are whole at one version are equal, also after either has
-//! been restarted. (With versions of their own, copies would leave a replica at a version that its source
-//! never had; to log these here would cost a batch and a flush a copy.) So that there is such an append in
-//! each epoch, a resync begins with a mark, an append that changes nothing.
+//! **Equal versions mean equal data.** Only appends have versions, and each of them goes to the local store. A copy
+//! carries the version of the append before it. So a replica's latest version is always one that this node assigned,
+//! and two replicas that report being complete at the same version are identical, even after either has restarted. (If
+//! copies had their own versions, a replica would end at a version that its source never had, and logging them here
+//! would cost a batch and a flush per copy.) To ensure that the epoch has such an append, a resync starts with a
+//! marker: an append that changes nothing.
 //!
-//! Left to others: when to shrink, expand or stop ([`Mirror::silent_since`] tells how long the replica
-//! owes an answer), the bound on appends in flight (`iscsi`'s budget), the stream itself.
+//! Left to others: when to shrink or expand the in-sync set or to stop ([`Mirror::silent_since`] shows how long the
+//! replica has not responded), the limit on appends in flight (`iscsi`'s budget), and the stream's transport.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -45,19 +46,19 @@ use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, Prepared, Reach, SharedBlocks, SnapshotStore, StoreError,
 };
 
-/// Where messages to the replica go. Sending never waits; a message that the stream loses is sent again
-/// after the next [`Mirror::connected`].
+/// The outgoing connection to the replica. Sending never blocks. A message that the stream loses is resent after the
+/// next [`Mirror::connected`].
 pub trait ReplicaLink {
-    /// Queues a message behind those sent before.
+    /// Queues a message after those sent earlier.
     fn send(&self, message: ToReplica);
-    /// Whether the replica knows every [`BlockWrite`]: an older release knows neither [`BlockWrite::Shared`] nor
+    /// Whether the replica supports every [`BlockWrite`]. An older release supports neither [`BlockWrite::Shared`] nor
     /// [`BlockWrite::Unreadable`].
     fn knows_every_write(&self) -> bool;
-    /// Whether it knows what is said of blocks that only snapshots show, and the disks have lost: an older release does not.
+    /// Whether the replica supports the repair of blocks that only snapshots reference. An older release does not.
     fn heals_history(&self) -> bool;
 }
 
-/// Whom an append needs.
+/// The nodes on which an append must be durable before it completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requirement {
     /// The local store: the committed in-sync set is this node alone, and no larger one is proposed.
@@ -66,15 +67,14 @@ pub enum Requirement {
     Both,
 }
 
-/// One volume, mirrored, as long as this node goes on being its primary. Clones are handles of the same
-/// mirror.
+/// A mirrored volume, for as long as this node remains its primary. Clones are handles to the same mirror.
 pub struct Mirror<S: BlockStore> {
     pub(super) shared: Rc<Shared<S>>,
 }
 
 impl<S: BlockStore + 'static> Mirror<S> {
-    /// The mirror of `volume` from `epoch` on; `held` is what `local` has. Nothing is sent before
-    /// [`Mirror::connected`].
+    /// Creates the mirror of `volume`, starting in `epoch`. `held` describes what `local` contains. Nothing is sent
+    /// before [`Mirror::connected`].
     #[must_use]
     pub fn new(
         local: Rc<S>,
@@ -87,7 +87,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
         Self::with_limits(local, runtime, (volume, epoch, held), requirement, WindowLimits::default())
     }
 
-    /// [`Mirror::new`] with another window.
+    /// Like [`Mirror::new`], with custom window limits.
     #[must_use]
     pub fn with_limits(
         local: Rc<S>,
@@ -115,19 +115,18 @@ impl<S: BlockStore + 'static> Mirror<S> {
         }
     }
 
-    /// Sets whom appends need from now on, those in flight included.
+    /// Sets the requirement for all appends, including those in flight.
     pub fn require(&self, requirement: Requirement) {
         self.shared.requirement.set(requirement);
         self.shared.settle();
     }
 
-    /// A newer epoch has begun in which this node goes on as primary. Appends carry it from now on. Those
-    /// in flight keep their versions and count only as far as the replica says so in this epoch; they are
-    /// sent again, over the same link if there is one. A resync under way ends, and goes on after the next
-    /// [`Mirror::join`].
+    /// Enters a newer epoch in which this node remains primary. New appends carry that epoch. Appends in flight keep
+    /// their versions and count only once the replica acknowledges them in the new epoch. They are resent, on the same
+    /// link if there is one. A running resync stops, and resumes after the next [`Mirror::join`].
     ///
     /// # Panics
-    /// When the epoch is not a newer one.
+    /// If the epoch is not newer.
     pub fn next_epoch(&self, epoch: u32, requirement: Requirement) {
         let shared = &self.shared;
         let before = shared.epoch.replace(epoch);
@@ -140,20 +139,19 @@ impl<S: BlockStore + 'static> Mirror<S> {
         }
     }
 
-    /// A connection to the replica is there: the chain goes on once the replica is
-    /// [`FromReplica::Ready`].
+    /// Handles a new connection to the replica. The chain resumes once the replica is [`FromReplica::Ready`].
     pub fn connected(&self, link: Rc<dyn ReplicaLink>) {
         self.disconnected();
         self.shared.begin(link);
     }
 
-    /// The connection is gone. What was sent and not answered is sent again on the next one.
+    /// Handles the loss of the connection. Unacknowledged appends are resent on the next one.
     pub fn disconnected(&self) {
         self.shared.end_stream();
         self.shared.settle();
     }
 
-    /// Since when the replica has owed an answer: to the beginning of a stream, or to the oldest append.
+    /// Start time of the oldest request that the replica has not answered, such as the start of a stream or an append.
     #[must_use]
     pub fn silent_since(&self) -> Option<Instant> {
         let shared = &self.shared;
@@ -165,7 +163,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
         [begun, sent, waiting, copying, healing].into_iter().flatten().min()
     }
 
-    /// Whether an append waits for the replica: for its answer, or for room in the window.
+    /// Whether an append is waiting for the replica: for its acknowledgement, or for room in the window.
     #[must_use]
     pub fn holds_up_appends(&self) -> bool {
         let chain = self.shared.chain.borrow();
@@ -175,28 +173,28 @@ impl<S: BlockStore + 'static> Mirror<S> {
         }
     }
 
-    /// Whether the replica has everything but what is in flight, over the stream that there is now. If so,
-    /// the in-sync set may be enlarged, with [`Requirement::Both`] set in the same turn.
+    /// Whether the replica on the current stream has everything except the appends in flight. If so, the in-sync set
+    /// may be expanded, provided that [`Requirement::Both`] is set without yielding in between.
     #[must_use]
     pub fn is_replica_whole(&self) -> bool {
         self.shared.chain.borrow().is_replica_whole()
     }
 
-    /// Whether the replica gets everything over the stream that there is now, and lacks only appends that did not wait
-    /// for it. With [`Requirement::Both`] it catches up.
+    /// Whether the replica receives every append on the current stream, and lacks only appends that did not wait for
+    /// it. It catches up under [`Requirement::Both`].
     #[must_use]
     pub fn is_replica_trailing(&self) -> bool {
         self.shared.chain.borrow().is_replica_trailing()
     }
 
-    /// Whether everything that was appended so far is durable on the replica too.
+    /// Whether every append so far is also durable on the replica.
     #[must_use]
     pub fn is_level(&self) -> bool {
         self.shared.chain.borrow().is_level()
     }
 
-    /// The version through which both replicas have everything for good, which the replica is told too:
-    /// nothing that it covers is needed for a resync any more.
+    /// Returns the version through which both nodes permanently have everything, and sends it to the replica. No resync
+    /// will need anything that this version covers.
     pub fn tell_settled(&self) -> Option<Version> {
         let shared = &self.shared;
         let version = shared.chain.borrow().both_have()?;
@@ -211,14 +209,13 @@ impl<S: BlockStore + 'static> Mirror<S> {
         self.shared.chain.borrow().let_go()
     }
 
-    /// Whether it has ended: by [`Mirror::close`], or with the local store.
+    /// Whether the mirror was closed, by [`Mirror::close`] or by a failure of the local store.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.shared.is_closed.get()
     }
 
-    /// Ends the mirror: appends and reads that still wait fail with [`StoreError::Offline`], and so does
-    /// everything from now on.
+    /// Closes the mirror. Pending appends and reads fail with [`StoreError::Offline`], and so do all later ones.
     pub fn close(&self) {
         self.shared.is_closed.set(true);
         self.disconnected();
@@ -226,7 +223,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
 }
 
 impl<S: SnapshotStore + 'static> Mirror<S> {
-    /// Takes an answer of the replica; what it means for the configuration, if anything.
+    /// Handles a message from the replica. Returns its consequence for the configuration, if any.
     pub fn received(&self, answer: FromReplica) -> Option<MirrorEvent> {
         let (volume, stream) = answer.belongs_to();
         let (at, address) = match answer {
@@ -256,12 +253,12 @@ impl<S: BlockStore> Clone for Mirror<S> {
 /// What the replica's answer means for the volume's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MirrorEvent {
-    /// The replica has everything but what is in flight, and gets that.
+    /// The replica has everything except the appends in flight, and is receiving those.
     Streaming,
-    /// The replica lacks what is not in flight any more, or has more than this node: nothing is sent to it
-    /// before [`Mirror::join`], which wants it outside the in-sync set.
+    /// The replica lacks appends that are no longer in flight, or is ahead of this node. Nothing is sent to it until
+    /// [`Mirror::join`], which requires it to be outside the in-sync set.
     Behind,
-    /// The resync is complete, and on the replica's record: it may return to the in-sync set once
+    /// The resync is complete and the replica has recorded that. It may return to the in-sync set once
     /// [`Mirror::is_replica_whole`].
     Whole,
     /// The replica has promised a newer epoch: this primary is deposed, or will be.
@@ -269,9 +266,9 @@ pub enum MirrorEvent {
         /// That epoch.
         promised: u32,
     },
-    /// The replica cannot go on: it has to leave the in-sync set, and to be connected again.
+    /// The replica cannot continue. It must leave the in-sync set and be reconnected.
     ReplicaLost {
-        /// Why.
+        /// The cause.
         reason: ReplicaFailure,
     },
 }
@@ -318,7 +315,7 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
             (_, Stream::Streaming { link, .. }) if link.knows_every_write() && self.is_replica_whole() => {
                 Reach::Both
             }
-            // Nor while a replica waits to join: what is in flight then goes to it.
+            // This includes a replica that is waiting to join: it will receive the appends then in flight.
             _ => Reach::Unequal,
         }
     }
@@ -335,7 +332,7 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
     ) -> Result<Vec<Bytes>, StoreError> {
         self.shared.check_open()?;
         let mut read = self.shared.local.read(volume, address, count).await;
-        // A block that the disks here can't give back comes from the replica, each of them once.
+        // Fetch locally unreadable blocks from the replica, each at most once.
         let mut fetched = 0;
         while let Err(error) = &read {
             let Some(damaged) = damaged(error, volume).filter(|_| fetched < count) else { break };
@@ -375,14 +372,14 @@ pub(super) struct Shared<S> {
     pub(super) epoch: Cell<u32>,
     requirement: Cell<Requirement>,
     pub(super) stream: RefCell<Stream>,
-    /// Streams so far: the number of the latest one.
+    /// Number of the latest stream.
     pub(super) streams: Cell<u64>,
     pub(super) chain: RefCell<Chain>,
     pub(super) window: RefCell<Window>,
-    /// What a resync over the present stream waits for.
+    /// The pending requests of the resync on the current stream.
     pub(super) joining: RefCell<Option<Joining>>,
     pub(super) healing: Healing,
-    /// Something was sent or answered, or the stream ended.
+    /// Signalled when a message is sent or answered, or the stream ends.
     pub(super) progress: Signal,
     is_closed: Cell<bool>,
 }
@@ -392,17 +389,17 @@ impl<S> Shared<S> {
         self.requirement.get()
     }
 
-    /// As [`ReplicaLink::knows_every_write`]; none while no stream carries the chain.
+    /// See [`ReplicaLink::knows_every_write`]. `None` while no stream carries the chain.
     pub(super) fn replica_knows_every_write(&self) -> Option<bool> {
         self.stream.borrow().carrying().map(|(link, _)| link.knows_every_write())
     }
 
-    /// As [`ReplicaLink::heals_history`]; false while no stream carries the chain.
+    /// See [`ReplicaLink::heals_history`]. False while no stream carries the chain.
     pub(super) fn replica_heals_history(&self) -> bool {
         self.stream.borrow().carrying().is_some_and(|(link, _)| link.heals_history())
     }
 
-    /// Sends over the present stream, if it carries the chain.
+    /// Sends on the current stream, if it carries the chain.
     pub(super) fn send(&self, message: impl FnOnce(StreamId) -> ToReplica) {
         let carrying = self.stream.borrow().carrying();
         if let Some((link, stream)) = carrying {
@@ -410,7 +407,7 @@ impl<S> Shared<S> {
         }
     }
 
-    /// Sends what the window has room for.
+    /// Sends as many appends as the window allows.
     pub(super) fn pump(&self) {
         let Some((link, stream)) = self.stream.borrow().carrying() else { return };
         let mut has_sent = false;
@@ -426,7 +423,7 @@ impl<S> Shared<S> {
         }
     }
 
-    /// Wakes whoever waits for what has become durable where it must.
+    /// Wakes the waiters of appends that are durable on all required nodes.
     pub(super) fn settle(&self) {
         let mut woken = self.chain.borrow_mut().settle(self.requirement.get());
         if self.is_closed.get() {
@@ -439,7 +436,7 @@ impl<S> Shared<S> {
         if self.is_closed.get() { Err(StoreError::Offline) } else { Ok(()) }
     }
 
-    /// Waits for the appends so far that touch a range.
+    /// Waits until the in-flight appends that touch a range have settled.
     pub(super) async fn until_settled(&self, address: BlockAddress, count: u64) -> Result<(), StoreError> {
         self.check_open()?;
         let newest = self.chain.borrow().newest_in(address, count);
@@ -448,13 +445,13 @@ impl<S> Shared<S> {
         self.until_settled_through(newest).await
     }
 
-    /// Waits for the appends through a version.
+    /// Waits until the appends through `version` have settled.
     pub(super) async fn until_settled_through(&self, version: Version) -> Result<(), StoreError> {
         std::future::poll_fn(|context| self.poll_settled(version, context)).await
     }
 
     fn poll_settled(&self, version: Version, context: &mut Context<'_>) -> Poll<Result<(), StoreError>> {
-        // First: from the end on nothing is acknowledged, whatever is durable.
+        // Checked first: a closed mirror acknowledges nothing, not even durable appends.
         if self.is_closed.get() {
             Poll::Ready(Err(StoreError::Offline))
         } else if self.chain.borrow_mut().is_settled_or_wakes(version, context.waker()) {
@@ -464,22 +461,22 @@ impl<S> Shared<S> {
         }
     }
 
-    /// The local store has the append, and all before it; or it has failed for good.
+    /// Records that the local store has the append and all earlier ones, or has failed permanently.
     fn local_completed(&self, version: Version, outcome: Result<(), StoreError>) {
         match outcome {
             Ok(()) => self.chain.borrow_mut().local_has(version),
-            // An admitted append fails only with the whole store.
+            // An admitted append fails only if the whole store fails.
             Err(_) => self.is_closed.set(true),
         }
         self.settle();
     }
 }
 
-/// An append on its way. Dropping it takes nothing back: the rest goes on as a task.
+/// An append in flight. Dropping the future does not cancel the append, which continues as a task.
 struct Append<S: BlockStore + 'static, F: Future<Output = Result<(), StoreError>> + 'static> {
     shared: Rc<Shared<S>>,
     version: Version,
-    /// None once the local store has answered.
+    /// `None` once the local append has completed.
     local: Option<Pin<Box<F>>>,
 }
 

@@ -1,16 +1,17 @@
-//! The replica's side of bringing snapshots up to date: its list becomes that of the source before anything else of
-//! the stream is taken, and history takes its place under older versions.
+//! The replica's side of resyncing snapshots. Its snapshot list is made to match the source's before any other message
+//! of the stream is applied. Snapshot content (history) is then inserted under older versions.
 //!
-//! **The kept state.** A replica that was whole takes a snapshot of what it has, at its latest version, before the
-//! first write behind the gap: its last consistent state, until the resync is complete. It is not in the source's list
-//! and is spared by all reconciling, also of later streams, by its kind. Where the source has a snapshot at that version
-//! itself, it becomes the kept state when the source drops it. When space is short it goes first.
+//! **The pre-resync snapshot.** A replica that was complete takes a snapshot at its latest version before it applies
+//! the first write after the gap. This preserves its last consistent state until the resync finishes. The snapshot is
+//! not in the source's list, and its kind exempts it from reconciliation, on later streams too. If the source has its
+//! own snapshot at that version, that one becomes the pre-resync snapshot when the source deletes it. When space runs
+//! short, the pre-resync snapshot is deleted first.
 //!
-//! **What the coverage says of snapshots.** "Everything through a version" includes what the views at all snapshots show
-//! of it. So when one has to be made here that this replica has had (it dropped it, in an epoch that is void), nothing counts
-//! any more: everything is compared, and copied as far as it differs. Who dropped it may have given up any entry that only
-//! this snapshot showed; and to compare from an older snapshot on is not enough, as the source may have forgotten holes
-//! behind it (docs/protocol.md).
+//! **Coverage and snapshots.** "Complete through a version" includes what every snapshot shows of the writes through
+//! that version. So if the replica must recreate a snapshot that it once had (because it deleted it in an epoch that
+//! was later discarded), its whole coverage is invalid: every block is compared, and copied if it differs. The deletion
+//! may have freed any entry that only this snapshot referenced. Comparing from an older snapshot onward is not enough,
+//! because the source may have forgotten holes newer than that one (docs/protocol.md).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -28,23 +29,24 @@ use gemel_store_api::{
 };
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
-/// What a stream has to do with snapshots that are not the source's.
+/// A stream's record of the replica's snapshots that are not in the source's list.
 #[derive(Default)]
 pub(super) struct Kept {
-    /// What the replica had when this stream joined, being whole.
+    /// Version of the pre-resync snapshot: the complete state that the replica had when it joined.
     taken: Cell<Option<Version>>,
-    /// The same, while it is needed and the source may have a snapshot there that it drops.
+    /// The same version, while it is still needed and the source may delete a snapshot of its own at that version.
     spared: Cell<Option<Version>>,
-    /// All such snapshots that there are.
+    /// All existing pre-resync snapshots.
     all: RefCell<Vec<Version>>,
-    /// Snapshots that the parts of the source's list so far do not have. They go with the last part: a store that was
-    /// prepared for a late snapshot, which may come in any of them, is so only until one is dropped.
+    /// Snapshots missing from the parts of the source's list received so far. They are deleted with the last part,
+    /// because any part may contain a late snapshot, and a store stays prepared for one only until a snapshot is
+    /// deleted.
     unlisted: RefCell<Vec<Version>>,
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
-    /// Takes the kept state, if this replica has one: its record still says that it is whole. Behind a resync that was broken off,
-    /// finds it among the source's snapshots, where it was one of them.
+    /// Takes the pre-resync snapshot if the replica's metadata still says that it is complete. After an interrupted
+    /// resync, looks for that state among the source's snapshots, in case it was one of them.
     pub(super) async fn keep_state(&self, chain: &Chain) {
         let (volume, latest) = (chain.volume, chain.last.get());
         let coverage = self.records.coverage(volume);
@@ -54,7 +56,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
             let is_other = |entry: &SnapshotEntry| {
                 SnapshotRecord::is_before_resync(&entry.record) || rollback_of(&entry.record).is_some()
             };
-            // A replica that was killed does not answer for its newest version. Where that is a snapshot, it shows what was before.
+            // A replica that crashed cannot vouch for its newest version. If that is a snapshot, it shows the state
+            // before it.
             let shows_it = |version: &Version| *version == had || version.before() == had;
             let kept = own.iter().rev().map(|entry| entry.version).find(shows_it);
             let kept = kept.filter(|_| !own.iter().any(is_other));
@@ -68,27 +71,29 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let is_there = |entry: &SnapshotEntry| entry.version == latest;
         let is_rollback = |entry: &SnapshotEntry| rollback_of(&entry.record).is_some();
         let is_taken = match self.store.snapshots(volume) {
-            // A view is not what the volume shows then; and the mark goes when the source is done.
+            // During a rollback a view differs from the volume's content, and the source removes the rollback marker
+            // when done.
             Ok(own) if own.iter().any(is_rollback) && !mutant::is(Mutant::KeptStateInRollback) => false,
             Ok(own) if own.iter().chain(&self.store.set_aside(volume)).any(is_there) => true,
             Ok(_) => self.append_statement(chain, latest, self.kept_record()).await.is_ok(),
             Err(_) => false,
         };
-        // Without it, the resync goes on all the same: redundancy comes first.
+        // The resync proceeds even without the snapshot: restoring redundancy takes priority.
         chain.kept.taken.set(is_taken.then_some(latest));
         chain.kept.spared.set(chain.kept.taken.get());
     }
 
-    /// What is to be taken for a write of the source: where it drops the snapshot that is the kept state, that stays.
+    /// Returns the writes to apply for a write from the source. If that deletes the snapshot that serves as the
+    /// pre-resync snapshot, the snapshot is kept.
     pub(super) fn spare_kept(&self, chain: &Chain, writes: Vec<BlockWrite>) -> Vec<BlockWrite> {
         match writes[..] {
             [BlockWrite::SnapshotDropped { snapshot }] if chain.kept.spared.get() == Some(snapshot) => {}
             _ => return writes,
         }
         chain.kept.all.borrow_mut().extend(chain.kept.spared.take());
-        // It goes on by itself.
+        // The append completes without being awaited.
         drop(self.append_statement(chain, chain.kept.taken.get().unwrap_or_default(), self.kept_record()));
-        // There is no such snapshot: the log says that this version has come.
+        // Deleting a nonexistent snapshot just records in the log that this version has arrived.
         vec![BlockWrite::SnapshotDropped { snapshot: Version::default() }]
     }
 
@@ -124,7 +129,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         self.append_statement(chain, chain.last.get(), BlockWrite::SnapshotDropped { snapshot })
     }
 
-    /// Makes the replica's snapshots behind `after`, through `through`, those of `list`.
+    /// Makes the replica's snapshots after `after`, up to and including `through`, match `list`.
     pub(super) async fn reconcile(
         &self,
         chain: &Rc<Chain>,
@@ -162,14 +167,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let given_up = self.given_up(chain, unlisted).await.ok_or(ReplicaFailure::Records)?;
         let missing: Vec<&SnapshotEntry> =
             list.iter().filter(|entry| find(&own, entry.version).is_none()).collect();
-        // Before the record says that less is here: only what is complete is set aside. One that is in a later part of the list is made
-        // the volume's again by that.
+        // Do this before the recorded coverage is lowered, because only complete snapshots are set aside. One that
+        // appears in a later part of the list is returned to the volume then.
         let set_aside = |(version, record): &(Version, SnapshotRecord)| {
             let record = record.encode_aside(version.epoch).into();
             self.append_statement(chain, *version, BlockWrite::Snapshot { record })
         };
         let mut statements: Vec<_> = given_up.iter().map(set_aside).collect();
-        // Whoever has come past the version of a snapshot has had it.
+        // A replica that has passed a snapshot's version must have had that snapshot.
         let had = |entry: &&SnapshotEntry| entry.version.is_covered_by(chain.last.get());
         let is_any_late = missing.iter().any(had);
         if is_any_late && !self.store.takes_late_snapshots(volume) {
@@ -181,7 +186,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         {
             return Err(ReplicaFailure::Records);
         }
-        // Before others are dropped: what these show stays then.
+        // Create before deleting, so that the blocks that these snapshots reference are kept.
         statements.extend(missing.iter().map(|entry| self.create(chain, entry)));
         if through.is_none() {
             let unlisted = chain.kept.unlisted.take();
@@ -222,7 +227,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         self.append_statement(chain, entry.version, BlockWrite::Snapshot { record })
     }
 
-    /// The kept state is not needed any more.
+    /// Deletes the pre-resync snapshots, which are no longer needed.
     pub(super) async fn drop_kept(&self, chain: &Chain) -> Result<(), StoreError> {
         chain.kept.spared.set(None);
         let all = chain.kept.all.take();
@@ -230,16 +235,16 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         try_join_all(dropped).await.map(drop)
     }
 
-    /// Gives up the kept state, and what is to go anyway, so that the resync finds space.
+    /// Frees space for the resync by deleting the pre-resync snapshots and those already due for deletion.
     pub(super) fn shed_kept(&self, chain: &Chain) {
         chain.kept.spared.set(None);
         for version in chain.kept.all.take().into_iter().chain(chain.kept.unlisted.take()) {
-            // It goes on by itself.
+            // The append completes without being awaited.
             drop(self.append_drop(chain, version));
         }
     }
 
-    /// Takes what blocks were at a snapshot.
+    /// Starts appending the content that blocks had in a snapshot.
     pub(super) async fn start_history(
         &self,
         chain: &Rc<Chain>,
@@ -256,8 +261,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         Ok(Box::pin(async move { try_join_all(durable).await.map(drop) }))
     }
 
-    /// Drops the snapshots that a resync has not brought in full, before what is here becomes the volume: the other node may have
-    /// them whole.
+    /// Deletes the snapshots that a resync has not fully copied, before this replica's data becomes the volume. The
+    /// other node may have complete copies of them.
     pub(super) async fn drop_incomplete(&self, volume: VolumeId) {
         let coverage = self.coverage(volume);
         if coverage == Coverage::Whole || mutant::is(Mutant::IncompleteAdopted) {
@@ -273,13 +278,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         for SnapshotEntry { version: snapshot, .. } in own.into_iter().filter(is_incomplete) {
             let drop = vec![BlockWrite::SnapshotDropped { snapshot }];
             if let Ok(dropped) = self.store.start_append_at(volume, latest, drop) {
-                // One that a clone needs stays.
+                // A snapshot that a clone depends on is kept.
                 let _ = dropped.await;
             }
         }
     }
 
-    /// Tells what is here that `since` does not cover, in the view at a snapshot or now.
+    /// Reports the local changes that `since` does not cover, in a snapshot or the current view.
     pub(super) async fn report(
         &self,
         chain: &Rc<Chain>,
@@ -310,18 +315,18 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     ) -> Result<Changes, StoreError> {
         let volume = chain.volume;
         if self.store.snapshot_versions(volume)?.binary_search(&at).is_err() {
-            // Its statement came before this question, and may not have settled.
+            // The snapshot's creation preceded this request, but may not have settled yet.
             self.store.flush().await?;
         }
         match self.store.changed_between(volume, since, at, from, MOST_REPORTED_RUNS).await {
-            // Dropped since it was asked for: the source sees that before it uses the answer.
+            // Deleted since the request was sent. The source notices that before it uses the reply.
             Err(StoreError::NoSuchSnapshot { .. }) => Ok(Changes::default()),
             reported => reported,
         }
     }
 }
 
-/// Of entries in the order of their versions, that of one.
+/// Finds the entry of `version` in a list sorted by version.
 fn find(entries: &[SnapshotEntry], version: Version) -> Option<&SnapshotEntry> {
     let index = entries.binary_search_by_key(&version, |entry| entry.version);
     index.ok().map(|index| &entries[index])

@@ -1,17 +1,19 @@
-//! The other end of the mirrors of a node: takes the primaries' writes in order, fenced by epochs.
+//! The replica side of a node's mirrored volumes: applies the primaries' writes in order, fenced by epochs.
 //!
-//! Guarantees: nothing of an epoch below the one that was promised reaches the store (I6); before anything
-//! of a newer epoch does, this node's own older writes have ended and the promise is durable (I7); of each
-//! volume only the newest stream is heard, whatever connection older ones came on, and it goes on behind
-//! what these brought; writes are taken in the order of their chain, duplicates once, and a gap ends the
-//! stream; what is answered as durable is so, with all before it.
+//! Guarantees:
+//! - No write of an epoch below the promised one reaches the store (I6).
+//! - Before a write of a newer epoch does, this node's own older writes have finished and the promise is durable (I7).
+//! - Only a volume's newest stream is accepted, whichever connections the older ones used. It resumes after the writes
+//!   that they delivered.
+//! - Writes are applied in chain order, duplicates are ignored, and a gap ends the stream.
+//! - A write that is acknowledged as durable is durable, and so are all writes before it.
 //!
-//! While a resync is under way the record says of which blocks what is here ([`Coverage`]); it is made
-//! before the first write that follows a gap, and made good only when the source has seen every copy
-//! answered. It is kept with the data, since it speaks of it. What becomes of snapshots is in `reconcile`.
+//! During a resync, the replica's metadata records which versions it has in each address range ([`Coverage`]). The
+//! record is saved before the first write after a gap, and is marked complete only when the source has seen every copy
+//! acknowledged. It is stored with the data that it describes. Snapshots are handled in `reconcile`.
 //!
-//! Left to others: reading from here (nobody does, the primary answers reads), what a failure means for the
-//! configuration, keeping the messages of one connection in their order.
+//! Left to others: reads (the primary serves them all), the effect of a failure on the configuration, and keeping the
+//! messages of a connection in order.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -33,32 +35,32 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockWrite, ChangeLog, Prepared, SnapshotEntry, SnapshotStore, StoreError};
 use gemel_volume::snapshot::SnapshotRecord;
 
-/// What a node owes the epochs that it has promised.
+/// Epoch fencing: enforces the epochs that a node has promised.
 pub trait Fence {
-    /// The newest epoch promised for a volume: it rises before [`Fence::promise`] begins to drain, so that
-    /// nothing older is let in behind the drain.
+    /// The newest epoch promised for a volume. It is raised before [`Fence::promise`] starts to drain, so that no older
+    /// write is admitted after the drain.
     fn promised(&self, volume: VolumeId) -> u32;
-    /// Ends what this node itself does for the volume in epochs before `epoch`, waits until none of it is
-    /// in flight, and records the promise durably. Whether that worked.
+    /// Stops this node's own I/O on the volume in epochs before `epoch`, waits until none is in flight, and records the
+    /// promise durably. Returns whether it succeeded.
     fn promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool>;
-    /// What the store has of the volume or was given, durable or on its way there, by this node as primary
-    /// and by what it took as replica.
+    /// The versions of the volume that were submitted to the store, durable or still in flight, by this node as primary
+    /// or as replica.
     fn held(&self, volume: VolumeId) -> Held;
 }
 
-/// What a replica keeps about volumes, in its store, so that it is lost with the data if that is lost.
+/// A replica's per-volume metadata. It is kept in the replica's store, so that it is lost if the data is lost.
 pub trait Records {
-    /// What was saved last; [`Coverage::Whole`] of a volume that was never saved, and
-    /// [`Coverage::through`] the least version of one that is new here.
+    /// The coverage last saved. [`Coverage::Whole`] if none was ever saved, and [`Coverage::through`] the lowest
+    /// version for a volume that is new on this node.
     fn coverage(&self, volume: VolumeId) -> Coverage;
-    /// Saves it durably. Whether that worked.
+    /// Saves the coverage durably. Returns whether it succeeded.
     fn save_coverage(&self, volume: VolumeId, coverage: Coverage) -> LocalBoxFuture<'static, bool>;
-    /// Both replicas have everything through `version`: nothing that it covers is needed for a resync.
+    /// Records that both nodes have everything through `version`, so no resync will need anything that it covers.
     fn settled(&self, volume: VolumeId, version: Version);
-    /// What time it is, for people who look at what was kept.
+    /// Wall-clock time, for the timestamp that administrators see on a pre-resync snapshot.
     fn unix_ms(&self) -> u64;
-    /// Whether a force has given up a snapshot that nobody may delete yet. None while the volume's history is not known here
-    /// through this epoch.
+    /// Whether a forced promotion has discarded this snapshot while it is still protected. `None` while this node does
+    /// not know the volume's history through `epoch`.
     fn must_stay(
         &self,
         volume: VolumeId,
@@ -68,7 +70,7 @@ pub trait Records {
     ) -> Option<bool>;
 }
 
-/// The replicas on a node, of all volumes. Clones are handles of the same.
+/// The replicas of all volumes on a node. Clones are handles to the same state.
 pub struct Replicas<S> {
     pub(super) shared: Rc<Shared<S>>,
 }
@@ -77,7 +79,7 @@ pub struct Replicas<S> {
 pub struct ReplicaStream<S> {
     pub(super) shared: Rc<Shared<S>>,
     answer: Answer,
-    /// Bytes that were taken and are not durable yet.
+    /// Bytes that were accepted and are not durable yet.
     in_flight: Rc<InFlight>,
 }
 
@@ -89,31 +91,31 @@ pub(super) struct Shared<S> {
     volumes: RefCell<BTreeMap<VolumeId, Replica>>,
 }
 
-/// Queues an answer; false when the primary does not know such a message, as its release is older.
+/// Queues a reply. Returns false if the primary runs an older release that does not support the message.
 type Answer = Rc<dyn Fn(FromReplica) -> bool>;
 
-/// One volume.
+/// The state of one volume's replica.
 struct Replica {
-    /// The newest stream that has begun.
+    /// The newest stream that has started.
     newest: StreamId,
-    /// Newest version that was given to the store here.
+    /// Newest version submitted to the local store.
     taken: Version,
     coverage: Coverage,
-    /// Whether the record says the same as `coverage`, or less.
+    /// Whether the saved coverage claims no more than `coverage`.
     is_recorded: bool,
-    /// One saving at a time, so that the last one is the one that counts.
+    /// Serializes saves, so that the last one wins.
     saving: Rc<Mutex<()>>,
     chain: Option<Rc<Chain>>,
 }
 
-/// What came of one volume on one stream.
+/// The receive state of one stream of one volume.
 pub(super) struct Chain {
     pub(super) volume: VolumeId,
     pub(super) stream: StreamId,
-    /// Version of the last write that was taken.
+    /// Version of the last accepted write.
     pub(super) last: Cell<Version>,
     durable: Cell<Version>,
-    /// Blocks before this one are what they are at the primary.
+    /// The resync cursor: blocks before it match the primary.
     passed: Cell<BlockAddress>,
     is_saving: Cell<bool>,
     pub(super) has_ended: Cell<bool>,
@@ -134,24 +136,25 @@ impl<S> Clone for Replicas<S> {
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
-    /// A node's replicas, of whatever primaries will connect.
+    /// Creates a node's replicas, for any primaries that connect.
     pub fn new(store: Rc<S>, fence: Rc<dyn Fence>, records: Rc<dyn Records>, runtime: RuntimeHandle) -> Self {
         let shared = Shared { store, fence, records, runtime, volumes: RefCell::default() };
         Self { shared: Rc::new(shared) }
     }
 
-    /// A primary has connected; `answer` queues what is sent back to it, and says whether it is of a release that knows that.
+    /// Handles a connection from a primary. `answer` queues a reply, and returns whether the primary's release supports
+    /// it.
     pub fn connect(&self, answer: impl Fn(FromReplica) -> bool + 'static) -> ReplicaStream<S> {
         ReplicaStream { shared: self.shared.clone(), answer: Rc::new(answer), in_flight: Rc::default() }
     }
 
-    /// Takes nothing of the volume's present stream any more, and waits for what was taken; what the node
-    /// has then. Before this node becomes primary, with the newer epoch promised. The epoch's first
-    /// sequence number is then the one behind [`Held::whole_through`], and the volume's next one is the one
-    /// behind [`Held::latest`], if it is greater.
+    /// Ends the volume's current stream, waits for the accepted writes, and returns the versions that the node then
+    /// has. Call it before this node becomes primary, after the newer epoch is promised. The epoch's first sequence
+    /// number is then the one after [`Held::whole_through`], and the volume's next one is the one after
+    /// [`Held::latest`], if that is greater.
     ///
     /// # Errors
-    /// When the store is offline.
+    /// If the store is offline.
     pub async fn end(&self, volume: VolumeId) -> Result<Held, StoreError> {
         let shared = &self.shared;
         shared.end_chain(volume);
@@ -163,13 +166,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
         Ok(held)
     }
 
-    /// Of which blocks everything through a version is here.
+    /// The volume's coverage on this node.
     #[must_use]
     pub fn coverage(&self, volume: VolumeId) -> Coverage {
         self.shared.coverage(volume)
     }
 
-    /// What is kept of a volume until its resync is complete: the version of that state, and what is noted of it.
+    /// The version and record of the pre-resync snapshot, which is kept until the volume's resync is complete.
     #[must_use]
     pub fn kept_state(&self, volume: VolumeId) -> Option<(Version, SnapshotRecord)> {
         if self.coverage(volume) == Coverage::Whole {
@@ -181,22 +184,22 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
         Some((kept.version, SnapshotRecord::decode(&kept.record).ok()?))
     }
 
-    /// Epoch of the present stream of a volume, zero without one.
+    /// Epoch of a volume's current stream, or zero if there is none.
     #[must_use]
     pub fn stream_epoch(&self, volume: VolumeId) -> u32 {
         self.shared.volumes.borrow().get(&volume).map_or(0, |replica| replica.newest.epoch)
     }
 
-    /// Says something to the primary of a volume over its present stream. False when there is none, or when it does not know
-    /// what is said.
+    /// Sends a message to a volume's primary on the current stream. Returns false if there is no stream, or if the
+    /// primary does not support the message.
     pub(super) fn tell_primary(&self, volume: VolumeId, what: impl FnOnce(StreamId) -> FromReplica) -> bool {
         let chain = self.shared.volumes.borrow().get(&volume).and_then(|replica| replica.chain.clone());
         let chain = chain.filter(|chain| !chain.has_ended.get());
         chain.is_some_and(|chain| (chain.answer)(what(chain.stream)))
     }
 
-    /// What this node has is what the volume is from now on, an operator says: on record when this
-    /// completes. Whether that worked. What was there through [`Coverage::least`] is what was kept.
+    /// Makes this node's data the volume's content, on an administrator's order. Returns whether that was recorded
+    /// durably. The history through [`Coverage::least`] is what survives.
     pub async fn adopt(&self, volume: VolumeId) -> bool {
         self.shared.end_chain(volume);
         self.shared.drop_incomplete(volume).await;
@@ -205,20 +208,20 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
-    /// Takes the next message of the connection. Completes when the one after it may come: for writes once
-    /// they are on their way and there is room for more, after the promise for a new epoch.
+    /// Handles the connection's next message, and completes when the following one may be passed in. For a write, that
+    /// is once it is submitted and there is room for more. For a new epoch, it is after the promise.
     pub async fn receive(&self, message: ToReplica) {
         if let ToReplica::Begin { volume, stream } = message {
             return self.begin(volume, stream).await;
         }
         let (volume, stream) = message.belongs_to();
         let message = self.shared.keep_known(message).await;
-        // Held until the message was taken.
+        // Held until the message has been applied.
         let _prepared = match mutant::is(Mutant::ReplicaUnprepared) {
             true => Prepared::NOTHING,
             false => self.shared.store.prepare(volume, message.newest_writes()).await,
         };
-        // Only now: that may have taken time, and another stream may have begun.
+        // Look up the chain only after the awaits above, during which another stream may have started.
         let Some(chain) = self.shared.chain(volume, stream) else { return };
         match message {
             ToReplica::Begin { .. } => {}
@@ -270,20 +273,20 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
             return fenced(promised);
         }
         if !shared.begin(volume, stream) {
-            return; // a newer one has begun
+            return; // a newer stream has started
         }
         let failed = |reason| answer(FromReplica::Failed { volume, stream, reason });
-        // Also when it was promised before: the drain for it, or its saving, may still be under way.
+        // Needed even if the epoch was promised earlier: that drain or save may still be running.
         if !shared.fence.promise(volume, stream.epoch).await {
             return failed(ReplicaFailure::Records);
         }
-        // What older streams brought is on its way to the store still: the chain goes on behind it. What
-        // comes later than this is not covered by the flush.
+        // Writes of older streams may still be in flight to the store, and the chain resumes after them. Read the
+        // version first, because the flush does not cover later writes.
         let durable = shared.held(volume).latest;
         if let Err(error) = shared.store.flush().await {
             return failed(error.into());
         }
-        // What an older stream was putting on record is there, and it begins nothing more.
+        // Wait for any save by an older stream, which cannot start another one.
         drop(shared.saving(volume).lock().await);
         let promised = shared.fence.promised(volume);
         if promised > stream.epoch {
@@ -318,7 +321,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         self.append(chain, version, writes, on_durable);
     }
 
-    /// A copy has the version of the latest write, which the store has taken before.
+    /// A copy carries the version of the latest write, which the store has already accepted.
     fn copy(&self, chain: &Rc<Chain>, number: u64, version: Version, writes: Vec<BlockWrite>) {
         if version != chain.last.get() || version.epoch != chain.stream.epoch || writes.is_empty() {
             return chain.fail(ReplicaFailure::Protocol);
@@ -326,7 +329,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         self.append(chain, version, writes, move |chain: &Chain| chain.answer_copied(number));
     }
 
-    /// A copy of what blocks were at a snapshot.
+    /// Applies a copy of a snapshot's blocks.
     async fn history(&self, chain: &Rc<Chain>, number: u64, version: Version, writes: Vec<BlockWrite>) {
         let bytes = size_of_writes(&writes);
         match self.shared.start_history(chain, version, writes).await {
@@ -357,7 +360,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
             Ok(durable) => durable,
             Err(error) => return shared.fail(chain, error.into()),
         };
-        // Not before: what the store refuses is not here, and nothing may say so.
+        // Only after admission: a write that the store rejects must never be reported as present.
         note_taken();
         if mutant::is(Mutant::AnswerBeforeDurable) {
             on_durable(chain);
@@ -384,15 +387,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         }));
     }
 
-    /// Waits until what came on this connection takes a bounded amount of memory, whatever the other
-    /// side's window is.
+    /// Waits until the memory used by this connection's writes is within its limit, regardless of the sender's window.
     async fn room(&self) {
         self.in_flight.less.until(|| self.in_flight.bytes.get() <= MOST_IN_FLIGHT_BYTES).await;
     }
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
-    /// Of blocks that the primary can't read, puts in what is here where that is the same.
+    /// Replaces blocks that the primary cannot read with the local data, if its checksum matches.
     async fn keep_known(&self, mut message: ToReplica) -> ToReplica {
         let (volume, at, writes) = match &mut message {
             ToReplica::Copy { volume, writes, .. } => (*volume, None, writes),
@@ -402,7 +404,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let mut is_flushed = false;
         for write in writes {
             let BlockWrite::Unreadable { address, checksum: Some(checksum) } = *write else { continue };
-            // Copies of older streams may not have settled. An error ends this one when the append comes.
+            // Copies of older streams may not have settled. If the flush fails, the append will end this stream.
             is_flushed = is_flushed || self.store.flush().await.is_ok();
             let block = block_at(&*self.store, volume, at, address).await;
             if let Some(block) = block.filter(|block| Crc32::of(block) == checksum) {
@@ -413,7 +415,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         message
     }
 
-    /// The chain of a stream, if it is the present one and its epoch is not fenced off.
+    /// A stream's chain, if it is the current stream and its epoch is not fenced.
     fn chain(&self, volume: VolumeId, stream: StreamId) -> Option<Rc<Chain>> {
         let chain = self.volumes.borrow().get(&volume).and_then(|replica| replica.chain.clone())?;
         let is_heard = chain.stream == stream || mutant::is(Mutant::OldStreamWrites);
@@ -429,7 +431,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         Some(chain)
     }
 
-    /// A stream begins: older ones have ended. False when it is an older one itself.
+    /// Starts a stream and ends older ones. Returns false if the stream is itself outdated.
     fn begin(&self, volume: VolumeId, stream: StreamId) -> bool {
         {
             let mut volumes = self.volumes.borrow_mut();
@@ -450,7 +452,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         Replica { newest, taken, coverage, is_recorded, saving, chain: None }
     }
 
-    /// Ends the present chain: nothing of it is taken any more. What it brought counts.
+    /// Ends the current chain, so that no more of its messages are accepted. Its progress is added to the coverage.
     fn end_chain(&self, volume: VolumeId) {
         let mut volumes = self.volumes.borrow_mut();
         let Some(replica) = volumes.get_mut(&volume) else { return };
@@ -460,7 +462,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         }
     }
 
-    /// The new stream's chain is the present one, unless a newer stream has begun meanwhile.
+    /// Installs the new stream's chain, unless a newer stream has started in the meantime.
     fn go_on(&self, chain: Rc<Chain>) -> Option<Coverage> {
         let mut volumes = self.volumes.borrow_mut();
         let replica = volumes.get_mut(&chain.volume).filter(|replica| replica.newest == chain.stream)?;
@@ -474,7 +476,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         taken.filter(|taken| *taken > held.latest).map_or(held, Held::all_through)
     }
 
-    /// What is here, by the record and by what may have been lost since.
+    /// The saved coverage, lowered if the newest append may be torn, and whether it is still the saved one.
     fn recorded(&self, volume: VolumeId) -> (Coverage, bool) {
         let (recorded, held) = (self.records.coverage(volume), self.fence.held(volume));
         let may_lack = held.whole_through != held.latest;
@@ -495,8 +497,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         known.unwrap_or_else(|| self.recorded(volume).0)
     }
 
-    /// Puts on record what follows from the coverage so far, if anything does; it counts here once it is there. False
-    /// when that failed, or when the chain that it comes of has ended.
+    /// Saves the coverage that `next` derives from the current one, if any. It takes effect once it is durable. Returns
+    /// false if the save failed or the chain `of` has ended.
     pub(super) async fn save(
         &self,
         volume: VolumeId,
@@ -508,7 +510,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         if of.is_some_and(|chain| chain.has_ended.get()) {
             return false;
         }
-        // Only now: what was saved before in its turn may have said more.
+        // Computed under the lock: the previous save may have raised the coverage.
         let Some(coverage) = next(&self.coverage(volume)) else { return true };
         let is_saved = self.records.save_coverage(volume, coverage.clone()).await;
         if let Some(replica) = self.volumes.borrow_mut().get_mut(&volume) {
@@ -525,8 +527,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         volumes.entry(volume).or_insert_with(|| self.new_replica(volume)).saving.clone()
     }
 
-    /// Ends the stream for a reason that the store gave. Where that is a lack of room, for data or for one more snapshot,
-    /// the kept state goes first: the source tries again.
+    /// Ends the stream because of a store error. If the store is out of space or at its snapshot limit, first deletes
+    /// the pre-resync snapshot. The source will retry.
     pub(super) fn fail(&self, chain: &Chain, reason: ReplicaFailure) {
         let lacks_room = ReplicaFailure::Store(StoreError::OutOfSpace);
         if reason == lacks_room || matches!(reason, ReplicaFailure::Store(StoreError::TooManySnapshots(_))) {
@@ -551,7 +553,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         }
     }
 
-    /// Puts the cursor on record, one saving at a time. What is lost of it is copied again, no more.
+    /// Saves the resync cursor, one save at a time. Losing an update only causes blocks to be copied again.
     fn passed(self: &Rc<Self>, chain: &Rc<Chain>, cursor: BlockAddress) {
         chain.passed.set(chain.passed.get().max(cursor));
         if chain.is_saving.replace(true) {
@@ -560,7 +562,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let (shared, chain) = (self.clone(), chain.clone());
         self.runtime.spawn(Box::pin(async move {
             let raised = |coverage: &Coverage| {
-                // Every write through `durable` that concerns blocks before the cursor is on stable media.
+                // Every write through `durable` to blocks before the cursor is on stable media.
                 let (cursor, durable) = (chain.passed.get(), chain.durable.get());
                 let raised = coverage.raised(cursor, durable);
                 (raised != Coverage::Whole).then_some(raised)
@@ -572,7 +574,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
 
     async fn finish(&self, chain: &Rc<Chain>) {
         let (volume, stream) = (chain.volume, chain.stream);
-        // Before the record: a whole replica has the snapshots of its source and no other one.
+        // Before the save: a complete replica has exactly the snapshots of its source.
         if let Err(error) = self.drop_kept(chain).await {
             return chain.fail(error.into());
         }
@@ -587,7 +589,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
 
 impl Chain {
     fn answer_durable(&self, version: Version) {
-        // A later one has been answered already, and with it this one.
+        // The acknowledgement of a later write also covers this one.
         if version > self.durable.get() && !self.has_ended.get() {
             self.durable.set(version);
             (self.answer)(FromReplica::Durable { volume: self.volume, stream: self.stream, version });
@@ -609,7 +611,7 @@ impl Chain {
     }
 }
 
-/// Most bytes of a connection that are on their way to the store.
+/// Maximum bytes per connection that are in flight to the store.
 pub const MOST_IN_FLIGHT_BYTES: u64 = 32 << 20;
-/// Runs of a report: some 20 KiB.
+/// Maximum runs in a report, which is then about 20 KiB.
 pub(super) const MOST_REPORTED_RUNS: usize = 512;

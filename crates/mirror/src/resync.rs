@@ -1,30 +1,32 @@
-//! Bringing a replica up to date: copying what differs, in the order of addresses, while hosts write.
+//! Resync: copies the blocks that differ to a replica, in address order, while hosts keep writing.
 //!
-//! Both have the same through the *common point* of what the replica has and the volume's history. What
-//! may differ is what either has beyond it: the source's newer versions, and what the replica alone has,
-//! which is void. Of these blocks those are copied whose versions are not the same on both: they become
-//! what they are here, holes included. A copy holds its blocks from the reading to the sending, so it
-//! passes no write of them (rule 19 of docs/protocol.md). What is newer than the beginning of the stream
-//! needs no copy: it goes over the same stream as a write.
+//! The two nodes are identical through the *common point* of the replica's data and the volume's history. Only blocks
+//! that either node changed beyond that point can differ: the source's newer versions, and the replica's divergent
+//! versions, which are discarded. Of these blocks, those whose versions differ are overwritten with the source's
+//! content, holes included. A copy holds a range lock from the read until the send, so it is never reordered with a
+//! write to its blocks (rule 19 of docs/protocol.md). Writes newer than the start of the stream need no copy, because
+//! they are mirrored on the same stream.
 //!
-//! Guarantees: nothing is counted as copied before the replica has it on stable media; what was passed is
-//! on the replica's record, so another [`Resync::run`], over another stream, in another life of either
-//! side, goes on from there; memory is bounded by a report, a chunk and the window; hosts wait for no more
-//! than the reading of [`CHUNK_BLOCKS`], or a look at what is unmapped.
+//! Guarantees:
+//! - A block counts as copied only once it is on the replica's stable media.
+//! - The replica saves the cursor, so a later [`Resync::run`] resumes there, even on another stream or after either
+//!   node has restarted.
+//! - Memory use is bounded by one report, one chunk and the window.
+//! - Hosts wait no longer than it takes to read [`CHUNK_BLOCKS`] or to look up an unmapped range.
 //!
-//! A block that can't be read here is copied as such, with the checksum that its data had: a replica that has that, as a copy
-//! of an earlier run, keeps it, and gives it back when both are equal (`healing`). Else nobody has it any more, and reading
-//! it is an error on both nodes. All other blocks are protected again.
+//! A block that the source cannot read is sent as unreadable, with the checksum of its data. A replica that has
+//! matching data from an earlier run keeps it, and repairs the source once both are in sync (`healing`). Otherwise the
+//! block is lost, and reading it fails on both nodes. All other blocks regain their redundancy.
 //!
-//! **Snapshots.** Joining has made the replica's list that of the source. For each part of the volume, what the
-//! snapshots behind the common point show is copied first, in ascending order, then what the blocks are now (`stages`);
-//! so everything before the cursor is right in every view, and the cursor is all that has to be on record. While copies
-//! are chosen and sent no snapshot is taken or dropped; a list that has changed since the stages were laid out has them
-//! laid out again. The volume is gone through once, however many snapshots there are: a snapshot costs what was changed before
-//! it, and nothing else.
+//! **Snapshots.** Joining makes the replica's snapshot list match the source's. For each range of the volume, the
+//! content of the snapshots newer than the common point is copied first, in ascending order, and then the current
+//! content (`stages`). So everything before the cursor is correct in every view, and only the cursor has to be saved.
+//! No snapshot is created or deleted while copies are selected and sent. If the list has changed since the stages were
+//! planned, they are planned again. The volume is scanned once, however many snapshots it has: a snapshot costs only
+//! the changes made before it.
 //!
-//! **What the replica is in the meantime.** Blocks before the cursor are new, those behind it old, so until
-//! the end it has no state of any one time. Its last consistent state is kept as a snapshot (`reconcile`).
+//! **The replica during a resync.** Blocks before the cursor are new and blocks after it are old, so the replica is
+//! inconsistent until the resync ends. Its last consistent state is kept as a snapshot (`reconcile`).
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -43,6 +45,7 @@ use super::stages::{News, Report, Restated, Stages};
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::{Instant, RuntimeHandle, yield_now};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
+use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Reach, SnapshotStore, StoreError,
 };
@@ -57,89 +60,98 @@ pub struct Resync<S: BlockStore + 'static, V: BlockStore + 'static = Mirror<S>> 
     progress: Cell<ResyncProgress>,
 }
 
-/// How far a resync is.
+/// The progress of a resync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ResyncProgress {
-    /// Blocks that were to be copied when the present run began, as far as this node knows.
+    /// Estimated number of blocks to copy when the current run started.
     pub to_copy_blocks: u64,
-    /// Blocks that the replica has got in this run, those of snapshots included.
+    /// Blocks that the replica has received in this run, including those of snapshots.
     pub copied_blocks: u64,
-    /// Blocks that the replica has got in all runs.
+    /// Blocks that the replica has received in all runs.
     pub copied_in_all_blocks: u64,
     /// Every block before this one is done.
     pub cursor: BlockAddress,
-    /// Blocks that can't be read here.
+    /// Blocks that the source cannot read.
     pub unreadable_blocks: u64,
-    /// One of them.
+    /// The first unreadable block found.
     pub first_unreadable: Option<BlockAddress>,
-    /// Through which version the replica has all of the volume, while there is something to copy: it is given each snapshot
-    /// that this does not cover.
+    /// While there is data to copy, the version through which the replica has the entire volume. Each snapshot that
+    /// this version does not cover is copied.
     pub common: Option<Version>,
-    /// Speed of the present run so far.
+    /// Average rate of the current run.
     pub bytes_per_second: u64,
 }
 
-/// Why a resync did not reach its end.
+/// The reason why a resync did not finish.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum ResyncError {
-    /// The stream has ended: it goes on over the next one.
-    #[error(transparent)]
+    /// The stream has ended. The resync resumes on the next one.
     StreamEnded(#[from] StreamEnded),
     /// The volume was closed.
-    #[error("the volume is closed")]
     Closed,
-    /// The local store.
-    #[error("the source of the resync: {0}")]
+    /// The local store failed.
     Store(#[from] StoreError),
-    /// Everything else is copied, but a release is too old for the replica to be told of such blocks.
-    #[error("{count} blocks can't be read at the source, the first is {}", first.0)]
+    /// Some blocks are unreadable, and an older release prevents marking them so on the replica. All others were
+    /// copied.
     Unreadable {
-        /// The first such block.
+        /// The first unreadable block.
         first: BlockAddress,
-        /// How many there are.
+        /// The number of unreadable blocks.
         count: u64,
     },
 }
 
+impl ToMessage for ResyncError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::StreamEnded(error) => error.to_message(),
+            Self::Closed => message!("resync-volume-closed"),
+            Self::Store(error) => message!("resync-source-failed", error),
+            Self::Unreadable { first, count } => message!("resync-blocks-unreadable", count, first = first.0),
+        }
+    }
+}
+
 impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<S, V> {
-    /// For `volume`, which is open over a mirror that has `local` below it. No limit at first:
-    /// redundancy comes before speed.
+    /// Creates the resync of `volume`, which is open on a mirror backed by `local`. By default there is no rate limit,
+    /// because restoring redundancy takes priority over performance.
     pub fn new(local: Rc<S>, volume: Volume<V>, runtime: RuntimeHandle) -> Self {
         Self { local, volume, runtime, pace: Rc::default(), progress: Cell::default() }
     }
 
-    /// Keeps to the limit, and to the window, of all resyncs that have this pace.
+    /// Shares a throttle, with its rate limit and window, with other resyncs.
     #[must_use]
     pub fn paced_by(self, pace: Rc<Pace>) -> Self {
         Self { pace, ..self }
     }
 
-    /// Copies no faster than this from now on, with all that have its pace.
+    /// Sets the combined rate limit of all resyncs that share this one's throttle.
     pub fn limit(&self, bytes_per_second: Option<u64>) {
         self.pace.limit(bytes_per_second);
     }
 
-    /// How far it is.
+    /// The current progress.
     #[must_use]
     pub fn progress(&self) -> ResyncProgress {
         self.progress.get()
     }
 
-    /// Brings `joiner` up to date. `common_point` says through which version a replica that has everything
-    /// through another one has the same as this node; the least version where that is not known. Complete
-    /// when the replica has put it on record. Dropping it stops it.
+    /// Resyncs `joiner`. Given the version through which the replica has everything, `common_point` returns the version
+    /// through which it matches this node, or the lowest version if that is unknown. Completes when the replica has
+    /// recorded the end of the resync. Dropping the future stops the resync.
     ///
     /// # Errors
-    /// As in [`ResyncError`]; what was copied stays copied.
+    /// See [`ResyncError`]. Blocks already copied stay copied.
     pub async fn run(
         &self,
         joiner: &Joiner<S>,
         common_point: impl Fn(Version) -> Version,
     ) -> Result<(), ResyncError> {
-        // Not what another replica has lacked.
+        // Clear any value left by a run for another replica.
         self.note(|progress| progress.common = None);
         let (mark, durable) = self.volume.append_mark().ok_or(ResyncError::Closed)?;
-        drop(durable); // it goes on by itself
+        drop(durable); // the append completes without being awaited
         joiner.until_sent(mark).await?;
         let parts = parts(&joiner.reconciled().await?, common_point);
         self.note(|progress| {
@@ -168,7 +180,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
         }
     }
 
-    /// Counts what is to be copied, as far as this node can tell.
+    /// Estimates the number of blocks to copy from this node's changes.
     async fn begin_counting(&self, parts: &[(Range<u64>, Version)]) -> Result<(), ResyncError> {
         let mut to_copy_blocks = 0;
         for (blocks, common) in parts {
@@ -185,7 +197,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
         Ok(())
     }
 
-    /// What snapshots show is counted in some blocks, which speak for all.
+    /// Counts changed blocks. Changes in snapshots are extrapolated from a sample.
     async fn count_news(&self, blocks: &Range<u64>, stages: &Stages) -> Result<u64, StoreError> {
         let mut counted = 0;
         let mut from = Some(BlockAddress(blocks.start));
@@ -206,18 +218,19 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
         Ok(counted)
     }
 
-    /// The versions of the volume's snapshots here.
+    /// The versions of the volume's local snapshots.
     fn snapshots(&self) -> Result<Rc<Vec<Version>>, StoreError> {
         self.local.snapshot_versions(self.volume.id())
     }
 
-    /// What is news here now. It may be answered at once, many times in a row: hosts have their turn in between.
+    /// The local changes in the current view. Yields to host I/O first, because many calls in a row may complete at
+    /// once.
     async fn changed(&self, since: Version, from: BlockAddress, limit: usize) -> Result<Changes, StoreError> {
         yield_now().await;
         self.local.changed_since(self.volume.id(), since, from, limit).await
     }
 
-    /// What blocks have been here since the common point; and up to which one that is told.
+    /// The local history of blocks since the common point, and the end of the range that the result covers.
     async fn history(
         &self,
         stages: &Stages,
@@ -237,7 +250,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
     }
 }
 
-/// What the replica has, by parts of the volume, as the point through which both have the same.
+/// The address ranges of the replica's coverage, each with its common point.
 fn parts(
     steps: &[super::CoverageStep],
     common_point: impl Fn(Version) -> Version,
@@ -251,35 +264,35 @@ fn parts(
     steps.iter().map(part).collect()
 }
 
-/// One run.
+/// One run of a resync.
 struct Run<'a, S: BlockStore + 'static, V: BlockStore + 'static> {
     resync: &'a Resync<S, V>,
     joiner: &'a Joiner<S>,
     began: Instant,
-    /// Copies on their way, in the order of addresses.
+    /// Copies in flight, in address order.
     copies: VecDeque<OnItsWay>,
-    /// The cursor that the replica was told.
+    /// The cursor last sent to the replica.
     told: BlockAddress,
-    /// The first unreadable block of which the replica could not be told.
+    /// The first unreadable block that could not be reported to the replica.
     first_untold: Option<BlockAddress>,
 }
 
-/// A copy: the first block of its chunk, the number of its blocks, and the replica's answer.
+/// A copy in flight: the first block of its chunk, its block count, and the replica's acknowledgement.
 type OnItsWay = (BlockAddress, u64, LocalBoxFuture<'static, Result<(), StreamEnded>>);
 
-/// What is to be done from some block on.
+/// The copy plan from some block onward.
 struct Plan {
-    /// The snapshots that it holds for.
+    /// The snapshot list for which the plan is valid.
     snapshots: Rc<Vec<Version>>,
     stages: Stages,
-    /// What the replica has.
+    /// The replica's changes.
     there: News,
-    /// Behind the last block that this speaks of.
+    /// End of the range that the plan covers (exclusive).
     until: u64,
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_, S, V> {
-    /// Goes through blocks of which both have the same through `common`.
+    /// Resyncs a range in which both nodes are identical through `common`.
     async fn sweep(&mut self, blocks: Range<u64>, common: Version) -> Result<(), ResyncError> {
         let mut at = blocks.start;
         while at < blocks.end {
@@ -287,15 +300,16 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             let end = blocks.end.min(plan.until);
             at = self.sweep_by(&plan, at..end).await?;
             if at < end {
-                // The next plan does not know of which blocks history was sent, and the replica tells of what it has settled.
+                // Drain first: the next plan does not know for which blocks history was sent, and the replica reports
+                // only settled writes.
                 self.drain(0, BlockAddress(at)).await?;
             }
         }
         Ok(())
     }
 
-    /// Lays out the stages, and asks the replica what it has. Every snapshot that is there has been sent to it, and none is
-    /// dropped meanwhile.
+    /// Plans the stages and asks the replica for its changes. Every existing snapshot has been sent to it, and none is
+    /// deleted in the meantime.
     async fn plan(&self, common: Version, from: u64) -> Result<Plan, ResyncError> {
         let _held = self.resync.volume.hold_snapshots().await.ok_or(ResyncError::Closed)?;
         let snapshots = self.resync.snapshots()?;
@@ -305,7 +319,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         while let Some(asked) = view {
             let reported = self.joiner.report(stages.common(), stages.at(asked), BlockAddress(from)).await?;
             until = until.min(reported.next.map_or(u64::MAX, |next| next.0));
-            // Between the newest entry and this view nothing is news, so the view before that entry is the next one to ask for.
+            // Nothing changed between the newest entry and this view, so ask next for the view before that entry.
             let stage_of = |run: &ChangedRun| stages.of(run.version).min(asked);
             let Some(newest) = reported.runs.iter().map(stage_of).max() else { break };
             for run in reported.runs.iter().filter(|run| stage_of(run) == newest) {
@@ -318,7 +332,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok(Plan { snapshots, stages, there, until })
     }
 
-    /// Goes on as long as the plan holds; how far that was.
+    /// Copies for as long as the plan is valid, and returns the address reached.
     async fn sweep_by(&mut self, plan: &Plan, blocks: Range<u64>) -> Result<u64, ResyncError> {
         let mut at = blocks.start;
         while at < blocks.end {
@@ -337,8 +351,9 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok(at)
     }
 
-    /// The first block that either side has changed, in some view. What has not changed here now has not in any. Also how
-    /// many from there on are known to be a hole here now.
+    /// Returns the first block that either node has changed in any view, and how many blocks from there on are known to
+    /// be a hole in the source's current view. A block that is unchanged in that view is unchanged in all the source's
+    /// views.
     async fn next_difference(
         &self,
         blocks: Range<u64>,
@@ -359,8 +374,8 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok(there.map(|first| (first, 0)))
     }
 
-    /// The first of these blocks that are copied together, and what is news of them in the views of snapshots. Those of a hole,
-    /// which may be terabytes, are many where no view has anything else to copy.
+    /// Returns the next range to copy in one step, and its changes in the snapshot views. In a hole, which may span
+    /// terabytes, the range is large if no view has anything else to copy.
     async fn chunk(
         &self,
         blocks: Range<u64>,
@@ -381,8 +396,8 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok((first..until, stages.news(&history)))
     }
 
-    /// The first of these blocks of which all news in the views of snapshots is holes, and these; none unless they are more than
-    /// a chunk.
+    /// Returns the leading range in which all changes in the snapshot views are holes, and those holes. `None` unless
+    /// the range is larger than a chunk.
     async fn holes(
         &self,
         mut blocks: Range<u64>,
@@ -397,7 +412,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         {
             let changes = match local.changed_between(volume, stages.common(), at, first, 1).await {
                 Ok(changes) => changes,
-                // The plan is made anew when that is seen.
+                // The plan is rebuilt when the changed snapshot list is noticed.
                 Err(StoreError::NoSuchSnapshot { .. }) => return Ok(None),
                 Err(error) => return Err(error.into()),
             };
@@ -417,8 +432,8 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok(is_wide(&blocks).then_some((blocks, news)))
     }
 
-    /// Copies what differs in `chunk`, stage by stage; up to where that was. `here` is what snapshots show of it. None when the plan
-    /// does not hold any more; then the chunk is to be begun again.
+    /// Copies what differs in `chunk`, stage by stage, and returns the address reached. `here` has the source's changes
+    /// in the snapshot views. Returns `None` if the plan is no longer valid, in which case the chunk must be restarted.
     async fn copy(
         &mut self,
         chunk: Range<u64>,
@@ -432,14 +447,14 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         let mut restated = Restated::default();
         for stage in with_news {
             self.joiner.room().await?;
-            // Before anything is held: other volumes may take their time.
+            // Acquired before any lock, because other volumes may keep the window full for a while.
             let place = resync.pace.place(CHUNK_BLOCKS * BLOCK_SIZE as u64).await;
             let snapshots = resync.volume.hold_snapshots().await.ok_or(ResyncError::Closed)?;
             if resync.snapshots()? != plan.snapshots {
                 return Ok(None);
             }
             let at = stages.at(stage);
-            // What a snapshot shows does not change.
+            // Snapshots are immutable and need no range lock.
             let is_locked = at.is_none() && !mutant::is(Mutant::CopyPassesWrite);
             let held = match is_locked {
                 true => Some(resync.volume.hold(chunk.clone()).await.ok_or(ResyncError::Closed)?),
@@ -449,7 +464,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
                 None => Some(self.news_now(&chunk, stages.since(stage)).await?),
                 Some(_) => None,
             };
-            // Much was written in what was a wide hole: that is too much for one copy.
+            // So much was written to a large hole that it no longer fits in one copy.
             if now.as_ref().is_some_and(|now| now.statements(&chunk) > CHUNK_BLOCKS) {
                 return Ok(None);
             }
@@ -463,7 +478,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             if writes.is_empty() {
                 continue;
             }
-            // A hole costs the link and the disks no more than a block, however wide it is.
+            // A hole of any size costs the link and the disks no more than one block.
             let cost_bytes = (writes.len() * BLOCK_SIZE) as u64;
             let copied = match at {
                 None => self.joiner.copy(writes, place)?.boxed_local(),
@@ -480,7 +495,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok(Some(chunk.end))
     }
 
-    /// What is news in `chunk` now.
+    /// The changes to `chunk` in the current view.
     async fn news_now(&self, chunk: &Range<u64>, since: Version) -> Result<Report, ResyncError> {
         let mut here = Report::default();
         let mut from = Some(BlockAddress(chunk.start));
@@ -492,7 +507,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok(here)
     }
 
-    /// What the blocks are now, or were at a snapshot.
+    /// Reads the content of blocks, current or in a snapshot.
     async fn contents(
         &mut self,
         wanted: &[Range<u64>],
@@ -533,7 +548,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         }
     }
 
-    /// Reads mapped blocks; those that can't be read are counted.
+    /// Reads mapped blocks, and counts the unreadable ones.
     async fn read(
         &mut self,
         snapshot: Option<Version>,
@@ -564,7 +579,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok(())
     }
 
-    /// A block can't be read here: what is to be said of it to the replica, if that understands it.
+    /// Counts an unreadable block, and returns the write that marks it on the replica, if the replica supports that.
     async fn give_up(
         &mut self,
         snapshot: Option<Version>,
@@ -574,7 +589,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             progress.unreadable_blocks += 1;
             progress.first_unreadable.get_or_insert(address);
         });
-        // Nor may it be told before all members are of a release that can open its pool then.
+        // The block also must not be marked until every member runs a release that can still open the pool afterwards.
         if !self.joiner.knows_unreadable() || self.resync.local.reach() == Reach::Unequal {
             self.first_untold.get_or_insert(address);
             return Ok(None);
@@ -584,8 +599,8 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         Ok(Some(BlockWrite::Unreadable { address, checksum }))
     }
 
-    /// Takes the answers that there are, and waits for more while over `most` copies are on their way.
-    /// `at` is how far the sweep is.
+    /// Collects the available acknowledgements, and waits for more while over `most` copies are in flight. `at` is the
+    /// position of the sweep.
     async fn drain(&mut self, most: usize, at: BlockAddress) -> Result<(), ResyncError> {
         while let Some((_, _, copied)) = self.copies.front_mut() {
             let answered = copied.as_mut().now_or_never();
@@ -607,15 +622,16 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         if mutant::is(Mutant::CursorBeforeCopies) {
             cursor = at;
         }
-        // A block that the replica could not be told of has not been passed.
+        // The cursor must not pass an unreadable block that could not be reported to the replica.
         cursor = self.first_untold.map_or(cursor, |first| first.min(cursor));
         self.resync.note(|progress| progress.cursor = cursor);
         let is_news = cursor.0.saturating_sub(self.told.0) >= TOLD_EVERY_BLOCKS && cursor < END;
         if is_news {
             self.told = cursor;
             self.joiner.passed(cursor);
-            // What a store has for sure after a crash ends before its newest version: so that this is not the one under
-            // which blocks were copied. None when the volume was closed, which shows elsewhere.
+            // After a crash a store cannot vouch for its newest version. The marker ensures that this is not the
+            // version under which blocks were copied. `None` means that the volume was closed, which is detected
+            // elsewhere.
             drop(self.resync.volume.append_mark());
         }
         Ok(())
@@ -644,11 +660,11 @@ fn push_blocks(address: BlockAddress, pieces: &[bytes::Bytes], writes: &mut Vec<
     }
 }
 
-/// Blocks that are held and copied together, at most: 256 KiB.
+/// Maximum number of blocks that are locked and copied together: 256 KiB.
 pub const CHUNK_BLOCKS: u64 = 64;
-/// Copies on their way, at most; the window bounds their bytes.
+/// Maximum number of copies in flight. The window limits their size in bytes.
 const MOST_COPIES: usize = 256;
-/// The replica is told how far it is every so many blocks of the volume that were passed. With what the
-/// window holds, that is what a stream that breaks costs.
+/// The cursor is sent to the replica each time it has advanced this far. An interrupted stream loses this much
+/// progress, plus the content of the window.
 const TOLD_EVERY_BLOCKS: u64 = 256;
 const COUNTED_RUNS: usize = 4096;

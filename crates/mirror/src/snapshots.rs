@@ -1,5 +1,5 @@
-//! The snapshots of a mirrored volume: those of the local store, as far as they are settled on both replicas, and the
-//! list that a joining replica is sent.
+//! The snapshots of a mirrored volume, which are the local store's snapshots that have settled, and the list that is
+//! sent to a joining replica.
 
 use std::future::Future;
 
@@ -13,7 +13,8 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{BlockRun, BlockWrite, Changes, SnapshotEntry, SnapshotStore, StoreError};
 
 impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
-    /// One that is being dropped may be missing already: who must know waits for the append.
+    /// A snapshot that is being deleted may already be missing. A caller that needs certainty must wait for that
+    /// append.
     fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError> {
         self.shared.check_open()?;
         let mut entries = self.shared.local.snapshots(volume)?;
@@ -33,7 +34,7 @@ impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
         let local = &self.shared.local;
         let mut read = local.read_at(volume, at, address, count).await;
         if let Some(first) = read.as_ref().err().and_then(|error| damaged(error, volume)) {
-            // What the disks here can't give back comes from the replica. More behind it may be lost as well.
+            // Fetch the unreadable block from the replica. Later blocks may be unreadable too.
             for block in (first.0..address.0 + count).map(BlockAddress) {
                 let alone = local.read_at(volume, at, block, 1).await;
                 if alone.is_err_and(|error| damaged(&error, volume).is_some()) {
@@ -89,7 +90,7 @@ impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
         Ok(changes)
     }
 
-    /// History is no part of the chain: only a resync appends it, on the replica.
+    /// History is not part of the chain. Only a resync appends it, and only on the replica.
     fn start_append_at(
         &self,
         _: VolumeId,
@@ -101,8 +102,8 @@ impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
 }
 
 impl<S: SnapshotStore + 'static> Shared<S> {
-    /// The snapshots that a replica which joins behind `durable` has to have before the chain goes on: those that are
-    /// settled, and those in flight that it has got, as they are behind where the chain goes on.
+    /// The snapshots that a replica joining at `durable` must have before the chain resumes: the settled ones, and
+    /// those in flight that it has already received because they precede the resume point.
     pub(super) fn snapshots_behind(&self, durable: Version) -> Result<Vec<SnapshotEntry>, StoreError> {
         let chain = self.chain.borrow();
         let let_go = chain.let_go();
@@ -125,7 +126,7 @@ impl<S: SnapshotStore + 'static> Shared<S> {
         Ok(entries)
     }
 
-    /// Sends the list to a replica that joins.
+    /// Sends the snapshot list to a joining replica.
     pub(super) fn send_snapshots(
         &self,
         link: &dyn ReplicaLink,
@@ -147,6 +148,6 @@ impl<S: SnapshotStore + 'static> Shared<S> {
     }
 }
 
-/// When a list is continued in another message.
+/// Size at which the list continues in another message.
 const MOST_LIST_BYTES: usize = 128 << 10;
 const PER_SNAPSHOT_BYTES: usize = 14;

@@ -1,16 +1,16 @@
-//! What a part of the volume has to become on the replica: at each snapshot that the common point does not cover, and
-//! now.
+//! Selects the blocks that a resync copies, for each snapshot that the common point does not cover and for the current
+//! view.
 //!
-//! Each such view is a *stage*, in ascending order. A block is copied in a stage when what the view shows of it is news,
-//! not shown by the view before; or when the replica shows there what the source does not: void entries, or what an
-//! earlier resync left. History goes in under the version of the snapshot. What is newer than the beginning of the
-//! stream goes over it as a write. But holes that shadow nothing leave no trace in the replica's store, or are
-//! forgotten there at any time, and come short once history is put below them: of a block of which history was
-//! sent, every later hole is stated again, wherever the replica seems to have it.
+//! Each such view is a *stage*, in ascending order. A block is copied in a stage if it has changed since the previous
+//! view, or if the replica shows something there that the source does not: divergent entries, or leftovers of an
+//! earlier resync. History is inserted under the snapshot's version. Writes newer than the start of the stream are
+//! mirrored instead of copied. Holes are an exception: the replica's store does not record a hole that hides nothing,
+//! or may forget it at any time, and the hole is then missing once history is inserted below it. So after history was
+//! sent for a block, every later hole in that block is sent again, even if the replica appears to have it.
 //!
-//! There may be thousands of stages, and of most blocks there is news in none or a few. Invariant, which saves looking for
-//! it in each: every snapshot here is newer than the common point. So what the common point covers, and a view shows, all
-//! views before that one show too, and a block has news in none of them.
+//! There may be thousands of stages, and most blocks change in few or none. This invariant avoids searching each stage:
+//! every snapshot here is newer than the common point. So if a view shows an entry that the common point covers, all
+//! earlier views show it too, and the block has not changed in any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,41 +19,41 @@ use super::mutant::{self, Mutant};
 use gemel_base::units::Version;
 use gemel_store_api::ChangedRun;
 
-/// The views that the replica is to have, by number.
+/// The views that the replica must have, by index.
 pub(super) struct Stages {
-    /// The common point, and the snapshots behind it.
+    /// The common point, followed by the snapshots newer than it.
     points: Vec<Version>,
 }
 
 impl Stages {
-    /// Those behind `common`, of a volume with these snapshots, ascending.
+    /// The stages after `common`, for a volume with these snapshots in ascending order.
     pub(super) fn new(snapshots: &[Version], common: Version) -> Self {
         let newer = snapshots.iter().copied().filter(|snapshot| !snapshot.is_covered_by(common));
         let newer = newer.filter(|_| !mutant::is(Mutant::HistoryStageSkipped));
         let points: Vec<Version> = std::iter::once(common).chain(newer).collect();
         match points.get(1) {
-            // One that was given away beside the history, and kept by force: all is compared.
+            // A snapshot from a divergent branch of the history, kept by a forced promotion: compare everything.
             Some(first) if *first < common => Self::new(snapshots, Version::default()),
             _ => Self { points },
         }
     }
 
-    /// What both have the same through.
+    /// The common point, through which both nodes are identical.
     pub(super) fn common(&self) -> Version {
         self.points[0]
     }
 
-    /// The last one: what the volume is now. As many are before it.
+    /// Index of the last stage, which is the current view.
     pub(super) fn head(&self) -> usize {
         self.points.len() - 1
     }
 
-    /// The snapshot of a stage; none for the last one.
+    /// The snapshot of a stage; `None` for the last stage.
     pub(super) fn at(&self, stage: usize) -> Option<Version> {
         self.points.get(stage + 1).copied()
     }
 
-    /// What this covers is no news in a stage.
+    /// The baseline of a stage: entries that it covers are not changes in that stage.
     pub(super) fn since(&self, stage: usize) -> Version {
         self.points[stage]
     }
@@ -63,14 +63,14 @@ impl Stages {
         self.points[1..].partition_point(|snapshot| *snapshot < entry)
     }
 
-    /// Whether something that the replica has is overlooked: only by seeded bugs.
+    /// Whether a change on the replica is ignored, which only seeded bugs do.
     pub(super) fn is_overlooked(&self, stage: usize, run: &ChangedRun) -> bool {
         mutant::is(Mutant::ReplicaChangesKept)
             || (stage < self.head() && mutant::is(Mutant::VoidLeftInHistory))
             || (run.version <= self.since(stage) && mutant::is(Mutant::CommonPointByOrder))
     }
 
-    /// The news in what blocks have been, told by block and version.
+    /// Groups a history, sorted by block and then by version, into the changes of each stage.
     pub(super) fn news(&self, history: &[ChangedRun]) -> News {
         let mut news = News::default();
         for (index, entry) in history.iter().enumerate() {
@@ -84,40 +84,40 @@ impl Stages {
     }
 }
 
-/// What one side has that the common point does not cover, by the stage in which it is news.
+/// One node's changes beyond the common point, by the stage in which they appear.
 #[derive(Default)]
 pub(super) struct News(BTreeMap<usize, Report>);
 
 impl News {
-    /// Adds a run behind those that the stage has.
+    /// Appends a run to a stage.
     pub(super) fn add(&mut self, stage: usize, run: ChangedRun) {
         self.0.entry(stage).or_default().0.push(run);
     }
 
-    /// What is news in a stage.
+    /// The changes in a stage.
     pub(super) fn of(&self, stage: usize) -> &Report {
         const NOTHING: &Report = &Report(Vec::new());
         self.0.get(&stage).unwrap_or(NOTHING)
     }
 
-    /// The stages with news of these blocks.
+    /// The stages in which these blocks have changes.
     pub(super) fn stages(&self, blocks: &Range<u64>) -> BTreeSet<usize> {
         let has_news = |report: &Report| report.next_from(blocks.start).is_some_and(|next| next < blocks.end);
         self.0.iter().filter(|(_, report)| has_news(report)).map(|(stage, _)| *stage).collect()
     }
 
-    /// The first block from one on that is in any of them.
+    /// The first block at or after `block` that has changed in any stage.
     pub(super) fn next_from(&self, block: u64) -> Option<u64> {
         self.0.values().filter_map(|report| report.next_from(block)).min()
     }
 
-    /// Blocks, each as often as it is news.
+    /// Number of changed blocks, summed over all stages.
     pub(super) fn count(&self) -> u64 {
         self.0.values().flat_map(|report| &report.0).map(|run| run.count).sum()
     }
 }
 
-/// What one side has beyond a point in some view, ascending.
+/// One node's changes in one view, in ascending order.
 #[derive(Default)]
 pub(super) struct Report(pub(super) Vec<ChangedRun>);
 
@@ -132,15 +132,16 @@ impl Report {
         self.0.get(index).map(|run| run.address.0.max(block))
     }
 
-    /// Most statements that a copy of `chunk` takes for this: one for a hole, and one for each block of data.
+    /// Maximum number of writes needed to copy these changes in `chunk`: one per hole and one per data block.
     pub(super) fn statements(&self, chunk: &Range<u64>) -> u64 {
         let within =
             |run: &ChangedRun| run.end().0.min(chunk.end).saturating_sub(run.address.0.max(chunk.start));
         self.0.iter().map(|run| if run.is_mapped { within(run) } else { within(run).min(1) }).sum()
     }
 
-    /// The runs of `chunk` whose blocks are to be copied in a stage, where the source has this, and the replica `there`. What is
-    /// newer than `mirrored_after` goes over the stream. `restated` has the blocks of the chunk of which history was sent.
+    /// The ranges of `chunk` to copy in a stage, given the source's changes (`self`) and the replica's (`there`).
+    /// Writes newer than `mirrored_after` are mirrored on the stream. `restated` has the chunk's blocks for which
+    /// history was sent.
     pub(super) fn wanted(
         &self,
         chunk: &Range<u64>,
@@ -155,7 +156,7 @@ impl Report {
                 |source: &ChangedRun| target.is_none_or(|target| target.version != source.version);
             let differs = match source {
                 None => target.is_some(),
-                // Its store may have kept no trace of it, or have forgotten it since it said what it has.
+                // The replica's store may not have recorded the hole, or may have forgotten it since the report.
                 Some(source) if !source.is_mapped && restated.has(block) => {
                     !mutant::is(Mutant::HoleNotRestated)
                         || (source.version <= mirrored_after && shows_other(source))
@@ -175,7 +176,7 @@ impl Report {
     }
 }
 
-/// Blocks of a chunk of which history was sent.
+/// The blocks of a chunk for which history was sent.
 #[derive(Default)]
 pub(super) struct Restated(Vec<Range<u64>>);
 
@@ -263,7 +264,8 @@ mod tests {
         ]);
         let mut restated = Restated::default();
         restated.add(std::slice::from_ref(&(5..6)));
-        // 0 is news, 1 void, 2 the same, 3 another version, 4 to 6 came as writes, 5 may have left no trace.
+        // Block 0 changed, 1 is divergent, 2 is equal, 3 has another version, 4 to 6 were mirrored, and 5 may not have
+        // been recorded.
         assert_eq!(here.wanted(&(0..8), &there, version(2, 16), &restated), [0..2, 3..4, 5..6]);
     }
 

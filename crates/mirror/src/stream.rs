@@ -1,6 +1,6 @@
-//! The primary's side of a stream: how it begins, what its answers mean, how it ends.
+//! The primary's side of a stream: its start, the handling of replies, and its end.
 //!
-//! Invariant: whatever names another stream than the present one changes nothing.
+//! Invariant: a message that names any stream but the current one has no effect.
 
 use std::rc::Rc;
 
@@ -13,23 +13,23 @@ use gemel_base::runtime::Instant;
 use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::{BlockStore, SnapshotStore};
 
-/// The present stream.
+/// The state of the current stream.
 pub(super) enum Stream {
     None,
-    /// The replica has not said yet where it is.
+    /// The replica has not reported its latest version yet.
     Beginning {
         link: Rc<dyn ReplicaLink>,
         id: StreamId,
         since: Instant,
     },
-    /// It is where the chain does not begin.
+    /// The chain cannot resume from the replica's state, so it needs a resync.
     Behind {
         link: Rc<dyn ReplicaLink>,
         id: StreamId,
         durable: Version,
         coverage: Coverage,
     },
-    /// The chain is carried.
+    /// The stream carries the chain.
     Streaming {
         link: Rc<dyn ReplicaLink>,
         id: StreamId,
@@ -37,7 +37,7 @@ pub(super) enum Stream {
 }
 
 impl Stream {
-    /// The link and the stream's name, if it carries the chain.
+    /// The link and the stream's identifier, if the stream carries the chain.
     pub(super) fn carrying(&self) -> Option<(Rc<dyn ReplicaLink>, StreamId)> {
         match self {
             Self::Streaming { link, id } => Some((link.clone(), *id)),
@@ -61,11 +61,12 @@ impl Stream {
 }
 
 impl<S: SnapshotStore + 'static> Mirror<S> {
-    /// Lets a replica that is [`MirrorEvent::Behind`] take part: it gets what is in flight and what is
-    /// appended from now on, and what the returned value brings. None when there is no such replica, or
-    /// when appends need it: it has to be outside the in-sync set, since until the resync is complete it
-    /// does not have a state that anybody could go on from. None as well while blocks are on their way that share what
-    /// such a replica may lack; there will be no more of these.
+    /// Lets a replica that is [`MirrorEvent::Behind`] join. It receives the appends in flight, all new appends, and the
+    /// copies sent through the returned handle.
+    ///
+    /// Returns `None` if there is no such replica, or if appends require it: it must be outside the in-sync set,
+    /// because it is inconsistent until the resync is complete. Also returns `None` while appends are in flight that
+    /// share blocks which the replica may lack. No more of those will be started.
     pub fn join(&self) -> Option<Joiner<S>> {
         let shared = &self.shared;
         if shared.requirement() != Requirement::Local || shared.chain.borrow().has_shared() {
@@ -80,7 +81,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
         let (link, stream, durable, coverage) = behind?;
         let snapshots = shared.snapshots_behind(durable).ok()?;
         link.send(ToReplica::Join { volume: shared.volume, stream });
-        // Before any write: what that overwrites there, the history of these snapshots may need.
+        // Before any write, which could overwrite blocks on the replica that these snapshots need.
         shared.send_snapshots(&*link, stream, snapshots);
         let steps = coverage.steps(durable);
         let mirrored_after = shared.chain.borrow().let_go();
@@ -90,13 +91,13 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
 }
 
 impl<S: BlockStore + 'static> Mirror<S> {
-    /// Whether there is a stream, or the beginning of one.
+    /// Whether a stream exists or is starting.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         !matches!(*self.shared.stream.borrow(), Stream::None)
     }
 
-    /// What a replica that is [`MirrorEvent::Behind`] has.
+    /// The coverage of a replica that is [`MirrorEvent::Behind`].
     #[must_use]
     pub fn behind(&self) -> Option<Vec<CoverageStep>> {
         match &*self.shared.stream.borrow() {
@@ -116,7 +117,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
 }
 
 impl<S> Shared<S> {
-    /// Begins a stream over `link`.
+    /// Starts a stream on `link`.
     pub(super) fn begin(&self, link: Rc<dyn ReplicaLink>) {
         let number = self.streams.get() + 1;
         self.streams.set(number);
@@ -127,8 +128,7 @@ impl<S> Shared<S> {
         self.settle();
     }
 
-    /// Ends the present stream; the link that it was on. Whoever waits for the end of appends has to
-    /// [`Shared::settle`].
+    /// Ends the current stream and returns its link. Call [`Shared::settle`] afterwards to wake the waiters of appends.
     pub(super) fn end_stream(&self) -> Option<Rc<dyn ReplicaLink>> {
         let ended = self.stream.replace(Stream::None);
         self.chain.borrow_mut().end_stream();
@@ -150,7 +150,7 @@ impl<S> Shared<S> {
             return None;
         }
         if let FromReplica::Fenced { promised, .. } = answer {
-            // True of whatever stream it was said.
+            // A newer promise applies whichever stream reported it.
             if promised <= self.epoch.get() {
                 return None;
             }
@@ -190,7 +190,7 @@ impl<S> Shared<S> {
             FromReplica::Fetched { number, block, .. } => {
                 (!self.healing.fetched(number, block)).then(|| self.lose(ReplicaFailure::Protocol))
             }
-            // Taken by `Mirror::received`; and above.
+            // Handled by `Mirror::received`, or above.
             FromReplica::Damaged { .. } | FromReplica::DamagedAt { .. } | FromReplica::Fenced { .. } => None,
         }
     }
@@ -215,7 +215,7 @@ impl<S> Shared<S> {
         None
     }
 
-    /// The replica has said where it is.
+    /// Handles the replica's report of its latest version and coverage.
     fn resume(&self, durable: Version, coverage: Coverage) -> Option<MirrorEvent> {
         let Stream::Beginning { link, id, .. } = self.stream.replace(Stream::None) else {
             return Some(self.lose(ReplicaFailure::Protocol));
@@ -231,7 +231,7 @@ impl<S> Shared<S> {
         Some(MirrorEvent::Streaming)
     }
 
-    /// Lets a stream carry the chain from behind `durable` on.
+    /// Starts sending the appends after `durable` on a stream.
     fn carry(&self, link: Rc<dyn ReplicaLink>, id: StreamId, durable: Version, is_whole: bool) {
         self.chain.borrow_mut().begin(durable, is_whole);
         *self.stream.borrow_mut() = Stream::Streaming { link, id };

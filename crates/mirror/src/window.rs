@@ -1,22 +1,22 @@
-//! How much may be on its way to the replica at a time: the sender's credits.
+//! Flow control: limits the data in flight to the replica.
 //!
-//! What was sent takes its place until the replica has answered it, so the queue of a stream and the
-//! replica's memory hold at most a window. One message always fits an empty window. Copies have a window for all
-//! volumes together besides ([`super::Pace`]), as all go the same way.
+//! A message counts against the window until the replica acknowledges it, so the stream's queue and the replica's
+//! memory hold at most one window. One message always fits an empty window. Copies are also limited by a window for all
+//! volumes ([`super::Pace`]), because they share one link.
 
 use std::collections::VecDeque;
 
 use gemel_base::runtime::Instant;
 use gemel_base::units::Version;
 
-/// Appends that were sent and not answered.
+/// Appends that were sent and not yet acknowledged.
 pub(super) struct Window {
     waiting: VecDeque<(Version, u64, Instant)>,
     bytes: u64,
     limits: WindowLimits,
 }
 
-/// What a volume may have on its way over a stream.
+/// Limits on one volume's data in flight on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowLimits {
     /// Bytes of appends.
@@ -29,12 +29,12 @@ pub struct WindowLimits {
 
 impl Default for WindowLimits {
     fn default() -> Self {
-        // Twice what two gigabytes a second have in flight over two milliseconds.
+        // Twice the bandwidth-delay product of 2 GB/s and 2 ms.
         Self { append_bytes: 8 << 20, appends: 2048, copy_bytes: COPY_BYTES }
     }
 }
 
-/// Copies on their way, in bytes: of a volume, and of all volumes of a node together.
+/// Maximum bytes of copies in flight, both per volume and for all volumes of a node together.
 pub(super) const COPY_BYTES: u64 = 4 << 20;
 
 impl Window {
@@ -46,7 +46,7 @@ impl Window {
         self.limits
     }
 
-    /// Whether one more may be sent: the last one may go beyond the limit in bytes.
+    /// Whether another append may be sent. The last one may exceed the byte limit.
     pub(super) fn has_room(&self) -> bool {
         self.bytes < self.limits.append_bytes && self.waiting.len() < self.limits.appends
     }
@@ -68,7 +68,7 @@ impl Window {
         self.bytes = 0;
     }
 
-    /// Since when the oldest one waits.
+    /// Submission time of the oldest unacknowledged append.
     pub(super) fn unanswered_since(&self) -> Option<Instant> {
         self.waiting.front().map(|(_, _, since)| *since)
     }

@@ -1,58 +1,59 @@
-//! What the data thread asks of the control thread: decisions that must be durable before it goes on.
+//! Requests from the data plane to the control thread: decisions that must be durable before the data plane continues.
 
 use tokio::sync::{mpsc, oneshot};
 
 use crate::engine::VolumeSpec;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::recovery::Inventory;
+use gemel_message::message;
 
-/// Requests that may wait for the control thread; as many volumes may change reservations at once.
+/// Queue capacity. This many volumes can change their reservations at the same time.
 const QUEUE: usize = 256;
 
-/// The answer to come; an error is for people.
+/// The reply channel of a request. An error is a message for administrators.
 pub type Decision<T> = oneshot::Sender<Result<T, String>>;
 
-/// What can be asked.
+/// A request to the control thread.
 pub enum ControlRequest {
-    /// A single node has opened its pool, which holds this. Gives the volumes to serve.
+    /// A single node has opened its pool, which holds this inventory. Returns the volumes to serve.
     PoolOpened(Inventory, Decision<Vec<VolumeSpec>>),
-    /// Begins a new epoch of each volume: number and first sequence number of its writes. Gives the
+    /// Begins a new epoch for each volume, given by its ID and the epoch's first write sequence number. Returns the
     /// epochs in the same order.
     BeginEpochs(Vec<(VolumeId, u64)>, Decision<Vec<u32>>),
     /// Replaces a volume's persistent reservations.
     SaveReservations {
-        /// Whose.
+        /// The volume.
         volume: VolumeId,
         /// Epoch under which the volume is served.
         epoch: u32,
-        /// Registrations in the state.
+        /// Number of registrations in the reservation state.
         registration_count: u32,
-        /// The whole state.
+        /// The complete reservation state.
         encoded: Vec<u8>,
-        /// Told when it is durable.
+        /// Completed when the state is durable.
         reply: Decision<()>,
     },
-    /// The space of a deleted volume has been given back.
+    /// The space of a deleted volume has been freed.
     VolumePurged(VolumeId, Decision<()>),
 }
 
-/// The data thread's end.
+/// The data plane's end of the queue.
 #[derive(Clone)]
 pub struct ControlHandle {
     queue: mpsc::Sender<ControlRequest>,
 }
 
 impl ControlHandle {
-    /// Both ends.
+    /// Creates a handle and the control thread's receiver.
     #[must_use]
     pub fn channel() -> (Self, mpsc::Receiver<ControlRequest>) {
         let (queue, requests) = mpsc::channel(QUEUE);
         (Self { queue }, requests)
     }
 
-    /// Sends the request that `make` makes of a way back, and waits for the decision.
+    /// Builds a request around a reply channel with `make`, sends it, and waits for the decision.
     pub async fn ask<T>(&self, make: impl FnOnce(Decision<T>) -> ControlRequest) -> Result<T, String> {
-        let ended = || "the control thread has ended".to_owned();
+        let ended = || String::from(message!("control-thread-exited"));
         let (reply, decided) = oneshot::channel();
         self.queue.send(make(reply)).await.map_err(|_| ended())?;
         decided.await.map_err(|_| ended())?

@@ -1,4 +1,4 @@
-//! Changes to a pool's disks that the control thread requests, and the settings that the data thread reports.
+//! Changes to a pool's disks that the control thread requests, and the settings that the data plane reports.
 
 use std::path::PathBuf;
 
@@ -6,56 +6,56 @@ use serde::{Deserialize, Serialize};
 
 use gemel_store_api::pool::RebuildPriority;
 
-/// What is to be done.
+/// An operation on the pool's disks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskChange {
-    /// Take a disk, named by identity, path or place, out of service.
+    /// Take a disk out of service.
     Fail {
-        /// Which.
+        /// The disk's ID, path or slot.
         disk: String,
-        /// Although the pool goes out of service by that.
+        /// Proceed even if this takes the pool offline.
         force: bool,
     },
-    /// Take a disk that still works out of service for a spare to take its place.
+    /// Replace a disk that still works with a spare.
     Retire {
-        /// Its identity.
+        /// The disk's ID.
         disk: String,
-        /// Why.
+        /// The reason for retiring it.
         reason: String,
-        /// It is read meanwhile where it has what the spare has not.
+        /// Whether the disk still serves reads of data that the spare does not have yet.
         is_read: bool,
     },
-    /// Put the disk at a path into the place of one that is out of service, or that is to be.
+    /// Put a new disk into the slot of a disk that is out of service, or is to be taken out.
     Replace {
-        /// That one; without it, the one that is out of service.
+        /// The disk to replace. Defaults to the one that is out of service.
         disk: Option<String>,
-        /// The new one.
+        /// Path of the new disk.
         path: PathBuf,
-        /// Although there is something on it.
+        /// Proceed even if the new disk contains data.
         force: bool,
     },
-    /// Keep a disk for the next one that fails.
+    /// Add a spare.
     AddSpare(PathBuf),
-    /// Do not keep it any more.
+    /// Remove a spare.
     RemoveSpare(PathBuf),
-    /// How fast to rebuild.
+    /// Set the rebuild priority.
     SetPriority(Priority),
-    /// Begin a scrub.
+    /// Start a scrub.
     StartScrub,
-    /// End it.
+    /// Stop the scrub.
     StopScrub,
 }
 
-/// [`RebuildPriority`] as it is written down.
+/// The serialized form of [`RebuildPriority`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Priority {
-    /// Hosts first.
+    /// Host I/O comes first.
     Low,
-    /// Redundancy first, with hosts served well enough.
+    /// The rebuild comes first, but hosts still get adequate service.
     #[default]
     Normal,
-    /// All that the disks give.
+    /// Rebuild as fast as the disks allow.
     High,
 }
 
@@ -69,28 +69,28 @@ impl From<Priority> for RebuildPriority {
     }
 }
 
-/// How far the scrub is, and what it found.
+/// Progress and results of the current or last scrub. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScrubPages {
-    /// Whether one is under way.
+    /// Whether a scrub is running.
     pub is_running: bool,
-    /// Where it goes on.
+    /// The segment at which it continues.
     pub next_segment: u32,
-    /// When it began, or the last one did; none before the first. Milliseconds since the Unix epoch, as all times here.
+    /// When the current or last scrub started. `None` before the first scrub.
     pub started_unix_ms: Option<u64>,
-    /// When the last whole one ended.
+    /// When the last complete scrub finished.
     pub finished_unix_ms: Option<u64>,
-    /// From when on the first one is due after the interval.
+    /// When the pool was first seen. The first scrub is due one interval later.
     pub first_seen_unix_ms: Option<u64>,
-    /// Blocks looked at, in the present or the last one.
+    /// Blocks checked.
     pub checked_blocks: u64,
-    /// Of them, wrong or unreadable.
+    /// Blocks found corrupt or unreadable.
     pub found: u64,
-    /// Of those, written again.
+    /// Damaged blocks that were repaired.
     pub repaired: u64,
-    /// Of those, beyond what parity gives back.
+    /// Damaged blocks that parity could not reconstruct.
     pub unrecoverable: u64,
-    /// The first of those, as volume and block.
+    /// The first unrecoverable blocks, as volume and block number.
     pub first_unrecoverable: Vec<(u32, u64)>,
 }

@@ -1,7 +1,7 @@
-//! What the control thread asks of the data thread, and the answers.
+//! Requests from the control thread to the data plane, and their replies.
 //!
-//! The data thread owns disks, store, volumes and sessions; nothing of it is shared. Requests go
-//! through one bounded queue and carry the way back with them. They are never on the path of an I/O.
+//! The data plane's thread owns the disks, store, volumes and sessions, and shares none of them. Requests go through
+//! one bounded queue and carry their reply channel. They are never on the I/O path.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,6 +15,7 @@ pub use crate::disks::DiskChange;
 use crate::disks::{Priority, ScrubPages};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
+use gemel_message::{Message, ToMessage, message};
 use gemel_mirror_stream::DirectionStatus;
 use gemel_pair::PartReport;
 use gemel_scsi::rate_limit::RateLimits;
@@ -26,19 +27,19 @@ use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::statistics::VolumeStatistics;
 use gemel_volume::{InStep, Moment, SnapshotError, Surplus};
 
-/// Requests that may wait for the data thread.
+/// Capacity of the request queue.
 pub const QUEUE: usize = 64;
 
-/// A volume that the data thread serves.
+/// A volume that the data plane serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSpec {
-    /// Its number.
+    /// The volume's ID.
     pub id: VolumeId,
-    /// Its name.
+    /// The volume's name.
     pub name: String,
     /// iSCSI name of its target.
     pub target: String,
-    /// What makes it different from every volume of every cluster.
+    /// Identifies the volume across all clusters.
     pub uuid: [u8; 16],
     /// Portal group tags of all nodes, ascending.
     pub portal_groups: Vec<u16>,
@@ -46,26 +47,26 @@ pub struct VolumeSpec {
     pub size_bytes: u64,
     /// 512 or 4096.
     pub sector_bytes: u32,
-    /// What hosts are told of the physical block: 512 or 4096.
+    /// Physical sector size reported to hosts: 512 or 4096.
     pub physical_sector_bytes: u32,
     /// Whether it has never been served.
     pub is_new: bool,
-    /// Of a clone: the volume that it was made of, and the version of its snapshot.
+    /// For a clone: the source volume and the version of the source snapshot.
     pub origin: Option<(VolumeId, Version)>,
-    /// What it does in a second at most.
+    /// IOPS and bandwidth limits.
     pub limits: RateLimits,
-    /// What it takes of the pool at most, and what is kept for it.
+    /// Quota and space reservation.
     pub space: SpaceRule,
     /// Persistent reservations, as they were last saved.
     pub reservations: Option<Vec<u8>>,
-    /// What the pool is to store about it. None while a member runs a release that could not read that.
+    /// The label to store in the pool. `None` while a member runs a release that cannot read labels.
     pub label: Option<VolumeLabel>,
 }
 
-/// Who may log in to what. The data thread gets it whole after each change.
+/// Which initiators may log in to which volumes. The data plane receives the complete rules after each change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessRules {
-    /// Volumes and the initiators that may reach them; `*` stands for all.
+    /// Volumes and the initiators that may access them. `*` matches all initiators.
     pub allowed: Vec<(VolumeId, Vec<String>)>,
     /// CHAP credentials by initiator name.
     pub chap: Vec<ChapRule>,
@@ -76,16 +77,16 @@ pub struct AccessRules {
 pub struct ChapRule {
     /// The initiator's iSCSI name.
     pub initiator: String,
-    /// None when this node can't open them: then the initiator is refused.
+    /// `None` if this node cannot decrypt the secrets. The initiator is then refused.
     pub secrets: Option<ChapSecrets>,
 }
 
-/// Users and secrets of CHAP.
+/// CHAP user names and secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ChapSecrets {
-    /// Those that the initiator proves itself with.
+    /// Credentials that authenticate the initiator.
     pub incoming: (String, Vec<u8>),
-    /// Those that the target proves itself with.
+    /// Credentials that authenticate the target (mutual CHAP).
     pub outgoing: Option<(String, Vec<u8>)>,
 }
 
@@ -95,143 +96,152 @@ impl std::fmt::Debug for ChapRule {
     }
 }
 
-/// Where an answer goes.
+/// The reply channel of a request.
 pub type Reply<T> = oneshot::Sender<Result<T, EngineError>>;
 
-/// What can be asked of the data thread.
+/// A request to the data plane.
 pub enum Request {
-    /// Serve a volume, new or known.
+    /// Serve a new or existing volume.
     OpenVolume(VolumeSpec, Reply<()>),
-    /// Clear what lies between a volume's end and that of a larger size, which is to be recorded next.
+    /// Clear the range between a volume's current end and a larger size, before the new size is recorded.
     PrepareGrowth(VolumeId, u64, Reply<()>),
-    /// Change a volume's size, smaller ones included.
+    /// Grow or shrink a volume.
     ResizeVolume(VolumeId, u64, Reply<()>),
-    /// From now on these limits hold for a volume.
+    /// Set a volume's limits.
     SetLimits(VolumeId, RateLimits, SpaceRule, Reply<()>),
-    /// End the volume's sessions, stop serving it and free its space.
+    /// Close the volume's sessions, stop serving it and free its space.
     DeleteVolume(VolumeId, Reply<()>),
-    /// From now on these rules hold; sessions that they do not allow end.
+    /// Replace the access rules, and close the sessions that they no longer allow.
     SetAccess(AccessRules, Reply<()>),
-    /// Hand a mirrored volume that this node serves over to the other one. Whether that can be as things are; the
-    /// control state shows when it has come about.
+    /// Move a mirrored volume from this node to the other node. Returns whether that is currently possible. The control
+    /// state shows when the move is complete.
     HandOver(VolumeId, Reply<bool>),
-    /// Make this node the primary of a volume of which it lacks what was acknowledged; the control state shows when it
-    /// has come about.
+    /// Make this node the primary of a volume although it lacks acknowledged writes. The control state shows when this
+    /// is complete.
     ForcePrimary(VolumeId, Reply<()>),
-    /// Do something with the disks of the pool.
+    /// Change the pool's disks.
     ChangeDisks(DiskChange, Reply<()>),
-    /// Take a snapshot of each of these volumes, which this node serves, all at one cut, which may be that of volumes that the
-    /// other node serves too. The records are kept as they are; their names are new in their volumes.
+    /// Snapshot these volumes, served by this node, at one consistent point in time. That point may be shared with
+    /// volumes that the other node serves. The records are stored as given; their names must be new within their
+    /// volumes.
     TakeSnapshots(Vec<(VolumeId, SnapshotRecord)>, Option<InStep>, Reply<Vec<VolumeSnapshot>>),
-    /// Drop a snapshot, named by its version, of a volume that this node serves. The time is what its protection is
-    /// compared with.
+    /// Delete a snapshot, identified by its version, of a volume that this node serves. Its protection is checked
+    /// against the given time.
     DropSnapshot(VolumeId, Version, u64, Reply<()>),
-    /// Take a moment of a volume that this node serves, at this time if one is due, and if something was written since the last
-    /// one; clones need these. Whether there is no room for any, or a write was refused for want of space since that was asked
-    /// last: then none is taken.
+    /// Take a recovery point of a volume that this node serves, at the given time if one is due, and if the volume was
+    /// written since the last one. The versions are those that clones need. Returns true, and takes none, if there is
+    /// no space for recovery points or a write has been refused for lack of space since the last request.
     TakeMoment(VolumeId, Option<u64>, Vec<Version>, Reply<bool>),
-    /// Drop moments, but for these. How many it were.
+    /// Delete surplus recovery points, except for the given versions. Returns how many were deleted.
     DropMoments(VolumeId, Surplus, Vec<Version>, Reply<usize>),
-    /// The moments in the window of a volume that this node serves, oldest first.
+    /// List the recovery points in the retention window of a volume that this node serves, oldest first.
     ListMoments(VolumeId, Reply<Vec<Moment>>),
-    /// Have a volume that this node serves show what it was at a snapshot, named by its version, and keep what it is before
-    /// that as another one with this record.
+    /// Roll a volume that this node serves back to a snapshot, identified by its version. The contents before the
+    /// rollback are kept as a new snapshot with the given record.
     RollBack(VolumeId, Version, SnapshotRecord, Reply<VolumeSnapshot>),
-    /// The snapshots of a volume that this node serves, oldest first.
+    /// List the snapshots of a volume that this node serves, oldest first.
     ListSnapshots(VolumeId, Reply<Vec<VolumeSnapshot>>),
-    /// The records of the snapshots that the pool has of a volume, served or not, without moments; none when it does not have the
-    /// volume.
+    /// List the records of a volume's snapshots in this pool, served or not, excluding recovery points. Empty if the
+    /// pool does not have the volume.
     SnapshotRecords(VolumeId, Reply<Vec<Bytes>>),
-    /// The snapshots that this node alone has of a volume, served or not: protected ones that a force has given up.
+    /// List a volume's set-aside snapshots, served or not: protected snapshots that a forced promotion discarded, and
+    /// that exist only on this node.
     SetAside(VolumeId, Reply<Vec<VolumeSnapshot>>),
-    /// Drop one of these.
+    /// Delete a set-aside snapshot.
     DropSetAside(VolumeId, Version, Reply<()>),
-    /// Look for runs of blocks in a view of a volume that this node serves.
+    /// Find block runs in a view of a volume that this node serves.
     LookAtRanges(RangesWanted, Reply<RangesFound>),
-    /// Whether a shrink of a volume that this node serves has cut off something that a snapshot shows from this block on,
-    /// where the volume ends.
+    /// Check whether shrinking a volume that this node serves has cut off data that a snapshot has at or after the
+    /// given block, which is the volume's end.
     IsCutOff(VolumeId, Version, u64, Reply<bool>),
-    /// Read so many blocks from one on, of a volume that this node serves, as they are at a snapshot.
+    /// Read a block range from a snapshot of a volume that this node serves.
     ReadSnapshot(VolumeId, Version, Range<u64>, Reply<Vec<Bytes>>),
-    /// The digest of blocks of a volume that this node serves, at a snapshot or now.
+    /// Compute the digest of a block range of a volume that this node serves, from a snapshot or the live volume.
     Digest(VolumeId, Option<Version>, Range<u64>, Reply<u64>),
-    /// Write whole blocks to a volume that this node serves, from this one on.
+    /// Write whole blocks, starting at the given block, to a volume that this node serves.
     Fill(VolumeId, u64, Filling, Reply<()>),
-    /// Stop the mirrored volumes that this node serves on purpose, and begin none for so long; the control state shows how
-    /// far that is. Zero ends it.
+    /// Cleanly stop the mirrored volumes that this node serves, and start none for the given time. The control state
+    /// shows the progress. Zero cancels the stop.
     StopVolumes(Duration, Reply<()>),
-    /// Store these labels, each with its volume if the pool has that.
+    /// Store these labels for the volumes that the pool has.
     SetLabels(Vec<(VolumeId, VolumeLabel)>, Reply<()>),
-    /// Say what the pool holds; nothing for a pool that does not outlast the process.
+    /// List the pool's contents. `None` for a volatile pool.
     Inventory(Reply<Option<Inventory>>),
-    /// Say how things are.
+    /// Report the current state.
     Report(Reply<Box<EngineReport>>),
-    /// Stop: log initiators out, drain, leave the pool cleanly closed.
+    /// Shut down: log out initiators, drain commands and close the pool cleanly.
     Stop(Reply<()>),
 }
 
-/// Why the data thread could not do what it was asked.
+/// Failure of a request to the data plane.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum EngineError {
-    /// The data thread has ended.
-    #[error("the data thread has ended; see the log of gemeld for the reason")]
+    /// The data plane's thread has exited.
     Ended,
     /// There is no such disk.
-    #[error("the pool has no disk {0}; `gemel disk list` shows them")]
     NoSuchDisk(String),
     /// The volume is not open.
-    #[error("volume {} is not being served", .0.0)]
     NoSuchVolume(VolumeId),
-    /// The other node serves the volume, or nobody does at the moment.
-    #[error(
-        "this node does not serve volume {0}; snapshots are taken and read by the node that does, those of a group only when one \
-         node serves all of its volumes (`gemel volume list` shows them, `gemel volume move` moves one)"
-    )]
+    /// The volume is served by the other node, or currently by neither.
     NotServedHere(String),
-    /// Something about a snapshot.
+    /// A snapshot operation failed.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// Reading or writing a volume failed.
     #[error(transparent)]
     Device(#[from] DeviceError),
-    /// Volume or pool failed.
-    #[error("{0}")]
+    /// The volume or the pool failed.
     Failed(String),
+}
+
+impl ToMessage for EngineError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Ended => message!("data-service-exited"),
+            Self::NoSuchDisk(disk) => message!("disk-not-in-this-pool", disk),
+            Self::NoSuchVolume(volume) => message!("volume-not-open", volume = volume.0),
+            Self::NotServedHere(volume) => message!("volume-not-served-by-this-node", volume),
+            Self::Snapshot(error) => error.to_message(),
+            Self::Device(error) => error.to_message(),
+            Self::Failed(reason) => reason.to_message(),
+        }
+    }
 }
 
 /// A snapshot of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeSnapshot {
-    /// Of which volume.
+    /// The volume.
     pub volume: VolumeId,
-    /// The version under which it was taken, which names it in the volume.
+    /// The version at which the snapshot was taken. It identifies the snapshot within the volume.
     pub version: Version,
-    /// What is kept about it.
+    /// The snapshot's metadata.
     pub record: SnapshotRecord,
 }
 
-/// A question about blocks of a volume.
+/// A query for block runs of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangesWanted {
-    /// Which volume.
+    /// The volume.
     pub volume: VolumeId,
-    /// The snapshot in whose view; none for what it is now.
+    /// The snapshot to query. `None` for the live volume.
     pub at: Option<Version>,
-    /// Only what changed after this snapshot.
+    /// Return only blocks that changed after this snapshot.
     pub since: Option<Version>,
-    /// Which blocks.
+    /// The block range to search.
     pub blocks: Range<u64>,
 }
 
-/// Runs of blocks, ascending, and where to go on, if there may be more.
+/// Block runs in ascending order, and the block at which to continue if there may be more.
 pub type RangesFound = (Vec<BlockRun>, Option<u64>);
 
-/// What blocks are filled with.
+/// The contents to write to blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Filling {
     /// These bytes.
     Data(Bytes),
-    /// So many blocks of zeros, which take no space.
+    /// This many blocks of zeros, which take no space.
     Zeros(u64),
 }
 
@@ -242,24 +252,24 @@ pub struct EngineHandle {
 }
 
 impl EngineHandle {
-    /// A handle and the data thread's end.
+    /// Creates a handle and the data plane's receiver.
     #[must_use]
     pub fn channel() -> (Self, mpsc::Receiver<Request>) {
         let (queue, requests) = mpsc::channel(QUEUE);
         (Self { queue }, requests)
     }
 
-    /// Sends the request that `make` makes of a way back, and waits for the answer.
+    /// Builds a request around a reply channel with `make`, sends it, and waits for the reply.
     pub async fn ask<T>(&self, make: impl FnOnce(Reply<T>) -> Request) -> Result<T, EngineError> {
         self.start(make).await?.await.map_err(|_| EngineError::Ended)?
     }
 
-    /// Completes when the data thread has ended.
+    /// Completes when the data plane's thread has exited.
     pub async fn closed(&self) {
         self.queue.closed().await;
     }
 
-    /// Sends a request, so that its place in the order is taken, and gives the answer to come.
+    /// Queues a request, which fixes its order, and returns the receiver for its reply.
     pub async fn start<T>(
         &self,
         make: impl FnOnce(Reply<T>) -> Request,
@@ -270,51 +280,51 @@ impl EngineHandle {
     }
 }
 
-/// How things are on the data thread.
+/// The state of the data plane.
 #[derive(Clone, Debug, Default)]
 pub struct EngineReport {
-    /// It does not answer: the pool is as it last was, and nothing else here is known.
+    /// The data plane is not responding. `pool` is the last known state, and the other fields are unknown.
     pub is_silent: bool,
-    /// How disk I/O is done.
+    /// The disk I/O engine.
     pub engine: &'static str,
     /// Where initiators can connect.
     pub portals: Vec<SocketAddr>,
-    /// Normal sessions.
+    /// Number of normal (non-discovery) sessions.
     pub sessions: u64,
-    /// iSCSI names of hosts that have one, or were refused lately.
+    /// iSCSI names of the hosts that have a session or were recently refused.
     pub initiators: BTreeSet<String>,
-    /// Connections that have not finished their login.
+    /// Connections that are still logging in.
     pub logins_in_progress: u64,
-    /// Logins that succeeded, since the start.
+    /// Successful logins since startup.
     pub logins: u64,
-    /// Logins that were refused or broke off, since the start.
+    /// Refused or aborted logins since startup.
     pub failed_logins: u64,
-    /// Bytes received from and sent to initiators, since the start.
+    /// Bytes received from and sent to initiators since startup.
     pub network_bytes: (u64, u64),
-    /// Memory held for data on its way from initiators.
+    /// Memory in use for incoming write data.
     pub write_memory_bytes: u64,
-    /// Volumes by number.
+    /// Volumes, by ID.
     pub volumes: Vec<VolumeReport>,
     /// The pool.
     pub pool: PoolReport,
-    /// The connection that carries this node's mirrors to the other one, in a pair.
+    /// In a pair, the connection that mirrors this node's volumes to the other node.
     pub mirror: Option<DirectionStatus>,
 }
 
 impl EngineReport {
-    /// How one volume is; none of those that this node knows nothing of.
+    /// The report of one volume. `None` if this node does not know the volume.
     #[must_use]
     pub fn volume(&self, id: VolumeId) -> Option<&VolumeReport> {
         self.volumes.iter().find(|volume| volume.id == id)
     }
 }
 
-/// How a volume is.
+/// The state of a volume.
 #[derive(Clone, Debug)]
 pub struct VolumeReport {
-    /// Which.
+    /// The volume's ID.
     pub id: VolumeId,
-    /// Its name.
+    /// The volume's name.
     pub name: String,
     /// Sessions logged in to it.
     pub sessions: u64,
@@ -322,92 +332,92 @@ pub struct VolumeReport {
     pub commands: u64,
     /// Bytes of mapped blocks, before parity.
     pub used_bytes: u64,
-    /// How many snapshots it has here.
+    /// Number of snapshots on this node.
     pub snapshots: u64,
-    /// Bytes that are kept for these alone, and for moments, before parity.
+    /// Bytes used only by snapshots and recovery points, before parity.
     pub snapshot_bytes: u64,
-    /// How many moments, those that only clones need included.
+    /// Number of recovery points, including those kept only for clones.
     pub moments: u64,
-    /// Since when it is kept as it was at any time, if it is.
+    /// The earliest time to which the volume can be restored, if it has a retention window.
     pub kept_since_unix_ms: Option<u64>,
-    /// How much of a rollback is done, in blocks of the volume, and how many it has.
+    /// Progress of a rollback: blocks done and total blocks.
     pub rollback: Option<(u64, u64)>,
-    /// What this node does with it, if it is mirrored.
+    /// The state of this node's replica, if the volume is mirrored.
     pub part: Option<PartReport>,
-    /// What it has done since the start.
+    /// I/O statistics since startup.
     pub statistics: VolumeStatistics,
 }
 
-/// How the pool is.
+/// The state of the pool.
 #[derive(Clone, Debug, Default)]
 pub struct PoolReport {
-    /// Its identity.
+    /// The pool's ID.
     pub id: String,
-    /// Whether it serves at all.
+    /// Whether the pool is offline.
     pub offline: bool,
-    /// What volumes can hold in all.
+    /// Capacity available to volumes.
     pub capacity_bytes: u64,
-    /// Of it, what is taken.
+    /// Capacity in use.
     pub used_bytes: u64,
-    /// Disks that may be lost before data is.
+    /// Number of disks that can fail without data loss.
     pub redundancy: u32,
-    /// Bytes moved by cleaning since the start.
+    /// Bytes moved by the cleaner since startup.
     pub cleaned_bytes: u64,
-    /// Blocks rebuilt from parity since the start.
+    /// Blocks rebuilt from parity since startup.
     pub repaired_blocks: u64,
-    /// Members, former members that nothing took the place of, and spares.
+    /// Members, former members that have not been replaced, and spares.
     pub disks: Vec<DiskReport>,
-    /// How fast to rebuild.
+    /// The rebuild priority.
     pub rebuild_priority: Priority,
-    /// The scrub, and in how many steps it goes through the pool.
+    /// Progress and results of the scrub.
     pub scrub: ScrubPages,
-    /// Those steps.
+    /// Number of segments, which is the number of steps in a scrub.
     pub segments: u32,
-    /// Whether its disks are to be encrypted: some may not be yet.
+    /// Whether encryption is configured. Some disks may not be encrypted yet.
     pub is_to_be_encrypted: bool,
-    /// What is wrong with its map for good.
+    /// Permanent damage to the map, if any.
     pub map_damage: Option<MapDamage>,
-    /// Blocks that its disks can't give back, and the other node has yet to.
+    /// Blocks that are unrecoverable from the local disks and still have to be fetched from the other node.
     pub awaited_blocks: usize,
 }
 
-/// How a disk is.
+/// The state of a disk.
 #[derive(Clone, Debug, Default)]
 pub struct DiskReport {
-    /// Its identity.
+    /// The disk's ID.
     pub id: String,
-    /// Where it was opened; empty when it is missing.
+    /// The path at which it was opened. Empty if it is missing.
     pub path: String,
     /// Its state.
     pub state: DiskState,
     /// Its size.
     pub size_bytes: u64,
-    /// Whether what it holds is encrypted; false when it is missing.
+    /// Whether the disk is encrypted. False if it is missing.
     pub is_encrypted: bool,
     /// Why it is not in service.
     pub reason: String,
-    /// Since the start: reads that failed or were wrong, writes that failed, blocks that were rebuilt and written anew.
+    /// Counts since startup: failed or corrupt reads, failed writes, and blocks that were rebuilt and rewritten.
     pub errors: [u64; 3],
-    /// Reads, writes and flushes since the start, and how long they took, added up.
+    /// Number of reads, writes and flushes since startup, and their total duration.
     pub operations: (u64, Duration),
-    /// Its place; none for a spare.
+    /// The disk's slot. `None` for a spare.
     pub slot: Option<u8>,
-    /// How far it is rebuilt, while it is.
+    /// Progress of its rebuild, if one is running.
     pub rebuild: Option<RebuildReport>,
-    /// For how long it has not answered, from some seconds on.
+    /// How long it has been unresponsive, once that exceeds a few seconds.
     pub silence: Option<Duration>,
 }
 
-/// How far a disk is rebuilt.
+/// Progress of a disk rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebuildReport {
-    /// What is to be written in this run.
+    /// Bytes to write in this run.
     pub total_bytes: u64,
-    /// Of it, what is.
+    /// Bytes written so far.
     pub done_bytes: u64,
-    /// How fast.
+    /// The rebuild rate.
     pub bytes_per_second: u64,
-    /// Time that the rest takes; none while nothing can be said.
+    /// Estimated time remaining. `None` until there is an estimate.
     pub remaining: Option<Duration>,
 }
 
@@ -419,10 +429,10 @@ pub enum DiskState {
     Ok,
     /// Out of service.
     Failed,
-    /// Not found at start.
+    /// Not found at startup.
     Missing,
-    /// In service, and does not have all yet.
+    /// In service, but not fully rebuilt yet.
     Rebuilding,
-    /// Waits for another one to fail.
+    /// A spare, ready to replace a failed disk.
     Spare,
 }

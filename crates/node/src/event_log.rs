@@ -1,8 +1,8 @@
-//! What has happened on the node, for the administrator: a bounded log on disk and in memory.
+//! The node's event log for administrators: a bounded log on disk and in memory.
 //!
-//! Any thread reports through an [`EventReporter`]; one task numbers events, saves them and wakes
-//! those who follow. An event is in the process's log at once, and on disk soon after.
-//! Every event has a kind, a word that never changes its meaning.
+//! Any thread reports events through an [`EventReporter`]. One task numbers them, saves them and wakes the subscribers.
+//! An event is in the process's log immediately, and on disk shortly after. Every event has a kind: a stable identifier
+//! whose meaning never changes.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -14,67 +14,74 @@ use tokio::sync::{mpsc, watch};
 
 use super::state_directory::{StateDirectory, StateError};
 use gemel_cluster::state::volume::MOST_VOLUMES;
+use gemel_message::{Message, ToMessage};
 use gemel_rpc::management;
 
-/// Events that may wait to be saved; more than that at once are only logged. A take-over has one for each volume.
+/// Maximum number of events waiting to be saved. Any more go only to the process's log. A failover produces one event
+/// per volume.
 const QUEUE: usize = MOST_VOLUMES + 1024;
 
-/// How bad an event is.
+/// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// A change of state to know of.
+    /// A noteworthy state change.
     Info,
-    /// Abnormal; service goes on.
+    /// An abnormal condition; service continues.
     Warning,
     /// Service or redundancy is lost.
     Error,
 }
 
-/// One thing that has happened.
+/// An entry in the event log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Place in the log, from 1 on, without gaps.
+    /// Position in the log, starting at 1, without gaps.
     pub sequence: u64,
     /// When, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// How bad it is.
+    /// The severity.
     pub severity: Severity,
-    /// Its kind: `disk-failed`.
+    /// The kind, such as `disk-failed`.
     pub kind: String,
-    /// What happened, for people.
+    /// What happened, in English.
     pub message: String,
-    /// Facts behind it, by name.
+    /// The message's identifier; empty in events of release 0.1.0.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message_id: String,
+    /// The message's arguments.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub arguments: Vec<(String, Message)>,
+    /// Supporting details, as names and values.
     pub evidence: Vec<(String, String)>,
 }
 
-/// An event that nobody has numbered yet.
+/// An event that has no sequence number yet.
 #[derive(Debug)]
 pub struct Report {
     time: SystemTime,
     severity: Severity,
     kind: &'static str,
-    message: String,
+    message: Message,
     evidence: Vec<(String, String)>,
 }
 
-/// Takes reports from any thread without waiting.
+/// Accepts events from any thread without blocking.
 #[derive(Clone, Debug)]
 pub struct EventReporter {
     queue: mpsc::Sender<Report>,
 }
 
-/// The log's memory, shared with those who read it.
+/// The in-memory log, shared with its readers.
 #[derive(Clone)]
 pub struct EventLog {
-    // A lock because the management service runs its calls as tasks that may move between threads;
-    // it is held for copies only.
+    // A lock because management calls are tasks that may move between threads. Held only to copy events.
     recent: Arc<Mutex<VecDeque<Event>>>,
     newest: watch::Receiver<u64>,
     newest_before_start: u64,
 }
 
-/// Numbers and saves events; to be [run](EventWriter::run) on the control thread.
+/// Numbers and saves events. [Run](EventWriter::run) it on the control thread.
 pub struct EventWriter {
     queue: mpsc::Receiver<Report>,
     recent: Arc<Mutex<VecDeque<Event>>>,
@@ -105,29 +112,48 @@ pub fn open(
 }
 
 impl EventReporter {
-    /// Reports something worth knowing.
-    pub fn info(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
-        tracing::info!(kind, ?evidence, "{message}");
-        self.report(Severity::Info, kind, message, evidence);
+    /// Reports a noteworthy state change.
+    pub fn log_info(&self, kind: &'static str, message: impl Into<Message>, evidence: &[(&str, String)]) {
+        self.report(Severity::Info, kind, message.into(), evidence);
     }
 
-    /// Reports something abnormal.
-    pub fn warning(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
-        tracing::warn!(kind, ?evidence, "{message}");
-        self.report(Severity::Warning, kind, message, evidence);
+    /// Reports an abnormal condition.
+    pub fn log_warning(&self, kind: &'static str, message: impl Into<Message>, evidence: &[(&str, String)]) {
+        self.report(Severity::Warning, kind, message.into(), evidence);
     }
 
     /// Reports a loss of service or redundancy.
-    pub fn error(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
-        tracing::error!(kind, ?evidence, "{message}");
-        self.report(Severity::Error, kind, message, evidence);
+    pub fn log_error(&self, kind: &'static str, message: impl Into<Message>, evidence: &[(&str, String)]) {
+        self.report(Severity::Error, kind, message.into(), evidence);
     }
 
-    fn report(&self, severity: Severity, kind: &'static str, message: String, evidence: &[(&str, String)]) {
-        let evidence = evidence.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+    /// [`Self::log_info`] for plain text.
+    pub fn info(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
+        self.log_info(kind, message, evidence);
+    }
+
+    /// [`Self::log_warning`] for plain text.
+    pub fn warning(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
+        self.log_warning(kind, message, evidence);
+    }
+
+    /// [`Self::log_error`] for plain text.
+    pub fn error(&self, kind: &'static str, message: String, evidence: &[(&str, String)]) {
+        self.log_error(kind, message, evidence);
+    }
+
+    fn report(&self, severity: Severity, kind: &'static str, message: Message, evidence: &[(&str, String)]) {
+        let mut evidence: Vec<_> =
+            evidence.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+        evidence.extend(message.os_error().map(|number| ("os_error".to_owned(), number.to_owned())));
+        match severity {
+            Severity::Info => tracing::info!(kind, ?evidence, "{message}"),
+            Severity::Warning => tracing::warn!(kind, ?evidence, "{message}"),
+            Severity::Error => tracing::error!(kind, ?evidence, "{message}"),
+        }
         let report = Report { time: SystemTime::now(), severity, kind, message, evidence };
         if self.queue.try_send(report).is_err() {
-            tracing::warn!(kind, "too many events at once: one is only here, not in the event log");
+            tracing::warn!(kind, "event queue is full: this event was not saved to the event log");
         }
     }
 }
@@ -141,18 +167,18 @@ impl EventLog {
         recent.range(from.max(recent.len().saturating_sub(limit))..).cloned().collect()
     }
 
-    /// Looks at events, the newest first, until it has seen enough.
+    /// Visits events from newest to oldest until `look` breaks.
     pub fn look_back(&self, mut look: impl FnMut(&Event) -> ControlFlow<()>) {
         let _ = lock(&self.recent).iter().rev().try_for_each(&mut look);
     }
 
-    /// The newest sequence number of the processes before this one.
+    /// The newest sequence number written before this process started.
     #[must_use]
     pub fn newest_before_start(&self) -> u64 {
         self.newest_before_start
     }
 
-    /// The newest sequence number, and changes of it.
+    /// Subscribes to the newest sequence number.
     #[must_use]
     pub fn newest(&self) -> watch::Receiver<u64> {
         self.newest.clone()
@@ -160,12 +186,12 @@ impl EventLog {
 }
 
 impl EventWriter {
-    /// Saves events until all reporters are gone.
+    /// Saves events until all reporters have been dropped.
     pub async fn run(mut self) {
         let mut reports = Vec::new();
         while self.queue.recv_many(&mut reports, QUEUE).await > 0 {
             if let Err(error) = self.write(reports.drain(..)) {
-                tracing::error!(%error, "events cannot be saved");
+                tracing::error!(%error, "cannot save events");
             }
         }
     }
@@ -177,7 +203,7 @@ impl EventWriter {
         for report in reports {
             newest += 1;
             let event = report.numbered(newest);
-            // Plain strings and numbers always have a JSON form.
+            // Strings and numbers always serialize to JSON.
             saved.push((newest, serde_json::to_vec(&event).unwrap_or_default()));
             recent.push_back(event);
         }
@@ -198,9 +224,17 @@ impl Report {
             time_ms: u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX),
             severity: self.severity,
             kind: self.kind.to_owned(),
-            message: self.message,
+            message: self.message.to_string(),
+            message_id: self.message.id().to_owned(),
+            arguments: self.message.arguments().to_vec(),
             evidence: self.evidence,
         }
+    }
+}
+
+impl ToMessage for Event {
+    fn to_message(&self) -> Message {
+        Message::from_parts(self.message.clone(), self.message_id.clone(), self.arguments.clone())
     }
 }
 
@@ -211,20 +245,22 @@ impl From<Event> for management::Event {
             Severity::Warning => management::Severity::Warning,
             Severity::Error => management::Severity::Error,
         };
+        let (message, message_text) = gemel_rpc::text::encode(&event.to_message());
         Self {
             sequence: event.sequence,
             time_ms: event.time_ms,
             time: gemel_rpc::time::show(event.time_ms),
             severity: severity.into(),
             kind: event.kind,
-            message: event.message,
+            message,
+            message_text,
             evidence: event.evidence.into_iter().map(|(name, value)| format!("{name}={value}")).collect(),
         }
     }
 }
 
 fn lock(recent: &Mutex<VecDeque<Event>>) -> std::sync::MutexGuard<'_, VecDeque<Event>> {
-    // Consistent between any two statements, so a panic elsewhere spoils nothing.
+    // The data is consistent between any two statements, so a poisoned lock is safe to use.
     recent.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -240,7 +276,7 @@ mod tests {
         let state = Arc::new(StateDirectory::open(directory).unwrap());
         let (reporter, log, writer) = open(state, keep).unwrap();
         for kind in kinds {
-            reporter.warning(kind, "it happened".to_owned(), &[("errno", "5".to_owned())]);
+            reporter.log_warning(kind, "it happened".to_owned(), &[("errno", "5".to_owned())]);
         }
         drop(reporter);
         block_on(writer.run());
@@ -259,11 +295,31 @@ mod tests {
     }
 
     #[test]
+    fn an_event_of_release_0_1_is_shown_as_it_was_stored() {
+        let stored =
+            r#"{"sequence":1,"time_ms":5,"severity":"info","kind":"x","message":"as it was","evidence":[]}"#;
+        let event = management::Event::from(serde_json::from_str::<Event>(stored).unwrap());
+        assert_eq!((event.message.as_str(), event.message_text), ("as it was", None));
+    }
+
+    #[test]
+    fn an_os_error_number_is_evidence() {
+        let place = tempfile::tempdir().unwrap();
+        let (reporter, log, writer) = open(Arc::new(StateDirectory::open(place.path()).unwrap()), 9).unwrap();
+        reporter.log_error("x", std::io::Error::from_raw_os_error(111).to_string(), &[]);
+        drop(reporter);
+        block_on(writer.run());
+        let event = log.after(0, 1).remove(0);
+        assert_eq!(event.message, "Connection refused");
+        assert_eq!(event.evidence, [("os_error".to_owned(), "111".to_owned())]);
+    }
+
+    #[test]
     fn readers_go_on_where_they_were() {
         let place = tempfile::tempdir().unwrap();
         let state = Arc::new(StateDirectory::open(place.path()).unwrap());
         let (reporter, log, writer) = open(state, 100).unwrap();
-        (0..5).for_each(|_| reporter.info("tick", String::new(), &[]));
+        (0..5).for_each(|_| reporter.log_info("tick", String::new(), &[]));
         drop(reporter);
         block_on(writer.run());
         let numbers = |events: Vec<Event>| events.iter().map(|event| event.sequence).collect::<Vec<_>>();

@@ -1,9 +1,10 @@
-//! Signing in by the site's directory: LDAP (RFC 4511), as Active Directory and OpenLDAP speak it. The password is tried there, by a
-//! bind as the user; groups there say what he may do here.
+//! Sign-in against an LDAP directory (RFC 4511), such as Active Directory or OpenLDAP. The password is checked by
+//! binding as the user, and group membership determines the role.
 //!
-//! Guarantees: no password travels without TLS to a server whose certificate was verified; none is kept; an empty one never counts, as
-//! servers take it for an anonymous bind (RFC 4513 section 5.1.2); a name can't become a part of a filter or of a distinguished name
-//! that it is put into.
+//! Guarantees:
+//! - Passwords are sent only over TLS, to a server with a verified certificate, and are never stored.
+//! - An empty password is always refused, because servers treat it as an anonymous bind (RFC 4513 section 5.1.2).
+//! - A user name cannot inject syntax into a filter or a distinguished name.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,21 +17,22 @@ use rustls_pki_types::pem::PemObject;
 use serde::Deserialize;
 
 use gemel_cluster::state::user::Role;
+use gemel_message::{Message, ToMessage, message};
 
 /// `[ldap]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LdapConfig {
-    /// `ldaps://HOST` or `ldap://HOST`, which is used with StartTLS; the first one that answers is asked.
+    /// `ldaps://HOST`, or `ldap://HOST` with StartTLS. The first server that responds is used.
     servers: Vec<ServerUrl>,
-    /// PEM file with the authorities of their certificates; the system's when there is none.
+    /// PEM file with the CA certificates for the servers. Defaults to the system's.
     #[serde(default)]
     authority: Option<PathBuf>,
-    /// By which name a user binds; `{user}` stands for what he has typed.
+    /// The bind name. `{user}` is replaced by the name that the user entered.
     bind: BindName,
-    /// Below which entry users are looked for.
+    /// The search base for users.
     base: String,
-    /// By which filter, with `{user}`.
+    /// The search filter for users, containing `{user}`.
     #[serde(default = "default_filter")]
     filter: String,
     /// Groups whose members are administrators.
@@ -44,7 +46,7 @@ pub struct LdapConfig {
     viewers: Vec<String>,
 }
 
-/// Where a directory is asked.
+/// The URL of a directory server.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(try_from = "String")]
 struct ServerUrl(String);
@@ -57,13 +59,13 @@ impl TryFrom<String> for ServerUrl {
         match rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(['/', '?', ' '])) {
             true => Ok(Self(text)),
             false => Err(format!(
-                "{text:?} is no directory server: write ldaps://HOST or ldap://HOST, with :PORT if needed"
+                "{text:?} is not an LDAP URL: use ldaps://HOST or ldap://HOST, with :PORT if needed"
             )),
         }
     }
 }
 
-/// A name with a place for the user's.
+/// A bind name that contains the `{user}` placeholder.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(try_from = "String")]
 struct BindName(String);
@@ -75,29 +77,37 @@ impl TryFrom<String> for BindName {
         match text.contains(USER) {
             true => Ok(Self(text)),
             false => Err(format!(
-                "{text:?} lacks {USER}: write {USER}@example.org, or uid={USER},ou=people,dc=example,dc=org"
+                "{text:?} must contain {USER}: use {USER}@example.org, or uid={USER},ou=people,dc=example,dc=org"
             )),
         }
     }
 }
 
-/// Why somebody is not let in by the directory.
+/// Why a directory sign-in failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum DirectoryError {
-    /// The name, the password or both.
-    #[error("the name or the password is wrong")]
+    /// The user name or the password is wrong.
     Wrong,
-    /// He is who he says, and in none of the groups.
-    #[error("the directory knows you, but you are in none of the groups that may sign in here")]
+    /// The user is authenticated, but is in none of the configured groups.
     InNoGroup,
-    /// It was not asked, or its answer makes no sense.
-    #[error("the directory cannot be asked: {0}; a local user can sign in (gemel user add)")]
+    /// The directory could not be queried, or its response is invalid.
     Trouble(String),
 }
 
+impl ToMessage for DirectoryError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Wrong => message!("ldap-credentials-wrong"),
+            Self::InNoGroup => message!("ldap-user-in-no-group"),
+            Self::Trouble(reason) => message!("ldap-unavailable", reason),
+        }
+    }
+}
+
 impl LdapConfig {
-    /// What somebody may do, when the directory takes his password. The name is in lower case: RFC 2307's groups have
-    /// it so, and nothing else in a directory asks for the case.
+    /// Authenticates a user and returns their role. `user` must be in lower case: RFC 2307 groups store names that way,
+    /// and the rest of a directory is case-insensitive.
     ///
     /// # Errors
     /// [`DirectoryError`].
@@ -105,7 +115,7 @@ impl LdapConfig {
         if password.is_empty() || !is_name(user) {
             return Err(DirectoryError::Wrong);
         }
-        let tls = self.tls().map_err(DirectoryError::Trouble)?;
+        let tls = self.tls().map_err(|reason| DirectoryError::Trouble(reason.into()))?;
         let mut troubles = Vec::new();
         for ServerUrl(url) in &self.servers {
             let settings = LdapConnSettings::new()
@@ -116,7 +126,7 @@ impl LdapConfig {
                 let (connection, mut ldap) = LdapConnAsync::with_settings(settings, url).await?;
                 let driving = tokio::spawn(connection.drive());
                 let role = self.ask(&mut ldap, user, password).await;
-                // Said or not: the connection ends.
+                // The connection is closed whether or not the unbind succeeds.
                 let _ = ldap.unbind().await;
                 driving.abort();
                 role
@@ -126,11 +136,11 @@ impl LdapConfig {
                 Ok(Err(LdapError::LdapResult { result })) if result.rc == INVALID_CREDENTIALS => {
                     return Err(DirectoryError::Wrong);
                 }
-                Ok(Err(error)) => troubles.push(format!("{url}: {error}")),
-                Err(_) => troubles.push(format!("{url}: no answer")),
+                Ok(Err(error)) => troubles.push(message!("ldap-server-failed", url, error)),
+                Err(_) => troubles.push(message!("ldap-server-timed-out", url)),
             }
         }
-        Err(DirectoryError::Trouble(troubles.join(", ")))
+        Err(DirectoryError::Trouble(Message::list(troubles).into()))
     }
 
     async fn ask(&self, ldap: &mut Ldap, user: &str, password: &str) -> Result<Option<Role>, LdapError> {
@@ -139,12 +149,12 @@ impl LdapConfig {
         let filter = self.filter.replace(USER, &ldap_escape(user));
         let found =
             ldap.with_timeout(PATIENCE).search(&self.base, Scope::Subtree, &filter, vec!["1.1"]).await?;
-        // Referrals to other directories are no entries.
+        // Skip referrals to other directories.
         let entries =
             found.success()?.0.into_iter().filter(|entry| !entry.is_ref() && !entry.is_intermediate());
         let entries: Vec<_> = entries.map(SearchEntry::construct).collect();
         let [entry] = entries.as_slice() else {
-            tracing::warn!(count = entries.len(), user, "the directory has not one entry for who signs in");
+            tracing::warn!(count = entries.len(), user, "LDAP search did not find exactly one user");
             return Ok(None);
         };
         for (role, groups) in [
@@ -161,11 +171,13 @@ impl LdapConfig {
         Ok(None)
     }
 
-    fn tls(&self) -> Result<Arc<ClientConfig>, String> {
+    fn tls(&self) -> Result<Arc<ClientConfig>, Message> {
         let mut roots = RootCertStore::empty();
         let certificates = match &self.authority {
             Some(path) => {
-                let failed = |error| format!("ldap.authority {}: {error}", path.display());
+                let failed = |error: rustls_pki_types::pem::Error| {
+                    message!("ldap-authority-unreadable", path = path.display(), error)
+                };
                 let read = CertificateDer::pem_file_iter(path).map_err(failed)?;
                 read.collect::<Result<Vec<_>, _>>().map_err(failed)?
             }
@@ -173,17 +185,17 @@ impl LdapConfig {
         };
         let (taken, _) = roots.add_parsable_certificates(certificates);
         if taken == 0 {
-            return Err("no authority is known that its certificate could be of (ldap.authority)".to_owned());
+            return Err(message!("ldap-authority-missing"));
         }
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let config = config.map_err(|error| error.to_string())?;
+        let config = config.map_err(Message::plain)?;
         Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
     }
 }
 
-/// Whether a group has somebody: by his distinguished name, also by way of groups in it where the server knows that rule (Active
-/// Directory), or by his name (RFC 2307). A group that is not there has nobody.
+/// Whether the user is in a group: by distinguished name, through nested groups if the server supports that (Active
+/// Directory), or by user name (RFC 2307). A group that does not exist has no members.
 async fn is_member(ldap: &mut Ldap, group: &str, dn: &str, user: &str) -> Result<bool, LdapError> {
     let (dn, user) = (ldap_escape(dn), ldap_escape(user));
     let filter = format!("(|(member={dn})(uniqueMember={dn})(memberUid={user})(member:{IN_CHAIN}:={dn}))");
@@ -195,7 +207,7 @@ async fn is_member(ldap: &mut Ldap, group: &str, dn: &str, user: &str) -> Result
     }
 }
 
-/// Whether somebody may be called so: what directories allow, without what means something elsewhere.
+/// Whether `text` is an acceptable user name: characters that directories allow, minus those with a special meaning.
 fn is_name(text: &str) -> bool {
     (1..=LONGEST_NAME).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
@@ -205,15 +217,15 @@ fn default_filter() -> String {
     format!("(|(uid={USER})(sAMAccountName={USER}))")
 }
 
-/// Stands for the user's name.
+/// Placeholder for the user name.
 const USER: &str = "{user}";
 const LONGEST_NAME: usize = 64;
-/// How long a server gets for each answer.
+/// Timeout of each LDAP operation.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Result codes (RFC 4511 section 4.1.9).
 const INVALID_CREDENTIALS: u32 = 49;
 const NO_SUCH_OBJECT: u32 = 32;
-/// LDAP_MATCHING_RULE_IN_CHAIN of Active Directory; other servers take it for undefined, which is not true.
+/// Active Directory's LDAP_MATCHING_RULE_IN_CHAIN. Other servers evaluate it to Undefined, which does not match.
 const IN_CHAIN: &str = "1.2.840.113556.1.4.1941";
 
 #[cfg(test)]
@@ -226,9 +238,9 @@ mod tests {
         let config: LdapConfig = toml::from_str(good).unwrap();
         assert_eq!(config.filter, "(|(uid={user})(sAMAccountName={user}))");
         for (bad, what) in [
-            (good.replace("ldaps://dc1.example.org", "dc1.example.org"), "is no directory server"),
-            (good.replace("ldaps://dc1.example.org", "http://dc1"), "is no directory server"),
-            (good.replace("{user}@", ""), "lacks {user}"),
+            (good.replace("ldaps://dc1.example.org", "dc1.example.org"), "is not an LDAP URL"),
+            (good.replace("ldaps://dc1.example.org", "http://dc1"), "is not an LDAP URL"),
+            (good.replace("{user}@", ""), "must contain {user}"),
             (format!("{good}groups = []\n"), "unknown field"),
         ] {
             let error = toml::from_str::<LdapConfig>(&bad).unwrap_err().to_string();

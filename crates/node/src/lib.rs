@@ -1,7 +1,7 @@
-//! What the parts of a storage node share: configuration, state directory, event log, and the messages between its two threads.
+//! Shared parts of a storage node: configuration, state directory, event log, and the messages between its two threads.
 //!
-//! The data plane and the control plane do not depend on each other. They communicate through [`engine`] and
-//! [`control_requests`] only.
+//! The data plane and the control plane do not depend on each other. They communicate only through [`engine`] and
+//! [`control_requests`].
 
 pub mod config;
 pub mod control_requests;
@@ -18,3 +18,5 @@ pub mod syslog;
 pub mod unused_disks;
 pub mod upsd;
 pub mod volume_names;
+
+gemel_message::catalog!("node");

@@ -1,12 +1,13 @@
-//! The other node's management service: what only it can do is passed on to it.
+//! Clients for the other node's management service. Requests that only that node can handle are forwarded to it.
 
 use std::time::Duration;
 
 use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
+use gemel_message::{Message, message};
 use gemel_peer::dial::dial;
 use gemel_peer::settings::{PEER_PORT, PeerAddress, PeerSettings, with_port};
 use gemel_peer::tls::Keys;
@@ -14,7 +15,7 @@ use gemel_rpc as rpc;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_client::ManagementClient;
 
-/// How to call the other nodes.
+/// Management clients for the other nodes.
 #[derive(Clone)]
 pub struct Others {
     keys: Keys,
@@ -22,57 +23,60 @@ pub struct Others {
 }
 
 impl Others {
-    /// Those of the configuration.
+    /// Clients for the nodes in the configuration.
     #[must_use]
     pub fn new(settings: &PeerSettings, keys: Keys) -> Self {
         let nodes = settings.peers.iter().filter(|peer| !peer.witness).cloned().collect();
         Self { keys, nodes }
     }
 
-    /// Their names.
+    /// The names of the other nodes.
     pub fn names(&self) -> impl Iterator<Item = &NodeName> {
         self.nodes.iter().map(|node| &node.name)
     }
 
-    /// Where a node is called; nowhere when it is none of them.
+    /// A node's addresses. Empty for an unknown node.
     pub fn addresses(&self, name: &str) -> &[String] {
         let node = self.nodes.iter().find(|node| node.name.as_str() == name);
         node.map_or(&[], |node| &node.addresses)
     }
 
-    /// A client of a node, at the first of its addresses that answers.
+    /// Connects to a node at the first of its addresses that responds.
     pub async fn client(&self, name: &NodeName) -> Result<ManagementClient<Channel>, Status> {
         let mut failures = Vec::new();
         for address in self.addresses(name.as_str()) {
             match self.connect(name, &with_port(address, PEER_PORT)).await {
                 Ok(channel) => return Ok(rpc::client(channel)),
-                Err(reason) => failures.push(format!("{address}: {reason}")),
+                Err(reason) => failures.push(message!("node-address-failed", address, reason)),
             }
         }
-        // Not UNAVAILABLE, which is about the node that was asked.
-        Err(Status::failed_precondition(format!(
-            "node {name} has to do that, and cannot be reached ({}): `gemel cluster show` tells how it is",
-            failures.join(", ")
-        )))
+        // Not UNAVAILABLE, which would refer to the node that received the request.
+        let unreachable =
+            message!("forward-node-unreachable", node = name, reasons = Message::list(failures));
+        Err(rpc::error::status(Code::FailedPrecondition, unreachable))
     }
 
-    /// How a node is, by what it says itself.
+    /// A node's status, as reported by that node.
     pub async fn status(&self, name: &NodeName) -> Result<messages::Status, String> {
         let asked =
             async { self.client(name).await?.get_status(passed_on(messages::GetStatusRequest {})).await };
         match tokio::time::timeout(LONGEST_ANSWER, asked).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
-            Ok(Err(status)) => Err(format!("node {name} does not say how it is: {}", status.message())),
-            Err(_) => Err(format!("node {name} does not answer")),
+            Ok(Err(status)) => {
+                Err(message!("node-status-query-failed", node = name, error = rpc::error::message(&status))
+                    .into())
+            }
+            Err(_) => Err(message!("node-status-query-timed-out", node = name).into()),
         }
     }
 
-    /// Has a node scrub its pool, unless it does.
+    /// Starts a scrub on a node, unless one is already running.
     pub async fn scrub(&self, name: &NodeName) -> Result<messages::Scrub, String> {
         let wanted = messages::ControlScrubRequest { action: "start".to_owned(), node: name.to_string() };
         let asked = async { self.client(name).await?.control_scrub(passed_on(wanted)).await };
-        let answer =
-            asked.await.map_err(|status| format!("node {name} is not scrubbed: {}", status.message()))?;
+        let answer = asked.await.map_err(|status| {
+            message!("node-scrub-request-failed", node = name, error = rpc::error::message(&status))
+        })?;
         Ok(answer.into_inner())
     }
 
@@ -81,25 +85,25 @@ impl Others {
     }
 }
 
-/// A request that is passed on, and not once more.
+/// A request marked as forwarded, so that it is not forwarded again.
 pub fn passed_on<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(PASSED_ON, tonic::metadata::MetadataValue::from_static("1"));
     request
 }
 
-/// Whether a request was passed on by the other node.
+/// Whether the other node forwarded this request.
 pub fn is_passed_on<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(PASSED_ON)
 }
 
-/// Has a request count as one that nobody passed on.
+/// Removes the forwarded mark from a request.
 pub fn not_passed_on<T>(request: &mut Request<T>) {
     request.metadata_mut().remove(PASSED_ON);
 }
 
 const PASSED_ON: &str = "gemel-passed-on";
-/// Longer than any command waits for the quorum or for a move.
+/// Longer than any command waits for quorum or for a volume move.
 const LONGEST_CALL: Duration = Duration::from_secs(60);
-/// Longest that a node may take to say how it is.
+/// Timeout of a status query.
 const LONGEST_ANSWER: Duration = Duration::from_secs(5);

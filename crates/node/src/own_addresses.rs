@@ -1,15 +1,16 @@
-//! At which addresses hosts reach this machine, for portals that are on all of them.
+//! Expands wildcard portals to the addresses at which hosts can reach this machine.
 //!
-//! The kernel tells in `/proc/net`, which needs no socket of a kind that the service may not open. What is not known there is left out.
+//! The addresses come from `/proc/net`, because the service may not be allowed to open netlink sockets. Addresses that
+//! are not listed there are omitted.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::config::floating::Address;
 
-/// A portal at one address, with the prefix of that where the portal is on all addresses.
+/// A portal at one address, with the prefix length if it was expanded from a wildcard portal.
 pub type NamedPortal = (SocketAddr, Option<u8>);
 
-/// Where portals can be reached: one on all addresses at each that the machine has for others.
+/// The addresses of these portals. A wildcard portal expands to every address that other machines can reach.
 #[must_use]
 pub fn of_portals(portals: &[SocketAddr]) -> Vec<NamedPortal> {
     if !portals.iter().any(|portal| portal.ip().is_unspecified()) {
@@ -24,7 +25,7 @@ pub fn of_portals(portals: &[SocketAddr]) -> Vec<NamedPortal> {
 fn named(portals: &[SocketAddr], own: &[Address]) -> Vec<NamedPortal> {
     let mut named: Vec<NamedPortal> = Vec::new();
     for portal in portals {
-        // One on all IPv6 addresses has those of IPv4 too.
+        // The IPv6 wildcard also covers IPv4.
         let is_meant = |own: &&Address| portal.is_ipv6() || own.ip.is_ipv4();
         let here: Vec<(IpAddr, Option<u8>)> = match portal.ip() {
             ip if ip.is_unspecified() => {
@@ -42,8 +43,8 @@ fn named(portals: &[SocketAddr], own: &[Address]) -> Vec<NamedPortal> {
     named
 }
 
-/// From the kernel's table of routes: an address, and below it `/32 host LOCAL` where it is this machine's, or `/24 link UNICAST` where
-/// a subnet of so many bits begins that the machine is in.
+/// Parses the kernel's routing trie. Each address is followed by `/32 host LOCAL` if it belongs to this machine, or by
+/// a line such as `/24 link UNICAST` if it is the start of a directly connected subnet.
 fn ipv4(table: &str) -> Vec<Address> {
     let (mut own, mut subnets): (Vec<Ipv4Addr>, Vec<Address>) = (Vec::new(), Vec::new());
     let mut address = None;
@@ -68,7 +69,8 @@ fn ipv4(table: &str) -> Vec<Address> {
     own.into_iter().map(with_prefix).collect()
 }
 
-/// From the kernel's list: address, interface, length of the prefix, scope and flags, all hexadecimal, and the interface's name.
+/// Parses the kernel's address list: address, interface, prefix length, scope and flags in hexadecimal, then the
+/// interface name.
 fn ipv6(list: &str) -> Vec<Address> {
     let address = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -81,9 +83,9 @@ fn ipv6(list: &str) -> Vec<Address> {
     list.lines().filter_map(address).collect()
 }
 
-/// Scope of addresses that are good beyond the machine and its links.
+/// The global address scope.
 const GLOBAL: &str = "00";
-/// `IFA_F_TEMPORARY`: an address that is another one tomorrow (RFC 8981).
+/// `IFA_F_TEMPORARY`: a temporary privacy address (RFC 8981).
 const TEMPORARY: u32 = 0x01;
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Checks before a node's pool is recreated: the other node has everything, can read it, and can serve alone.
+//! Checks before a node's pool is recreated: the other node has all data, can read it, and can serve it alone.
 //!
-//! The control thread uses them before it restarts the node for that, and the data thread before it formats.
+//! The control thread runs them before it restarts the node to recreate the pool, and the data plane before it formats.
 
 use std::path::{Path, PathBuf};
 
@@ -9,67 +9,59 @@ use super::event_log::EventReporter;
 use super::volume_names::only_on;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
+use gemel_message::message;
 use gemel_rpc::management::{Pool, PoolState, Scrub, Status, WitnessState};
 
-/// Tells why a pool with a damaged map stays as it is for now.
+/// Reports why a pool with a damaged map cannot be recreated yet.
 pub fn tell_refused(events: &EventReporter, node: &NodeName, reason: &str) {
-    let message =
-        format!("the pool of node {node}, whose map is damaged for good, is not made anew yet: {reason}");
-    events.warning("pool-not-renewed", message, &[("node", node.to_string())]);
+    let message = message!("pool-recreation-postponed", node, reason);
+    events.log_warning("pool-not-renewed", message, &[("node", node.to_string())]);
 }
 
-/// The new pool is to have the disks of the old one, and its next start must meet no others.
+/// Checks that the new pool can use exactly the disks of the old one. The next start must not find any others.
 pub fn check_disks(pool: &PoolReport, configured: &[PathBuf]) -> Result<(), String> {
     if pool.disks.iter().any(|disk| !matches!(disk.state, DiskState::Ok | DiskState::Spare)) {
-        return Err(
-            "not all of its disks are in use: `gemel disk list`; replace the one that is not".to_owned()
-        );
+        return Err(message!("recreation-disk-out-of-service").into());
     }
     let is_known = |path: &Path| pool.disks.iter().any(|disk| Path::new(&disk.path) == path);
-    // Also one that is not there: it may come back, as a disk of the old pool.
+    // This includes an absent disk, which could come back as a member of the old pool.
     match configured.iter().find(|path| !is_known(path)) {
-        Some(unused) => Err(format!(
-            "disk {} is not in use: take it out of pool.disks, and restart gemeld",
-            unused.display()
-        )),
+        Some(unused) => Err(message!("recreation-disk-unused", path = unused.display()).into()),
         None => Ok(()),
     }
 }
 
-/// Whether a node has all its disks, and a scrub that began at `since_ms`, by its clock, or later went through all of them and found nothing,
-/// of its map neither, that it can't read.
+/// Checks that a node has all its disks, and has completed a scrub that found no unreadable data or map damage. The
+/// scrub must have started at or after `since_ms`, by that node's clock.
 pub fn check_proof(name: &NodeName, status: &Status, since_ms: u64) -> Result<(), String> {
     let pool = status.pools.first().filter(|pool| pool.state() == PoolState::Ok);
-    let pool = pool.ok_or_else(|| format!("the pool of node {name} lacks a disk"))?;
+    let pool = pool.ok_or_else(|| message!("recreation-peer-degraded", node = name))?;
     let is_whole = |scrub: &Scrub| {
         !scrub.running && scrub.started_ms >= since_ms && scrub.finished_ms >= scrub.started_ms.max(1)
     };
     if !pool.scrub.as_ref().is_some_and(is_whole) {
-        return Err(format!("node {name} has yet to scrub all of its pool (`gemel pool scrub status`)"));
+        return Err(message!("recreation-peer-not-scrubbed", node = name).into());
     }
     check_readable(name, status)
 }
 
-/// Whether a node can read all that it has, as far as it knows.
+/// Checks that a node knows of no unreadable data in its pool.
 pub fn check_readable(name: &NodeName, status: &Status) -> Result<(), String> {
     let lacks = |pool: &Pool| {
         let unreadable = pool.scrub.as_ref().map_or(0, |scrub| scrub.unrecoverable);
         pool.map_damaged || unreadable > 0
     };
     match status.pools.first() {
-        None => Err(format!("node {name} does not say how its pool is")),
-        Some(pool) if pool.awaited_blocks > 0 => Err(format!(
-            "node {name} has given up {} blocks of its disks, which may be here, and asks for them",
-            pool.awaited_blocks
-        )),
-        Some(pool) if lacks(pool) => Err(format!(
-            "node {name} has blocks that it can't read (`gemel pool scrub status`), which may be here"
-        )),
+        None => Err(message!("recreation-peer-pool-unknown", node = name).into()),
+        Some(pool) if pool.awaited_blocks > 0 => {
+            Err(message!("recreation-peer-awaits-blocks", node = name, count = pool.awaited_blocks).into())
+        }
+        Some(pool) if lacks(pool) => Err(message!("recreation-peer-unreadable", node = name).into()),
         Some(_) => Ok(()),
     }
 }
 
-/// Whether `peer`, which says this of itself, has all that there is and can serve it alone.
+/// Checks that `peer`, whose status is `theirs`, has all data and can serve it alone.
 pub fn check_peer(
     state: &ControlState,
     own: &NodeName,
@@ -79,20 +71,17 @@ pub fn check_peer(
     if let Some(only_here) = only_on(state, own) {
         return Err(only_here);
     }
-    // What a node sets aside after a force is known once it is in sync again.
+    // After a forced promotion, a node's set-aside snapshots are known only once it is in sync again.
     let mut behind = state.volumes().filter(|record| !record.in_sync.contains(own));
     if let Some(record) = behind.find(|record| !record.forks.is_empty()) {
-        return Err(format!(
-            "node {own} may have snapshots that volume {} has given up, and has not been in sync with it since",
-            record.name
-        ));
+        return Err(message!("recreation-may-lose-snapshots", node = own, volume = record.name).into());
     }
     if state.nodes().any(|(name, node)| name == peer && node.is_in_maintenance) {
-        return Err(format!("node {peer} is in maintenance"));
+        return Err(message!("recreation-peer-in-maintenance", node = peer).into());
     }
     match theirs.witness.as_ref().map(|witness| witness.state()) {
         Some(WitnessState::Up) => Ok(()),
-        _ => Err(format!("node {peer} does not reach the witness, without which it can't serve alone")),
+        _ => Err(message!("recreation-peer-without-witness", node = peer).into()),
     }
 }
 
@@ -108,7 +97,7 @@ mod tests {
 
     const WITNESS: Witness = Witness { state: WitnessState::Up as i32, room: String::new() };
 
-    /// Why node a is needed for a volume x, that is mirrored or not, after these commands.
+    /// Why node a is still needed for volume x after these commands.
     fn refusal(redundancy: Redundancy, more: &[Command], witness: Option<Witness>) -> String {
         let name = |node: &str| -> NodeName { node.parse().unwrap() };
         let commands = [
@@ -151,10 +140,10 @@ mod tests {
         use Transition::{Restart, Shrink};
         let began = epoch(0, Restart, &["a", "b"]);
         assert_eq!(refusal(Mirrored, std::slice::from_ref(&began), Some(WITNESS)), "");
-        assert!(refusal(Local, &[], Some(WITNESS)).contains("alone has all data of volume x"));
+        assert!(refusal(Local, &[], Some(WITNESS)).contains("only up-to-date copy of volume x"));
         let alone = [began, epoch(1, Shrink, &["a"])];
-        assert!(refusal(Mirrored, &alone, Some(WITNESS)).contains("alone has all data of volume x"));
-        // Node a may have protected snapshots that nobody has given back yet.
+        assert!(refusal(Mirrored, &alone, Some(WITNESS)).contains("only up-to-date copy of volume x"));
+        // Node a may have protected snapshots that have not been recovered yet.
         let forced = Command::ForcePrimary {
             volume: VolumeId(1),
             expected_epoch: 2,
@@ -163,11 +152,11 @@ mod tests {
             forced_unix_ms: 9,
         };
         let forced = [&alone[..], &[forced]].concat();
-        assert!(refusal(Mirrored, &forced, Some(WITNESS)).contains("that volume x has given up"));
+        assert!(refusal(Mirrored, &forced, Some(WITNESS)).contains("that volume x has discarded"));
         let maintenance = Command::SetMaintenance { node: "b".parse().unwrap(), is_on: true };
         assert!(refusal(Mirrored, &[maintenance], Some(WITNESS)).contains("in maintenance"));
         for witness in [None, Some(Witness { state: WitnessState::Down.into(), ..WITNESS })] {
-            assert!(refusal(Mirrored, &[], witness).contains("does not reach the witness"));
+            assert!(refusal(Mirrored, &[], witness).contains("cannot reach the witness"));
         }
     }
 
@@ -178,15 +167,15 @@ mod tests {
             let status = Status { pools: vec![pool], ..Status::default() };
             check_proof(&"b".parse().unwrap(), &status, 5).err().unwrap_or_default()
         };
-        // What lives no longer may be damaged.
+        // Damage to data that is no longer live does not matter.
         let whole = Scrub { started_ms: 5, finished_ms: 9, found: 2, ..Scrub::default() };
         assert_eq!(refusal(PoolState::Ok, false, whole.clone()), "");
         for state in [PoolState::Degraded, PoolState::Rebuilding, PoolState::Offline] {
-            assert!(refusal(state, false, whole.clone()).contains("lacks a disk"));
+            assert!(refusal(state, false, whole.clone()).contains("is missing a disk"));
         }
-        assert!(refusal(PoolState::Ok, true, whole.clone()).contains("can't read"));
+        assert!(refusal(PoolState::Ok, true, whole.clone()).contains("unreadable blocks"));
         let unreadable = Scrub { unrecoverable: 1, ..whole.clone() };
-        assert!(refusal(PoolState::Ok, false, unreadable).contains("can't read"));
+        assert!(refusal(PoolState::Ok, false, unreadable).contains("unreadable blocks"));
         let awaiting = Pool { awaited_blocks: 1, ..Pool::default() };
         let awaiting = Status { pools: vec![awaiting], ..Status::default() };
         assert!(check_readable(&"b".parse().unwrap(), &awaiting).is_err());
@@ -197,7 +186,7 @@ mod tests {
             Scrub { started_ms: 10, ..whole },
         ];
         for scrub in unproven {
-            assert!(refusal(PoolState::Ok, false, scrub).contains("has yet to scrub"));
+            assert!(refusal(PoolState::Ok, false, scrub).contains("has not completed a scrub"));
         }
     }
 

@@ -1,8 +1,8 @@
-//! The node's own records, in a directory that one daemon at a time holds: the control state and the
-//! event log, in an embedded database.
+//! The node's state directory: an embedded database with the control state and the event log, locked by one daemon at a
+//! time.
 //!
-//! Guarantees: what was saved is on stable media when the call returns; a crash leaves the old record
-//! or the new one; after a failure, as on a full disk, the next call opens the database again. Left to others: what the records mean.
+//! Guarantees: saved data is on stable storage when the call returns, and a crash leaves either the old record or the
+//! new one. After a failure, such as a full disk, the next call reopens the database. Callers interpret the records.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,7 +13,9 @@ use std::time::{Duration, Instant};
 
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-/// The control state, under its one key.
+use gemel_message::{Message, ToMessage, message};
+
+/// The control state, under a single key.
 const CONTROL: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("control");
 /// Events by sequence number.
 const EVENTS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("events");
@@ -21,53 +23,50 @@ const EVENTS: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("events");
 const PROMISES: TableDefinition<'_, u32, u32> = TableDefinition::new("promises");
 /// Numbers by name.
 const NUMBERS: TableDefinition<'_, &str, u64> = TableDefinition::new("numbers");
-/// The greatest number of a volume that there was before this directory.
+/// The highest volume ID that existed before this directory was created.
 const OLDER_VOLUMES: &str = "older-volumes";
 const CONTROL_KEY: &str = "state";
-/// A number that is saved only to see whether that works.
+/// A number that is saved only to test whether writes work.
 const WRITE_TEST: &str = "write-test";
-const FULL: &str = "its file system is full";
 /// With less free space than this the next write may fail.
 const MIN_FREE_BYTES: u64 = 1 << 20;
-/// How long a killed predecessor may take to let go of the directory.
+/// How long to wait for a killed predecessor to release the lock.
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 /// The open, locked state directory.
 pub struct StateDirectory {
     path: PathBuf,
-    // Locks because calls come from several threads; each is held for a copy, or for opening the database.
-    /// None after a failure: the database refuses everything until it is opened again.
+    // Locks because calls come from several threads. Each is held only to copy a value or to open the database.
+    /// `None` after a failure: the database refuses all operations until it is reopened.
     database: Mutex<Option<Arc<Database>>>,
-    /// The saved promises, which have to be known while the database fails.
+    /// The saved promises, cached because they are needed even while the database is failing.
     promises: Mutex<BTreeMap<u32, u32>>,
     /// Why the last access failed, if it did.
-    failure: Mutex<Option<String>>,
+    failure: Mutex<Option<Message>>,
     /// Holds the lock for as long as it is open.
     _lock: File,
 }
 
-/// Why the records can't be used.
+/// Failure to use the state directory.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum StateError {
-    /// The directory can't be made or entered.
-    #[error("cannot use the state directory {path}: {source}; state_dir in the configuration names it")]
+    /// The directory cannot be created or accessed.
     Directory {
         /// The directory, or the file in it.
         path: PathBuf,
         /// Cause.
         source: std::io::Error,
     },
-    /// Another daemon uses it.
-    #[error("the state directory {path} is in use by another gemeld{}; stop that one first", of_pid(.pid))]
+    /// Another daemon has locked the directory.
     Locked {
         /// The directory.
         path: PathBuf,
-        /// Process that holds it, as far as it is known.
+        /// The process that holds the lock, if known.
         pid: Option<u32>,
     },
-    /// The database in it fails.
-    #[error("the state directory {path} cannot be used: {}", cause(.path, .source))]
+    /// The database failed.
     Records {
         /// The directory.
         path: PathBuf,
@@ -76,8 +75,26 @@ pub enum StateError {
     },
 }
 
+impl ToMessage for StateError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Directory { path, source } => {
+                message!("state-directory-inaccessible", path = path.display(), error = source)
+            }
+            Self::Locked { path, pid } => Message::plain(format!(
+                "the state directory {} is in use by another gemeld{}; stop that process first",
+                path.display(),
+                of_pid(pid)
+            )),
+            Self::Records { path, source } => {
+                message!("state-database-failed", path = path.display(), cause = cause(path, source))
+            }
+        }
+    }
+}
+
 impl StateDirectory {
-    /// Opens the directory, which is created where there is none, and locks it.
+    /// Opens and locks the directory, creating it if necessary.
     pub fn open(path: &Path) -> Result<Self, StateError> {
         let directory_error = |path: &Path| {
             let path = path.to_owned();
@@ -109,26 +126,26 @@ impl StateDirectory {
         Ok(directory)
     }
 
-    /// Why the directory can't be written, if that is so. After a failure it tries a write, so the answer follows the disk.
+    /// Why the directory is not writable, if it is not. After a failure this retries a write, so the result is current.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         if let Some(trouble) = file_system_trouble(&self.path) {
-            return Some(trouble.to_owned());
+            return Some(trouble.into());
         }
         if locked(&self.failure).is_some() {
             // The outcome is kept in `failure`.
             let _ = self.save_numbers(&[(WRITE_TEST, 0)]);
         }
-        locked(&self.failure).clone()
+        locked(&self.failure).clone().map(String::from)
     }
 
-    /// Where it is.
+    /// The directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The saved control state; none in a new directory.
+    /// The saved control state. `None` in a new directory.
     pub fn control(&self) -> Result<Option<Vec<u8>>, StateError> {
         let read = |database: &Database| -> Result<Option<Vec<u8>>, redb::Error> {
             let table = database.begin_read()?.open_table(CONTROL)?;
@@ -148,8 +165,8 @@ impl StateDirectory {
         self.access(write)
     }
 
-    /// The greatest number of the volumes that there were before this directory was: `present` the first time, and the
-    /// same ever since.
+    /// The highest volume ID that existed before this directory was created. The first call saves `present`, and later
+    /// calls return that value.
     pub fn older_volumes(&self, present: u32) -> Result<u32, StateError> {
         let write = |database: &Database| -> Result<u64, redb::Error> {
             let transaction = database.begin_write()?;
@@ -171,7 +188,7 @@ impl StateDirectory {
         Ok(u32::try_from(saved).unwrap_or(u32::MAX))
     }
 
-    /// A number that was saved.
+    /// Reads a saved number.
     pub fn number(&self, name: &str) -> Result<Option<u64>, StateError> {
         let read = |database: &Database| -> Result<Option<u64>, redb::Error> {
             let table = match database.begin_read()?.open_table(NUMBERS) {
@@ -183,7 +200,7 @@ impl StateDirectory {
         self.access(read)
     }
 
-    /// Saves numbers by name, all of them or none.
+    /// Saves named numbers atomically.
     pub fn save_numbers(&self, numbers: &[(&str, u64)]) -> Result<(), StateError> {
         let write = |database: &Database| -> Result<(), redb::Error> {
             let transaction = database.begin_write()?;
@@ -199,12 +216,12 @@ impl StateDirectory {
         self.access(write)
     }
 
-    /// The newest epoch promised for a volume; zero when there was none.
+    /// The newest epoch promised for a volume, or zero if there is none.
     pub fn promise(&self, volume: u32) -> Result<u32, StateError> {
         Ok(locked(&self.promises).get(&volume).copied().unwrap_or(0))
     }
 
-    /// Saves promises, each a volume and an epoch, unless a newer one was saved.
+    /// Saves promises, given as volume and epoch. A promise never replaces a newer one.
     pub fn save_promises(&self, promises: &[(u32, u32)]) -> Result<(), StateError> {
         let write = |database: &Database| -> Result<(), redb::Error> {
             let transaction = database.begin_write()?;
@@ -280,26 +297,27 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The cause of a failure for people. The database's own error often names only an earlier failure.
-fn cause(path: &Path, error: &redb::Error) -> String {
+/// The cause of a failure, for administrators. The database's own error often refers only to an earlier failure.
+fn cause(path: &Path, error: &redb::Error) -> Message {
     match error {
-        redb::Error::Io(error) if error.kind() == std::io::ErrorKind::StorageFull => FULL.to_owned(),
-        _ => file_system_trouble(path).map_or_else(|| error.to_string(), str::to_owned),
+        redb::Error::Io(error) if error.kind() == std::io::ErrorKind::StorageFull => {
+            message!("state-file-system-full")
+        }
+        _ => file_system_trouble(path).unwrap_or_else(|| Message::plain(error)),
     }
 }
 
-fn file_system_trouble(path: &Path) -> Option<&'static str> {
+fn file_system_trouble(path: &Path) -> Option<Message> {
     let found = rustix::fs::statvfs(path).ok()?;
     let lacks_space = found.f_blocks > 0 && found.f_bavail.saturating_mul(found.f_frsize) < MIN_FREE_BYTES;
     let lacks_inodes = found.f_files > 0 && found.f_favail == 0;
     match found.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY) {
-        true => Some("its file system is read-only"),
-        false => (lacks_space || lacks_inodes).then_some(FULL),
+        true => Some(message!("state-file-system-read-only")),
+        false => (lacks_space || lacks_inodes).then(|| message!("state-file-system-full")),
     }
 }
 
-/// Locks the file, waiting a moment for a holder that was killed: what it had in the kernel keeps its
-/// files open until it has ended.
+/// Locks the file, waiting briefly for a killed holder: its files stay open until its in-flight I/O completes.
 fn locked_in_time(lock: &File) -> bool {
     let started = Instant::now();
     loop {

@@ -1,16 +1,18 @@
-//! A clock for promises that last until a date: it follows the machine's clock, but never goes faster than time passes.
+//! A clock for protections that last until a date. It follows the system clock, but never advances faster than real
+//! time.
 //!
-//! Guarantees: whoever sets the machine's clock forward, by hand or through a forged time server, brings no such date nearer.
-//! Time in which the machine is off does not count, as nothing tells how long it was: a promise then lasts longer by that.
+//! Guarantee: setting the system clock forward, manually or through a forged time server, does not shorten a
+//! protection. Time during which the machine is off cannot be measured and does not count, so protections last that
+//! much longer.
 //!
-//! When the machine's clock goes back, nothing tells whether it was wrong before or is now. So this clock runs on, and notes
-//! a [`Setback`]: only promises that are made during it are measured from the earlier time. No promise ends while the machine's
-//! clock is before its date.
+//! When the system clock goes back, either the old or the new time may be wrong. This clock therefore keeps running and
+//! records a [`Setback`]. Only protections created during the setback are measured from the earlier time. No protection
+//! expires while the system clock is before its date.
 //!
-//! A new state directory has nothing to go on from but the machine's clock, which may be set to any time then. So a promise that
-//! is older than this clock begins anew with it: all of its time has to pass here.
+//! A new state directory can only start from the system clock, which may be set to any time. A protection that is older
+//! than this clock therefore restarts with it: its full duration has to elapse here.
 //!
-//! Left to others: telling of a clock that was set (`gemel_control::control`).
+//! `gemel_control::control` reports changes of the system clock.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -20,7 +22,7 @@ use gemel_base::clocks::SteadyTime;
 /// The clock of a node.
 pub struct SteadyClock {
     records: Arc<StateDirectory>,
-    // A lock because calls may run on several threads; held for the reading only.
+    // A lock because calls may run on several threads. Held only while the clock is read.
     last: Mutex<Reading>,
     boot: u64,
 }
@@ -31,7 +33,7 @@ struct Reading {
     setbacks: Vec<Setback>,
 }
 
-/// A period in which the machine's clock was behind this one, by the machine's clock.
+/// A period, in system clock time, during which the system clock was behind this clock.
 #[derive(Clone, Copy)]
 struct Setback {
     from_ms: u64,
@@ -40,18 +42,18 @@ struct Setback {
 }
 
 impl SteadyClock {
-    /// Goes on from what was saved; begins with the machine's clock where nothing was. `boot` names the present start of the
-    /// machine, since which `uptime_ms` has passed.
+    /// Resumes from the saved state, or starts from the system clock if there is none. `boot` identifies the current
+    /// boot, and `uptime_ms` is the time since then.
     ///
     /// # Errors
-    /// [`StateError`] when the records fail.
+    /// [`StateError`] if the state directory fails.
     pub fn open(
         records: Arc<StateDirectory>,
         boot: u64,
         wall_ms: u64,
         uptime_ms: u64,
     ) -> Result<Self, StateError> {
-        // A release that did not note it has begun the clock as the first thing that it did.
+        // Releases that did not save this value started the clock before anything else.
         let began_ms = records.number(BEGAN)?.unwrap_or(0);
         let saved = match (records.number(CLOCK)?, records.number(UPTIME)?, records.number(BOOT)?) {
             (Some(unix_ms), Some(at_ms), Some(of)) if of == boot => {
@@ -72,18 +74,18 @@ impl SteadyClock {
         Ok(clock)
     }
 
-    /// A time in milliseconds since 1970 that has certainly come, whichever setting of the machine's clock was right. That says
-    /// `wall_ms` now, `uptime_ms` after the machine's start.
+    /// A time, in Unix milliseconds, that has certainly passed, whichever setting of the system clock was correct.
+    /// `wall_ms` is the system clock's current time, and `uptime_ms` the time since boot.
     pub fn read(&self, wall_ms: u64, uptime_ms: u64) -> u64 {
         let Reading { time, setbacks } = self.advance(wall_ms, uptime_ms);
         let behind_ms = setbacks.iter().map(|setback| setback.behind_ms).max().unwrap_or(0);
         time.unix_ms.saturating_sub(behind_ms).min(wall_ms)
     }
 
-    /// The time with which the end of a promise is compared that was made at `made_ms`.
+    /// The time to compare with the expiry of a protection that was created at `made_ms`.
     pub fn read_for(&self, made_ms: u64, wall_ms: u64, uptime_ms: u64) -> u64 {
         let Reading { time, setbacks } = self.advance(wall_ms, uptime_ms);
-        // The promise read the machine's clock a moment before or after this clock did.
+        // The protection read the system clock slightly before or after this clock did.
         let is_during = |setback: &&Setback| {
             (setback.from_ms.saturating_sub(TOLERANCE_MS)..=setback.until_ms + 2 * TOLERANCE_MS)
                 .contains(&made_ms)
@@ -105,10 +107,10 @@ impl SteadyClock {
         last.clone()
     }
 
-    /// Saves the last reading: what passes after it and before the machine is switched off does not count.
+    /// Saves the last reading. Time between this and a power-off does not count.
     ///
     /// # Errors
-    /// [`StateError`] when the records fail.
+    /// [`StateError`] if the state directory fails.
     pub fn save(&self) -> Result<(), StateError> {
         let Reading { time, setbacks } = self.last.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let names: Vec<_> = (0..setbacks.len() as u64).flat_map(setback_names).collect();
@@ -128,7 +130,7 @@ impl SteadyClock {
 
 impl Reading {
     fn note_setback(&mut self, wall_ms: u64, behind_ms: u64) {
-        // While the machine is off its clock gains on this one, so the same setback looks smaller afterwards.
+        // The system clock gains on this clock while the machine is off, so the same setback looks smaller afterwards.
         let distance = |setback: &Setback| (setback.behind_ms + TOLERANCE_MS).checked_sub(behind_ms);
         let is_full = self.setbacks.len() >= MAX_SETBACKS;
         let nearest = self.setbacks.iter_mut().min_by_key(|setback| distance(setback).unwrap_or(u64::MAX));
@@ -149,13 +151,13 @@ fn setback_names(index: u64) -> [String; 3] {
     ["from", "until", "behind"].map(|field| format!("steady-clock-setback-{index}-{field}-ms"))
 }
 
-/// A smaller step back is a correction, which this clock follows. The clock is also read once in this time.
+/// A smaller step back is a correction, which this clock follows. The clock is also read once per such interval.
 const TOLERANCE_MS: u64 = 60_000;
-/// Longest that a machine is taken to be off during one setback.
+/// Maximum time that a machine is assumed to be off during one setback.
 const MAX_OFF_MS: u64 = 7 * 86_400_000;
 const MAX_SETBACKS: usize = 16;
 
-/// Names of what is saved.
+/// Keys of the saved numbers.
 const CLOCK: &str = "steady-clock-unix-ms";
 const UPTIME: &str = "steady-clock-uptime-ms";
 const BOOT: &str = "steady-clock-boot";
@@ -182,7 +184,7 @@ mod tests {
         let forged = BEGIN + 10 * 365 * 24 * HOUR;
         assert_eq!(clock.read(forged, HOUR + 5), BEGIN + HOUR + 5);
         assert_eq!(clock.read(forged, 3 * HOUR), BEGIN + 3 * HOUR);
-        // Nor does a restart of the process, during which time passes, or one of the machine, of which nothing is known.
+        // Nor does a process restart, during which time passes, or a reboot, whose duration is unknown.
         clock.save().unwrap();
         drop(clock);
         let clock = open(place.path(), 1, forged, 4 * HOUR);
@@ -190,7 +192,7 @@ mod tests {
         drop(clock);
         let clock = open(place.path(), 2, forged, 9 * HOUR);
         assert_eq!(clock.read(forged, 10 * HOUR), BEGIN + 5 * HOUR);
-        // Put right it is followed, as long as it is not ahead.
+        // A corrected system clock is followed as long as it is not ahead.
         assert_eq!(clock.read(BEGIN + 4 * HOUR, 10 * HOUR), BEGIN + 4 * HOUR);
         assert_eq!(clock.read(BEGIN + 7 * HOUR, 11 * HOUR), BEGIN + 5 * HOUR);
     }
@@ -218,7 +220,7 @@ mod tests {
         assert_eq!(clock.read_for(made_ms, forged + HOUR, HOUR), made_ms + HOUR);
         clock.save().unwrap();
         drop(clock);
-        // Nor does a restart, or a clock that is put right, or back before the promise, and then forward again.
+        // Nor does a restart, a corrected clock, or one that is set back before the protection and then forward again.
         let clock = open(place.path(), 2, forged + 2 * HOUR, 0);
         assert_eq!(clock.read_for(made_ms, forged + 3 * HOUR, HOUR), made_ms + 2 * HOUR);
         assert_eq!(clock.read_for(made_ms, BEGIN, HOUR), made_ms + 2 * HOUR);

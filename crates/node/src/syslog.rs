@@ -1,8 +1,8 @@
-//! Events to syslog (RFC 5424), for sites that collect what happens in one place.
+//! Forwards events to syslog (RFC 5424), for central log collection.
 //!
-//! Each event is a message: its kind is the message's identity, its facts are structured data. What somebody did
-//! (`audit`, signing in) has the facility `authpriv`, everything else `daemon`. A receiver that cannot be reached costs
-//! nothing but its messages; the event log has them all.
+//! Each event is one message: its kind is the MSGID, and its evidence is structured data. User actions (`audit`,
+//! sign-ins) use the facility `authpriv`, and everything else `daemon`. An unreachable receiver only misses its
+//! messages; the event log keeps them all.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,15 +15,15 @@ use tokio::net::{TcpStream, UdpSocket, UnixDatagram};
 
 use super::event_log::{Event, EventLog, Severity};
 
-/// Where events go: `udp:ADDRESS:PORT`, `tcp:ADDRESS:PORT`, or the path of a socket such as `/dev/log`.
+/// A syslog destination: `udp:ADDRESS:PORT`, `tcp:ADDRESS:PORT`, or the path of a socket such as `/dev/log`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub enum Receiver {
-    /// By datagrams (RFC 5426).
+    /// UDP (RFC 5426).
     Udp(SocketAddr),
-    /// By a stream with counted messages (RFC 6587 section 3.4.1).
+    /// TCP with octet counting (RFC 6587 section 3.4.1).
     Tcp(SocketAddr),
-    /// On this machine.
+    /// A local Unix socket.
     Local(PathBuf),
 }
 
@@ -33,7 +33,7 @@ impl TryFrom<String> for Receiver {
     fn try_from(text: String) -> Result<Self, String> {
         let bad = || {
             format!(
-                "{text:?} is no receiver: write udp:ADDRESS:PORT, tcp:ADDRESS:PORT or a path such as /dev/log"
+                "{text:?} is not a syslog destination: use udp:ADDRESS:PORT, tcp:ADDRESS:PORT or a path such as /dev/log"
             )
         };
         match text.split_once(':') {
@@ -45,7 +45,7 @@ impl TryFrom<String> for Receiver {
     }
 }
 
-/// Sends every event from now on, for ever.
+/// Forwards all future events.
 pub async fn run(log: EventLog, node: String, receivers: Vec<Receiver>) {
     let mut newest = log.newest();
     let mut sent = *newest.borrow_and_update();
@@ -62,7 +62,7 @@ pub async fn run(log: EventLog, node: String, receivers: Vec<Receiver>) {
     }
 }
 
-/// The way to a receiver.
+/// The connection to one receiver.
 struct Sender {
     receiver: Receiver,
     stream: Option<TcpStream>,
@@ -80,7 +80,7 @@ impl Sender {
         if let Err(error) = &sent {
             self.stream = None;
             if !self.is_lost {
-                tracing::warn!(receiver = ?self.receiver, %error, "events do not get to syslog");
+                tracing::warn!(receiver = ?self.receiver, %error, "cannot send events to syslog");
             }
         }
         self.is_lost = sent.is_err();
@@ -107,7 +107,7 @@ impl Sender {
     }
 }
 
-/// An event as RFC 5424 section 6 has it.
+/// Formats an event according to RFC 5424 section 6.
 fn message(event: &Event, node: &str, process: u32) -> String {
     let facility = if PEOPLE.contains(&event.kind.as_str()) { AUTHPRIV } else { DAEMON };
     let severity = match event.severity {
@@ -132,9 +132,9 @@ fn message(event: &Event, node: &str, process: u32) -> String {
 const PEOPLE: [&str; 4] = ["audit", "sign-in", "sign-in-refused", "password-set"];
 const DAEMON: u8 = 3;
 const AUTHPRIV: u8 = 10;
-/// The number that RFC 5612 sets aside for who has none of his own.
+/// The private enterprise number that RFC 5612 reserves for documentation; gemel has none of its own.
 const ENTERPRISE: u32 = 32473;
-/// How long a receiver may take.
+/// Timeout for sending one message.
 const LIMIT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
@@ -149,6 +149,8 @@ mod tests {
             severity: Severity::Warning,
             kind: "disk-failed".to_owned(),
             message: "disk x\nfailed".to_owned(),
+            message_id: String::new(),
+            arguments: Vec::new(),
             evidence: vec![("errno".to_owned(), "\"5\"]".to_owned())],
         };
         assert_eq!(
@@ -193,7 +195,7 @@ mod tests {
             let mut text = [0; 13];
             tokio::io::AsyncReadExt::read_exact(&mut stream, &mut text).await.unwrap();
             assert_eq!(&text, b"5 three4 four");
-            // Who is not there costs nothing.
+            // An unreachable receiver is harmless.
             let mut lost = Sender::new(Receiver::Local(place.path().join("none")));
             lost.send("five").await;
             assert!(lost.is_lost);

@@ -1,5 +1,5 @@
-//! Disks of this machine that nothing uses, to be offered where one is to be named: whole ones without partitions, users and
-//! mounts, as the kernel tells. What is on them is looked at when one of them is taken.
+//! Finds this machine's unused disks, to suggest them wherever a disk has to be chosen. A disk is unused if the kernel
+//! reports no partitions, holders or mounts for it. Its contents are checked only when it is added to the pool.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 /// An unused disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnusedDisk {
-    /// The name that it keeps, under `/dev/disk/by-id`, where it has one.
+    /// Its persistent name under `/dev/disk/by-id`, if it has one, or else its device node.
     pub path: String,
     /// Its size.
     pub bytes: u64,
 }
 
-/// Those that there are, but for what is at one of the paths `taken`.
+/// The unused disks, excluding those at the paths in `taken`.
 #[must_use]
 pub fn find(taken: &[PathBuf]) -> Vec<UnusedDisk> {
     find_below(Path::new("/"), taken)
@@ -35,7 +35,7 @@ fn find_below(root: &Path, taken: &[PathBuf]) -> Vec<UnusedDisk> {
         .filter_map(|device| {
             let path = device.path();
             let sectors: u64 = read_number(&path.join("size"))?;
-            // Memory, loops and mappings have no device behind them.
+            // RAM disks, loop devices and device-mapper targets have no backing device.
             let is_disk = path.join("device").exists() && sectors > 0 && read_number(&path.join("ro"))? == 0;
             let has_users =
                 fs::read_dir(path.join("holders")).is_ok_and(|mut holders| holders.next().is_some());
@@ -58,7 +58,7 @@ fn read_number(path: &Path) -> Option<u64> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
-/// The names under `/dev/disk/by-id` in their order, and the devices that they lead to.
+/// The links under `/dev/disk/by-id`, sorted, with their target devices.
 fn lasting_names(root: &Path) -> Vec<(PathBuf, PathBuf)> {
     let links = fs::read_dir(root.join("dev/disk/by-id")).into_iter().flatten().flatten();
     let mut names: Vec<_> =

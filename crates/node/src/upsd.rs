@@ -1,6 +1,6 @@
-//! What a UPS says, asked of `upsd` of Network UPS Tools by its text protocol (RFC 9271).
+//! Reads UPS status from `upsd` of Network UPS Tools, using its text protocol (RFC 9271).
 //!
-//! Nothing is taken for granted of the other end: lines are bounded, and what is not understood is an error.
+//! The server is not trusted: input is bounded, and any unexpected response is an error.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,11 +10,13 @@ use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
+use gemel_message::{Message, ToMessage, message};
+
 /// The port of `upsd` (RFC 9271 section 4).
 const PORT: u16 = 3493;
-/// How long all of an inquiry may take.
+/// Timeout of a complete query.
 const LIMIT: Duration = Duration::from_secs(5);
-/// Most that is read in one inquiry.
+/// Maximum number of bytes read in one query.
 const LONGEST: u64 = 16 << 10;
 
 /// A UPS as NUT names it: `NAME@HOST` or `NAME@HOST:PORT`.
@@ -26,42 +28,50 @@ pub struct UpsAddress {
     port: u16,
 }
 
-/// What a UPS says of itself.
+/// The status that a UPS reports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reading {
-    /// It has power.
+    /// It is on mains power.
     pub is_on_line: bool,
-    /// It gives what its battery has.
+    /// It is running on battery.
     pub is_on_battery: bool,
-    /// The battery is nearly empty.
+    /// The battery is low.
     pub is_low: bool,
-    /// It will be switched off, whatever comes.
+    /// A forced shutdown is in progress.
     pub is_forced: bool,
-    /// How full its battery is.
+    /// Battery charge.
     pub charge_percent: Option<u32>,
-    /// How long that lasts.
+    /// Remaining battery runtime.
     pub runtime_seconds: Option<u64>,
 }
 
-/// Why nothing is known of a UPS.
+/// Failure to read the UPS status.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum UpsdError {
-    /// The connection.
-    #[error("{0}")]
+    /// The connection failed.
     Io(#[from] std::io::Error),
-    /// It took too long.
-    #[error("no answer")]
+    /// The query timed out.
     Silent,
-    /// `upsd` answered with an error (RFC 9271 section 4.1): `DATA-STALE` where it has lost the UPS itself.
-    #[error("upsd says {0}")]
+    /// `upsd` returned an error (RFC 9271 section 4.1), such as `DATA-STALE` if it has lost contact with the UPS.
     Refused(String),
-    /// Something that is no answer.
-    #[error("upsd sent {0:?}")]
+    /// `upsd` sent an invalid response.
     Nonsense(String),
 }
 
+impl ToMessage for UpsdError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Io(error) => Message::plain(error),
+            Self::Silent => message!("upsd-timed-out"),
+            Self::Refused(error) => message!("upsd-returned-error", error),
+            Self::Nonsense(line) => message!("upsd-response-invalid", line = line.escape_debug()),
+        }
+    }
+}
+
 impl Reading {
-    /// Asks.
+    /// Queries the UPS.
     ///
     /// # Errors
     /// [`UpsdError`].
@@ -71,7 +81,7 @@ impl Reading {
 
     fn of_status(status: &str) -> Self {
         let has = |word: &str| status.split_whitespace().any(|part| part == word);
-        // A calibration drains the battery on purpose, with mains power there.
+        // A calibration drains the battery on purpose while mains power is present.
         let is_calibrating = has("CAL");
         Self {
             is_on_line: has("OL") || is_calibrating,
@@ -94,7 +104,7 @@ async fn ask(address: &UpsAddress) -> Result<Reading, UpsdError> {
         reader.read_line(&mut line).await?;
         values.push(value(&line, &address.ups, variable)?);
     }
-    // Whoever does not hear it notices the end of the connection.
+    // If the logout is lost, the server still sees the connection close.
     let _ = writer.write_all(b"LOGOUT\n").await;
     let status = values[0].clone().ok_or_else(|| UpsdError::Refused("VAR-NOT-SUPPORTED".to_owned()))?;
     let number = |text: &Option<String>| {
@@ -108,7 +118,7 @@ async fn ask(address: &UpsAddress) -> Result<Reading, UpsdError> {
     })
 }
 
-/// The value of a variable; none where this UPS has no such variable.
+/// Parses the value of a variable. `None` if the UPS does not support the variable.
 fn value(line: &str, ups: &str, variable: &str) -> Result<Option<String>, UpsdError> {
     let line = line.trim_end();
     if let Some(error) = line.strip_prefix("ERR ") {
@@ -129,7 +139,7 @@ impl FromStr for UpsAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let bad = || format!("{text:?} is no UPS: write NAME@HOST or NAME@HOST:PORT, as in `upsc -l`");
+        let bad = || format!("{text:?} is not a UPS name: use NAME@HOST or NAME@HOST:PORT, as in `upsc -l`");
         let (ups, place) = text.split_once('@').ok_or_else(bad)?;
         let (host, port) = match place.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((host, "")) => (host, PORT),
@@ -179,7 +189,7 @@ mod tests {
         let read = |line: &str| value(line, "ups", "ups.status").map_err(|error| error.to_string());
         assert_eq!(read("VAR ups ups.status \"OB LB\"\n"), Ok(Some("OB LB".to_owned())));
         assert_eq!(read("ERR VAR-NOT-SUPPORTED\n"), Ok(None));
-        assert_eq!(read("ERR DATA-STALE\n"), Err("upsd says DATA-STALE".to_owned()));
+        assert_eq!(read("ERR DATA-STALE\n"), Err("upsd returned DATA-STALE".to_owned()));
         for nonsense in ["", "VAR other ups.status \"OL\"", "VAR ups ups.status \"OL", "OK"] {
             assert!(read(nonsense).unwrap_err().contains("upsd sent"), "{nonsense}");
         }

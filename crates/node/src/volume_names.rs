@@ -2,27 +2,26 @@
 
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
+use gemel_message::message;
 
-/// Names of volumes in a sentence.
+/// Volume names as a phrase for a message, such as "volumes a, b".
 #[must_use]
 pub fn list(names: &[String]) -> String {
-    match names {
-        [one] => format!("volume {one}"),
-        few if few.len() <= MAX_NAMED => format!("volumes {}", few.join(", ")),
-        many => {
-            let (named, more) = (&many[..MAX_NAMED], many.len() - MAX_NAMED);
-            format!("volumes {} and {more} more", named.join(", "))
-        }
-    }
+    let (named, more) = names.split_at(names.len().min(MAX_NAMED));
+    let phrase = match more.len() {
+        0 => message!("volume-name-list", count = named.len(), names = named.join(", ")),
+        more => message!("volume-name-list-truncated", names = named.join(", "), more),
+    };
+    phrase.into()
 }
 
-/// That no other node has all data of some volumes, if that is so.
+/// A message that lists the volumes whose only up-to-date copy is on `node`, if there are any.
 #[must_use]
 pub fn only_on(state: &ControlState, node: &NodeName) -> Option<String> {
     let volumes = state.volumes().filter(|record| record.in_sync.iter().eq([node]));
     let names: Vec<String> = volumes.map(|record| record.name.to_string()).collect();
-    (!names.is_empty()).then(|| format!("node {node} alone has all data of {}", list(&names)))
+    (!names.is_empty()).then(|| message!("node-holds-only-copy", node, volumes = list(&names)).into())
 }
 
-/// Volumes that a message names.
+/// Maximum number of volumes that a message names.
 const MAX_NAMED: usize = 5;

@@ -1,33 +1,33 @@
-//! A node's part in its mirrored volumes: serves what it may, mirrors to the peer, takes the peer's writes,
-//! brings the peer up to date, and proposes what has to change.
+//! A node's replicas of its mirrored volumes. The node serves the volumes that it may, mirrors writes to its peer,
+//! accepts the peer's writes, resyncs the peer, and proposes epoch changes.
 //!
-//! One [`Part`](part) a volume follows the control state and does what `cluster::role` says: open the volume in
-//! a new epoch, go on into the next one, stop. What it proposes, and when, is here:
-//! - a primary that has heard nothing from its replica for [`Patience::replica`] shrinks the in-sync set; any answer counts, and
-//!   so does a heartbeat of a slow link;
-//! - a primary that has had no lease for [`Patience::isolation`] lets its hosts go, as the peer may serve by then;
-//! - a member whose primary is gone for [`Patience::primary`] promises the next epoch, so that what it has
-//!   does not change any more, and takes over;
-//! - a primary alone brings a returning replica up to date, and proposes the larger set once it has a lease; where the
-//!   replica is slower than hosts write, these wait for it at the end;
-//! - a primary alone whose replica has promised an epoch that never came begins a newer one;
-//! - a node whose store is gone proposes nothing and serves nothing: its peer takes over, or goes on without it, at
-//!   once; one whose store is stuck waits, and its peer takes over when it has been stuck for [`Patience::primary`];
-//! - a node that has less than was acknowledged, as its disks have lost what they had confirmed, serves nothing of it
-//!   and gives way to the other member, if there is one;
-//! - a volume leaves a node in maintenance, and returns to its home when it was on both for [`Patience::home`];
-//! - a node that is told to stop its volumes on purpose drains each and proposes the certificate that both replicas are
-//!   equal; after a start either node begins from it, the former primary at once, the other one when it misses that;
-//! - a restarted primary begins an epoch before anything else, and serves it when both replicas are level, or
-//!   alone;
-//! - a proposal whose outcome does not show is followed by a restart of the epoch, whose outcome settles it.
+//! One `Part` per volume follows the control state and does what `cluster::role` decides: open the volume in a new
+//! epoch, continue into the next one, or stop. This crate decides what to propose, and when:
+//! - A primary that has received nothing from its replica for [`Patience::replica`] shrinks the in-sync set. Any reply
+//!   counts, and so does a heartbeat on a slow link.
+//! - A primary that has had no lease for [`Patience::isolation`] detaches its hosts, because the peer may be serving.
+//! - An in-sync node whose primary has been down for [`Patience::primary`] promises the next epoch, which freezes its
+//!   copy, and takes over.
+//! - A solo primary resyncs a returning replica, and proposes the larger set once it has a lease. If the replica is
+//!   slower than the hosts' writes, the hosts wait for it at the end.
+//! - A solo primary whose replica has promised an epoch that never began starts a newer one.
+//! - A node whose store is gone proposes and serves nothing. Its peer immediately takes over or suspends mirroring.
+//! - A node whose store is stuck waits, and its peer takes over after [`Patience::primary`].
+//! - A node whose disks have lost acknowledged writes does not serve the volume, and yields to the other in-sync node
+//!   if there is one.
+//! - A volume moves off a node in maintenance, and fails back to its home node after being in sync for
+//!   [`Patience::home`].
+//! - For a clean stop, a node drains each volume and proposes the certificate that both replicas are identical. Either
+//!   node can start from it: the former primary immediately, the other node if the former primary stays down.
+//! - A restarted primary first begins a new epoch, and serves it once both replicas are identical or it runs solo.
+//! - If the outcome of a proposal does not appear, the node proposes a restart of the epoch, whose outcome resolves it.
 //!
-//! Guarantees, with those of `cluster::role`, `mirror` and the leases: hosts are let in only while this node may
-//! serve, and what they read was read while it could (I5, I9); a promise is durable before anything of its epoch
-//! is taken, and behind the end of all that this node did in older ones (I6, I7).
+//! Guarantees, together with those of `cluster::role`, `mirror` and the leases: hosts are attached only while this node
+//! may serve, and the data that they read was read while it could (I5, I9). A promise is durable before any write of
+//! its epoch is accepted, and follows all of this node's I/O in older epochs (I6, I7).
 //!
-//! Left to others: consensus and leases, connections, what hosts see ([`Hosts`]). No clock and no socket: the
-//! simulator runs the same code (`gemel-cluster-sim`, which is also its test).
+//! The caller provides consensus, leases, connections and host access ([`Hosts`]). The crate uses no clock or socket,
+//! so the simulator (`gemel-cluster-sim`), which is also its test, runs the same code.
 
 pub mod mutant;
 mod node;
@@ -49,62 +49,64 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_volume::Volume;
 
-/// What a node's parts need of the cluster.
+gemel_message::catalog!("pair");
+
+/// What a node's replicas need from the cluster.
 pub trait Surroundings {
-    /// Has a command proposed. What came of it is learned from the control state and from nothing else.
+    /// Proposes a command. The outcome is visible only in the control state.
     fn propose(&self, command: Command);
-    /// Whether this node holds its lease at this moment, having seen the control state that it was given.
+    /// Whether this node holds its lease now, for the control state that it has been given.
     fn has_lease(&self) -> bool;
-    /// Whether this node will learn what comes of what it proposes, as far as can be known: it has a lease, and its log of
-    /// consensus takes what is decided.
+    /// Whether this node can expect to learn the outcome of its proposals: it has a lease, and its Raft log is working.
     fn may_learn(&self) -> bool;
-    /// Whether the peer can be reached, or was until a moment ago.
+    /// Whether the peer is reachable, or was until very recently.
     fn is_peer_alive(&self) -> bool;
-    /// How the store of this node is, and that of the peer, as was last heard of it.
+    /// The health of this node's store, and the last reported health of the peer's.
     fn stores(&self) -> (StoreHealth, StoreHealth);
-    /// What is the matter with the peer, for people, as the end of a sentence that begins with its name.
+    /// Describes the peer's problem, as the rest of a sentence that starts with the peer's name.
     fn peer_trouble(&self) -> String;
-    /// The newest epoch that was promised for a volume, as saved.
+    /// The newest epoch durably promised for a volume.
     fn promised(&self, volume: VolumeId) -> u32;
-    /// Saves a promise durably. Whether that worked.
+    /// Saves a promise durably. Returns whether that succeeded.
     fn save_promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool>;
-    /// Something that an administrator should find in the event log: epochs that begin are there already.
+    /// Adds an entry to the event log. New epochs are logged elsewhere.
     fn event(&self, volume: &VolumeRecord, message: String);
 }
 
-/// Who lets hosts use volumes.
+/// Exports volumes to hosts.
 pub trait Hosts<S: gemel_store_api::SnapshotStore + 'static> {
-    /// Hosts may use the volume from now on; or why they can't, for people.
+    /// Gives hosts access to the volume. The error is a message for administrators.
     fn attach(
         &self,
         record: &VolumeRecord,
         volume: Volume<ServedStore<S>>,
     ) -> LocalBoxFuture<'static, Result<(), String>>;
-    /// Hosts may not use it any more: no command begins from the call on. Complete when none is in progress; what
-    /// they wait for in the volume is failed between the call and the first poll.
+    /// Ends host access. No command starts after the call, and the future completes when none is in progress. I/O that
+    /// commands are waiting for in the volume is failed between the call and the first poll.
     fn detach(&self, volume: VolumeId) -> LocalBoxFuture<'static, ()>;
-    /// This node has the right to serve the volume, perhaps again after a lapse: commands that wait for it begin.
+    /// Reports that this node may serve the volume, possibly after a lapse, so that waiting commands can start.
     fn permitted(&self, volume: VolumeId);
 }
 
-/// How long something is waited for before something else is done.
+/// The timeouts of mirroring and failover.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
-    /// For an answer of the replica, before the primary goes on without it.
+    /// How long the primary waits for the replica before it suspends mirroring.
     pub replica: Duration,
-    /// For the primary, before a replica takes over. Longer, so that a primary that lives wins.
+    /// How long a replica waits for the primary before it takes over. Longer than `replica`, so that a live primary
+    /// wins.
     pub primary: Duration,
-    /// With a volume on both nodes, before it returns to its home.
+    /// How long a volume must be in sync before it fails back to its home node.
     pub home: Duration,
-    /// For both to have everything, before an asked hand-over is given up.
+    /// How long a requested handover waits for both replicas to be identical.
     pub hand_over: Duration,
-    /// For the outcome of a proposal, before another one is made.
+    /// How long to wait for the outcome of a proposal before making another.
     pub proposal: Duration,
-    /// Between two times at which both stores are told what both have.
+    /// Interval at which both stores are told which versions both of them have.
     pub settled: Duration,
-    /// Before a resync that failed at its source, or for which the replica's store is not ready, is tried again.
+    /// Delay before retrying a resync that failed at its source, or for which the replica's store was not ready.
     pub failed_resync: Duration,
-    /// Between two looks at all of this.
+    /// Polling interval for all of these timeouts.
     pub tick: Duration,
 }
 
@@ -121,7 +123,7 @@ impl Patience {
         tick: Duration::from_millis(50),
     };
 
-    /// How long a primary holds its hosts' commands without a lease. Longer than an election takes.
+    /// How long a primary without a lease holds its hosts' commands. Longer than an election takes.
     #[must_use]
     pub fn isolation(&self) -> Duration {
         self.replica + self.primary

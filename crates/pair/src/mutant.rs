@@ -1,38 +1,38 @@
-//! Seeded bugs of the pair's driver, for proof that its random world finds such bugs. In no product: outside the
-//! crate's own tests [`is`] is the constant `false`.
+//! Seeded bugs of this crate, which prove that the simulator finds such bugs. They are not in release builds: outside
+//! tests, [`is`] is the constant `false`.
 
 use gemel_base::mutant::seeded_bugs;
 
 seeded_bugs! {
-    /// A mistake that a driver like this one could make.
+    /// A plausible bug in failover or mirroring.
     pub enum Mutant {
-        /// A replica takes over without a promise, and goes on taking what the old primary sends.
+        /// A replica takes over without a promise, and keeps accepting the old primary's writes.
         TakeOverWithoutPromise,
-        /// Promises are kept in memory.
+        /// Promises are kept only in memory.
         PromiseNotSaved,
-        /// Hosts are let in before the peer has what was in flight.
+        /// Hosts are attached before the peer has the writes that were in flight.
         AttachUnsettled,
-        /// A restarted primary with both in the set acknowledges alone.
+        /// A restarted primary acknowledges writes solo although both nodes are in the in-sync set.
         BeginAlone,
-        /// The larger set is proposed while acknowledgements need one.
+        /// The larger set is proposed while acknowledgements require only one node.
         ExpandWithoutBoth,
-        /// The smaller set counts before it is committed.
+        /// The smaller set takes effect before it is committed.
         ShrinkOnProposal,
-        /// A primary goes on into the next epoch as if it were alone.
+        /// A primary continues into the next epoch as if it were solo.
         GoOnAlone,
-        /// Reads do not ask for the right to serve.
+        /// Reads do not check the right to serve.
         ReadWithoutPermit,
         /// A primary without a lease serves.
         LeaseIgnored,
-        /// A lease counts before the part has turned to the record for which it is.
+        /// A lease is used before the replica has processed the record that it depends on.
         LeaseForNewerRecord,
-        /// A deposed primary does not end its service.
+        /// A deposed primary keeps serving.
         ServeAfterFollow,
-        /// What a deposed primary has in flight is not waited for.
+        /// A deposed primary's writes in flight are not drained.
         NoDrain,
         /// A volume is handed over with writes in flight.
         HandOverUndrained,
-        /// What a returning replica alone has counts as common.
+        /// Writes that only a returning replica has count as common history.
         CommonPointIgnored,
         /// Holes are forgotten before the peer has them.
         SettledTooEarly,

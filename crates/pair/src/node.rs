@@ -1,4 +1,4 @@
-//! All parts of a node: who gets the control state, the streams and the answers.
+//! All replicas of a node. Dispatches the control state, mirror streams and replies to them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,36 +16,37 @@ use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord, Watermark};
+use gemel_message::Message;
 use gemel_mirror::{Fence, FromReplica, Held, Pace, Records, ReplicaLink, ReplicaStream, Replicas};
 use gemel_store_api::{ChangeLog, SnapshotStore};
 
-/// What the parts of a node share.
+/// Services shared by the replicas of a node.
 pub struct NodeServices<S: SnapshotStore + 'static> {
     /// Name of the node.
     pub own: NodeName,
-    /// Name of the other one.
+    /// Name of the peer node.
     pub peer: NodeName,
-    /// Random number of this process, by which its proposals are known.
+    /// The incarnation: a random number of this process, which identifies its proposals.
     pub life: u64,
     /// The local store.
     pub store: Rc<S>,
-    /// What replicas keep in it.
+    /// The replicas' records in the store.
     pub records: Rc<dyn Records>,
-    /// The newest version of a volume in it.
+    /// Returns the newest version of a volume in the store.
     pub newest: Box<dyn Fn(VolumeId) -> Version>,
     /// Clock and tasks.
     pub runtime: RuntimeHandle,
-    /// Memory of volumes.
+    /// Buffers for volume I/O.
     pub buffers: BufferPool,
     /// The cluster.
     pub surroundings: Rc<dyn Surroundings>,
-    /// Who lets hosts in.
+    /// Exports volumes to hosts.
     pub hosts: Rc<dyn Hosts<S>>,
-    /// How long it waits for what.
+    /// The timeouts.
     pub patience: Patience,
 }
 
-/// A node's parts in all mirrored volumes. Clones are handles of the same.
+/// A node's replicas of all mirrored volumes. Clones are handles to the same node.
 pub struct Node<S: SnapshotStore + 'static> {
     shared: Rc<Shared<S>>,
 }
@@ -53,28 +54,28 @@ pub struct Node<S: SnapshotStore + 'static> {
 pub(super) struct Shared<S: SnapshotStore + 'static> {
     pub(super) services: NodeServices<S>,
     parts: RefCell<BTreeMap<VolumeId, Rc<Part<S>>>>,
-    /// Volumes whose number another volume has in the store.
+    /// Volumes whose number belongs to a different volume in the store.
     excluded: RefCell<BTreeSet<VolumeId>>,
     pub(super) replicas: Replicas<S>,
-    /// The connection that carries this node's mirrors, and since when there is none.
+    /// The connection that carries this node's mirror streams, and since when it has been down.
     link: RefCell<Option<Rc<dyn ReplicaLink>>>,
     unlinked_since: Cell<Instant>,
-    /// When the peer last said that data is arriving over it.
+    /// When the peer last reported that data is arriving over that connection.
     pub(super) heartbeat_at: Cell<Instant>,
     pub(super) peer_stalls: PeerStalls,
-    /// Whether this node, and the peer, are to be free of what they serve.
+    /// Whether this node and the peer are in maintenance mode.
     pub(super) in_maintenance: Cell<(bool, bool)>,
-    /// Until when volumes are stopped on purpose, and none begins.
+    /// Until this time, volumes are stopped cleanly and none is started.
     stopping_until: Cell<Instant>,
-    /// How fast resyncs copy, those of all volumes together.
+    /// The rate limit shared by all resyncs.
     pub(super) resync_pace: Rc<Pace>,
-    /// How many are under way.
+    /// The number of running resyncs.
     pub(super) resyncs: Rc<Cell<usize>>,
-    /// How things were when the parts were last told to look.
+    /// The conditions when the replicas were last woken.
     seen: Cell<Option<Seen>>,
 }
 
-/// All that a part goes by, besides its own record, its link and the time.
+/// Everything that a replica's decisions depend on, other than its record, the link and the time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Seen {
     has_lease: bool,
@@ -92,7 +93,7 @@ impl<S: SnapshotStore + 'static> Clone for Node<S> {
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
-    /// A node that has just started: it knows nothing and serves nothing.
+    /// A node that has just started: it has no control state and serves nothing.
     #[must_use]
     pub fn new(services: NodeServices<S>) -> Self {
         let shared = Rc::new_cyclic(|shared: &Weak<Shared<S>>| {
@@ -119,7 +120,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         Self { shared }
     }
 
-    /// Takes the control state as committed.
+    /// Handles a committed control state.
     pub fn handle_state(&self, state: &ControlState) {
         let services = &self.shared.services;
         let is_in_maintenance =
@@ -140,18 +141,18 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         }
     }
 
-    /// Takes no part in a volume: what the store has under its number is neither served nor overwritten.
+    /// Excludes a volume: the store's data under its number is neither served nor overwritten.
     pub fn exclude(&self, volume: VolumeId) {
         self.shared.excluded.borrow_mut().insert(volume);
     }
 
-    /// A connection that carries this node's mirrors to the peer is there.
+    /// Handles a new connection that carries this node's mirror streams to the peer.
     pub fn connected(&self, link: Rc<dyn ReplicaLink>) {
         *self.shared.link.borrow_mut() = Some(link.clone());
         self.shared.all_parts().iter().for_each(|part| part.connected(link.clone()));
     }
 
-    /// It is gone.
+    /// Handles the loss of that connection.
     pub fn disconnected(&self) {
         if self.shared.link.borrow_mut().take().is_some() {
             self.shared.unlinked_since.set(self.shared.services.runtime.now());
@@ -159,16 +160,16 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         self.shared.all_parts().iter().for_each(|part| part.disconnected());
     }
 
-    /// The peer says that data keeps arriving over it: what has no answer yet may still be on its way.
+    /// Handles the peer's report that data is still arriving, so unanswered writes may still be in transit.
     pub fn heartbeat(&self) {
         let services = &self.shared.services;
-        // What arrives at a stuck store gets no answer.
+        // A stuck store does not reply to the data that arrives.
         if services.surroundings.stores().1 == StoreHealth::Well {
             self.shared.heartbeat_at.set(services.runtime.now());
         }
     }
 
-    /// Takes an answer that came over it.
+    /// Handles a reply from the peer.
     pub fn received(&self, answer: FromReplica) {
         let (volume, _) = answer.belongs_to();
         let part = self.shared.parts.borrow().get(&volume).cloned();
@@ -177,13 +178,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         }
     }
 
-    /// A connection that carries the peer's mirrors to this node; `answer` queues what is sent back, and says whether the peer's
-    /// release knows that.
+    /// Accepts a connection that carries the peer's mirror streams to this node. `answer` queues a reply, and returns
+    /// whether the peer's release supports it.
     pub fn accept(&self, answer: impl Fn(FromReplica) -> bool + 'static) -> ReplicaStream<S> {
         self.shared.replicas.connect(answer)
     }
 
-    /// Lets everybody look again: the lease, or the reachability of the peer, may have changed. To be called each tick.
+    /// Wakes the replicas, because the lease or the peer's reachability may have changed. Call it on every tick.
     pub fn look_again(&self) {
         let (shared, surroundings) = (&self.shared, &self.shared.services.surroundings);
         let is_peer_stuck = surroundings.stores().1 == StoreHealth::Stuck;
@@ -196,21 +197,21 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             in_maintenance: shared.in_maintenance.get(),
             stopping_until: shared.stopping_until.get(),
         });
-        // A command may have met a lapse of the lease that began and ended since the last time.
+        // Even without a change, a command may be waiting because the lease lapsed and came back since the last call.
         let look = if shared.seen.replace(seen) == seen { Part::let_hosts_look } else { Part::look_again };
         shared.all_parts().iter().for_each(|part| look(part));
     }
 
-    /// Moves a volume that this node serves to the peer, for this reason. The control state shows whether it came
-    /// about. False when it can't be moved as things are.
+    /// Moves a volume that this node serves to the peer, for the given reason. The control state shows whether the move
+    /// succeeded. Returns false if the volume cannot be moved now.
     #[must_use]
     pub fn hand_over(&self, volume: VolumeId, reason: &str) -> bool {
-        self.shared.parts.borrow().get(&volume).is_some_and(|part| part.hand_over(reason))
+        self.shared.parts.borrow().get(&volume).is_some_and(|part| part.hand_over(Message::from(reason)))
     }
 
-    /// Stops the volumes that this node serves and that are on both nodes, each with the certificate that the replicas
-    /// are equal, and begins none for so long from now on. The control state shows how far that is. Asked again it counts
-    /// from then on; zero ends it, and what was stopped is started.
+    /// Cleanly stops the in-sync volumes that this node serves, each with the certificate that its replicas are
+    /// identical, and starts none for `how_long`. The control state shows the progress. Another call restarts the
+    /// period; zero ends it and starts the stopped volumes.
     pub fn stop_on_purpose(&self, how_long: Duration) {
         let nanos = u64::try_from(how_long.as_nanos()).unwrap_or(u64::MAX);
         let now = self.shared.services.runtime.now();
@@ -218,37 +219,37 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         self.look_again();
     }
 
-    /// Makes this node the primary of a volume of which it lacks what was acknowledged, as an operator wants. The
-    /// present primary must be fenced. The control state shows what came of it.
+    /// Forces this node to become primary of a volume for which it lacks acknowledged writes, at an administrator's
+    /// request. The current primary must be fenced. The control state shows the outcome.
     ///
     /// # Errors
-    /// Why that can't be as things are.
+    /// [`ForceRefused`] if that is not possible now.
     pub async fn force(&self, volume: VolumeId) -> Result<(), ForceRefused> {
         let part = self.shared.parts.borrow().get(&volume).cloned();
         part.ok_or(ForceRefused::Unknown)?.force(&self.shared).await
     }
 
-    /// What has been acknowledged of the volumes that this node serves, where it is more than is on record.
+    /// The acknowledged versions of the volumes that this node serves, where they are newer than the recorded ones.
     #[must_use]
     pub fn watermarks(&self) -> BTreeMap<VolumeId, Watermark> {
         let parts = self.shared.all_parts();
         parts.iter().filter_map(|part| Some((part.id, part.watermark()?))).collect()
     }
 
-    /// Whether hosts may use a volume here at this moment.
+    /// Whether hosts may use a volume on this node now.
     #[must_use]
     pub fn may_serve(&self, volume: VolumeId) -> bool {
         self.shared.parts.borrow().get(&volume).is_some_and(|part| part.may_serve())
     }
 
-    /// Whether this node serves a volume, and the peer has everything of it.
+    /// Whether this node serves a volume and the peer has all of its writes.
     #[must_use]
     pub fn is_level(&self, volume: VolumeId) -> bool {
         self.shared.parts.borrow().get(&volume).is_some_and(|part| part.is_level())
     }
 
-    /// Has what the disks here can't give back of a block, and of what snapshots show of it, brought from the peer, if it has it;
-    /// or, where the peer serves the volume, tells it. Whether nothing of it is lacking any more.
+    /// Repairs an unreadable block, including its versions in snapshots, from the peer's copy if there is one. If the
+    /// peer serves the volume, notifies it instead. Returns whether the block is fully repaired.
     pub async fn heal(&self, volume: VolumeId, address: BlockAddress) -> bool {
         let part = self.shared.parts.borrow().get(&volume).cloned();
         match part.and_then(|part| part.mirror()) {
@@ -257,15 +258,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         }
     }
 
-    /// Blocks that came from the peer, and that went to it, as the other one's disks could not give them back: of each
-    /// volume since this node has served it.
+    /// For each volume, the number of repair blocks received from and sent to the peer since this node started serving
+    /// it.
     #[must_use]
     pub fn healed(&self) -> BTreeMap<VolumeId, (u64, u64)> {
         let parts = self.shared.all_parts();
         parts.iter().filter_map(|part| Some((part.id, part.mirror()?.healed()))).collect()
     }
 
-    /// How a volume is here.
+    /// The status of a volume on this node.
     #[must_use]
     pub fn report(&self, volume: VolumeId) -> Option<PartReport> {
         self.shared.parts.borrow().get(&volume).map(|part| part.report())
@@ -273,7 +274,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
-    /// A copy that is newer than the record is left alone, until the record has caught up or was recovered from it.
+    /// A copy that is newer than the record is left alone until the record has caught up or was recovered from it.
     fn may_take_part(&self, record: &VolumeRecord) -> bool {
         let is_current = || {
             self.parts.borrow().contains_key(&record.id)
@@ -301,7 +302,7 @@ impl<S: SnapshotStore + 'static> Shared<S> {
         self.link.borrow().clone()
     }
 
-    /// The part of a volume. A new volume may be known to its primary a moment earlier than here.
+    /// Waits for a volume's replica. The primary may learn of a new volume slightly before this node does.
     async fn until_known(shared: &Weak<Self>, volume: VolumeId) -> Option<Rc<Part<S>>> {
         for _ in 0..LOOKS {
             let strong = shared.upgrade()?;
@@ -316,34 +317,35 @@ impl<S: SnapshotStore + 'static> Shared<S> {
         None
     }
 
-    /// Whether the volumes are being stopped on purpose.
+    /// Whether a clean stop is in progress.
     pub(super) fn is_stopping(&self, now: Instant) -> bool {
         now < self.stopping_until.get()
     }
 
-    /// Whether the peer was well when the parts were last told to look. Else they are not told when it is found so again, though
-    /// one of them may have seen it well in between.
+    /// Whether the peer was healthy when the replicas were last woken. If not, they are not woken when it is found
+    /// unhealthy again, although one of them may have seen it healthy in between.
     pub(super) fn was_peer_well(&self) -> bool {
         self.seen.get().is_some_and(|seen| seen.is_peer_alive && seen.stores.1 == StoreHealth::Well)
     }
 
-    /// How long a stream may take to begin. The peer begins them one after the other, and all at once are asked of it when it returns.
+    /// How long a stream may take to start. The peer starts streams one at a time, and all are requested at once when
+    /// it returns.
     pub(super) fn patience_to_begin(&self) -> Duration {
         self.services.patience.replica * (1 + self.parts.borrow().len() as u32 / STREAMS_IN_PATIENCE)
     }
 
-    /// Since when there is no connection; none while there is one.
+    /// Since when the connection has been down; `None` while it is up.
     pub(super) fn unlinked_since(&self) -> Option<Instant> {
         self.link.borrow().is_none().then(|| self.unlinked_since.get())
     }
 }
 
-/// Streams that begin within the patience for one answer, also where each waits for a flush of slow disks.
+/// Streams that can start within one reply timeout, even if each waits for a flush of slow disks.
 const STREAMS_IN_PATIENCE: u32 = 64;
-/// How often it is looked for a volume that the peer knows.
+/// How many times to poll for a volume that the peer already knows.
 const LOOKS: usize = 20;
 
-/// The fence of a node's replicas: its parts.
+/// Implements the fence for incoming streams with the promises of the node's replicas.
 struct Promises<S: SnapshotStore + 'static> {
     shared: Weak<Shared<S>>,
 }

@@ -1,9 +1,11 @@
-//! A node's part in one mirrored volume.
+//! A node's replica of one mirrored volume, whether it is the primary or not.
 //!
-//! One task a volume takes the newest record of the control state, does what the role says, and looks what is to
-//! be proposed (`proposals`). Invariants: `turn` is held from the end of one way of serving to the beginning of the next, so a
-//! promise that comes with a stream waits for both; `promised` rises before anything is drained for it, and is
-//! saved before anything is taken or served in its epoch.
+//! One task per volume takes the newest record from the control state, does what the role decides, and checks what to
+//! propose (`proposals`). A *promise* is a durable commitment to accept no writes of older epochs.
+//!
+//! Invariants: the lock `turn` is held from the end of one serving mode to the start of the next, so a promise that
+//! arrives with a stream waits for both. `promised` is raised before anything is drained for it, and is saved before
+//! anything is accepted or served in its epoch.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -22,6 +24,7 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::role::{Role, Turn};
 use gemel_cluster::state::volume::{Transition, VolumeRecord, Watermark};
+use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::{
     Coverage, FromReplica, Held, Mirror, MirrorEvent, ReplicaFailure, ReplicaLink, Requirement, Resync,
     ResyncProgress,
@@ -32,7 +35,7 @@ use gemel_volume::mutant as volume_mutant;
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{Volume, VolumeParameters, VolumeServices};
 
-/// A node's part in a volume.
+/// A node's replica of a volume.
 pub(super) struct Part<S: SnapshotStore + 'static> {
     pub(super) id: VolumeId,
     pub(super) node: Weak<Shared<S>>,
@@ -42,19 +45,19 @@ pub(super) struct Part<S: SnapshotStore + 'static> {
     pub(super) serving: RefCell<Option<Serving<S>>>,
     pub(super) promised: Cell<u32>,
     pub(super) saved_promise: Cell<u32>,
-    /// The newest version in the store when the node was started.
+    /// The newest version in the store when the node started.
     pub(super) recovered: Version,
     pub(super) turn: Mutex<()>,
     pub(super) changed: Signal,
     pub(super) proposed_at: Cell<Option<Instant>>,
     pub(super) peer_missed_since: Cell<Option<Instant>>,
-    /// That the volume is to be handed over, while this node is its primary.
+    /// A requested handover, while this node is primary.
     pub(super) hand_over: RefCell<Option<HandOver>>,
-    /// Since when the volume is on both nodes, while it is.
+    /// Since when the volume has been in sync on both nodes.
     pub(super) on_both_since: Cell<Option<Instant>>,
-    /// Why this node can't serve the volume, for people, when that is so.
-    pub(super) problem: RefCell<Option<String>>,
-    /// Whether that is for want of writes that its disks had confirmed.
+    /// Why this node cannot serve the volume, if so.
+    pub(super) problem: RefCell<Option<Message>>,
+    /// Whether the problem is that its disks lost writes that they had confirmed.
     pub(super) has_lost_writes: Cell<bool>,
     pub(super) has_ended: Cell<bool>,
     pub(super) told_settled_at: Cell<Instant>,
@@ -62,7 +65,7 @@ pub(super) struct Part<S: SnapshotStore + 'static> {
     pub(super) resync_refusal: RefCell<Option<ReplicaFailure>>,
 }
 
-/// While this node is the volume's primary.
+/// State that exists while this node is the volume's primary.
 pub(super) struct Serving<S: SnapshotStore + 'static> {
     pub(super) mirror: Mirror<S>,
     pub(super) permit: Rc<Permit>,
@@ -70,97 +73,103 @@ pub(super) struct Serving<S: SnapshotStore + 'static> {
     pub(super) resync: Rc<Resync<S, ServedStore<S>>>,
     pub(super) since: Instant,
     pub(super) is_attached: bool,
-    /// That the replica cannot go on in this epoch, when it has said so.
+    /// Set once the replica has reported that it cannot continue in this epoch.
     pub(super) refused: Option<Refused>,
-    /// When a stream was begun over the present link.
+    /// When a stream was last started on the current link.
     pub(super) tried_at: Instant,
-    /// A resync is under way.
+    /// Whether a resync is running.
     pub(super) is_resyncing: Rc<Cell<bool>>,
-    /// Whether hosts wait for a replica that is not in the set yet.
+    /// Whether hosts wait for a replica that is not in the in-sync set yet.
     pub(super) catching_up: CatchingUp,
-    /// Both may be in doubt about what was in flight when this epoch began.
+    /// The replicas may differ in the writes that were in flight when this epoch began.
     pub(super) is_unsettled: bool,
-    /// When the replica last answered anything.
+    /// When the replica last replied.
     pub(super) answered_at: Instant,
-    /// Streams that were given up for silence since the replica was last in the in-sync set.
+    /// Streams restarted after a timeout since the replica was last in the in-sync set.
     pub(super) restarts: u32,
-    /// Since when the replica is complete and not in the in-sync set.
+    /// Since when the replica has been complete without being in the in-sync set.
     pub(super) complete_since: Option<Instant>,
-    /// Since when this node lacks the right to serve.
+    /// Since when this node has lacked the right to serve.
     pub(super) unpermitted_since: Option<Instant>,
 }
 
-/// What a replica has said.
+/// A replica's refusal of the stream.
 pub(super) struct Refused {
     pub(super) at: Instant,
-    /// Why, if that is its last word.
+    /// The failure, if the refusal is final.
     pub(super) last_word: Option<ReplicaFailure>,
-    /// Since when it takes newer epochs only, if that is so, over however many streams.
+    /// Since when the replica has accepted only newer epochs, across any number of streams.
     pub(super) fenced_since: Option<Instant>,
 }
 
-/// That a volume is to be handed over.
+/// A requested handover of a volume.
 pub(super) struct HandOver {
-    /// For people.
-    pub(super) reason: String,
+    /// The reason, for administrators.
+    pub(super) reason: Message,
     pub(super) asked_at: Instant,
     pub(super) tried_at: Option<Instant>,
 }
 
-/// How a volume is on a node.
+/// The status of a volume on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartReport {
-    /// What the node does with it.
+    /// The state of the node's replica.
     pub state: PartState,
     /// The epoch that the node has last seen.
     pub epoch: u32,
-    /// How far the peer is brought up to date, while it is.
+    /// Progress of the peer's resync, while one is running.
     pub resync: Option<ResyncProgress>,
-    /// The last consistent state of this node, kept as a snapshot while it is brought up to date: the version of that
-    /// state, and the record, which says when the resync began.
+    /// This node's last consistent state, kept as a snapshot while the node is being resynced: its version, and the
+    /// snapshot record, which shows when the resync began.
     pub kept_state: Option<(Version, SnapshotRecord)>,
-    /// Why this node can't serve it, for people, when that is so.
+    /// Why this node cannot serve the volume, if so.
     pub problem: Option<String>,
-    /// Whether that is for want of writes that its disks had confirmed: nothing that is mended here brings them back.
+    /// Whether the problem is that its disks lost writes that they had confirmed. No local repair brings those back.
     pub has_lost_writes: bool,
-    /// Why the replica of a volume that this node serves alone does not take what it is sent, for people.
+    /// For a volume that this node serves solo: why the replica is not accepting writes.
     pub replica_trouble: Option<String>,
 }
 
-/// Why a node can't be made primary by force.
+/// Why a node cannot be forced to become primary.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum ForceRefused {
     /// There is no such mirrored volume.
-    #[error("this node has no such mirrored volume")]
     Unknown,
-    /// It has what was acknowledged.
-    #[error(
-        "this node has everything that was acknowledged: it serves the volume by itself as soon as it may"
-    )]
+    /// The node has all acknowledged writes.
     NotNeeded,
-    /// The node that serves, or may, is there.
-    #[error("the other node can be reached: it has what this one lacks")]
+    /// The node that serves the volume, or may serve it, is reachable.
     PeerThere,
-    /// The store or the state directory.
-    #[error("the pool or the state directory of this node does not take it")]
+    /// The store or the state directory failed.
     Store,
 }
 
-/// What a node does with a volume.
+impl ToMessage for ForceRefused {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Unknown => message!("force-volume-unknown"),
+            Self::NotNeeded => message!("force-not-needed"),
+            Self::PeerThere => message!("force-peer-reachable"),
+            Self::Store => message!("force-store-failed"),
+        }
+    }
+}
+
+/// The state of a node's replica of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartState {
-    /// Serves it.
+    /// The node serves the volume.
     Serving,
-    /// Is its primary, and waits for its lease or for the peer before hosts are let in.
+    /// The node is primary, and waits for its lease or for the peer before it attaches hosts.
     Waiting,
-    /// Holds all that was acknowledged, and takes what the primary writes.
+    /// The node holds all acknowledged writes and accepts the primary's writes.
     InSync,
-    /// Lacks something.
+    /// The node is out of sync.
     Behind,
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
-    /// Starts the task of a part.
+    /// Creates the replica and starts its task.
     pub(super) fn start(node: &Rc<Shared<S>>, record: &Arc<VolumeRecord>) -> Rc<Self> {
         let services = &node.services;
         let promised = services.surroundings.promised(record.id);
@@ -195,12 +204,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             let changed = self.changed.wait();
             let Some(node) = self.node.upgrade() else { return };
             let record = self.record.borrow().clone();
-            let turn = self.role.borrow_mut().handle_record(&record);
-            if turn != Turn::Stay {
+            let role_change = self.role.borrow_mut().handle_record(&record);
+            if role_change != Turn::Stay {
                 self.proposed_at.set(None);
                 self.problem.take();
             }
-            match turn {
+            match role_change {
                 Turn::Stay => {}
                 Turn::Begin { epoch, is_settled } => self.begin(&node, &record, epoch, is_settled).await,
                 Turn::Continue { epoch } => self.go_on(&node, &record, epoch).await,
@@ -210,17 +219,17 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             self.tell_settled(&node);
             self.decide(&node).await;
             let patience = node.services.patience;
-            // A write that begins now and gets no answer is seen before it is too late.
+            // Wake early enough to notice in time a write that starts now and gets no reply.
             let pause = if self.is_at_rest(&node) { patience.replica / 2 } else { patience.tick };
             drop(node);
             select(changed, self.runtime.sleep(pause)).await;
-            // Whatever keeps changing: others have their turn.
+            // Let other tasks run, even if changes keep arriving.
             yield_now().await;
         }
     }
 
-    /// Whether nothing is awaited: there will be nothing to do until the record, the link or the surroundings change, or a host
-    /// writes. So it is with nearly all of thousands of volumes.
+    /// Whether the replica is idle: there is nothing to do until the record, the link or the cluster context changes,
+    /// or a host writes. With thousands of volumes, nearly all are idle.
     fn is_at_rest(&self, node: &Shared<S>) -> bool {
         let (record, own) = (self.record.borrow(), &node.services.own);
         let is_asked = self.proposed_at.get().is_some() || self.hand_over.borrow().is_some();
@@ -238,12 +247,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         is_settled && !is_asked
     }
 
-    // What comes from outside.
+    // External events.
 
     pub(super) fn take_record(&self, record: &Arc<VolumeRecord>) {
         if *self.record.borrow() != *record {
             if self.record.borrow().primary != record.primary {
-                self.hand_over.take(); // done, or overtaken
+                self.hand_over.take(); // completed or superseded
             }
             *self.record.borrow_mut() = record.clone();
             self.look_again();
@@ -255,7 +264,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         self.changed.notify();
     }
 
-    /// Commands that wait for the right to serve look whether it is back.
+    /// Wakes the commands that are waiting for the right to serve.
     pub(super) fn let_hosts_look(&self) {
         let is_permitted = self.serving.borrow().as_ref().is_some_and(|serving| {
             serving.permit.look_again();
@@ -295,12 +304,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             serving.refused = match event {
                 MirrorEvent::ReplicaLost { reason } => {
                     if reason == ReplicaFailure::Store(StoreError::OutOfSpace) {
-                        // A retention window is given up before redundancy is.
+                        // Sacrifice a retention window rather than redundancy.
                         serving.volume.want_space();
                     }
                     Some(Refused { at, last_word: Some(reason), fenced_since: None })
                 }
-                // This node may be deposed, or learns of its own next epoch later than the replica.
+                // This node may have been deposed, or may learn of its own next epoch later than the replica did.
                 MirrorEvent::Fenced { .. } => {
                     Some(Refused { at, last_word: None, fenced_since: fenced_since.or(Some(at)) })
                 }
@@ -310,13 +319,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         self.changed.notify();
     }
 
-    /// Its mirror, while this node serves it.
+    /// The volume's mirror, while this node serves it.
     pub(super) fn mirror(&self) -> Option<Mirror<S>> {
         self.serving.borrow().as_ref().map(|serving| serving.mirror.clone())
     }
 
-    /// False when the volume can't be handed over as things are.
-    pub(super) fn hand_over(&self, reason: &str) -> bool {
+    /// Requests a handover. Returns false if it is not possible now.
+    pub(super) fn hand_over(&self, reason: Message) -> bool {
         let is_possible = self.want_hand_over(reason);
         if is_possible {
             self.changed.notify();
@@ -324,8 +333,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         is_possible
     }
 
-    /// Takes note that the volume is to be handed over, for whoever decides next, if that can be.
-    pub(super) fn want_hand_over(&self, reason: &str) -> bool {
+    /// Records a handover request for the next decision. Returns false if it is not possible now.
+    pub(super) fn want_hand_over(&self, reason: Message) -> bool {
         let is_both = self.record.borrow().in_sync.len() == 2;
         let is_attached = self.serving.borrow().as_ref().is_some_and(|serving| serving.is_attached);
         let stores = self.node.upgrade().map(|node| node.services.surroundings.stores());
@@ -333,13 +342,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         if is_possible {
             let mut hand_over = self.hand_over.borrow_mut();
             let tried_at = hand_over.as_ref().and_then(|earlier| earlier.tried_at);
-            let (reason, asked_at) = (reason.to_owned(), self.runtime.now());
+            let asked_at = self.runtime.now();
             *hand_over = Some(HandOver { reason, asked_at, tried_at });
         }
         is_possible
     }
 
-    /// The volume was deleted.
+    /// Shuts the replica down after the volume was deleted.
     pub(super) async fn end(&self) {
         let _turn = self.turn.lock().await;
         self.stop_serving().await;
@@ -363,17 +372,18 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             epoch: record.epoch,
             resync: resync.map(|serving| serving.resync.progress()),
             kept_state: self.node.upgrade().and_then(|node| node.replicas.kept_state(self.id)),
-            problem: self.problem.borrow().clone(),
+            problem: self.problem.borrow().clone().map(String::from),
             has_lost_writes: self.has_lost_writes.get(),
             replica_trouble: self
                 .node
                 .upgrade()
                 .filter(|_| record.in_sync.len() == 1)
-                .and_then(|node| self.replica_trouble(&node)),
+                .and_then(|node| self.replica_trouble(&node))
+                .map(String::from),
         }
     }
 
-    /// What has been acknowledged, when that is more than is on record.
+    /// The acknowledged version, if it is newer than the recorded one.
     pub(super) fn watermark(&self) -> Option<Watermark> {
         let (record, serving) = (self.record.borrow(), self.serving.borrow());
         let acknowledged = serving.as_ref().filter(|serving| serving.is_attached)?.mirror.acknowledged();
@@ -381,31 +391,28 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         (watermark.epoch <= record.epoch && watermark > record.watermark).then_some(watermark)
     }
 
-    /// What this node lacks of what was acknowledged, for people: its disks have lost what they had confirmed.
-    pub(super) fn lost_tail(&self, record: &VolumeRecord, held: Held) -> Option<String> {
+    /// Describes the acknowledged writes that this node's disks have lost, if any.
+    pub(super) fn lost_tail(&self, record: &VolumeRecord, held: Held) -> Option<Message> {
         let mark = Version::from(record.watermark);
         if held.latest >= mark {
             return None;
         }
-        Some(format!(
-            "its disks have lost writes that they had confirmed: they have version {}/{} of the volume, and {}/{} \
-             had been acknowledged",
-            held.latest.epoch, held.latest.sequence, mark.epoch, mark.sequence
-        ))
+        let show = |version: Version| format!("{}/{}", version.epoch, version.sequence);
+        Some(message!("replica-writes-lost", stored = show(held.latest), acknowledged = show(mark)))
     }
 
-    // The fence.
+    // Fencing.
 
     pub(super) fn promised(&self) -> u32 {
         self.promised.get()
     }
 
-    /// Nothing older is taken from now on.
+    /// Rejects writes of older epochs from now on.
     pub(super) fn raise_promise(&self, epoch: u32) {
         self.promised.set(self.promised.get().max(epoch));
     }
 
-    /// Ends what this node does in epochs before `epoch`, and saves the promise.
+    /// Ends this node's activity in epochs before `epoch`, and saves the promise.
     pub(super) async fn promise(&self, epoch: u32) -> bool {
         self.raise_promise(epoch);
         let _turn = self.turn.lock().await;
@@ -416,10 +423,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         self.save_promise().await
     }
 
-    /// What the store has, when nothing of this node's own is on its way to it.
+    /// What the store holds, assuming that none of this node's own writes are in flight.
     pub(super) fn held(&self) -> Held {
         let newest = self.node.upgrade().map(|node| (node.services.newest)(self.id));
-        // What both had when they were stopped on purpose is there as a whole, if nothing came after it.
+        // After a clean stop the data is complete, provided that nothing was written since.
         let certified = self.record.borrow().certified_through();
         let is_whole = certified.is_some_and(|through| self.recovered.sequence <= through);
         match newest.filter(|newest| *newest != self.recovered) {
@@ -453,7 +460,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         is_saved
     }
 
-    // What a record asks for.
+    // Reactions to a new record.
 
     /// Opens the volume in a new epoch.
     async fn begin(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, epoch: u32, is_settled: bool) {
@@ -461,21 +468,23 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         self.raise_promise(epoch);
         self.stop_serving().await;
         if self.promised.get() > epoch {
-            return; // a newer epoch is on its way here
+            return; // a newer epoch is about to arrive
         }
-        let refuse = |why: &str| self.complain(node, record, why);
+        let refuse = |why: Message| self.complain(node, record, &why);
         if !self.save_promise().await {
-            return refuse("the state directory does not take the epoch");
+            return refuse(message!("replica-epoch-not-saved"));
         }
-        let Ok(held) = node.replicas.end(self.id).await else { return refuse("the pool is offline") };
+        let Ok(held) = node.replicas.end(self.id).await else {
+            return refuse(message!("replica-pool-offline"));
+        };
         let is_whole = node.services.records.coverage(self.id) == Coverage::Whole;
         let is_forced = record.began_by == Some(Transition::Force);
         if let Some(lost) = self.lost_tail(record, held) {
-            return refuse(&lost);
+            return refuse(lost);
         }
         let may_go_on = is_whole || (is_forced && node.replicas.adopt(self.id).await);
         if !may_go_on {
-            return refuse("this node does not have everything of it");
+            return refuse(message!("replica-incomplete"));
         }
         let services = &node.services;
         let (store, runtime) = (services.store.clone(), services.runtime.clone());
@@ -487,7 +496,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         let surroundings = services.surroundings.clone();
         let permit = Rc::new(Permit::new(move || {
             let has_lease = surroundings.has_lease() || mutant::is(Mutant::LeaseIgnored);
-            // A lease may be for the state that deposes this node, and come before this part has turned to it.
+            // A lease may belong to the state that deposes this node, and arrive before this replica has processed it.
             let is_present = role.borrow().serving() == Some(newest.borrow().epoch)
                 || mutant::is(Mutant::LeaseForNewerRecord);
             is_present && role.borrow().may_serve(has_lease)
@@ -530,16 +539,17 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         self.changed.notify();
     }
 
-    /// Says once why this node can't serve the volume.
-    pub(super) fn complain(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, why: &str) {
+    /// Records why this node cannot serve the volume, and logs each reason once.
+    pub(super) fn complain(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, why: &Message) {
         self.has_lost_writes.set(false);
-        if self.problem.replace(Some(why.to_owned())).as_deref() != Some(why) {
-            let message = format!("node {} cannot serve volume {}: {why}", node.services.own, record.name);
-            node.services.surroundings.event(record, message);
+        if self.problem.replace(Some(why.clone())).as_ref() != Some(why) {
+            let message =
+                message!("replica-cannot-serve", node = node.services.own, volume = record.name, why);
+            node.services.surroundings.event(record, message.into());
         }
     }
 
-    /// Goes on serving in a newer epoch.
+    /// Continues serving in a newer epoch.
     async fn go_on(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, epoch: u32) {
         let is_both = record.in_sync.len() == 2;
         let needs_both = is_both && !mutant::is(Mutant::GoOnAlone);
@@ -558,28 +568,28 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         }
         let _turn = self.turn.lock().await;
         if !self.save_promise().await {
-            self.stop_serving().await; // the state directory has failed: somebody else has to serve
+            self.stop_serving().await; // the state directory has failed: the peer must serve
         }
     }
 
-    /// Does not serve. What this node had in flight is over before anything newer is taken (I7).
+    /// Stops serving. This node's writes in flight complete before any newer write is accepted (I7).
     async fn follow(&self, epoch: u32) {
         self.raise_promise(epoch);
         let _turn = self.turn.lock().await;
         if !mutant::is(Mutant::ServeAfterFollow) {
             self.stop_serving().await;
         }
-        // Without a saved promise nothing of the epoch is taken: `promise` is asked again by the stream.
+        // No write of the epoch is accepted without a saved promise; the stream calls `promise` again.
         let _ = self.save_promise().await;
     }
 
-    /// Ends service, and waits until nothing of it is on its way to the disks. `turn` is held.
+    /// Stops serving, and waits until no write is in flight to the disks. The caller holds `turn`.
     pub(super) async fn stop_serving(&self) {
         let Some(node) = self.node.upgrade() else { return };
         let ended = self.serving.borrow_mut().take();
         let Some(ended) = ended else { return };
-        // No command begins from here on, and none that the end of the mirror cuts off is answered as an error of
-        // the medium.
+        // No command starts from here on, and a command that closing the mirror interrupts is not reported as a medium
+        // error.
         let detached = ended.is_attached.then(|| node.services.hosts.detach(self.id));
         ended.mirror.close();
         ended.permit.end();
@@ -588,14 +598,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         }
         if !mutant::is(Mutant::NoDrain) {
             ended.volume.close().await;
-            // An error means that the store takes nothing any more.
+            // An error means that the store no longer accepts writes.
             let _ = node.services.store.flush().await;
         }
     }
 
-    /// Lets hosts in as soon as they may come.
+    /// Attaches hosts as soon as that is allowed.
     async fn let_hosts_in(&self, node: &Rc<Shared<S>>) {
-        // A promise made meanwhile waits: else it would let out hosts who are not in yet.
+        // A concurrent promise must wait; otherwise it would try to detach hosts that are not attached yet.
         let _turn = self.turn.lock().await;
         let volume = match &*self.serving.borrow() {
             Some(serving)
@@ -619,7 +629,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
                 true
             }
             Err(why) => {
-                self.complain(node, &record, &why);
+                self.complain(node, &record, &Message::from(why));
                 false
             }
         };
@@ -632,7 +642,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         }
     }
 
-    /// Lets both stores forget the holes that both have.
+    /// Lets both stores forget the holes that both of them have.
     fn tell_settled(&self, node: &Rc<Shared<S>>) {
         let now = self.runtime.now();
         if now.since(self.told_settled_at.get()) < node.services.patience.settled {

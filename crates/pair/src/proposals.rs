@@ -1,4 +1,4 @@
-//! What a part proposes, and when: see the list in [`super`].
+//! Decides which epoch changes a replica proposes, and when. The rules are listed in [`super`].
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -16,6 +16,7 @@ use gemel_cluster::role::Circumstances;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::history::CommonPoint;
 use gemel_cluster::state::volume::{Transition, VolumeRecord, Watermark};
+use gemel_message::{Message, message};
 use gemel_mirror::{Coverage, ReplicaFailure, Requirement, ResyncError};
 use gemel_store_api::{ChangeLog, SnapshotStore};
 
@@ -29,7 +30,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         let own = &node.services.own;
         match node.services.surroundings.stores().0 {
             StoreHealth::Gone => return self.leave().await,
-            // What it would begin could not be done, and what it would end might be the better half.
+            // A stuck store could not carry out a new epoch, and the peer that it would exclude may be the healthier
+            // node.
             StoreHealth::Stuck => return,
             StoreHealth::Well if self.is_isolated(&record, now, patience.isolation()) => {
                 return self.leave().await;
@@ -41,7 +43,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             return self.decide_as_primary(node, &record, now).await;
         }
         if node.replicas.stream_epoch(self.id) > record.epoch {
-            // A newer epoch has begun, with the peer as primary; its record is on its way here.
+            // A newer epoch has begun with the peer as primary; its record has not arrived yet.
             return;
         }
         let misses_peer = self.misses_peer(node, now);
@@ -52,15 +54,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             false => misses_peer.then_some(Transition::TakeOver),
         };
         let Some(transition) = transition else { return };
-        // Who is in sync by the record, with a pool that is another one by now, leaves it to the peer.
+        // A node that is in sync according to the record, but whose pool was replaced, leaves the volume to the peer.
         let is_whole = node.services.records.coverage(self.id) == Coverage::Whole;
         if is_whole || self.adopt_forced(node, &record).await {
             self.propose_to_serve(node, &record, transition).await;
         }
     }
 
-    /// What an operator has forced is what the volume is from then on. A node that fell over before it had put that on
-    /// record does so now, if its pool still is the one that was forced: it has what was kept.
+    /// A forced copy defines the volume from then on. A node that crashed before recording that does so now, provided
+    /// that its pool is still the forced one, that is, it has the versions that were kept.
     async fn adopt_forced(&self, node: &Rc<Shared<S>>, record: &VolumeRecord) -> bool {
         let NodeServices { own, records, .. } = &node.services;
         let is_forced = record.began_by == Some(Transition::Force) && record.primary == *own;
@@ -80,7 +82,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         serving.unpermitted_since.is_some_and(|since| now.since(since) >= limit)
     }
 
-    /// Serves no more in this epoch. Commands in progress end, so that hosts send them to the other node.
+    /// Stops serving in this epoch. Commands in progress end, so that hosts retry them on the other node.
     async fn leave(&self) {
         if self.role.borrow().serving().is_none() && self.serving.borrow().is_none() {
             return;
@@ -93,32 +95,33 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     async fn decide_as_primary(self: &Rc<Self>, node: &Rc<Shared<S>>, record: &VolumeRecord, now: Instant) {
         let patience = node.services.patience;
         let Some(replica) = self.replica(node, now) else {
-            // It could not be opened in this epoch: it is tried again in another one.
+            // The volume could not be opened in this epoch; retry in a new one.
             self.proposed_at.set(Some(now));
             return self.role.borrow_mut().stop();
         };
         let has_failed = self.serving.borrow().as_ref().is_some_and(|serving| serving.mirror.is_closed());
         if has_failed {
-            // The local store takes nothing any more: the peer has to go on.
+            // The local store no longer accepts writes, so the peer must take over.
             let _turn = self.turn.lock().await;
             self.role.borrow_mut().stop();
             return self.stop_serving().await;
         }
         let is_both = record.in_sync.len() == 2;
         if self.role.borrow().is_undecided() {
-            // The outcome does not show: a newer epoch does away with it.
-            let reason = "what came of an earlier decision was not seen";
-            return self.propose_as_primary(node, Transition::Restart, Circumstances::default(), reason);
+            // The outcome has not appeared; a newer epoch supersedes the proposal.
+            let reason = message!("epoch-reason-outcome-unknown");
+            return self.propose_as_primary(node, Transition::Restart, Circumstances::default(), &reason);
         }
         let is_on_both = is_both && matches!(replica, Replica::Whole | Replica::Level);
         let on_both_since = self.on_both_since.get().unwrap_or(now);
         self.on_both_since.set(is_on_both.then_some(on_both_since));
         if is_on_both {
             if node.is_stopping(now) {
-                return self.drain_and_leave(node, Transition::Stop, "the cluster is switched off").await;
+                let reason = message!("epoch-reason-cluster-shutdown");
+                return self.drain_and_leave(node, Transition::Stop, &reason).await;
             }
             if let Some(reason) = self.better_elsewhere(node, record, now.since(on_both_since)) {
-                self.want_hand_over(&reason);
+                self.want_hand_over(reason);
             }
             if let Some(reason) = self.why_hand_over(node, now) {
                 return self.drain_and_leave(node, Transition::Move, &reason).await;
@@ -149,16 +152,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             Replica::Silent(_) if !is_both && self.is_shut_out(node, now) => {
                 let circumstances = Circumstances { is_peer_ahead: true, ..Circumstances::default() };
                 let peer = &node.services.peer;
-                let reason =
-                    format!("node {peer} was to take over, which was refused, and waits for a newer epoch");
+                let reason = message!("epoch-reason-takeover-refused", peer);
                 self.propose_as_primary(node, Transition::Restart, circumstances, &reason);
             }
             Replica::Silent(since) if since >= patience.replica => self.begin_anew(node, now, since),
             Replica::Behind if !is_both => self.bring_up_to_date(node, record),
             Replica::Lost | Replica::Silent(_) => self.try_again(node, now),
-            // This node serves only while it has proposed nothing, or knows what came of it.
+            // This node can serve only while it has no proposal with an unknown outcome.
             Replica::Whole | Replica::Level if !is_both && node.services.surroundings.may_learn() => {
-                // From the proposal on acknowledgements need both.
+                // From the proposal on, acknowledgements require both nodes.
                 let serving = self.serving.borrow();
                 if let Some(serving) = serving.as_ref().filter(|_| !mutant::is(Mutant::ExpandWithoutBoth)) {
                     serving.mirror.require(Requirement::Both);
@@ -168,19 +170,19 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
                 drop(serving);
                 let circumstances = Circumstances { is_peer_complete: true, ..Circumstances::default() };
                 let peer = &node.services.peer;
-                let reason = format!("node {peer} has everything again; {copied} blocks were copied to it");
+                let reason = message!("epoch-reason-resynced", peer, copied);
                 self.propose_as_primary(node, Transition::Expand, circumstances, &reason);
             }
             _ => {}
         }
     }
 
-    /// How the replica is, as far as this primary knows.
+    /// The state of the peer's replica, as far as this primary knows.
     fn replica(&self, node: &Rc<Shared<S>>, now: Instant) -> Option<Replica> {
         let serving = self.serving.borrow();
         let serving = serving.as_ref()?;
         let since = |since: Instant| now.since(since.max(serving.since));
-        // A long queue is no silence.
+        // A replica that is working through a long queue has not timed out.
         let heard_at = serving.answered_at.max(node.heartbeat_at.get());
         let silent_since = serving.mirror.silent_since().map(|owed| owed.max(heard_at));
         Some(if node.services.surroundings.stores().1 == StoreHealth::Gone {
@@ -192,7 +194,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         } else if serving.mirror.behind().is_some() {
             Replica::Behind
         } else if serving.mirror.is_replica_whole() {
-            // Under load there is always something that the replica has not answered yet.
+            // Under load there are always writes that the replica has not acknowledged yet.
             match silent_since.map(since) {
                 Some(silent) if silent >= node.services.patience.replica => Replica::Silent(silent),
                 _ if serving.mirror.is_level() => Replica::Level,
@@ -205,8 +207,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         })
     }
 
-    /// Whether the replica takes nothing of this epoch, as it has promised a newer one that does not come: an operator forced
-    /// it while this node was well. Nothing is proposed of which this node may not learn what comes, as hosts would wait for that.
+    /// Whether the replica rejects this epoch because it has promised a newer one that never began: an administrator
+    /// forced it while this node was healthy. False if this node might not learn the outcome of a proposal, because
+    /// hosts would have to wait for it.
     fn is_shut_out(&self, node: &Rc<Shared<S>>, now: Instant) -> bool {
         let serving = self.serving.borrow();
         let refused = serving.as_ref().and_then(|serving| serving.refused.as_ref());
@@ -215,9 +218,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             && node.services.surroundings.may_learn()
     }
 
-    /// Why the volume is to be handed over now, when it is. Where that fails, it is tried again as long as whoever
-    /// asked for it waits: hosts are not to be surprised by it much later. Between two tries they get on.
-    fn why_hand_over(&self, node: &Rc<Shared<S>>, now: Instant) -> Option<String> {
+    /// The reason for a handover that is due now, if any. A failed handover is retried only while the requester waits,
+    /// so that it cannot surprise hosts much later. Host I/O proceeds between attempts.
+    fn why_hand_over(&self, node: &Rc<Shared<S>>, now: Instant) -> Option<Message> {
         let patience = node.services.patience;
         let mut hand_over = self.hand_over.borrow_mut();
         hand_over.take_if(|wanted| now.since(wanted.asked_at) >= patience.hand_over);
@@ -227,30 +230,30 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         Some(wanted.reason.clone())
     }
 
-    /// Why a volume should be on the other node, where nothing speaks against that.
+    /// The reason to move the volume to the other node, if there is one and nothing prevents the move.
     fn better_elsewhere(
         &self,
         node: &Rc<Shared<S>>,
         record: &VolumeRecord,
         on_both_for: Duration,
-    ) -> Option<String> {
+    ) -> Option<Message> {
         let NodeServices { own, peer, patience, .. } = &node.services;
         let is_peer_reliable = !node.peer_stalls.is_unreliable(self.runtime.now(), patience);
         match node.in_maintenance.get() {
             (true, false) if on_both_for >= patience.proposal => {
-                Some(format!("node {own} is in maintenance"))
+                Some(message!("epoch-reason-maintenance", node = own))
             }
             (false, false)
                 if record.home.as_ref() == Some(peer) && on_both_for >= patience.home && is_peer_reliable =>
             {
-                Some(format!("node {peer} is its home"))
+                Some(message!("epoch-reason-failback", peer))
             }
             _ => None,
         }
     }
 
-    /// Why the replica does not take what it is sent, for people; none while it does.
-    pub(super) fn replica_trouble(&self, node: &Rc<Shared<S>>) -> Option<String> {
+    /// Why the replica is not accepting writes; `None` while it is.
+    pub(super) fn replica_trouble(&self, node: &Rc<Shared<S>>) -> Option<Message> {
         let (now, patience) = (self.runtime.now(), &node.services.patience);
         match self.replica(node, now)? {
             Replica::Silent(since) if since < patience.replica && node.link().is_some() => None,
@@ -258,35 +261,36 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             Replica::Behind => None,
             Replica::Trailing | Replica::Whole | Replica::Level => {
                 (!node.peer_stalls.probation(now, patience).is_zero())
-                    .then(|| format!("the disks of node {} keep stalling", node.services.peer))
+                    .then(|| message!("peer-disks-stalling", peer = node.services.peer))
             }
         }
     }
 
-    /// Why the primary goes on without its replica, for people.
-    fn why_without(&self, node: &Rc<Shared<S>>, replica: Replica) -> String {
+    /// Why the primary suspends mirroring.
+    fn why_without(&self, node: &Rc<Shared<S>>, replica: Replica) -> Message {
         let NodeServices { peer, surroundings, .. } = &node.services;
         let serving = self.serving.borrow();
         let refused = serving.as_ref().and_then(|serving| serving.refused.as_ref());
         match (replica, refused.and_then(|refused| refused.last_word.as_ref())) {
-            (_, Some(last_word)) => format!("node {peer}: {last_word}"),
+            (_, Some(last_word)) => message!("replica-node-problem", node = peer, problem = last_word),
             (Replica::Silent(since), _) if node.link().is_some() => {
-                format!("node {peer} has owed an answer for {:.1} s", since.as_secs_f64())
+                message!("peer-replica-timed-out", peer, seconds = format!("{:.1}", since.as_secs_f64()))
             }
-            (Replica::Behind, _) => format!("node {peer} lacks writes that it is not sent any more"),
-            _ => format!("node {peer} {}", surroundings.peer_trouble()),
+            (Replica::Behind, _) => message!("peer-replica-behind", peer),
+            _ => message!("peer-replica-unavailable", peer, trouble = surroundings.peer_trouble()),
         }
     }
 
-    /// Proposes what this node, which does not serve, would begin to serve: nothing is taken of the present
-    /// epoch from here on, so what there is stays what it is.
+    /// Proposes that this node, which is not serving, starts to serve. It accepts no more writes of the current epoch,
+    /// so its copy no longer changes.
     async fn propose_to_serve(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, transition: Transition) {
         let reason = match transition {
             Transition::TakeOver => {
-                format!("node {} {}", node.services.peer, node.services.surroundings.peer_trouble())
+                let trouble = node.services.surroundings.peer_trouble();
+                message!("peer-replica-unavailable", peer = node.services.peer, trouble)
             }
-            Transition::Start => format!("node {} is there again after a stop on purpose", node.services.own),
-            _ => format!("node {} begins to serve it again", node.services.own),
+            Transition::Start => message!("epoch-reason-clean-start", node = node.services.own),
+            _ => message!("epoch-reason-restart", node = node.services.own),
         };
         let held = if mutant::is(Mutant::TakeOverWithoutPromise) && transition == Transition::TakeOver {
             self.held()
@@ -303,7 +307,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         let circumstances = Circumstances::default();
         let Some(lost) = self.lost_tail(record, held) else {
             let behind = held.whole_through.sequence + 1;
-            // By the certificate both have everything before the epoch that it began.
+            // The clean-stop certificate proves that both nodes have everything before its epoch.
             let least = if transition == Transition::Start { record.latest_start() } else { 0 };
             return self.propose(node, transition, circumstances, behind.max(least), &reason);
         };
@@ -312,17 +316,17 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         let gives_way = matches!(transition, Transition::Restart | Transition::Start)
             && record.primary == node.services.own;
         if gives_way && record.in_sync.len() == 2 {
-            // The other member may have it all, and is not asked to take it from here.
-            let reason = format!("node {}: {lost}", node.services.own);
+            // The other in-sync node may have all writes, and must not be resynced from this one.
+            let reason = message!("replica-node-problem", node = node.services.own, problem = lost);
             let first = record.latest_start().max(record.watermark.sequence + 1);
             self.propose(node, Transition::Yield, circumstances, first, &reason);
         } else {
-            // It is looked at again when something has changed.
+            // Check again when something has changed.
             self.proposed_at.set(Some(self.runtime.now()));
         }
     }
 
-    /// Makes this node primary as an operator wants.
+    /// Forces this node to become primary, at an administrator's request.
     pub(super) async fn force(&self, node: &Rc<Shared<S>>) -> Result<(), ForceRefused> {
         let record = self.record.borrow().clone();
         let NodeServices { own, surroundings, records, .. } = &node.services;
@@ -357,15 +361,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         Ok(())
     }
 
-    /// Proposes what this node goes on from as primary. The new epoch begins behind what is durable here, not behind what
-    /// is on its way: a primary that crashes next has lost that, while a replica may have it, and the history of epochs
-    /// must not call it common.
+    /// Proposes a new epoch as the serving primary. The epoch starts after the writes that are durable here, not after
+    /// those in flight. If the primary crashes next, it loses those while the replica may have them, and the epoch
+    /// history must not count them as common.
     fn propose_as_primary(
         &self,
         node: &Rc<Shared<S>>,
         transition: Transition,
         circumstances: Circumstances,
-        reason: &str,
+        reason: &Message,
     ) {
         if self.serving.borrow().is_none() {
             return;
@@ -381,7 +385,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         transition: Transition,
         circumstances: Circumstances,
         first_sequence: u64,
-        reason: &str,
+        reason: &Message,
     ) {
         let proposed = self.role.borrow_mut().propose(transition, &node.services.peer, circumstances);
         let Some(proposed) = proposed else { return };
@@ -393,12 +397,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             primary: proposed.primary,
             in_sync: proposed.in_sync,
             first_sequence,
-            reason: reason.to_owned(),
+            reason: reason.clone().into(),
         });
         self.look_again();
     }
 
-    /// Starts a resync, unless one is under way, or those of many other volumes are.
+    /// Starts a resync, unless one is running for this volume or too many are running for others.
     fn bring_up_to_date(self: &Rc<Self>, node: &Rc<Shared<S>>, record: &VolumeRecord) {
         if node.resyncs.get() >= MOST_RESYNCS {
             return;
@@ -408,7 +412,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             let Some(serving) = serving.as_ref().filter(|serving| !serving.is_resyncing.get()) else {
                 return;
             };
-            // A replica that went on alone before this node was forced may have given more versions than this node since.
+            // A replica that ran solo before this node was forced may have used higher sequence numbers than this node
+            // has.
             if let Some(latest) = serving.mirror.latest_behind() {
                 serving.volume.skip_through(latest.sequence);
             }
@@ -423,9 +428,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         self.runtime.spawn(Box::pin(async move {
             let outcome = resync.run(&joiner, |newest| common_point(&record, newest)).await;
             resyncs.set(resyncs.get() - 1);
-            let tell = |message| {
+            let tell = |message: Message| {
                 if let Some(node) = part.node.upgrade() {
-                    node.services.surroundings.event(&record, message);
+                    node.services.surroundings.event(&record, message.into());
                 }
             };
             let refusal = part.replica_failure().filter(|_| outcome.is_err());
@@ -433,27 +438,22 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             let is_repeated = part.resync_refusal.replace(refusal.clone()) == refusal;
             let (name, progress) = (&record.name, resync.progress());
             match (&outcome, progress.first_unreadable, refusal) {
-                (Ok(()), Some(first), _) => tell(format!(
-                    "{} blocks of volume {name} can't be read on this node, the first at byte {}. The other node keeps them if \
-                     it has the same; else reading them is an error until they are written again: restore what lies there from \
-                     a snapshot or a backup. Everything else is on both nodes",
-                    progress.unreadable_blocks,
-                    first.0 * BLOCK_SIZE as u64
+                (Ok(()), Some(first), _) => tell(message!(
+                    "resync-skipped-unreadable",
+                    volume = name,
+                    count = progress.unreadable_blocks,
+                    offset = first.0 * BLOCK_SIZE as u64
                 )),
                 (Ok(()), None, _) => {}
                 (Err(_), _, Some(_)) if is_repeated => {}
-                (Err(_), _, Some(reason)) => {
-                    tell(format!("bringing the replica of volume {name} up to date has to wait: {reason}"));
-                }
-                (Err(error), _, None) => {
-                    tell(format!("bringing the replica of volume {name} up to date stopped: {error}"));
-                }
+                (Err(_), _, Some(reason)) => tell(message!("resync-postponed", volume = name, reason)),
+                (Err(error), _, None) => tell(message!("resync-interrupted", volume = name, error)),
             }
             if is_unready || matches!(outcome, Err(ResyncError::Unreadable { .. } | ResyncError::Store(_))) {
-                // The next try ends as this one did, unless a host has written the blocks meanwhile, or the replica's
-                // store is ready.
+                // The next attempt would fail the same way, unless a host has rewritten the blocks or the replica's
+                // store has become ready.
                 part.runtime.sleep(failed_resync).await;
-                // It takes a new stream, as the replica counts as joining in this one.
+                // A new stream is needed, because the replica counts as joining in this one.
                 if !mirror.is_replica_whole() {
                     mirror.disconnected();
                 }
@@ -468,7 +468,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         self.serving.borrow().as_ref()?.refused.as_ref()?.last_word.clone()
     }
 
-    /// Begins a new stream to a replica that had refused the last one, after a while.
+    /// After a delay, starts a new stream to a replica that refused the last one.
     fn try_again(&self, node: &Rc<Shared<S>>, now: Instant) {
         let (Some(link), Some(serving)) = (node.link(), &mut *self.serving.borrow_mut()) else { return };
         let was_just_tried = now.since(serving.tried_at) < node.services.patience.proposal;
@@ -478,8 +478,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         }
     }
 
-    /// Begins another stream to a replica that has been silent for `silence` in the present one. While no host waits for it,
-    /// each stream gets twice the time of the one before, so that a slow replica gets through in the end.
+    /// Restarts the stream to a replica that has not replied for `silence`. While no host is waiting for it, each
+    /// stream gets twice the timeout of the previous one, so that a slow replica eventually succeeds.
     fn begin_anew(&self, node: &Rc<Shared<S>>, now: Instant, silence: Duration) {
         if let Some(serving) = &mut *self.serving.borrow_mut() {
             let is_pressing = serving.mirror.holds_up_appends() || !serving.mirror.is_connected();
@@ -493,8 +493,8 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         self.try_again(node, now);
     }
 
-    /// Ends service with nothing in flight, and proposes the peer as primary, or the certificate that both are equal.
-    async fn drain_and_leave(&self, node: &Rc<Shared<S>>, transition: Transition, reason: &str) {
+    /// Drains and stops serving, then proposes either the peer as primary or the clean-stop certificate.
+    async fn drain_and_leave(&self, node: &Rc<Shared<S>>, transition: Transition, reason: &Message) {
         let _turn = self.turn.lock().await;
         let drained = match &mut *self.serving.borrow_mut() {
             Some(serving) => {
@@ -508,7 +508,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             node.services.hosts.detach(self.id).await;
             volume.close().await;
         };
-        // Without an answer of the replica it would take for ever: then what is in flight fails.
+        // If the replica does not reply, the drain would never finish. Writes in flight then fail.
         let patience = self.runtime.sleep(node.services.patience.replica);
         if !mutant::is(Mutant::HandOverUndrained) {
             select(Box::pin(drain), patience).await;
@@ -517,16 +517,16 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         if is_drained || mutant::is(Mutant::HandOverUndrained) {
             let circumstances = Circumstances { is_drained: true, ..Circumstances::default() };
             if transition == Transition::Stop {
-                // So that disks which do not keep it are found out, whichever node starts.
+                // Record the watermark so that disks that lose these writes are detected, whichever node starts.
                 let watermarks = BTreeMap::from([(self.id, Watermark::from(mirror.acknowledged()))]);
                 node.services.surroundings.propose(Command::RecordWatermarks { watermarks });
             }
             self.propose_as_primary(node, transition, circumstances, reason);
         } else {
-            // The replica went away meanwhile: the volume is opened again in an epoch of its own.
+            // The replica was lost in the meantime; the volume is reopened in a new epoch.
             self.role.borrow_mut().stop();
         }
-        // Hosts who were not let out in time are now: what they wait for fails.
+        // Hosts that were not detached in time are detached now, and their pending commands fail.
         if let Some(serving) = &mut *self.serving.borrow_mut() {
             serving.is_attached = !is_drained;
         }
@@ -542,7 +542,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
 
     fn misses_peer(&self, node: &Rc<Shared<S>>, now: Instant) -> bool {
         let patience = match node.services.surroundings.stores().1 {
-            // It has said so itself.
+            // The peer reported that itself.
             StoreHealth::Gone => Duration::ZERO,
             _ => node.services.patience.primary,
         };
@@ -550,45 +550,46 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 }
 
-/// Resyncs at a time. Each begins and ends with records that the replica writes while the connection waits, and so do hosts' writes.
+/// Maximum concurrent resyncs. Each starts and ends with records that the replica writes while the connection, and
+/// therefore host writes, wait.
 const MOST_RESYNCS: usize = 16;
 
-/// How often the time doubles that a silent stream is given.
+/// How many times the timeout of an unresponsive stream doubles.
 const MAX_DOUBLINGS: u32 = 5;
 
-/// How the replica is, for the primary.
+/// The state of the peer's replica, as seen by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Replica {
-    /// It has said that it cannot go on.
+    /// It has reported that it cannot continue.
     Lost,
-    /// It has owed an answer for so long.
+    /// It has not replied for this long.
     Silent(Duration),
-    /// It lacks what is not in flight any more.
+    /// It lacks writes that are no longer in flight.
     Behind,
-    /// It lacks nothing but what hosts have written just now, which did not wait for it.
+    /// It lacks only recent host writes, which did not wait for it.
     Trailing,
-    /// It has everything but what is in flight.
+    /// It has all writes except those in flight.
     Whole,
-    /// It has everything.
+    /// It has all writes.
     Level,
 }
 
-/// Lets a replica catch up that is slower than the disks here: while hosts keep writing it never has everything. So after
-/// a while they wait for it, until it has caught up or does not answer any more.
+/// Lets a replica catch up that is slower than the local disks and would never finish while hosts keep writing. After a
+/// while, host writes wait for it until it has caught up or stops responding.
 #[derive(Default)]
 pub(super) struct CatchingUp {
     trailing_since: Option<Instant>,
 }
 
 impl CatchingUp {
-    /// Whom appends need from now on, while the set is the primary alone; none where that stays as it is.
+    /// Which nodes must acknowledge writes from now on, while the primary runs solo; `None` for no change.
     fn look(&mut self, replica: Replica, now: Instant, patience: Duration) -> Option<Requirement> {
         match replica {
             Replica::Trailing => {
                 let since = *self.trailing_since.get_or_insert(now);
                 (now.since(since) >= patience).then_some(Requirement::Both)
             }
-            // It is proposed for the set now.
+            // It is about to be proposed for the in-sync set.
             Replica::Whole | Replica::Level => None,
             Replica::Lost | Replica::Silent(_) | Replica::Behind => {
                 self.trailing_since.take().map(|_| Requirement::Local)
@@ -597,7 +598,7 @@ impl CatchingUp {
     }
 }
 
-/// Through which version a replica that has everything through `newest` has the same as the volume's history.
+/// The last version that a replica, complete through `newest`, shares with the volume's history.
 fn common_point(record: &VolumeRecord, newest: Version) -> Version {
     match record.common_point(newest.into()) {
         _ if mutant::is(Mutant::CommonPointIgnored) => newest,

@@ -1,4 +1,4 @@
-//! Keeps a pair from flapping when the peer's disks stall again and again.
+//! Keeps a pair from flapping when the peer's disks stall repeatedly.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Patience;
 use gemel_base::runtime::Instant;
 
-/// How often the peer's store was stuck lately.
+/// How often the peer's store was stuck recently.
 #[derive(Default)]
 pub(super) struct PeerStalls {
     is_stuck: Cell<bool>,
@@ -15,7 +15,7 @@ pub(super) struct PeerStalls {
 }
 
 impl PeerStalls {
-    /// Takes note of how the peer's store is now.
+    /// Records the current state of the peer's store.
     pub(super) fn observe(&self, is_stuck: bool, now: Instant, patience: &Patience) {
         if !self.is_stuck.replace(is_stuck) && is_stuck {
             self.count.set(self.recent(now, patience) + 1);
@@ -23,8 +23,8 @@ impl PeerStalls {
         }
     }
 
-    /// How long a replica that has caught up waits before it is in the in-sync set again. It gets every write meanwhile, but
-    /// hosts do not wait for it.
+    /// How long a replica that has caught up waits before it rejoins the in-sync set. It receives every write in the
+    /// meantime, but hosts do not wait for it.
     pub(super) fn probation(&self, now: Instant, patience: &Patience) -> Duration {
         match self.recent(now, patience).checked_sub(3) {
             None => Duration::ZERO,
@@ -32,7 +32,7 @@ impl PeerStalls {
         }
     }
 
-    /// Whether volumes stay away from the peer although it is their home.
+    /// Whether to suspend failback to the peer, even for volumes whose home node it is.
     pub(super) fn is_unreliable(&self, now: Instant, patience: &Patience) -> bool {
         self.recent(now, patience) >= 2
     }

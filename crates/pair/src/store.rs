@@ -1,4 +1,4 @@
-//! The block store below a volume in service: the local one, or the mirror, behind the right to serve.
+//! The block store under a served volume: the local store, or the mirror guarded by the right to serve.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -17,17 +17,17 @@ use gemel_store_api::{
     StoreError,
 };
 
-/// Where the blocks of a volume in service are.
+/// Where the blocks of a served volume are stored.
 pub enum ServedStore<S: BlockStore> {
-    /// On this node alone.
+    /// On this node only.
     Local(Rc<S>),
-    /// On both nodes. What was read counts only if this node could serve when the reading was done; a
-    /// write needs no such question, as it counts only with the replica's answer in its epoch, or with
-    /// the committed configuration.
+    /// On both nodes. A read is valid only if this node had the right to serve when it completed. A write needs no such
+    /// check, because it is acknowledged only with the replica's reply in the same epoch, or under the committed
+    /// in-sync set.
     Mirrored(Mirror<S>, Rc<Permit>),
 }
 
-/// Whether a volume may be served at this moment (I5).
+/// The right to serve a volume (I5).
 pub struct Permit {
     is_given: Box<dyn Fn() -> bool>,
     may_have_changed: Signal,
@@ -35,7 +35,7 @@ pub struct Permit {
 }
 
 impl Permit {
-    /// Given while `is_given` says so.
+    /// A permit that is valid while `is_given` returns true.
     pub(super) fn new(is_given: impl Fn() -> bool + 'static) -> Self {
         Self {
             is_given: Box::new(is_given),
@@ -44,30 +44,30 @@ impl Permit {
         }
     }
 
-    /// Whether it is given now.
+    /// Whether the permit is valid now.
     #[must_use]
     pub fn is_given(&self) -> bool {
         !self.has_ended.get() && (self.is_given)()
     }
 
-    /// Lets those who wait look again.
+    /// Wakes the tasks that are waiting for the permit.
     pub(super) fn look_again(&self) {
         self.may_have_changed.notify();
     }
 
-    /// It is never given again.
+    /// Revokes the permit permanently.
     pub(super) fn end(&self) {
         self.has_ended.set(true);
         self.look_again();
     }
 
-    /// Gives `found`, which was read, once this node may serve: else it does not count (I5, I9).
+    /// Returns the result of a read once this node may serve; until then the result is not valid (I5, I9).
     async fn counted<T>(&self, found: T) -> Result<T, StoreError> {
         self.until_given().await?;
         Ok(found)
     }
 
-    /// Waits until it is given; fails when it never will be.
+    /// Waits until the permit is valid. Fails if it was revoked.
     async fn until_given(&self) -> Result<(), StoreError> {
         if mutant::is(Mutant::ReadWithoutPermit) {
             return Ok(());
@@ -164,7 +164,7 @@ impl<S: SnapshotStore + 'static> SnapshotStore for ServedStore<S> {
     fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError> {
         match self {
             Self::Local(store) => store.snapshots(volume),
-            // As for reads; but who is to wait for the right is told so instead.
+            // The same rule as for reads, but this call cannot wait, so it fails instead.
             Self::Mirrored(_, permit) if !permit.is_given() => Err(StoreError::Offline),
             Self::Mirrored(mirror, _) => mirror.snapshots(volume),
         }

@@ -1,14 +1,15 @@
-//! The cluster's own certificate authority: who has a certificate of it is a member or an administrator.
+//! The cluster's certificate authority (CA). Every member and administrator holds a certificate that it has signed.
 //!
-//! A certificate names what it is for, and nothing else: a member as `NAME.CLUSTERUUID.gemel`, a node besides as
-//! [any node](super::tls::any_node_name), an administrator as `NAME.admins.CLUSTERUUID.gemel`. Those of members serve both
-//! directions, those of administrators only that of the caller. Certificates do not expire: a member is removed by
-//! taking it out of the voters and of the configurations.
+//! A certificate contains only its subject's names: `NAME.CLUSTERUUID.gemel` for a member, plus the [shared node
+//! name](super::tls::any_node_name) for a node, and `NAME.admins.CLUSTERUUID.gemel` for an administrator. Member
+//! certificates are valid for both client and server use, administrator certificates for client use only. Certificates
+//! do not expire: a member is removed by dropping it from the voters and from the configuration files.
 //!
-//! The key lies in `ca.key`, readable by root alone, on both nodes and nowhere else: with one node lost the other one can
-//! still accept a machine in its place. The witness and administrators never get it. What a node's own key opens
-//! anyway, all data and the management of both nodes, is no less than what this one does. Out of it come the key by which the
-//! nodes seal secrets that the witness keeps ([`super::sealing`]), and that of the consoles' authority ([`super::console_authority`]).
+//! The CA key is stored in `ca.key`, readable only by root, on both nodes and nowhere else, so that a surviving node
+//! can admit a replacement for the other. The witness and administrators never receive it. It grants no more than a
+//! node's own key already does: all data, and management of both nodes. Two keys are derived from it: the key that
+//! seals the secrets stored on the witness ([`super::sealing`]), and the key of the console CA
+//! ([`super::console_authority`]).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -27,71 +28,80 @@ use super::tls::{CA_KEY_NAME, CA_NAME, CERTIFICATE_NAME, KEY_NAME};
 use super::tls::{administrator_name, any_node_name, server_name};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ClusterUuid;
+use gemel_message::{Message, ToMessage, message};
 
-/// An authority with its key.
+/// A CA and its private key.
 pub struct Authority {
     cluster: ClusterUuid,
     certificate_pem: String,
     key: KeyPair,
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// A node.
     Node(NodeName),
     /// The witness.
     Witness(NodeName),
-    /// Somebody who manages the cluster.
+    /// An administrator of the cluster.
     Administrator(NodeName),
 }
 
-/// The public key of an authority, by which it is known: Ed25519.
+/// The Ed25519 public key that identifies a CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AuthorityKey(pub [u8; 32]);
 
-/// The public key of a member: a point of P-256, not compressed (SEC 1 section 2.3.3).
+/// The public key of a member: an uncompressed P-256 point (SEC 1 section 2.3.3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberKey(Vec<u8>);
 
-/// A member's key pair. The private half leaves the machine in no message.
+/// A member's key pair. The private key never leaves the machine.
 pub struct MemberKeyPair(KeyPair);
 
-/// Why keys or certificates could not be made.
+/// An error in creating, reading or writing a key or certificate.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum AuthorityError {
-    /// Making them failed.
-    #[error("cannot make a certificate: {0}")]
+    /// Generating a key or certificate failed.
     Make(#[from] rcgen::Error),
-    /// A file.
-    #[error("cannot write {path}: {source}")]
+    /// A file could not be written.
     Write {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Cause.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A file.
-    #[error("cannot read {path}: {source}")]
+    /// A file could not be read.
     Read {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Cause.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The key of another authority.
-    #[error("{path} is not the key of the authority whose certificate lies beside it")]
+    /// The key belongs to a different CA.
     OtherKey {
-        /// Which.
+        /// The key file.
         path: PathBuf,
     },
-    /// A public key that is none.
-    #[error("that is not a member's public key")]
+    /// A key has the wrong type or format.
     NoKey,
 }
 
+impl ToMessage for AuthorityError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Make(error) => message!("certificate-create-failed", error),
+            Self::Write { path, source } => message!("key-file-write-failed", path = path.display(), source),
+            Self::Read { path, source } => message!("key-file-read-failed", path = path.display(), source),
+            Self::OtherKey { path } => message!("ca-key-mismatch", path = path.display()),
+            Self::NoKey => message!("member-public-key-invalid"),
+        }
+    }
+}
+
 impl Authority {
-    /// A new authority for a cluster.
+    /// Creates a CA for a cluster.
     ///
     /// # Errors
     /// [`AuthorityError::Make`].
@@ -101,10 +111,10 @@ impl Authority {
         Ok(Self { cluster, certificate_pem, key })
     }
 
-    /// The authority whose files are in `directory`.
+    /// Loads the CA from `directory`.
     ///
     /// # Errors
-    /// [`AuthorityError::Read`] also where this machine does not have its key; [`AuthorityError::OtherKey`],
+    /// [`AuthorityError::Read`], also if this machine does not have the CA key; [`AuthorityError::OtherKey`];
     /// [`AuthorityError::Make`].
     pub fn load(directory: &Path, cluster: ClusterUuid) -> Result<Self, AuthorityError> {
         let path = directory.join(CA_KEY_NAME);
@@ -112,15 +122,15 @@ impl Authority {
         if authority.is_whole() { Ok(authority) } else { Err(AuthorityError::OtherKey { path }) }
     }
 
-    /// Whether the key is that of the certificate.
+    /// Whether the key matches the certificate.
     fn is_whole(&self) -> bool {
         let certificate = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes()).ok();
         let anchor = certificate.as_ref().and_then(|der| webpki::anchor_from_trusted_cert(der).ok());
-        // Its last part is the key itself (RFC 5280 section 4.1).
+        // The structure ends with the raw key (RFC 5280 section 4.1).
         anchor.is_some_and(|anchor| anchor.subject_public_key_info.ends_with(self.key.public_key_raw()))
     }
 
-    /// The authority with this certificate and this key.
+    /// Builds a CA from its certificate and key.
     ///
     /// # Errors
     /// [`AuthorityError::Make`].
@@ -132,7 +142,7 @@ impl Authority {
         Ok(Self { cluster, certificate_pem, key: KeyPair::from_pem(key_pem)? })
     }
 
-    /// Keeps the authority with its key in `directory`.
+    /// Saves the CA's certificate and key in `directory`.
     ///
     /// # Errors
     /// [`AuthorityError::Write`].
@@ -141,39 +151,39 @@ impl Authority {
         write_secret(&directory.join(CA_KEY_NAME), &self.key_pem())
     }
 
-    /// Its certificate.
+    /// The CA certificate.
     #[must_use]
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// Its private key.
+    /// The private key.
     #[must_use]
     pub fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
 
-    /// Whose it is.
+    /// The cluster that the CA belongs to.
     pub(super) fn cluster(&self) -> ClusterUuid {
         self.cluster
     }
 
-    /// Its private key as PKCS #8.
+    /// The private key as PKCS #8.
     pub(super) fn key_der(&self) -> Vec<u8> {
         self.key.serialize_der()
     }
 
-    /// Its public key.
+    /// The public key.
     ///
     /// # Errors
-    /// [`AuthorityError::NoKey`] for one of another kind than [`Self::create`] makes.
+    /// [`AuthorityError::NoKey`] if the key is not of the type that [`Self::create`] generates.
     pub fn public_key(&self) -> Result<AuthorityKey, AuthorityError> {
         let is_ours = self.key.is_compatible(&PKCS_ED25519);
         let bytes = <[u8; 32]>::try_from(self.key.public_key_raw()).ok().filter(|_| is_ours);
         bytes.map(AuthorityKey).ok_or(AuthorityError::NoKey)
     }
 
-    /// A certificate for who has this key.
+    /// Issues a certificate for `key`.
     ///
     /// # Errors
     /// [`AuthorityError::Make`].
@@ -194,7 +204,7 @@ impl Authority {
         Ok(wanted.signed_by(key, &Issuer::from_params(&parameters, &self.key))?.pem())
     }
 
-    /// Makes a key and a certificate for a node, and writes them with the authority's certificate to `directory`.
+    /// Generates a node's key and certificate, and writes them to `directory` together with the CA certificate.
     ///
     /// # Errors
     /// [`AuthorityError`].
@@ -208,7 +218,7 @@ impl Authority {
         write_secret(&directory.join(KEY_NAME), &key.pem())
     }
 
-    /// All that an administrator needs to be let in, as one file: certificate, the authority's certificate, key.
+    /// Creates an administrator's identity file: certificate, CA certificate and private key.
     ///
     /// # Errors
     /// [`AuthorityError::Make`].
@@ -220,13 +230,13 @@ impl Authority {
 }
 
 impl AuthorityKey {
-    /// What certificates of the authority with this key are verified with, for who does not have its certificate.
+    /// The trust anchor for this key, for a client that does not have the CA certificate yet.
     ///
     /// # Errors
     /// [`AuthorityError::Make`].
     pub fn trust_anchor(&self, cluster: ClusterUuid) -> Result<TrustAnchor<'static>, AuthorityError> {
-        // An anchor is a name and a key (RFC 5280 section 6.1.1 d). They are taken from a certificate with both; who
-        // signed that is of no concern, as an anchor is trusted for other reasons than a signature.
+        // A trust anchor is a name and a key (RFC 5280 section 6.1.1 d), taken here from a certificate that has both.
+        // Its signer does not matter, because the signature of an anchor is not checked.
         let parameters = parameters(cluster)?;
         let nobody = KeyPair::generate_for(&PKCS_ED25519)?;
         let certificate = parameters.signed_by(self, &Issuer::from_params(&parameters, &nobody))?;
@@ -247,7 +257,7 @@ impl PublicKeyData for AuthorityKey {
 }
 
 impl MemberKey {
-    /// A key that was sent. That the sender has the private half shows when the certificate is used.
+    /// Parses a received key. The sender proves that it has the private key when it uses the certificate.
     ///
     /// # Errors
     /// [`AuthorityError::NoKey`].
@@ -258,7 +268,7 @@ impl MemberKey {
         }
     }
 
-    /// As it is sent.
+    /// The wire encoding.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
@@ -276,7 +286,7 @@ impl PublicKeyData for MemberKey {
 }
 
 impl MemberKeyPair {
-    /// A new one.
+    /// Generates a key pair.
     ///
     /// # Errors
     /// [`AuthorityError::Make`].
@@ -284,7 +294,7 @@ impl MemberKeyPair {
         Ok(Self(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?))
     }
 
-    /// The one in `path`, which is made where there is none: who asks twice asks with the same key.
+    /// Loads the key pair from `path`, or creates it there, so that a repeated request uses the same key.
     ///
     /// # Errors
     /// [`AuthorityError`].
@@ -304,7 +314,7 @@ impl MemberKeyPair {
         }
     }
 
-    /// The public half.
+    /// The public key.
     #[must_use]
     pub fn public_key(&self) -> MemberKey {
         MemberKey(self.0.public_key_raw().to_vec())
@@ -327,8 +337,9 @@ fn read(path: &Path) -> Result<String, AuthorityError> {
     fs::read_to_string(path).map_err(|source| AuthorityError::Read { path: path.to_owned(), source })
 }
 
-/// A certificate that vouches for itself, for who is called by these names (or addresses) until `last_day`, and its key:
-/// both as PEM. For browsers, where there is no cluster whose [consoles' authority](super::console_authority) could vouch for it.
+/// Creates a self-signed certificate for these host names or addresses, valid until `last_day`, and its key, both as
+/// PEM. It is served to browsers when there is no cluster, and thus no [console CA](super::console_authority) to sign
+/// it.
 ///
 /// # Errors
 /// [`AuthorityError::Make`].
@@ -337,7 +348,7 @@ pub fn self_signed(names: &[String], last_day: (i32, u8, u8)) -> Result<(String,
     Ok((web_server(names, last_day)?.self_signed(&key)?.pem(), key.serialize_pem()))
 }
 
-/// What the certificate of a server for browsers says, whoever signs it.
+/// The parameters of a web server certificate, whether self-signed or not.
 pub(super) fn web_server(
     names: &[String],
     (year, month, day): (i32, u8, u8),
@@ -347,12 +358,12 @@ pub(super) fn web_server(
     wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     wanted.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     wanted.not_after = rcgen::date_time_ymd(year, month, day);
-    // Long before it is made: clocks of browsers that are late are no reason to refuse it.
+    // Backdated, so that a browser with a slow clock accepts it.
     wanted.not_before = wanted.not_after - VALIDITY;
     Ok(wanted)
 }
 
-/// Writes a file that everybody may read, whole or not at all.
+/// Atomically writes a world-readable file.
 ///
 /// # Errors
 /// [`AuthorityError::Write`].
@@ -360,7 +371,7 @@ pub fn write_public(path: &Path, text: &str) -> Result<(), AuthorityError> {
     write(path, text, 0o644)
 }
 
-/// Writes a file that only its owner may read, whole or not at all.
+/// Atomically writes a file that only its owner can read.
 ///
 /// # Errors
 /// [`AuthorityError::Write`].
@@ -378,7 +389,7 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
             _ => {}
         }
         let mut file = File::options().write(true).create_new(true).mode(mode).open(&new)?;
-        // Whatever the service's mask leaves of it.
+        // Overrides the service's umask.
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
@@ -391,9 +402,9 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
 const BOTH_DIRECTIONS: &[ExtendedKeyUsagePurpose] =
     &[ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
 const CALLER: &[ExtendedKeyUsagePurpose] = &[ExtendedKeyUsagePurpose::ClientAuth];
-/// From the first to the last day of a certificate for browsers: Apple's take none of more than 825 days.
+/// Validity of a web server certificate. Apple's browsers reject more than 825 days.
 const VALIDITY: Duration = Duration::from_secs(800 * 24 * 3600);
-/// First byte of a point that is not compressed.
+/// The first byte of an uncompressed point.
 const UNCOMPRESSED: u8 = 4;
 
 #[cfg(test)]

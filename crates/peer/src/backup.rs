@@ -1,7 +1,8 @@
-//! What a cluster is, without its data: names, members, volumes' definitions, access lists, secrets, and the authority.
+//! A backup of the cluster configuration: names, members, volume definitions, access lists, secrets and the CA. It
+//! contains no volume data.
 //!
-//! A restore gives hosts the same targets and the same logical units: with their data where a pool has survived, otherwise
-//! empty. Volumes keep their numbers, as a logical unit's identity is made of them.
+//! After a restore, hosts see the same targets and logical units. These keep their data if a pool has survived, and are
+//! empty otherwise. Volumes keep their IDs, because a logical unit's identity is derived from the ID.
 
 use std::collections::BTreeSet;
 
@@ -19,13 +20,13 @@ use gemel_cluster::state::secret::{SEALING_FORMAT, URL_SEALING_FORMAT};
 use gemel_cluster::state::volume::Redundancy;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Rejection};
 
-/// A backup, as JSON in a file that is as secret as a key.
+/// A backup. It is stored as a JSON file, which must be protected like a private key.
 #[derive(Serialize, Deserialize)]
 pub struct Backup {
     format: u32,
     /// Name of the cluster.
     pub cluster: ClusterName,
-    /// Its identity.
+    /// The cluster's UUID.
     pub uuid: ClusterUuid,
     authority_certificate: String,
     authority_key: String,
@@ -34,31 +35,31 @@ pub struct Backup {
     commands: Vec<Command>,
 }
 
-/// Why a backup can't be made or used.
+/// An error in creating or restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// It is something else, or damaged.
-    #[error("it is no backup of a cluster, or damaged: {0}")]
+    /// The file is damaged or is not a backup.
+    #[error("the file is damaged or is not a cluster backup: {0}")]
     NoBackup(#[from] serde_json::Error),
-    /// Of a later version.
-    #[error("it was made by a newer version of gemel: use that one")]
+    /// The backup has a newer format.
+    #[error("the backup was created by a newer version of gemel: restore it with that version")]
     Newer,
-    /// Its contents make no cluster.
-    #[error("its contents make no cluster: {0}")]
+    /// The contents do not describe a valid cluster.
+    #[error("the backup does not describe a valid cluster: {0}")]
     Contents(#[from] Rejection),
-    /// The authority.
+    /// The CA could not be loaded.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
-    /// The system gives no random bytes.
-    #[error("the system gives no random bytes: {0}")]
+    /// The random number generator failed.
+    #[error("cannot get random bytes from the operating system: {0}")]
     Random(getrandom::Error),
-    /// There is no cluster yet.
-    #[error("there is no cluster yet")]
+    /// No cluster has been created yet.
+    #[error("no cluster has been created yet")]
     NoCluster,
 }
 
 impl Backup {
-    /// Of a cluster as its state says it.
+    /// Creates a backup from the control state.
     ///
     /// # Errors
     /// [`BackupError::NoCluster`].
@@ -69,7 +70,7 @@ impl Backup {
     ) -> Result<Self, BackupError> {
         let cluster = state.cluster().ok_or(BackupError::NoCluster)?;
         Ok(Self {
-            // Older programs know no sealed secrets, or no sealed URLs.
+            // Older releases do not support sealed secrets or sealed URLs.
             format: match state.format() {
                 ..SEALING_FORMAT => 1,
                 SEALING_FORMAT..URL_SEALING_FORMAT => 2,
@@ -85,15 +86,15 @@ impl Backup {
         })
     }
 
-    /// As a file.
+    /// Encodes the backup as the contents of a file.
     ///
     /// # Errors
-    /// [`BackupError::NoBackup`], never for what [`Self::new`] made.
+    /// [`BackupError::NoBackup`]; never for a backup created by [`Self::new`].
     pub fn encode(&self) -> Result<String, BackupError> {
         Ok(serde_json::to_string_pretty(self)?)
     }
 
-    /// From a file.
+    /// Decodes the contents of a file.
     ///
     /// # Errors
     /// [`BackupError`].
@@ -105,20 +106,20 @@ impl Backup {
         Ok(serde_json::from_str(text)?)
     }
 
-    /// The state that a restored cluster begins with.
+    /// The initial control state of the restored cluster.
     ///
     /// # Errors
     /// [`BackupError::Contents`], [`BackupError::Authority`], [`BackupError::Random`].
     pub fn state(&self) -> Result<ControlState, BackupError> {
         let state = ControlState::founded(self.commands.clone())?.restored();
-        // Those of an older release came in clear text. The witness gets this state too.
+        // Backups of older releases hold secrets in plain text. Seal them, because the witness receives this state too.
         let key = self.authority()?.sealing_key()?;
         let mut sealed = Ok(());
         let state = state.with_secrets(|placed| sealed = sealed.and_then(|()| seal(&key, placed)));
         sealed.map(|()| state).map_err(BackupError::Random)
     }
 
-    /// The authority.
+    /// The certificate authority.
     ///
     /// # Errors
     /// [`BackupError::Authority`].
@@ -127,14 +128,14 @@ impl Backup {
     }
 }
 
-/// What makes such a state out of nothing.
+/// The commands that rebuild `state` from an empty state.
 fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
     let cluster = state.cluster().ok_or(BackupError::NoCluster)?;
     let (name, uuid, created_unix_ms) = (cluster.name.clone(), cluster.uuid, cluster.created_unix_ms);
     let mut commands = vec![Command::CreateCluster { name, uuid, created_unix_ms }];
     for (name, node) in state.nodes() {
         commands.push(Command::AddNode { name: name.clone() });
-        // Machines come with new keys.
+        // Restored members have new keys.
         let description = Description { key: KeyFingerprint::default(), ..node.description.clone() };
         if description != Description::default() {
             let name = name.clone();
@@ -209,7 +210,7 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
     Ok(commands)
 }
 
-/// Gives a number to a volume that is deleted at once, as it once was.
+/// Skips a volume ID by creating a volume and deleting it at once.
 fn number_passed_over(state: &ControlState, volume: VolumeId) -> Vec<Command> {
     let nodes: Vec<&NodeName> = state.nodes().map(|(name, _)| name).collect();
     let sector = state.volumes().next().map(|record| record.sector);
@@ -240,7 +241,7 @@ struct Header {
     format: u32,
 }
 
-/// Format that this program writes; it reads this one and older ones.
+/// The newest backup format. Older ones can still be read.
 const FORMAT: u32 = 4;
 
 #[cfg(test)]
@@ -285,7 +286,7 @@ mod tests {
             delete("two"),
             create("four", Redundancy::Mirrored),
             Command::AllowInitiator { volume: "four".parse().unwrap(), initiator: "*".parse().unwrap() },
-            // In clear text, as an older release had it.
+            // In plain text, as stored by an older release.
             Command::SetChap { initiator: HOST.parse().unwrap(), incoming: credentials(), mutual: None },
         ];
         ControlState::in_format(format).beginning_with(commands).unwrap()

@@ -1,16 +1,16 @@
-//! The authority of the consoles' certificates: for browsers, Prometheus and scripts, most of which verify no Ed25519 signatures, as
-//! the cluster's own authority makes them.
+//! The CA that signs the console certificates. It is separate from the cluster CA, whose Ed25519 signatures most
+//! browsers, Prometheus and scripts cannot verify.
 //!
-//! Its key, ECDSA on P-256, is derived (HKDF-SHA256, RFC 5869) from the private key of the cluster's authority, which lies on both
-//! nodes and nowhere else. So both nodes, and one that takes the place of a lost one, issue under the same authority, and it is
-//! in no message, record or backup of its own.
+//! Its key (ECDSA on P-256) is derived with HKDF-SHA256 (RFC 5869) from the private key of the cluster CA, which is
+//! stored on both nodes and nowhere else. Both nodes, and any replacement node, therefore issue certificates under the
+//! same CA, and the key itself is never transmitted, stored or backed up.
 //!
-//! Invariant: for one cluster its key and its subject never change, as browsers find an authority by them. Its signatures are
-//! deterministic (RFC 6979), so both nodes write the same certificate, whose fingerprint can be compared.
+//! Invariant: the key and the subject never change for a cluster, because browsers identify a CA by them. Signatures
+//! are deterministic (RFC 6979), so both nodes write the same CA certificate, with the same fingerprint.
 //!
-//! It is for servers of TLS alone, but its certificate does not say for which: a site chooses names and addresses of nodes as it likes,
-//! and changes them, and browsers let nobody pass who comes to a name that an authority may not vouch for. Who trusts it is told
-//! what that means (docs/console.md).
+//! The CA is restricted to TLS server certificates, but has no name constraints: a site may choose and change node
+//! names and addresses freely, and browsers allow no exception for a name outside the constraints. docs/console.md
+//! explains what trusting this CA implies.
 
 use std::fmt;
 
@@ -28,7 +28,7 @@ use super::sealing::private_key;
 use gemel_cluster::name::ClusterName;
 use gemel_cluster::state::ClusterUuid;
 
-/// The authority with its key.
+/// The console CA and its private key.
 pub struct ConsoleAuthority {
     parameters: CertificateParams,
     certificate_pem: String,
@@ -36,10 +36,11 @@ pub struct ConsoleAuthority {
 }
 
 impl Authority {
-    /// The authority of the consoles of this cluster, which has this name.
+    /// Derives the console CA of this cluster, whose name is `name`.
     ///
     /// # Errors
-    /// [`AuthorityError::NoKey`] for an authority of another kind than [`Self::create`] makes; [`AuthorityError::Make`].
+    /// [`AuthorityError::NoKey`] if the key is not of the type that [`Self::create`] generates;
+    /// [`AuthorityError::Make`].
     pub fn of_consoles(&self, name: &ClusterName) -> Result<ConsoleAuthority, AuthorityError> {
         let der = Zeroizing::new(self.key_der());
         let key = AuthorityKeyPair::derive(private_key(&der).ok_or(AuthorityError::NoKey)?);
@@ -50,13 +51,14 @@ impl Authority {
 }
 
 impl ConsoleAuthority {
-    /// Its certificate.
+    /// The CA certificate.
     #[must_use]
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// A certificate for a console with these names and addresses, good until `last_day`, and its key: both as PEM.
+    /// Issues a console certificate for these names and addresses, valid until `last_day`. Returns it and its key as
+    /// PEM.
     ///
     /// # Errors
     /// [`AuthorityError::Make`].
@@ -79,15 +81,15 @@ impl fmt::Debug for ConsoleAuthority {
     }
 }
 
-/// The authority's key, which signs the same thing in the same way each time.
+/// The CA's key pair. Its signatures are deterministic.
 struct AuthorityKeyPair {
     private: SigningKey,
-    /// A point that is not compressed (SEC 1 section 2.3.3).
+    /// An uncompressed point (SEC 1 section 2.3.3).
     public: Vec<u8>,
 }
 
 impl AuthorityKeyPair {
-    /// The key of the cluster whose authority has this private key.
+    /// Derives the key from the private key of the cluster CA.
     fn derive(authority_key: &[u8; 32]) -> Self {
         let extracted = Salt::new(HKDF_SHA256, &[]).extract(authority_key);
         let numbers = (0..=u8::MAX).map(|attempt| {
@@ -98,11 +100,11 @@ impl AuthorityKeyPair {
             filled.expect("32 bytes are what SHA-256 gives");
             number
         });
-        // One number in 2^32 is none.
+        // About one number in 2^32 is not a valid private key.
         Self::first(numbers).expect("one of 256 numbers is a private key")
     }
 
-    /// The first of these numbers that is a private key: one from 1 to below the order of the curve's group.
+    /// Takes the first number that is a valid private key: at least 1, and less than the order of the curve's group.
     fn first(mut numbers: impl Iterator<Item = Zeroizing<[u8; 32]>>) -> Option<Self> {
         let private = numbers.find_map(|number| SigningKey::from_slice(number.as_slice()).ok())?;
         let public = private.verifying_key().to_sec1_point(false).as_bytes().to_vec();
@@ -144,7 +146,7 @@ fn parameters(name: &ClusterName, cluster: ClusterUuid) -> Result<CertificatePar
     Ok(parameters)
 }
 
-/// Keys for other purposes are derived with another text.
+/// The HKDF context. Keys for other purposes use a different one.
 const PURPOSE: &[u8] = b"gemel: authority of the consoles";
 /// `ub-common-name` (RFC 5280 appendix A.1).
 const LONGEST_COMMON_NAME: usize = 64;
@@ -157,13 +159,12 @@ mod tests {
 
     #[test]
     fn the_key_stays_what_it_is() {
-        // Made by another implementation of the same standards. With another key here, every browser that knows a cluster's
-        // authority would warn of its consoles.
+        // Computed with an independent implementation. If this key changed, every browser that trusts a cluster's
+        // console CA would show a certificate warning.
         let point = "045ea731d6eaaa8f0c927e337f7ab956b6629466e59ac628d568376230ab8cf195\
                      57a3cf196e0a45ebb81f025ff95acfd072a3e022498ceb9b78aaac87d4aeb415";
         let public = AuthorityKeyPair::derive(&[7; 32]).public;
-        let public: String = public.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(public, point);
+        assert_eq!(hex::encode(public), point);
     }
 
     #[test]

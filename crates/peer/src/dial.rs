@@ -1,4 +1,4 @@
-//! Calls to other members: connected, encrypted, and with the machine that the cluster knows at the other end.
+//! Outgoing connections to other members: connects, encrypts, and verifies that the expected machine responds.
 
 use std::io;
 use std::time::Duration;
@@ -13,11 +13,12 @@ use super::metered::Meter;
 use super::tls::Keys;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
+use gemel_message::message;
 
-/// Connects to `member` at HOST:PORT; `set` chooses what the connection is like.
+/// Connects to `member` at HOST:PORT. `set` configures the endpoint.
 ///
 /// # Errors
-/// Why that can't be, for people.
+/// A message that says why the connection failed.
 pub async fn dial(
     keys: &Keys,
     member: (&NodeName, SeatKind),
@@ -27,7 +28,7 @@ pub async fn dial(
     dial_metered(keys, member, address, Meter::default(), set).await
 }
 
-/// [`dial`], and `meter` counts what arrives.
+/// Like [`dial`], and counts the received bytes in `meter`.
 ///
 /// # Errors
 /// As [`dial`].
@@ -38,7 +39,7 @@ pub async fn dial_metered(
     meter: Meter,
     set: impl FnOnce(Endpoint) -> Endpoint,
 ) -> Result<Channel, String> {
-    // Of this address only the name in the requests is used: what is connected is encrypted already.
+    // Only the authority of this URI is used, in requests. The connector below does the encryption.
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| root_cause(&error))?;
     let (keys, member, address) = (keys.clone(), member.clone(), address.to_owned());
     let connector = tower::service_fn(move |_| {
@@ -50,7 +51,7 @@ pub async fn dial_metered(
         }
     });
     let connected = timeout(LONGEST, set(endpoint).connect_with_connector(connector)).await;
-    connected.map_err(|_| "no answer".to_owned())?.map_err(|error| root_cause(&error))
+    connected.map_err(|_| String::from(message!("peer-connect-timeout")))?.map_err(|error| root_cause(&error))
 }
 
 const LONGEST: Duration = HANDSHAKE_TIMEOUT;

@@ -1,4 +1,4 @@
-//! The first frame of each direction of every stream between members: who is there.
+//! The hello: the first frame in each direction of every stream between members. It identifies the sender.
 
 use tonic::Status;
 
@@ -10,43 +10,44 @@ use gemel_cluster::raft::MemberId;
 use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_cluster::versions::{Protocol, Spoken, Versions};
+use gemel_message::message;
 
-/// Who this member is, as it says to others.
+/// The identity that this member presents to the others.
 #[derive(Clone, Debug)]
 pub struct Introduction {
     /// The cluster.
     pub cluster: ClusterUuid,
-    /// Its name.
+    /// The member's name.
     pub name: NodeName,
-    /// What it is.
+    /// Node or witness.
     pub kind: SeatKind,
-    /// Its identity in its present life.
+    /// The ID of its current incarnation.
     pub member: MemberId,
-    /// The versions of the protocols that it speaks.
+    /// The protocol versions that it supports.
     pub speaks: Spoken,
 }
 
-/// Another member that has said who it is, and is known.
+/// A configured member whose hello has been accepted.
 #[derive(Clone, Debug)]
 pub struct Greeted {
-    /// Its name.
+    /// The member's name.
     pub name: NodeName,
-    /// Its identity in its present life.
+    /// The ID of its current incarnation.
     pub member: MemberId,
-    /// What it is.
+    /// Node or witness.
     pub kind: SeatKind,
-    /// Version of its program.
+    /// Its software version.
     pub build: String,
-    /// Which versions of the protocol it speaks.
+    /// The protocol versions that it supports.
     pub speaks: Versions,
-    /// The version of the protocol that both speak from here on.
+    /// The negotiated protocol version.
     pub version: u32,
-    /// The key of its certificate, where it has called.
+    /// The key of its certificate, if it opened the connection.
     pub key: Option<KeyFingerprint>,
 }
 
 impl Introduction {
-    /// As a frame's content.
+    /// The hello to send.
     #[must_use]
     pub fn hello(&self, protocol: Protocol) -> Hello {
         let versions = self.speaks.of(protocol);
@@ -65,49 +66,56 @@ impl Introduction {
         }
     }
 
-    /// Checks what another one says. That it is who it says, by its certificate, is for the caller to check.
+    /// Validates another member's hello. The caller must check that the member's certificate matches its name.
     ///
     /// # Errors
-    /// The status to refuse it with.
-    #[allow(clippy::result_large_err)] // as the service wants it
+    /// The status to reject the connection with.
+    #[allow(clippy::result_large_err)] // the service returns a `Status`
     pub fn check(&self, hello: &Hello, protocol: Protocol, known: &[PeerAddress]) -> Result<Greeted, Status> {
         let (own, build) = (self.speaks.of(protocol), shown(&hello.build));
-        let spoken = versions_of(hello).ok_or_else(|| Status::invalid_argument("it speaks no version"))?;
-        let version = spoken.agree(own).ok_or_else(|| {
-            Status::failed_precondition(format!(
-                "{} (gemel {build}) speaks {spoken} of the {protocol} protocol and {} (gemel {}) {own}: bring the older \
-                 one up to date",
-                shown(&hello.name),
-                self.name,
-                env!("CARGO_PKG_VERSION"),
+        let supported =
+            versions_of(hello).ok_or_else(|| Status::invalid_argument(message!("hello-no-version")))?;
+        let version = supported.agree(own).ok_or_else(|| {
+            Status::failed_precondition(message!(
+                "hello-version-mismatch",
+                peer = shown(&hello.name),
+                build,
+                supported,
+                protocol,
+                member = self.name,
+                own_build = env!("CARGO_PKG_VERSION"),
+                own,
             ))
         })?;
         if hello.cluster_uuid != self.cluster.to_string() {
-            return Err(Status::failed_precondition(format!(
-                "{} belongs to cluster {}, and {} to {}",
-                hello.name, hello.cluster_uuid, self.name, self.cluster
+            return Err(Status::failed_precondition(message!(
+                "hello-other-cluster",
+                peer = hello.name,
+                peer_cluster = hello.cluster_uuid,
+                member = self.name,
+                cluster = self.cluster,
             )));
         }
         let peer = known.iter().find(|peer| peer.name.as_str() == hello.name).ok_or_else(|| {
-            Status::permission_denied(format!(
-                "{} knows no member {:?}: its configuration names peers",
-                self.name, hello.name
-            ))
+            let peer = shown(&hello.name);
+            Status::permission_denied(message!("hello-unknown-member", member = self.name, peer))
         })?;
         let kind = match hello.kind() {
             WireKind::Node => SeatKind::Node,
             WireKind::Witness => SeatKind::Witness,
-            WireKind::Unspecified => return Err(Status::invalid_argument("it is neither node nor witness")),
+            WireKind::Unspecified => {
+                return Err(Status::invalid_argument(message!("member-kind-unspecified")));
+            }
         };
         if kind != peer.kind() || hello.member_id == 0 {
-            return Err(Status::permission_denied(format!("{} is another kind of member here", hello.name)));
+            return Err(Status::permission_denied(message!("hello-kind-mismatch", peer = hello.name)));
         }
         let (name, member) = (peer.name.clone(), MemberId(hello.member_id));
-        Ok(Greeted { name, member, kind, build, speaks: spoken, version, key: None })
+        Ok(Greeted { name, member, kind, build, speaks: supported, version, key: None })
     }
 }
 
-/// What another one speaks; who says one version speaks that alone.
+/// The versions that the sender supports. A hello without an oldest version supports only the newest.
 fn versions_of(hello: &Hello) -> Option<Versions> {
     let newest = hello.protocol_version;
     Versions::new(
@@ -116,7 +124,7 @@ fn versions_of(hello: &Hello) -> Option<Versions> {
     )
 }
 
-/// A text of somebody else, for people.
+/// Makes untrusted text safe to display.
 fn shown(text: &str) -> String {
     text.chars().filter(|character| !character.is_control()).take(64).collect()
 }
@@ -141,7 +149,7 @@ mod tests {
         let greeted = own.check(&good, Protocol::Control, &known).unwrap();
         let newest = own.speaks.of(Protocol::Control).newest();
         assert_eq!((greeted.name.as_str(), greeted.member, greeted.version), ("b", MemberId(2), newest));
-        // A newer program that still speaks what this one does.
+        // A newer release that still supports this release's version.
         let newer = Hello { protocol_version: newest + 1, oldest_protocol_version: 1, ..good.clone() };
         assert_eq!(own.check(&newer, Protocol::Control, &known).unwrap().version, newest);
         let cases = [
@@ -152,17 +160,20 @@ mod tests {
                     build: "9.1".into(),
                     ..good.clone()
                 },
-                "b (gemel 9.1) speaks versions 98 to 99 of the control protocol and a (gemel",
+                "b (gemel 9.1) supports versions 98 to 99 of the control protocol, but a (gemel",
             ),
-            // A program of the time at which one version was all that was said.
-            (Hello { protocol_version: 99, oldest_protocol_version: 0, ..good.clone() }, "speaks version 99"),
-            (Hello { protocol_version: 0, oldest_protocol_version: 0, ..good.clone() }, "no version"),
-            (Hello { protocol_version: 1, oldest_protocol_version: 2, ..good.clone() }, "no version"),
+            // An older release, which sends only one version.
+            (
+                Hello { protocol_version: 99, oldest_protocol_version: 0, ..good.clone() },
+                "supports version 99",
+            ),
+            (Hello { protocol_version: 0, oldest_protocol_version: 0, ..good.clone() }, "no valid protocol"),
+            (Hello { protocol_version: 1, oldest_protocol_version: 2, ..good.clone() }, "no valid protocol"),
             (Hello { cluster_uuid: "0".repeat(32), ..good.clone() }, "belongs to cluster 0000"),
-            (Hello { name: "x".into(), ..good.clone() }, "knows no member"),
-            (Hello { kind: WireKind::Witness.into(), ..good.clone() }, "another kind"),
+            (Hello { name: "x".into(), ..good.clone() }, "has no member"),
+            (Hello { kind: WireKind::Witness.into(), ..good.clone() }, "different role"),
             (Hello { kind: 9, ..good.clone() }, "neither"),
-            (Hello { member_id: 0, ..good }, "another kind"),
+            (Hello { member_id: 0, ..good }, "different role"),
         ];
         for (hello, reason) in cases {
             let status = own.check(&hello, Protocol::Control, &known).unwrap_err();

@@ -1,8 +1,8 @@
-//! Connections that come to a member's port, bounded by where they come from.
+//! Incoming connections to a member's port, limited per source address.
 //!
-//! Who has no certificate may connect too, to join or to be told why it may not, so connections are counted before they say
-//! anything: more than [`MOST_OF_ONE_ADDRESS`] at a time from one address are closed at once. Other addresses do not notice.
-//! The console counts its own in the same way.
+//! Clients without a certificate may connect too, to join or to learn why they are rejected. Connections are therefore
+//! counted before they send anything: beyond [`MOST_OF_ONE_ADDRESS`] from one address, they are closed immediately.
+//! Other addresses are not affected. The console limits its connections in the same way.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,16 +16,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-/// Connections that one address may have at a time: two links of each other member, and some command lines; at the console,
-/// some browsers and scripts.
+/// Maximum concurrent connections from one address. Enough for two links from each other member plus some command-line
+/// clients or, at the console, for several browsers and scripts.
 pub const MOST_OF_ONE_ADDRESS: u32 = 64;
 
-/// How many there are of each address. A lock because connections end on any task; it is held for a count.
+/// Counts the open connections of each address. A lock because any task can end a connection; it is held only to update
+/// a count.
 #[derive(Clone, Debug, Default)]
 pub struct Census(Arc<Mutex<BTreeMap<IpAddr, u32>>>);
 
 impl Census {
-    /// A place for one more connection of this address, unless it has too many.
+    /// Admits one more connection from this address, unless the address is at its limit.
     #[must_use]
     pub fn enter(&self, address: IpAddr) -> Option<Place> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -38,7 +39,7 @@ impl Census {
     }
 }
 
-/// A counted connection.
+/// The permit of one connection, released on drop.
 #[derive(Debug)]
 pub struct Place {
     census: Census,
@@ -64,7 +65,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Those of `listener`, counted with all others of the same census.
+    /// Accepts connections from `listener`. The limit is shared by all listeners with the same `census`.
     #[must_use]
     pub fn new(listener: TcpListener, census: Census) -> Self {
         Self { listener, census }
@@ -82,7 +83,7 @@ impl Stream for Incoming {
                 Poll::Pending => return Poll::Pending,
             };
             if let Some(place) = self.census.enter(from.ip().to_canonical()) {
-                // Small messages are not held back; a socket that can't be told so is as good as closed.
+                // Small messages must not be delayed. If the option cannot be set, the socket is unusable anyway.
                 return Poll::Ready(Some(
                     stream.set_nodelay(true).map(|()| Counted { stream, _place: place }),
                 ));
@@ -91,7 +92,7 @@ impl Stream for Incoming {
     }
 }
 
-/// A connection that counts until it ends.
+/// A connection that counts toward its address's limit until it is dropped.
 #[derive(Debug)]
 pub struct Counted {
     stream: TcpStream,

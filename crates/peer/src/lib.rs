@@ -1,10 +1,12 @@
-//! The edge between the members of a cluster: both nodes and the witness.
+//! Networking and storage for the members of a cluster: the two nodes and the witness.
 //!
-//! Carries what [`gemel_cluster`] decides: its log on a file ([`log_file`]), its messages over mutual TLS
-//! ([`tls`], [`hello`], [`link`]), its clock and thread ([`quorum`]). [`authority`] makes the certificates,
-//! [`console_authority`] those of the consoles, [`joining`] brings them to new members, [`sealing`] keeps secrets from the witness,
-//! [`settings`] is the part of the configuration that nodes and witness have in common, `probe` notices lost links. The rules are not
-//! here, and neither are the connections for mirrored writes (`gemel-mirror-stream`).
+//! This crate does the I/O for [`gemel_cluster`]: the log file ([`log_file`]), messages over mutual TLS ([`tls`],
+//! [`hello`], [`link`]), and the clock and thread ([`quorum`]). [`authority`] issues member certificates,
+//! [`console_authority`] issues console certificates, and [`joining`] admits new members. [`sealing`] hides secrets
+//! from the witness, [`settings`] is the configuration shared by nodes and witness, and `probe` detects failed network
+//! paths.
+//!
+//! Left to others: the consensus rules, and the connections for mirrored writes (`gemel-mirror-stream`).
 
 pub mod authority;
 pub mod backup;
@@ -25,7 +27,9 @@ pub mod settings;
 mod tests;
 pub mod tls;
 
-/// The services between members.
+gemel_message::catalog!("peer");
+
+/// The gRPC services between members.
 #[allow(missing_docs)] // documented in proto/peer.proto
 #[allow(clippy::all, clippy::unwrap_used)] // generated
 pub mod messages {

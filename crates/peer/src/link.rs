@@ -1,11 +1,11 @@
-//! Links between members: who calls whom, the two hellos, and frames both ways.
+//! Links between members: dialing, the exchange of hellos, and frames in both directions.
 //!
-//! Each member calls each other one, at one of its addresses after the other, and takes calls. So there are
-//! usually two links between two members, and either is enough. Guarantees: nothing but a ping leaves or
-//! enters before both hellos have been checked; a link on which nothing was heard for [`SILENCE`] is closed;
-//! what is sent to a full or broken link is lost, never waited for.
+//! Each member dials every other member, trying its addresses in turn, and also accepts connections. Two members
+//! therefore usually have two links, and either is enough. Guarantees: nothing but a ping is sent or received before
+//! both hellos have been checked; a link that receives nothing for [`SILENCE`] is closed; sending never blocks, and a
+//! message to a full or broken link is dropped.
 //!
-//! Left to others: what the messages say, and on which of several links to send ([`super::quorum`]).
+//! Left to others: the contents of messages, and the choice between links ([`super::quorum`]).
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -32,42 +32,43 @@ use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::message::Message;
 use gemel_cluster::versions::Protocol;
+use gemel_message::message;
 use gemel_store_api::space::Room;
 
-/// What a link tells the thread that owns the quorum.
+/// An event that a link reports to the quorum thread.
 pub enum LinkEvent {
-    /// It is there.
+    /// A link was established.
     Up(Link),
-    /// A message or a ping came.
+    /// A message or a ping was received.
     Heard {
-        /// From whom.
+        /// The sender.
         name: NodeName,
-        /// By which link.
+        /// The link's number.
         link: u64,
-        /// What.
+        /// The message or ping.
         heard: Heard,
     },
-    /// It is gone.
+    /// A link was closed.
     Down {
-        /// To whom.
+        /// The peer.
         name: NodeName,
-        /// Which.
+        /// The link's number.
         link: u64,
     },
-    /// No link could be made, for this reason.
+    /// A link could not be established.
     Failed {
-        /// To whom.
+        /// The peer.
         name: NodeName,
-        /// Why.
+        /// The cause.
         trouble: Trouble,
     },
-    /// Its addresses were probed.
+    /// A peer's addresses were probed.
     Probed {
-        /// Whose.
+        /// The peer.
         name: NodeName,
-        /// Those at which it is silent while it answers at others.
+        /// The addresses that do not respond although others do.
         silent: Vec<String>,
-        /// Links that are left then.
+        /// The number of links that remain.
         left: usize,
     },
 }
@@ -75,74 +76,74 @@ pub enum LinkEvent {
 /// Why there is no connection to another member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trouble {
-    /// In words.
+    /// The message for the administrator.
     pub reason: String,
-    /// Whether it is there, and one of the two refuses the other.
+    /// Whether the peer is reachable, but one side rejects the other.
     pub is_refusal: bool,
 }
 
 impl Trouble {
-    /// It can't be reached.
+    /// The peer is unreachable.
     pub fn unreachable(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_refusal: false }
     }
 
-    /// It is there, and this is what is wrong with it.
+    /// The peer is reachable, but one side rejects the other.
     pub fn refused(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_refusal: true }
     }
 
-    /// The same, at this address.
+    /// Adds the address to the reason.
     pub fn at(self, address: &str) -> Self {
-        Self { reason: format!("{address}: {}", self.reason), ..self }
+        Self { reason: message!("link-failure-at", address, reason = self.reason).into(), ..self }
     }
 }
 
 impl From<Status> for Trouble {
-    /// What a caller is told.
+    /// Classifies the status of a failed call.
     fn from(status: Status) -> Self {
         match status.code() {
             Code::PermissionDenied
             | Code::FailedPrecondition
             | Code::Unauthenticated
-            | Code::InvalidArgument => Self::refused(format!("refused: {}", status.message())),
+            | Code::InvalidArgument => Self::refused(message!("link-rejected", reason = status.message())),
             _ => Self::unreachable(status.message()),
         }
     }
 }
 
-/// What comes over a link.
+/// A frame received over a link.
 pub enum Heard {
     /// A message.
     Message(Message),
-    /// The other end is there.
+    /// A keepalive.
     Ping {
-        /// How its store is.
+        /// The health of the sender's store.
         store: StoreHealth,
-        /// Whether it has a link to a node other than this member; older programs do not say it.
+        /// Whether the sender has a link to a node other than this member. Older releases do not report it.
         sees_other_node: Option<bool>,
-        /// How much room its pool has, if it says so.
+        /// The capacity and free space of the sender's pool, if reported.
         room: Option<Room>,
     },
 }
 
-/// A link, for sending.
+/// The sending side of a link.
 pub struct Link {
     /// Distinguishes the links of this process.
     pub number: u64,
-    /// Who is at the other end.
+    /// The member at the other end.
     pub greeted: Greeted,
     frames: mpsc::Sender<Result<ControlFrame, Status>>,
 }
 
 impl Link {
-    /// Sends a message, or loses it when the link is full or broken.
+    /// Sends a message, or drops it if the link is full or broken.
     pub fn send(&self, message: &Message) {
         let _ = self.frames.try_send(Ok(frame(Content::Message(message.encode()))));
     }
 
-    /// Says that this end is there, how its store is, whether it has a link to a node other than the receiver, and how much room
-    /// its pool has.
+    /// Sends a keepalive with the store's health, whether this member has a link to a node other than the receiver, and
+    /// the pool's free space.
     pub fn ping(&self, store: StoreHealth, sees_other_node: bool, room: Option<Room>) {
         let store = match store {
             StoreHealth::Well => messages::StoreHealth::Well,
@@ -160,10 +161,10 @@ impl Link {
     }
 }
 
-/// What all links of a member have in common.
+/// The state shared by all links of a member.
 pub struct Links {
     introduction: Introduction,
-    /// The oldest version of the protocol that is still spoken.
+    /// The oldest protocol version that is still accepted.
     oldest_version: AtomicU32,
     keys: Keys,
     peers: Vec<PeerAddress>,
@@ -172,7 +173,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// For the member that introduces itself in this way.
+    /// Creates the state for the member that `introduction` identifies.
     #[must_use]
     pub fn new(
         introduction: Introduction,
@@ -184,7 +185,7 @@ impl Links {
         Arc::new(Self { introduction, oldest_version, keys, peers, events, last_number })
     }
 
-    /// From now on who speaks only older versions than this is refused.
+    /// From now on, rejects peers that support only versions older than `version`.
     pub fn refuse_before(&self, version: u32) {
         self.oldest_version.store(version, Ordering::Relaxed);
     }
@@ -195,7 +196,7 @@ impl Links {
         Introduction { speaks: own.speaks.without_control_before(oldest), ..own }
     }
 
-    /// The service that takes calls.
+    /// The service that accepts connections.
     #[must_use]
     pub fn service(self: &Arc<Self>) -> PeerServer<ControlService> {
         PeerServer::new(ControlService { links: self.clone() })
@@ -203,10 +204,10 @@ impl Links {
             .max_encoding_message_size(MOST_FRAME_BYTES)
     }
 
-    /// Calls a peer, again and again, for as long as this is polled.
+    /// Dials a peer, and redials for as long as this future is polled.
     pub async fn call(self: Arc<Self>, peer: PeerAddress) {
         let mut wait = MIN_REDIAL_DELAY;
-        // What is wrong is said once for each address, until there has been a link.
+        // Each failure is reported once per address, until a link has been established.
         let mut said = BTreeMap::new();
         for address in peer.addresses.iter().cycle() {
             match self.call_at(&peer, address).await {
@@ -229,7 +230,7 @@ impl Links {
         }
     }
 
-    /// One call, to its end; an error when it came to no link.
+    /// Runs one connection until it ends. Returns an error if no link was established.
     async fn call_at(&self, peer: &PeerAddress, address: &str) -> Result<(), Trouble> {
         let address = with_port(address, PEER_PORT);
         let channel = dial(&self.keys, (&peer.name, peer.kind()), &address, |endpoint| endpoint).await;
@@ -239,11 +240,11 @@ impl Links {
             .max_encoding_message_size(MOST_FRAME_BYTES);
         let (frames, outgoing) = mpsc::channel(QUEUE);
         let hello = frame(Content::Hello(self.introduction().hello(Protocol::Control)));
-        frames.try_send(Ok(hello)).map_err(|_| Trouble::unreachable("the queue is full"))?;
-        // A refusal comes as an error of the call; an error of our own never goes into the stream.
+        frames.try_send(Ok(hello)).map_err(|_| Trouble::unreachable(message!("link-queue-full")))?;
+        // A rejection arrives as the call's error. Local errors are never put into the stream.
         let outgoing = ReceiverStream::new(outgoing).filter_map(|frame| async { frame.ok() });
         let called = timeout(HANDSHAKE_TIMEOUT, client.control(Request::new(outgoing))).await;
-        let called = called.map_err(|_| Trouble::unreachable("no answer to the call"))?;
+        let called = called.map_err(|_| Trouble::unreachable(message!("link-request-timeout")))?;
         let mut incoming = called?.into_inner();
         let hello = next_hello(&mut incoming).await?;
         let greeted = self
@@ -251,13 +252,14 @@ impl Links {
             .check(&hello, Protocol::Control, &self.peers)
             .map_err(|status| Trouble::refused(status.message()))?;
         if greeted.name != peer.name {
-            return Err(Trouble::refused(format!("{} answers in the place of {}", greeted.name, peer.name)));
+            let reason = message!("link-wrong-member", found = greeted.name, expected = peer.name);
+            return Err(Trouble::refused(reason));
         }
         self.read(greeted, frames, incoming).await;
         Ok(())
     }
 
-    /// Tells that a caller is refused, when it is surely the member that it says.
+    /// Reports that a client was rejected, if its certificate proves that it is the member it claims to be.
     async fn tell_refused(
         &self,
         hello: &Hello,
@@ -271,7 +273,7 @@ impl Links {
         }
     }
 
-    /// Reads a link to its end.
+    /// Reads from a link until it ends.
     async fn read(
         &self,
         greeted: Greeted,
@@ -284,7 +286,8 @@ impl Links {
         if self.events.send(up).await.is_err() {
             return;
         }
-        // Ends also when the owner has dropped the sending half: `closed` is about the transport's.
+        // `closed` fires when the transport drops its end of the queue. The loop also ends when the owner has dropped
+        // its sender.
         loop {
             let received = tokio::select! {
                 received = timeout(SILENCE, incoming.message()) => received,
@@ -300,7 +303,7 @@ impl Links {
                 Some(Content::Message(bytes)) => match Message::decode(&bytes) {
                     Ok(message) => Heard::Message(message),
                     Err(error) => {
-                        tracing::warn!(peer = %name, %error, "a message cannot be read");
+                        tracing::warn!(peer = %name, %error, "cannot decode a message");
                         break;
                     }
                 },
@@ -315,7 +318,7 @@ impl Links {
     }
 }
 
-/// Takes calls.
+/// Accepts connections from other members.
 pub struct ControlService {
     links: Arc<Links>,
 }
@@ -332,7 +335,7 @@ impl Peer for ControlService {
         let mut incoming = request.into_inner();
         let links = self.links.clone();
         let certificates = certificates.as_ref().map(|certificates| certificates.as_slice());
-        // Nothing is told to strangers, nor waited for.
+        // Reject unauthenticated clients before waiting for them or revealing anything.
         links.keys.caller(certificates).map_err(|error| Status::unauthenticated(error.to_string()))?;
         let hello = next_hello(&mut incoming).await?;
         let checked = links.introduction().check(&hello, Protocol::Control, &links.peers);
@@ -346,7 +349,7 @@ impl Peer for ControlService {
             .map_err(|error| Status::permission_denied(format!("{error}: {}", greeted.name)))?;
         let (frames, outgoing) = mpsc::channel(QUEUE);
         let hello = frame(Content::Hello(links.introduction().hello(Protocol::Control)));
-        frames.try_send(Ok(hello)).map_err(|_| Status::resource_exhausted("the queue is full"))?;
+        frames.try_send(Ok(hello)).map_err(|_| Status::resource_exhausted(message!("link-queue-full")))?;
         let greeted = Greeted { key: Some(key), ..greeted };
         tokio::spawn(async move { links.read(greeted, frames, incoming).await });
         Ok(Response::new(Box::pin(ReceiverStream::new(outgoing))))
@@ -355,13 +358,13 @@ impl Peer for ControlService {
 
 async fn next_hello(incoming: &mut Streaming<ControlFrame>) -> Result<Hello, Status> {
     let first = timeout(HANDSHAKE_TIMEOUT, incoming.message()).await;
-    match first.map_err(|_| Status::deadline_exceeded("no hello came"))?? {
+    match first.map_err(|_| Status::deadline_exceeded(message!("link-hello-timeout")))?? {
         Some(ControlFrame { content: Some(Content::Hello(hello)) }) => Ok(hello),
-        _ => Err(Status::invalid_argument("the first frame is not a hello")),
+        _ => Err(Status::invalid_argument(message!("link-hello-expected"))),
     }
 }
 
-/// Of a kind that is not known here, it serves: whoever said so expects to be asked.
+/// An unknown value counts as healthy: its sender still expects requests.
 fn store_of(ping: &Ping) -> StoreHealth {
     match ping.store() {
         messages::StoreHealth::Well => StoreHealth::Well,
@@ -379,7 +382,7 @@ fn frame(content: Content) -> ControlFrame {
     ControlFrame { content: Some(content) }
 }
 
-/// Where an error comes from.
+/// The text of the innermost source of an error.
 pub fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
@@ -388,9 +391,9 @@ pub fn root_cause(error: &dyn std::error::Error) -> String {
     cause.to_string()
 }
 
-/// How long connecting, the handshake and each hello may take.
+/// The timeout for connecting, for the TLS handshake and for each hello.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a link may be silent; the other end pings much more often.
+/// How long a link may receive nothing. The other end pings much more often.
 pub const SILENCE: Duration = Duration::from_secs(2);
 /// The first wait before dialing again after a failure.
 pub const MIN_REDIAL_DELAY: Duration = Duration::from_millis(50);
@@ -398,5 +401,5 @@ pub const MIN_REDIAL_DELAY: Duration = Duration::from_millis(50);
 pub const MAX_REDIAL_DELAY: Duration = Duration::from_secs(1);
 /// Frames that may wait to be sent on a link.
 const QUEUE: usize = gemel_cluster::quorum::MOST_PROPOSALS + 256;
-/// A snapshot of the control state fits.
+/// Large enough for a snapshot of the control state.
 const MOST_FRAME_BYTES: usize = 256 << 20;

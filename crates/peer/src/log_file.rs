@@ -1,11 +1,10 @@
-//! The log of consensus as a file: [`Medium`] on a file system.
+//! The consensus log file: an implementation of [`Medium`] on a file system.
 //!
-//! Guarantees: what [`Medium::sync`] covered survives a loss of power, the file's name included; a
-//! replacement is there as a whole or not at all; two processes never have the same log open, whatever the
-//! paths by which they name it. After an error nothing more is written: a failed write or sync is never
-//! retried (I21).
+//! Guarantees: data covered by [`Medium::sync`] survives a power failure, and so does the file's directory entry; a
+//! replacement is atomic; two processes never have the same log open, even through different paths. After an error
+//! nothing more is written: a failed write or sync is never retried (I21).
 //!
-//! Left to others: what the bytes mean, and whether they are whole ([`gemel_cluster::raft::log`]).
+//! Left to others: the meaning and the integrity of the bytes ([`gemel_cluster::raft::log`]).
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -14,39 +13,38 @@ use std::time::{Duration, Instant};
 
 use gemel_cluster::raft::log::{LogError, Medium};
 
-/// A log file, locked for as long as this exists.
+/// A log file, locked until this value is dropped.
 #[derive(Debug)]
 pub struct LogFile {
     path: PathBuf,
     /// None until something has been written.
     file: Option<File>,
     failure: Option<LogError>,
-    /// The lock is on a file of its own, because a replacement is another file than what it replaces.
+    /// The lock is on a separate file, because replacing the log creates a new inode.
     _lock: File,
 }
 
 /// Why a log file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum LogFileError {
-    /// Another process has it.
-    #[error("{path} is in use by another process; stop that one first")]
+    /// Another process holds the lock.
+    #[error("{path} is in use by another process; stop that process first")]
     Locked {
-        /// The lock.
+        /// The lock file.
         path: PathBuf,
     },
-    /// The file system refuses.
+    /// A file system operation failed.
     #[error("cannot use {path}: {source}")]
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// Cause.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
 impl LogFile {
-    /// Opens the log in `directory`, which is created where there is none, and locks it. There may be no
-    /// log in it yet.
+    /// Opens and locks the log in `directory`, creating the directory if needed. The log need not exist yet.
     ///
     /// # Errors
     /// [`LogFileError`].
@@ -71,8 +69,7 @@ impl LogFile {
         Ok(Self { path, file, failure: None, _lock: lock })
     }
 
-    /// Puts a log that cannot be used out of the way, under a name that is given back, so that a new life
-    /// begins without one.
+    /// Renames an unusable log, so that a new incarnation can start without one. Returns the new path.
     ///
     /// # Errors
     /// [`LogFileError::Io`].
@@ -92,7 +89,7 @@ impl LogFile {
     fn whole(&mut self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         if self.file.is_some() {
-            // An own opening, so that the place where this one appends does not matter.
+            // Open the file again, so that the append position does not matter.
             File::open(&self.path)?.read_to_end(&mut bytes)?;
         }
         Ok(bytes)
@@ -109,7 +106,7 @@ impl LogFile {
         Ok(())
     }
 
-    /// Does something unless an earlier attempt has failed, and remembers its failure.
+    /// Runs an operation unless an earlier one has failed, and remembers a failure.
     fn attempt<T>(
         &mut self,
         what: &str,
@@ -147,11 +144,11 @@ impl Medium for LogFile {
     }
 }
 
-/// What is in a log file, in memory: to be looked at, with nothing written to the file.
+/// An in-memory copy of a log file, for inspection. Nothing is written to the file.
 pub struct LogCopy(Vec<u8>);
 
 impl LogCopy {
-    /// Of the log in `directory`; empty where there is none.
+    /// Reads the log in `directory`. The copy is empty if there is no log.
     ///
     /// # Errors
     /// [`LogFileError::Io`].
@@ -185,7 +182,7 @@ impl Medium for LogCopy {
     }
 }
 
-/// Waits a moment for a holder that was killed: its files stay open until it has ended in the kernel.
+/// Retries briefly, because a killed process keeps its lock until the kernel has cleaned it up.
 fn is_locked_in_time(lock: &File) -> bool {
     let started = Instant::now();
     loop {
@@ -199,7 +196,7 @@ fn is_locked_in_time(lock: &File) -> bool {
     }
 }
 
-/// File of the log in its directory.
+/// The log's file name.
 pub const LOG_NAME: &str = "consensus.log";
 const LOCK_NAME: &str = "consensus.lock";
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);

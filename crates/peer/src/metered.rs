@@ -1,4 +1,4 @@
-//! Connections that count the bytes that arrive, so that a slow link can be told from a dead one.
+//! Connections that count received bytes, to distinguish a slow link from a dead one.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-/// The count of one connection. Clones share it.
+/// The byte counter of one connection. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Meter(Arc<AtomicU64>);
 
@@ -20,18 +20,18 @@ pub struct Metered<T> {
 }
 
 impl Meter {
-    /// Counts what arrives on `inner`.
+    /// Counts the bytes received on `inner`.
     pub fn attach<T>(&self, inner: T) -> Metered<T> {
         Metered { inner, meter: self.clone() }
     }
 
-    /// Bytes that have arrived.
+    /// Bytes received so far.
     #[must_use]
     pub fn received(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Whether nothing else shares the count: the connection is gone.
+    /// Whether this is the last clone, which means that the connection is closed.
     #[must_use]
     pub fn is_detached(&self) -> bool {
         Arc::strong_count(&self.0) == 1

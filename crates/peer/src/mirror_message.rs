@@ -1,5 +1,5 @@
-//! `MirrorMessage` of `proto/peer.proto`, written by hand so that a block's data is copied once on its way out and never
-//! on its way in.
+//! `MirrorMessage` of `proto/peer.proto`, handwritten so that block data is copied once when sent and never when
+//! received.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::DecodeError;
@@ -8,20 +8,20 @@ use prost::encoding::{
     skip_field,
 };
 
-/// `MirrorMessage` of `proto/peer.proto`, made of pieces: on the wire they are one.
+/// `MirrorMessage` of `proto/peer.proto`, held as pieces that are concatenated on the wire.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorMessage {
     pieces: Vec<Bytes>,
 }
 
 impl MirrorMessage {
-    /// A message whose encoding is these pieces, one after the other.
+    /// A message whose encoding is the concatenation of `pieces`.
     #[must_use]
     pub fn new(pieces: Vec<Bytes>) -> Self {
         Self { pieces }
     }
 
-    /// Its encoding. A message that was received is one piece.
+    /// The encoded message. A received message has one piece, so it is not copied.
     #[must_use]
     pub fn into_bytes(mut self) -> Bytes {
         match self.pieces.len() {
@@ -31,7 +31,7 @@ impl MirrorMessage {
         }
     }
 
-    /// Length of its encoding.
+    /// The length of the encoded message.
     #[must_use]
     pub fn byte_count(&self) -> usize {
         self.pieces.iter().map(Bytes::len).sum()

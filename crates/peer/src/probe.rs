@@ -1,9 +1,9 @@
-//! Probes the addresses of a peer that has several: whoever calls it takes the next one when one is lost, so nobody would
-//! notice that the last one is left.
+//! Probes every address of a peer that has several. Connections fail over to the next address silently, so without
+//! probes the loss of a redundant path would go unnoticed.
 //!
-//! A probe connects and closes; it has no part in the connections that are in use. Guarantees: an address counts as silent, and
-//! as answering again, once [`ENOUGH`] probes in a row say so. While no address of a service answers, the service or the peer is
-//! gone, which says nothing of the ways to it.
+//! A probe connects and disconnects, independently of the connections in use. Guarantees: a path is marked down, or up
+//! again, only after [`ENOUGH`] consecutive probes agree. While no address of a service responds, the service or the
+//! peer is down, and the state of its paths is left unchanged.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::link::{HANDSHAKE_TIMEOUT, LinkEvent};
 use super::settings::{PEER_PORT, PeerAddress, with_port};
 
-/// Probes a peer's addresses, again and again, for as long as this is polled. Where there is no choice of them, it ends.
+/// Probes a peer's addresses for as long as this future is polled. Returns at once if the peer has no redundant paths.
 pub(super) async fn watch(peer: PeerAddress, events: mpsc::Sender<LinkEvent>) {
     let mut ways = Ways::new(&peer);
     while !ways.0.is_empty() {
@@ -28,13 +28,13 @@ pub(super) async fn watch(peer: PeerAddress, events: mpsc::Sender<LinkEvent>) {
     }
 }
 
-/// The ways to each service that has several.
+/// The network paths to each service that has more than one.
 struct Ways(Vec<Vec<Way>>);
 
 struct Way {
     address: String,
     is_silent: bool,
-    /// Probes in a row that speak against that.
+    /// Consecutive probes that contradict `is_silent`.
     contrary: u32,
 }
 
@@ -48,7 +48,7 @@ impl Ways {
         Self(services.map(|addresses| addresses.into_iter().map(way).collect()).collect())
     }
 
-    /// Tries each address once, all at a time.
+    /// Probes each address once, concurrently.
     async fn probe(&mut self) {
         let probes: Vec<_> = self.0.iter().flatten().map(|way| is_answered(way.address.clone())).collect();
         let mut answers = join_all(probes).await.into_iter();
@@ -60,17 +60,17 @@ impl Ways {
         }
     }
 
-    /// Addresses at which the peer is silent while it answers at others.
+    /// The addresses that do not respond although others do.
     fn silent(&self) -> Vec<String> {
         let silent = self.0.iter().flatten().filter(|way| way.is_silent);
         silent.map(|way| way.address.clone()).collect()
     }
 
-    /// Ways that are left to the service that has the fewest, of those that have lost one.
+    /// The lowest number of working paths among the services that have lost a path.
     fn left(&self) -> usize {
         let reduced = self.0.iter().filter(|ways| ways.iter().any(|way| way.is_silent));
         let left = reduced.map(|ways| ways.iter().filter(|way| !way.is_silent).count());
-        // While ways come and go none may be believed to be there, yet one has answered.
+        // While paths flap, all may be marked down although one has responded.
         left.min().unwrap_or_default().max(1)
     }
 }
@@ -88,9 +88,9 @@ async fn is_answered(address: String) -> bool {
     matches!(timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 
-/// Between two probes.
+/// The interval between probes.
 const PERIOD: Duration = Duration::from_secs(3);
-/// Probes in a row that are believed: a link that flaps is no news each time.
+/// Consecutive probes needed to change a path's state, so that a flapping link is not reported every time.
 const ENOUGH: u32 = 3;
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
-//! A member of the quorum at work: its thread, its clock, its log file, its links.
+//! Runs a quorum member: its thread, clock, log file and links.
 //!
-//! One thread with an event loop of its own owns everything, so neither consensus nor leases ever wait for data.
-//! Guarantees: what [`QuorumHandle::apply`] gives is what the state machine said when the entry was applied
-//! on this machine, or that it is not known; the lease is published only after the state that it presupposes.
+//! One thread with its own event loop owns all state, so consensus and leases never wait for data I/O. Guarantees:
+//! [`QuorumHandle::apply`] returns the state machine's result from applying the entry on this machine, or reports that
+//! the outcome is unknown; a lease is published only after the state that it depends on.
 //!
-//! Left to others: what to propose, and serving only while [`LeaseView::is_held`] says so.
+//! Left to others: what to propose, and serving only while [`LeaseView::is_held`] is true.
 
 mod worker;
 
@@ -30,56 +30,70 @@ use gemel_cluster::raft::member::{Member, Timing};
 use gemel_cluster::raft::{ConsensusError, MemberId};
 use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
+use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::space::Room;
 
-/// Where a node keeps the log of consensus, within its state directory.
+/// The directory of a node's consensus log, within its state directory.
 pub const NODE_DIRECTORY: &str = "quorum";
 
-/// What a member is started with.
+/// The parameters for starting a member.
 pub struct QuorumSetup {
-    /// Its name.
+    /// The member's name.
     pub name: NodeName,
-    /// What it is.
+    /// Node or witness.
     pub kind: SeatKind,
     /// Directory of its log.
     pub directory: std::path::PathBuf,
-    /// How it and the others find each other.
+    /// Addresses and certificates.
     pub settings: PeerSettings,
-    /// Sockets that listen for the others.
+    /// Listening sockets for connections from other members.
     pub listeners: Vec<TcpListener>,
-    /// What else is served there, also to callers without a certificate: each service looks for itself.
+    /// Other services on the same sockets. Clients without a certificate reach them too, so each must authenticate its
+    /// own.
     pub services: Option<Routes>,
 }
 
-/// Why a member can't take part. The text says what to do.
+/// Why a member cannot start. The message says what to do.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum QuorumError {
-    /// The log's file.
+    /// The log file could not be opened.
     #[error(transparent)]
     File(#[from] LogFileError),
-    /// The log itself.
-    #[error("the log of consensus in {directory} cannot be used: {source}")]
+    /// The log's contents are unusable.
     Log {
         /// Its directory.
         directory: std::path::PathBuf,
-        /// Cause.
+        /// The underlying error.
         source: LogError,
     },
-    /// Consensus.
-    #[error("consensus cannot start: {0}")]
+    /// Consensus failed to start.
     Consensus(#[from] ConsensusError),
-    /// Keys and certificates.
+    /// The keys or certificates could not be loaded.
     #[error(transparent)]
     Keys(#[from] KeysError),
-    /// There is a log already.
-    #[error("there is a cluster in {0} already")]
+    /// A log already exists.
     Founded(std::path::PathBuf),
-    /// The system.
-    #[error("the quorum cannot be started: {0}")]
+    /// An operating system or internal failure.
     System(String),
 }
 
-/// Speaks to the thread that owns the quorum. Clones speak to the same.
+impl ToMessage for QuorumError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::File(error) => Message::plain(error),
+            Self::Log { directory, source } => {
+                message!("quorum-log-unusable", directory = directory.display(), source)
+            }
+            Self::Consensus(error) => message!("quorum-consensus-start-failed", error),
+            Self::Keys(error) => error.to_message(),
+            Self::Founded(directory) => message!("quorum-log-exists", directory = directory.display()),
+            Self::System(reason) => message!("quorum-start-failed", reason),
+        }
+    }
+}
+
+/// A handle to the quorum thread. Clones refer to the same thread.
 #[derive(Clone)]
 pub struct QuorumHandle {
     inputs: mpsc::Sender<Input>,
@@ -90,43 +104,43 @@ pub struct QuorumHandle {
     life: u64,
 }
 
-/// How things are with the quorum, as this member knows.
+/// The status of the quorum, as seen by this member.
 #[derive(Clone, Debug)]
 pub struct QuorumStatus {
-    /// Consensus.
+    /// The state of consensus.
     pub view: View,
-    /// The others.
+    /// The other members.
     pub peers: Vec<PeerStatus>,
 }
 
-/// How things are with another member.
+/// The status of another member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Its name.
+    /// The member's name.
     pub name: NodeName,
-    /// What it is.
+    /// Node or witness.
     pub kind: SeatKind,
     /// Whether there is a link to it.
     pub is_reachable: bool,
-    /// Since when that is so, in milliseconds since 1970.
+    /// When `is_reachable` last changed, in Unix milliseconds.
     pub since_unix_ms: u64,
-    /// Who it was when it was last there.
+    /// The ID of its last known incarnation.
     pub member: Option<MemberId>,
-    /// Version of its program.
+    /// Its software version.
     pub build: String,
-    /// Why it cannot be reached, as far as is known.
+    /// Why it is unreachable, if known.
     pub reason: String,
-    /// Whether it is there, and one of the two refuses the other for that reason.
+    /// Whether it responds, but one side rejects the other for `reason`.
     pub is_refused: bool,
-    /// Addresses at which it is silent while it answers at others; the witness does not look.
+    /// The addresses that do not respond although others do. The witness does not probe.
     pub silent_addresses: Vec<String>,
-    /// Links that are left while there are such addresses.
+    /// The number of working links while some addresses do not respond.
     pub links_left: usize,
-    /// How its store was when it was last heard of.
+    /// The last reported health of its store.
     pub store: StoreHealth,
 }
 
-/// The lease of this node, to be looked at by any thread without waiting.
+/// This node's lease. Any thread can read it without blocking.
 #[derive(Clone, Debug, Default)]
 pub struct LeaseView {
     shared: Arc<SharedLease>,
@@ -136,31 +150,32 @@ pub struct LeaseView {
 struct SharedLease {
     held_until_ms: AtomicU64,
     from_index: AtomicU64,
-    /// In what way the store is not well; zero when it is.
+    /// The store's health: `STUCK`, `GONE`, or zero if healthy.
     store: AtomicU8,
-    /// When the thread that serves last said that it goes on; zero before the first time.
+    /// The data thread's last heartbeat; zero before the first.
     alive_ms: AtomicU64,
-    /// The pool, and what of it is free, in bytes; zero while nothing is said of it.
+    /// The pool's capacity and free space in bytes; zero until reported.
     pool_capacity: AtomicU64,
     pool_free: AtomicU64,
 }
 
 impl LeaseView {
-    /// Until when the lease lasts, on [`clock_ms`]'s clock; zero without one.
+    /// When the lease expires, on the clock of [`clock_ms`]; zero without a lease.
     #[must_use]
     pub fn held_until_ms(&self) -> u64 {
         self.shared.held_until_ms.load(Ordering::Acquire)
     }
 
-    /// Whether who has seen the control state through `seen_index`
-    /// ([`ControlState::applied_index`]) may serve at this moment.
+    /// Whether a caller that has seen the control state through `seen_index` ([`ControlState::applied_index`]) may
+    /// serve now.
     #[must_use]
     pub fn is_held(&self, now_ms: u64, seen_index: u64) -> bool {
-        // In this order: a lease that is seen here was written after what it presupposes.
+        // The order matters: a lease is written after the index that it depends on.
         now_ms < self.held_until_ms() && seen_index >= self.shared.from_index.load(Ordering::Acquire)
     }
 
-    /// Says how the store is; while it is not well, the lease is not renewed. The others are told.
+    /// Reports the store's health, which is passed on to the other members. The lease is not renewed while it is
+    /// unhealthy.
     pub fn set_store_health(&self, health: StoreHealth) {
         let ailment = match health {
             StoreHealth::Well => 0,
@@ -170,12 +185,12 @@ impl LeaseView {
         self.shared.store.store(ailment, Ordering::Release);
     }
 
-    /// Says how much room the pool has, for the other node.
+    /// Reports the pool's capacity and free space, for the other node.
     pub fn set_room(&self, room: Option<Room>) {
         if let Some(room) = room {
             self.shared.pool_free.store(room.free_bytes, Ordering::Release);
         }
-        // Last: while it is zero nobody looks at the other figure.
+        // Written last: readers ignore the free space while the capacity is zero.
         let capacity = room.map_or(0, |room| room.capacity_bytes);
         self.shared.pool_capacity.store(capacity, Ordering::Release);
     }
@@ -186,8 +201,8 @@ impl LeaseView {
         (capacity_bytes > 0).then_some(Room { capacity_bytes, free_bytes })
     }
 
-    /// Says that the thread which serves goes on. From the first time on it has to say so again and again: while it hangs the
-    /// store counts as stuck, whatever was said of it.
+    /// Records a heartbeat of the data thread. After the first call, heartbeats must continue: if they stop, the store
+    /// counts as stuck even if it was reported healthy.
     pub fn set_alive(&self, now_ms: u64) {
         self.shared.alive_ms.store(now_ms.max(1), Ordering::Release);
     }
@@ -209,16 +224,17 @@ impl LeaseView {
 }
 
 impl QuorumHandle {
-    /// The random number of this process, under which its proposals stand in the log.
+    /// The random ID of this incarnation, which tags its proposals in the log.
     #[must_use]
     pub fn life(&self) -> u64 {
         self.life
     }
 
-    /// Proposes a command and waits until it has been committed, and applied here. Bounded in time.
+    /// Proposes a command and waits, with a timeout, until it has been committed and applied locally.
     ///
     /// # Errors
-    /// [`ProposalError`]; after [`ProposalError::Unknown`] only the control state tells what came of it.
+    /// [`ProposalError`]. After [`ProposalError::Unknown`], only the control state shows whether the command took
+    /// effect.
     pub async fn apply(&self, command: Command) -> Result<Outcome, ProposalError> {
         let (reply, decided) = oneshot::channel();
         if self.inputs.send(Input::Propose(Box::new(command), reply)).await.is_err() {
@@ -230,49 +246,45 @@ impl QuorumHandle {
         }
     }
 
-    /// The control state, as applied here.
+    /// Watches the locally applied control state.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<ControlState>> {
         self.state.clone()
     }
 
-    /// The control state at this moment.
+    /// The current control state.
     #[must_use]
     pub fn state(&self) -> Arc<ControlState> {
         self.state.borrow().clone()
     }
 
-    /// How things are.
+    /// The current status.
     #[must_use]
     pub fn status(&self) -> Arc<QuorumStatus> {
         self.status.borrow().clone()
     }
 
-    /// How things are, to be waited on.
+    /// Watches the status.
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<Arc<QuorumStatus>> {
         self.status.clone()
     }
 
-    /// How much room the pool of the other node has, as it says several times a second; none while it says nothing. Changed
-    /// each time, be it to the same.
+    /// Watches the free space that the other node reports several times a second; `None` while it reports nothing.
+    /// Every report marks the value as changed, even if it is the same.
     #[must_use]
     pub fn watch_peer_room(&self) -> watch::Receiver<Option<Room>> {
         self.peer_room.clone()
     }
 
-    /// Waits so long for the control state to be what is wanted; whether it came to that.
-    pub async fn state_becomes(&self, patience: Duration, is_wanted: impl Fn(&ControlState) -> bool) -> bool {
-        becomes(self.watch(), patience, |state| is_wanted(state)).await
+    /// Waits until the control state satisfies `is_wanted`. Returns false on timeout.
+    pub async fn state_becomes(&self, timeout: Duration, is_wanted: impl Fn(&ControlState) -> bool) -> bool {
+        becomes(self.watch(), timeout, |state| is_wanted(state)).await
     }
 
-    /// Waits so long for things to be as is wanted; whether they came to that.
-    pub async fn status_becomes(
-        &self,
-        patience: Duration,
-        is_wanted: impl Fn(&QuorumStatus) -> bool,
-    ) -> bool {
-        becomes(self.watch_status(), patience, |status| is_wanted(status)).await
+    /// Waits until the status satisfies `is_wanted`. Returns false on timeout.
+    pub async fn status_becomes(&self, timeout: Duration, is_wanted: impl Fn(&QuorumStatus) -> bool) -> bool {
+        becomes(self.watch_status(), timeout, |status| is_wanted(status)).await
     }
 
     /// The lease of this node.
@@ -281,33 +293,33 @@ impl QuorumHandle {
         self.lease.clone()
     }
 
-    /// Whether the thread goes on: completes when it has come to this question, or has ended.
+    /// Checks that the quorum thread is running. Completes when the thread responds (true) or has exited (false).
     pub async fn answers(&self) -> bool {
         let (reply, answered) = oneshot::channel();
         self.inputs.send(Input::Answer(reply)).await.is_ok() && answered.await.is_ok()
     }
 
-    /// Gives the lease back: this node has stopped serving, for all of its volumes.
+    /// Releases the lease. The node must have stopped serving all of its volumes.
     pub async fn give_back(&self) {
         let _ = self.inputs.send(Input::GiveBack).await;
     }
 
-    /// Asks for leases again after that.
+    /// Resumes requesting leases after [`Self::give_back`].
     pub async fn resume(&self) {
         let _ = self.inputs.send(Input::Resume).await;
     }
 
-    /// Puts the present identity of a member that lost its log in the place of the one that is gone.
+    /// Replaces the old incarnation of a member that lost its log with the current one.
     pub async fn replace_member(&self, seat: NodeName) {
         let _ = self.inputs.send(Input::Replace(seat)).await;
     }
 
-    /// Takes the vote of a member that is gone for good.
+    /// Removes the vote of a member that is permanently lost.
     pub async fn remove_member(&self, seat: NodeName) {
         let _ = self.inputs.send(Input::Remove(seat)).await;
     }
 
-    /// Ends the thread, the lease given back. Whoever used it must have stopped serving.
+    /// Releases the lease and stops the thread. The node must have stopped serving.
     pub async fn stop(&self) {
         let (reply, stopped) = oneshot::channel();
         let _ = self.inputs.send(Input::Stop(reply)).await;
@@ -315,21 +327,21 @@ impl QuorumHandle {
     }
 }
 
-/// What is waited for is let go of here. Who held it and looked at the same thing again while the quorum's thread wants to
-/// change it would wait for ever, and that thread with him.
+/// Drops the guard that `wait_for` returns. A caller that held it and borrowed the value again, while the quorum thread
+/// waits to change it, would deadlock with that thread.
 async fn becomes<T>(
     mut watched: watch::Receiver<T>,
-    patience: Duration,
+    timeout: Duration,
     is_wanted: impl Fn(&T) -> bool,
 ) -> bool {
-    matches!(tokio::time::timeout(patience, watched.wait_for(is_wanted)).await, Ok(Ok(_)))
+    matches!(tokio::time::timeout(timeout, watched.wait_for(is_wanted)).await, Ok(Ok(_)))
 }
 
-/// Founds a cluster that begins with this state: makes the log of its first member, which is no other than the one
-/// whose directory it is. The only way in which a member ever decides without having been accepted by others.
+/// Bootstraps a cluster with this initial state: creates the log of its first member in `directory`. This is the only
+/// way for a member to get a vote without being accepted by others.
 ///
 /// # Errors
-/// [`QuorumError::Founded`] when there is a log, and others.
+/// [`QuorumError::Founded`] if a log exists, among others.
 pub fn found(
     directory: &Path,
     member: &NodeName,
@@ -347,10 +359,10 @@ pub fn found(
     Ok(())
 }
 
-/// The control state as the log of a node has it that does not run; none where there is no log. Nothing is written.
+/// Reads the control state from the log of a stopped node, without writing anything. `None` if there is no log.
 ///
 /// # Errors
-/// [`QuorumError`] when the log is not whole.
+/// [`QuorumError`] if the log is damaged.
 pub fn saved_state(directory: &Path, node: &NodeName) -> Result<Option<Arc<ControlState>>, QuorumError> {
     let recovered = recover(LogCopy::of(directory)?)
         .map_err(|source| QuorumError::Log { directory: directory.to_owned(), source })?;
@@ -370,7 +382,7 @@ pub fn saved_state(directory: &Path, node: &NodeName) -> Result<Option<Arc<Contr
     }
 }
 
-/// Starts a member on a thread of its own.
+/// Starts a member on its own thread.
 ///
 /// # Errors
 /// [`QuorumError`].
@@ -395,11 +407,12 @@ pub fn start(setup: QuorumSetup) -> Result<(QuorumHandle, std::thread::JoinHandl
         });
     });
     let thread = thread.map_err(|error| QuorumError::System(error.to_string()))?;
-    let handle = starting.recv().map_err(|_| QuorumError::System("its thread has ended".to_owned()))??;
+    let exited = |_| QuorumError::System(message!("quorum-thread-exited").into());
+    let handle = starting.recv().map_err(exited)??;
     Ok((handle, thread))
 }
 
-/// The time by which leases are counted: of a clock that runs through suspend, in milliseconds.
+/// The lease clock, in milliseconds. It keeps running during suspend.
 #[must_use]
 pub fn clock_ms() -> u64 {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
@@ -425,24 +438,24 @@ enum Input {
 /// A random number that is not zero.
 fn random() -> Result<u64, QuorumError> {
     let number = getrandom::u64()
-        .map_err(|error| QuorumError::System(format!("the system gives no random bytes: {error}")))?;
+        .map_err(|error| QuorumError::System(message!("peer-random-failed", error).into()))?;
     Ok(number.max(1))
 }
 
-/// The wall clock, in milliseconds since 1970.
+/// The wall clock, in Unix milliseconds.
 #[must_use]
 pub fn unix_ms() -> u64 {
     let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Twice what disks may be silent: on a busy machine a thread may have to wait for its turn, and who hangs for a moment keeps
-/// what it serves, as a lease is not over yet when it goes on.
+/// Twice the disk timeout. On a busy machine a thread may have to wait for the CPU; after a short stall its lease is
+/// still valid, and the node keeps its volumes.
 const LONGEST_HANG_MS: u64 = 2000;
 const ELECTION_TICKS: usize = 10;
 const HEARTBEAT_TICKS: usize = 2;
 const QUEUE: usize = 1024;
-/// Longer than the quorum itself lets a proposal take.
+/// Longer than the quorum's own proposal timeout.
 const LONGEST_PROPOSAL: Duration = Duration::from_secs(12);
 
 #[cfg(test)]

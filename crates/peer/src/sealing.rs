@@ -1,23 +1,23 @@
-//! Sealing at the edge: the key out of the authority's, and nonces out of the system's random bytes.
+//! Inputs for sealing secrets: the key, derived from the CA key, and nonces from the system's random number generator.
 
 use super::authority::{Authority, AuthorityError};
 use gemel_cluster::sealing::{NONCE_BYTES, SealingKey};
 use gemel_cluster::state::secret::Placed;
 
 impl Authority {
-    /// The key by which the nodes seal secrets.
+    /// The key with which the nodes seal secrets.
     ///
     /// # Errors
-    /// [`AuthorityError::NoKey`] for an authority of another kind than [`Self::create`] makes.
+    /// [`AuthorityError::NoKey`] if the key is not of the type that [`Self::create`] generates.
     pub fn sealing_key(&self) -> Result<SealingKey, AuthorityError> {
         private_key(&self.key_der()).map(SealingKey::derive).ok_or(AuthorityError::NoKey)
     }
 }
 
-/// Seals a secret in its place.
+/// Seals a secret in place.
 ///
 /// # Errors
-/// When the system gives no random bytes.
+/// If the random number generator fails.
 pub fn seal(key: &SealingKey, (place, secret): Placed<'_>) -> Result<(), getrandom::Error> {
     let mut nonce = [0; NONCE_BYTES];
     getrandom::fill(&mut nonce)?;
@@ -25,8 +25,8 @@ pub fn seal(key: &SealingKey, (place, secret): Placed<'_>) -> Result<(), getrand
     Ok(())
 }
 
-/// The 32 bytes that an Ed25519 key is, out of its PKCS #8 form (RFC 8410 section 7): what else that form holds, as the public
-/// key, may differ between programs that have written the same key.
+/// Extracts the 32 bytes of an Ed25519 key from PKCS #8 (RFC 8410 section 7). The other fields, such as the public key,
+/// may differ between programs that wrote the same key.
 pub(super) fn private_key(der: &[u8]) -> Option<&[u8; 32]> {
     let [SEQUENCE, _, INTEGER, 1, _version, rest @ ..] = der else { return None };
     rest.strip_prefix(ED25519_PRIVATE_KEY)?.first_chunk()
@@ -34,7 +34,7 @@ pub(super) fn private_key(der: &[u8]) -> Option<&[u8; 32]> {
 
 const SEQUENCE: u8 = 0x30;
 const INTEGER: u8 = 0x02;
-/// The algorithm's identifier (1.3.101.112), and the heads of the two octet strings around the key.
+/// The algorithm identifier (1.3.101.112), and the headers of the two octet strings around the key.
 const ED25519_PRIVATE_KEY: &[u8] = &[0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 34, 4, 32];
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The part of the configuration that nodes and witness share: who the others are, and how to reach them.
+//! The configuration shared by nodes and witness: the other members, and how to reach them.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,29 +13,29 @@ use gemel_cluster::versions::Spoken;
 /// Default port between members.
 pub const PEER_PORT: u16 = 3261;
 
-/// Default port for mirrors.
+/// Default port for mirroring.
 pub const MIRROR_PORT: u16 = 3263;
 
-/// Most addresses of a peer: one a link.
+/// Maximum addresses of a peer: one per link.
 const MOST_ADDRESSES: usize = 2;
 
-/// How this member and the others find each other.
+/// The addresses and certificates for communication between members.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerSettings {
-    /// Addresses and ports to listen on for the others.
+    /// Addresses and ports to listen on for other members.
     pub listen: Vec<SocketAddr>,
-    /// Addresses and ports to listen on for the peer's mirrors; when none, those of `listen` with [`MIRROR_PORT`].
+    /// Addresses and ports to listen on for mirroring. Default: the addresses of `listen` with [`MIRROR_PORT`].
     #[serde(default)]
     pub mirror_listen: Vec<SocketAddr>,
-    /// Identity of the cluster, as the certificates say it.
+    /// The cluster's UUID, as in the certificates.
     pub cluster_uuid: ClusterUuid,
     /// Directory of keys and certificates.
     #[serde(default = "default_tls_dir")]
     pub tls_dir: PathBuf,
-    /// The others.
+    /// The other members.
     pub peers: Vec<PeerAddress>,
-    /// What this program speaks; no part of a configuration.
+    /// The protocol versions that this program supports. Not read from the configuration file.
     #[serde(skip)]
     pub speaks: Spoken,
 }
@@ -44,11 +44,11 @@ pub struct PeerSettings {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerAddress {
-    /// Its name.
+    /// The member's name.
     pub name: NodeName,
-    /// HOST or HOST:PORT, the preferred one first; two when there are two links.
+    /// HOST or HOST:PORT, one per link, preferred first.
     pub addresses: Vec<String>,
-    /// Where it takes mirrors, in the same way; when none, the hosts of `addresses` with [`MIRROR_PORT`].
+    /// Its mirroring addresses, in the same form. Default: the hosts of `addresses` with [`MIRROR_PORT`].
     #[serde(default)]
     pub mirror: Vec<String>,
     /// Whether it is the witness.
@@ -57,13 +57,13 @@ pub struct PeerAddress {
 }
 
 impl PeerAddress {
-    /// What it is.
+    /// Node or witness.
     #[must_use]
     pub fn kind(&self) -> SeatKind {
         if self.witness { SeatKind::Witness } else { SeatKind::Node }
     }
 
-    /// Where it takes mirrors, with a port each.
+    /// Its mirroring addresses, each with a port.
     #[must_use]
     pub fn mirror_addresses(&self) -> Vec<String> {
         if self.mirror.is_empty() {
@@ -75,11 +75,11 @@ impl PeerAddress {
 }
 
 impl PeerSettings {
-    /// What contradicts what, for a member of this name and kind.
+    /// Validates the settings for a member of this name and kind, and returns the first problem.
     #[must_use]
     pub fn conflict(&self, own: &NodeName, own_kind: SeatKind) -> Option<String> {
         if self.listen.is_empty() {
-            return Some("listen is empty: the other members could not reach this one".to_owned());
+            return Some("listen is empty: the other members would be unable to connect".to_owned());
         }
         let mut names: Vec<&NodeName> = self.peers.iter().map(|peer| &peer.name).chain([own]).collect();
         names.sort_unstable();
@@ -89,20 +89,22 @@ impl PeerSettings {
         let witnesses = self.peers.iter().filter(|peer| peer.witness).count();
         let nodes = self.peers.len() - witnesses + usize::from(own_kind == SeatKind::Node);
         if witnesses + usize::from(own_kind == SeatKind::Witness) > 1 || nodes > 2 || self.peers.is_empty() {
-            return Some("a cluster is two nodes and one witness: name the others as peers".to_owned());
+            return Some(
+                "a cluster has two nodes and one witness: list the other members as peers".to_owned(),
+            );
         }
         let bad = self.peers.iter().find(|peer| !(1..=MOST_ADDRESSES).contains(&peer.addresses.len()));
         if let Some(peer) = bad {
-            return Some(format!("peer {} needs one address or two", peer.name));
+            return Some(format!("peer {} must have one or two addresses", peer.name));
         }
         let bad =
             self.peers.iter().find(|peer| peer.mirror.len() > if peer.witness { 0 } else { MOST_ADDRESSES });
         bad.map(|peer| {
-            format!("peer {}: a node takes mirrors at two addresses at most, a witness at none", peer.name)
+            format!("peer {}: a node can have at most two mirror addresses, and a witness none", peer.name)
         })
     }
 
-    /// Where this member listens for the peer's mirrors.
+    /// The addresses on which this member listens for mirroring.
     #[must_use]
     pub fn mirror_listen(&self) -> Vec<SocketAddr> {
         if self.mirror_listen.is_empty() {
@@ -113,7 +115,7 @@ impl PeerSettings {
     }
 }
 
-/// An address with a port: its own, or else this one.
+/// Adds `port` to an address that has none.
 #[must_use]
 pub fn with_port(address: &str, port: u16) -> String {
     if address.parse::<std::net::Ipv6Addr>().is_ok() {

@@ -1,4 +1,4 @@
-//! Three members in one process, over real connections: a cluster comes together, agrees, and lets no stranger in.
+//! Three members in one process, over real connections: the cluster forms, reaches consensus and rejects strangers.
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ fn kind(seat: usize) -> SeatKind {
     if seat == 2 { SeatKind::Witness } else { SeatKind::Node }
 }
 
-/// Listens, with a port that stays the same over restarts.
+/// Listens on a port that stays the same across restarts.
 fn listen(address: SocketAddr) -> TcpListener {
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.set_reuse_address(true).unwrap();
@@ -73,7 +73,7 @@ impl Trio {
     fn setup(&self, seat: usize, tls_dir: &Path) -> QuorumSetup {
         let peer = |other: usize| PeerAddress {
             name: name(other),
-            // Nobody listens at the first one: the second is used.
+            // Nothing listens on the first address, so the second is used.
             addresses: vec!["127.0.0.1:9".to_owned(), self.addresses[other].to_string()],
             mirror: Vec::new(),
             witness: other == 2,
@@ -116,7 +116,7 @@ impl Trio {
     fn wait(&self, what: &str, condition: impl Fn(&Self) -> bool) {
         let started = Instant::now();
         while !condition(self) {
-            assert!(started.elapsed() < LIMIT, "waited in vain until {what}");
+            assert!(started.elapsed() < LIMIT, "timed out waiting until {what}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -203,10 +203,10 @@ fn a_stranger_is_refused_with_a_reason() {
     let other = Authority::create(UUID).unwrap();
     let foreign = trio.folder.path().join("foreign");
     other.issue(&name(1), &foreign).unwrap();
-    // With the true authority's certificate, so that it is the others who refuse.
+    // Trust the real CA, so that the rejection comes from the other members.
     std::fs::copy(trio.directory(0, "tls").join("ca.pem"), foreign.join("ca.pem")).unwrap();
     let borrowed = trio.directory(2, "tls");
-    for (tls, expected) in [(&foreign, ""), (&borrowed, "certificate is not that of the member")] {
+    for (tls, expected) in [(&foreign, ""), (&borrowed, "certificate does not match the member")] {
         trio.members[1] = Some(start(trio.setup(1, tls)).unwrap());
         trio.wait("it is refused", |trio| {
             let reason = reason_at(trio);
@@ -223,7 +223,7 @@ fn a_stranger_is_refused_with_a_reason() {
     trio.wait_for_all();
 }
 
-/// Gives the hello of the other side, which nobody without a certificate may see.
+/// Tries to receive the other side's hello, which a client without a certificate must not see.
 async fn call_without_certificate(trio: &Trio) -> Result<(), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let authority = std::fs::read_to_string(trio.directory(0, "tls").join("ca.pem")).unwrap();

@@ -1,9 +1,9 @@
-//! Mutual TLS, from the files that a member has, `ca.pem`, `node.pem`, `node.key`, or an administrator's one file.
+//! Mutual TLS, using a member's files (`ca.pem`, `node.pem`, `node.key`) or an administrator's identity file.
 //!
-//! Guarantees: both ends have a certificate of the cluster's authority, and the dialling one has been answered
-//! by the member that it wanted, an administrator by a node. That the accepting one is called by whom it says is
-//! checked against the certificate by [`Keys::check_caller`] and [`Keys::caller`]. Where [guests](Keys::server_with_guests)
-//! are let in, each service has to do so for itself.
+//! Guarantees: both ends have a certificate from the cluster CA. A dialing member has reached the member that it
+//! wanted, and an administrator has reached a node. The server checks a client's claimed identity against its
+//! certificate with [`Keys::check_caller`] and [`Keys::caller`]. Where [clients without a
+//! certificate](Keys::server_with_guests) are allowed, each service must make that check itself.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,42 +23,42 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::node::{KeyFingerprint, KeyRefused};
 use gemel_cluster::state::{ClusterUuid, ControlState};
+use gemel_message::{Message, ToMessage, message};
 
-/// File of the authority's certificate.
+/// File of the CA certificate.
 pub const CA_NAME: &str = "ca.pem";
-/// File of the authority's key; a witness has none.
+/// File of the CA key; a witness has none.
 pub const CA_KEY_NAME: &str = "ca.key";
 /// File of the member's certificate.
 pub const CERTIFICATE_NAME: &str = "node.pem";
 /// File of the member's key.
 pub const KEY_NAME: &str = "node.key";
 
-/// What a member proves itself with.
+/// A member's TLS credentials.
 #[derive(Clone)]
 pub struct Keys {
     cluster: ClusterUuid,
     authority: Certificate,
     identity: Identity,
-    /// For calls.
+    /// The configuration for outgoing connections.
     calling: Arc<ClientConfig>,
     own: KeyFingerprint,
-    /// Which machines the cluster knows; none for who does not follow it.
+    /// The control state, which records each member's key. `None` if keys are not checked against it.
     known: Option<watch::Receiver<Arc<ControlState>>>,
 }
 
-/// Why there are no keys.
+/// Why the credentials could not be loaded.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum KeysError {
-    /// A file can't be read.
-    #[error("cannot read {path}: {source}; tls_dir in the configuration names the directory")]
+    /// A file could not be read.
     Read {
         /// The file.
         path: PathBuf,
-        /// Cause.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The files are there, and no keys.
-    #[error("{directory} holds no certificates and key that fit each other: {reason}")]
+    /// The files are invalid or do not match.
     Other {
         /// The directory.
         directory: PathBuf,
@@ -67,21 +67,41 @@ pub enum KeysError {
     },
 }
 
-/// Why a caller is not believed.
+impl ToMessage for KeysError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Read { path, source } => message!("peer-tls-read-failed", path = path.display(), source),
+            Self::Other { directory, reason } => {
+                message!("peer-tls-files-invalid", directory = directory.display(), reason)
+            }
+        }
+    }
+}
+
+/// Why a client failed authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum CallerError {
-    /// It has no certificate of this cluster.
-    #[error("the caller has no certificate of this cluster")]
+    /// The client has no certificate from this cluster.
     NoCertificate,
-    /// Its certificate is another one's.
-    #[error("the caller's certificate is not that of the member whose name it gives")]
+    /// The certificate belongs to a different member.
     OtherName,
-    /// It is an administrator no more.
-    #[error("the administrator's identity has been revoked")]
+    /// The administrator's identity has been revoked.
     Revoked,
-    /// The cluster does not take the machine for the member.
+    /// The control state does not accept this key for the member.
     #[error(transparent)]
     Refused(#[from] KeyRefused),
+}
+
+impl ToMessage for CallerError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::NoCertificate => message!("client-certificate-missing"),
+            Self::OtherName => message!("client-certificate-name-mismatch"),
+            Self::Revoked => message!("client-identity-revoked"),
+            Self::Refused(error) => gemel_message::argument!(error),
+        }
+    }
 }
 
 impl Keys {
@@ -102,7 +122,7 @@ impl Keys {
         Ok(Self { cluster, authority, identity, calling, own, known: None })
     }
 
-    /// From now on only machines are taken for members that the cluster knows as these.
+    /// From now on, accepts a member only with the key that the control state records for it.
     #[must_use]
     pub fn knowing(self, state: watch::Receiver<Arc<ControlState>>) -> Self {
         Self { known: Some(state), ..self }
@@ -114,7 +134,7 @@ impl Keys {
         &self.own
     }
 
-    /// For who listens: callers need a certificate.
+    /// The server configuration. Clients must present a certificate.
     #[must_use]
     pub fn server(&self) -> ServerTlsConfig {
         ServerTlsConfig::new()
@@ -123,14 +143,14 @@ impl Keys {
             .timeout(super::link::HANDSHAKE_TIMEOUT)
     }
 
-    /// For who listens also for callers without a certificate, which one service then has to refuse and another
-    /// may take. A certificate of another authority is refused here.
+    /// A server configuration that also admits clients without a certificate; each service must accept or reject them
+    /// itself. A certificate from another CA is still rejected.
     #[must_use]
     pub fn server_with_guests(&self) -> ServerTlsConfig {
         self.server().client_auth_optional(true)
     }
 
-    /// For who calls `member` and does not ask whether the cluster knows the machine.
+    /// The client configuration for connecting to `member`. It does not check the key against the control state.
     #[must_use]
     pub fn client(&self, member: &NodeName) -> ClientTlsConfig {
         ClientTlsConfig::new()
@@ -139,10 +159,10 @@ impl Keys {
             .domain_name(server_name(member, self.cluster))
     }
 
-    /// Encrypts a connection to `member`, and verifies that it leads there.
+    /// Performs the TLS handshake, and verifies that the other end is `member`.
     ///
     /// # Errors
-    /// Of the handshake; [`KeyRefused`] within, when another machine answers than the one that the cluster knows.
+    /// A handshake error. It wraps [`KeyRefused`] if the control state records a different key for the member.
     pub(super) async fn encrypt(
         &self,
         member: &NodeName,
@@ -162,7 +182,7 @@ impl Keys {
         self.known.as_ref().map_or(Ok(()), |known| known.borrow().check_key(node, key))
     }
 
-    /// Whether the certificate with which someone has called is that of `member`; its key.
+    /// Checks that a client's certificate belongs to `member`, and returns its key fingerprint.
     ///
     /// # Errors
     /// [`CallerError`].
@@ -183,19 +203,19 @@ impl Keys {
     }
 }
 
-/// Who calls, by its certificate.
+/// A client's identity, according to its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Caller {
     /// A node of the cluster.
     Node(String),
-    /// Its witness.
+    /// The cluster's witness.
     Witness(String),
     /// An administrator.
     Administrator(String),
 }
 
 impl Keys {
-    /// Whose certificate a caller has. The transport has verified that it is one of the authority.
+    /// Identifies a client by its certificate. The transport has already verified that the CA signed it.
     ///
     /// # Errors
     /// [`CallerError`].
@@ -217,14 +237,14 @@ impl Keys {
     }
 }
 
-/// What identifies the key of a certificate; none when it is no certificate.
+/// The fingerprint of a certificate's key; `None` if the certificate is invalid.
 #[must_use]
 pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<KeyFingerprint> {
     let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
     Some(KeyFingerprint(Sha256::digest(certificate.subject_public_key_info().as_ref()).to_vec()))
 }
 
-/// What a member calls others with, and the fingerprint of its own key.
+/// Builds a member's client configuration, and the fingerprint of its own key.
 fn calling(
     authority: &str,
     certificate: &str,
@@ -234,7 +254,7 @@ fn calling(
     let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| text(&error));
     let (authority, own) = (parse(authority)?, parse(certificate)?);
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| text(&error))?;
-    let fingerprint = fingerprint(&own).ok_or("the certificate cannot be read")?;
+    let fingerprint = fingerprint(&own).ok_or_else(|| message!("peer-certificate-unreadable"))?;
     let mut roots = RootCertStore::empty();
     roots.add(authority).map_err(|error| text(&error))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -257,28 +277,28 @@ fn caller(certificate: &webpki::EndEntityCert<'_>, cluster: ClusterUuid) -> Opti
     Some(if is_node { Caller::Node(member.to_owned()) } else { Caller::Witness(member.to_owned()) })
 }
 
-/// What an administrator proves himself with.
+/// An administrator's TLS credentials.
 pub struct AdministratorKeys {
     cluster: ClusterUuid,
     authority: Certificate,
     identity: Identity,
 }
 
-/// Why a file is no administrator's identity.
+/// Why an identity file could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// It can't be read.
-    #[error("cannot read the identity {path}: {source}")]
+    /// The file could not be read.
+    #[error("cannot read the identity file {path}: {source}")]
     Read {
         /// The file.
         path: PathBuf,
-        /// Cause.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// It is something else.
+    /// The file has the wrong contents.
     #[error(
-        "{0} is not an identity: that is the file admin.pem that `gemel cluster init` made, with a certificate, that \
-         of the authority, and a key"
+        "{0} is not an identity file: use the admin.pem created by `gemel cluster init`, which contains a \
+         certificate, the CA certificate and a private key"
     )]
     Other(PathBuf),
 }
@@ -310,7 +330,7 @@ impl AdministratorKeys {
         Some(Self { cluster, authority, identity })
     }
 
-    /// For who calls any node of the cluster.
+    /// The client configuration for connecting to any node of the cluster.
     #[must_use]
     pub fn client(&self) -> ClientTlsConfig {
         ClientTlsConfig::new()
@@ -327,7 +347,7 @@ pub fn is_distrust(error: &(dyn std::error::Error + 'static)) -> bool {
     use rustls::{AlertDescription, Error};
     let mut cause = Some(error);
     while let Some(error) = cause {
-        // An I/O error does not count what it wraps as its source.
+        // `io::Error::source` skips the error that it wraps.
         let inner = error.downcast_ref::<std::io::Error>().and_then(std::io::Error::get_ref);
         let inner = inner.and_then(|inner| inner.downcast_ref::<Error>());
         match inner.or_else(|| error.downcast_ref::<Error>()) {
@@ -348,13 +368,13 @@ pub fn is_distrust(error: &(dyn std::error::Error + 'static)) -> bool {
     false
 }
 
-/// The name that all nodes of a cluster have in common in their certificates. No member's own name has a dot.
+/// The name shared by the certificates of all nodes of a cluster. It cannot clash, because member names have no dots.
 #[must_use]
 pub fn any_node_name(cluster: ClusterUuid) -> String {
     format!("any.nodes.{cluster}.gemel")
 }
 
-/// The name of an administrator in his certificate.
+/// The name in an administrator's certificate.
 #[must_use]
 pub fn administrator_name(name: &NodeName, cluster: ClusterUuid) -> String {
     format!("{name}.{ADMINISTRATORS}.{cluster}.gemel")

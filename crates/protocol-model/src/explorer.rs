@@ -1,50 +1,50 @@
 //! Visits every state that a model can reach, breadth first.
 //!
-//! Guarantees: a violation found is one of the shortest; its trace is replayed from the first state, so
-//! it is a real run of the model. States are remembered by a 64-bit fingerprint: with tens of millions
-//! of states the chance that a collision hid any one of them is below one in ten thousand.
+//! Guarantees: a reported violation has a shortest trace, and the trace is replayed from the initial state, so it is a
+//! real run of the model. Visited states are stored as 64-bit fingerprints. With tens of millions of states, the
+//! probability that a collision hides any of them is below one in ten thousand.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::Debug;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
-/// What can happen, from where, and what must hold.
+/// A state machine with invariants.
 pub trait Model {
     type State: Copy + Hash + Eq;
     type Action: Copy + Debug;
 
     fn first_state(&self) -> Self::State;
-    /// Adds everything that may happen next.
+    /// Appends every action that is enabled in `state`.
     fn actions(&self, state: &Self::State, actions: &mut Vec<Self::Action>);
-    /// The state after `action`, one of those that [`Self::actions`] gave.
+    /// The state after `action`, which must come from [`Self::actions`].
     fn next(&self, state: &Self::State, action: Self::Action) -> Self::State;
-    /// The invariant that this step breaks.
+    /// The invariant that this step violates, if any.
     fn broken(&self, before: &Self::State, action: Self::Action, after: &Self::State)
     -> Option<&'static str>;
-    /// Rare situations that `state` is one of, a bit each; a run reports those that it met.
+    /// The rare situations that `state` matches, one bit each. A run reports those that it reached.
     fn landmarks(&self, state: &Self::State) -> u32;
 }
 
-/// What a run found.
+/// The result of a run.
 pub struct Report<A> {
-    /// Different states visited.
+    /// Distinct states visited.
     pub states: usize,
-    /// Steps taken, those to known states included.
+    /// Steps taken, including those to known states.
     pub steps: usize,
-    /// Longest distance from the first state.
+    /// The greatest distance from the initial state.
     pub depth: usize,
-    /// Bits of all landmarks met.
+    /// The bits of all landmarks reached.
     pub landmarks: u32,
     pub violation: Option<Violation<A>>,
 }
 
-/// A broken invariant and the way there.
+/// A violated invariant and the trace that leads to it.
 pub struct Violation<A> {
     pub invariant: &'static str,
     pub trace: Vec<A>,
 }
 
-/// Visits at most `most_states` states; all of them when there is no violation and the report has fewer.
+/// Visits at most `most_states` states. The search was exhaustive if the report has fewer states and no violation.
 pub fn explore<M: Model>(model: &M, most_states: usize) -> Report<M::Action> {
     let first = model.first_state();
     let mut seen: HashSet<u64, BuildHasherDefault<Fingerprints>> = HashSet::default();
@@ -78,7 +78,7 @@ pub fn explore<M: Model>(model: &M, most_states: usize) -> Report<M::Action> {
     report
 }
 
-/// The actions that lead to `target`, found by a second search that remembers where it came from.
+/// The actions that lead to `target`, found by a second search that records predecessors.
 fn trace_to<M: Model>(model: &M, target: &M::State, depth: usize) -> Vec<M::Action> {
     let first = model.first_state();
     let mut came_from: HashMap<u64, Option<(u64, M::Action)>> = HashMap::new();
@@ -115,7 +115,7 @@ fn fingerprint(state: &impl Hash) -> u64 {
     mixer.finish()
 }
 
-/// Multiply and rotate by field: quick, and good enough for states that are all small numbers.
+/// Multiplies and rotates per field: fast, and good enough for states made of small numbers.
 struct Mixer(u64);
 
 impl Hasher for Mixer {
@@ -144,7 +144,7 @@ impl Hasher for Mixer {
     }
 }
 
-/// Fingerprints are mixed already.
+/// An identity hasher, because fingerprints are already well mixed.
 #[derive(Default)]
 struct Fingerprints(u64);
 

@@ -1,7 +1,7 @@
-//! The invariants I1 to I15, as far as the model knows what they speak of, each a check of its own.
+//! One check for each of the invariants I1 to I15, as far as the model can express them.
 //!
-//! Not here: I13 (Raft is an atomic register in this model; `crates/cluster` tests it on the real one) and
-//! what needs reservations, snapshots, checksums or disks (I16 as far as reservations go, I17 to I25).
+//! Not covered: I13 (the model treats Raft as an atomic register; `crates/cluster` tests the real one), and invariants
+//! about reservations, snapshots, checksums or disks (the reservation part of I16, and I17 to I25).
 
 use super::rules::{Action, Protocol};
 use super::state::{BLOCKS, BOTH, Copied, Message, Stage, State, only};
@@ -16,7 +16,7 @@ pub struct Step<'a> {
 
 type Check = fn(&Step<'_>) -> bool;
 
-/// Each invariant and whether a step keeps it.
+/// Each invariant, and the check that a step preserves it.
 pub const CHECKS: &[(&str, Check)] = &[
     ("I1", acknowledged_only_if_durable_on_every_member),
     ("I2", alone_only_by_a_committed_set),
@@ -49,7 +49,7 @@ fn acknowledged_only_if_durable_on_every_member(step: &Step<'_>) -> bool {
     let Action::Acknowledge { node, block } = step.action else { return true };
     let value = step.before.nodes[node].pending[block].value;
     let stored = step.before.stored[value as usize];
-    // Alone is the next invariant's.
+    // I2 covers solo acknowledgements.
     let is_alone = stored == only(node) && step.before.nodes[node].view.in_sync == BOTH;
     is_alone || stored & step.before.committed.in_sync == step.before.committed.in_sync
 }
@@ -76,7 +76,7 @@ fn one_primary_an_epoch_and_epochs_grow(step: &Step<'_>) -> bool {
     grows && !is_shared
 }
 
-/// And it is a member: what a deposed one serves may be old already.
+/// The server must also be in the in-sync set, because a deposed primary may serve stale data.
 fn one_server_at_most(step: &Step<'_>) -> bool {
     let serves = |node: usize| step.protocol.may_serve(step.after, node);
     let is_member = |node: usize| step.after.committed.in_sync & only(node) != 0;
@@ -114,13 +114,13 @@ fn reads_return_what_is_durable_everywhere(step: &Step<'_>) -> bool {
     step.before.stored[value as usize] & members == members
 }
 
-/// And I24 for the model: in sync and quiet is equal.
+/// Also the model's I24: in-sync replicas are equal where no write is in flight.
 fn settled_blocks_are_equal(step: &Step<'_>) -> bool {
     let state = step.after;
     let primary = &state.nodes[state.committed.primary as usize];
     let is_in_force = primary.serving == state.committed.epoch && state.committed.in_sync == BOTH;
     !is_in_force || (0..BLOCKS).all(|block| quiet_block_is_equal(state, block))
-        // What a joiner lacks is the next one's.
+        // I12 covers blocks that a resync target lacks.
         || matches!(step.action, Action::Learn(_)) && !joined_whole(step.before)
 }
 
@@ -141,7 +141,7 @@ fn a_joiner_is_complete(step: &Step<'_>) -> bool {
     !expands || joined_whole(step.after)
 }
 
-/// Whether what a serving primary just joined by an expansion has everything that is not in flight.
+/// Whether the replica that a serving primary has just added to the in-sync set has every block that is not in flight.
 fn joined_whole(state: &State) -> bool {
     let primary = &state.nodes[state.committed.primary as usize];
     primary.serving + 1 != state.committed.epoch
@@ -173,10 +173,10 @@ fn no_world_is_contradicted(step: &Step<'_>) -> bool {
 
 type Landmark = fn(&Protocol, &State) -> bool;
 
-/// Situations that a run worth its name has met.
+/// Situations that a meaningful run must reach.
 pub const LANDMARKS: &[(&str, Landmark)] = &[
     ("all writes used", |protocol, state| state.next_value > protocol.scope.writes),
-    ("B serves alone", |protocol, state| protocol.may_serve(state, 1) && state.committed.in_sync == 2),
+    ("B serves solo", |protocol, state| protocol.may_serve(state, 1) && state.committed.in_sync == 2),
     ("A has rejoined B", |_, state| state.committed.in_sync == BOTH && state.nodes[1].serving >= 3),
     ("B holds a lease", |_, state| state.nodes[1].lease.stage == Stage::Held),
     ("settled after a restart", |_, state| {
@@ -192,13 +192,13 @@ pub const LANDMARKS: &[(&str, Landmark)] = &[
         state.committed.in_sync != BOTH && is_expanding(BOTH - 1)
     }),
     ("moved", |_, state| state.committed.is_settled && state.nodes[1].serving == 2),
-    ("stopped on purpose", |_, state| state.committed.is_stopped),
+    ("planned stop", |_, state| state.committed.is_stopped),
     ("started by the certificate", |_, state| state.committed.is_settled && state.committed.epoch >= 3),
     ("forced", |_, state| state.committed.is_forced && !state.loss_accepted),
-    ("a loss was found out", |_, state| {
+    ("a loss was detected", |_, state| {
         state.lost.contains(&true) && state.nodes.iter().all(|node| node.is_up)
     }),
-    ("a life begins with an old view", |_, state| {
+    ("a restart with an old view", |_, state| {
         let is_behind = |node: usize| {
             state.nodes[node].is_up && state.nodes[node].life > 0 && {
                 let view = state.nodes[node].view.epoch;
@@ -211,7 +211,7 @@ pub const LANDMARKS: &[(&str, Landmark)] = &[
         let primary = state.committed.primary as usize;
         state.committed.is_yielded && protocol.may_serve(state, primary)
     }),
-    ("brought up to date after a loss", |_, state| {
+    ("resynced after a loss", |_, state| {
         state.losses > 0 && state.committed.in_sync == BOTH && !state.lost.contains(&true)
     }),
 ];

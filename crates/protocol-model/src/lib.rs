@@ -1,9 +1,8 @@
-//! The mirror and quorum protocol, checked in every state that it can reach.
+//! An exhaustive model check of the mirror and quorum protocol.
 //!
-//! The model has two nodes, a witness, two blocks, leases by clocks that drift,
-//! crashes, and messages and proposals that are lost, late, doubled and reordered. Its rules are those of
-//! docs/protocol.md. Here they hold in scopes that fit a test run, and each broken rule is caught;
-//! `make model` runs the large scopes.
+//! The model has two nodes, a witness, two blocks, leases with drifting clocks, and crashes. Messages and proposals may
+//! be lost, delayed, duplicated and reordered. The rules are those of docs/protocol.md. The tests check that the
+//! invariants hold in small scopes and that breaking any rule is detected. `make model` runs the large scopes.
 
 #![cfg(test)]
 
@@ -47,7 +46,7 @@ fn the_rules_hold_when_both_rooms_die() {
 
 #[test]
 fn the_rules_hold_when_disks_lose_what_they_confirmed() {
-    let met = ["a loss was found out", "yielded", "brought up to date after a loss"];
+    let met = ["a loss was detected", "yielded", "resynced after a loss"];
     holds("losses", Scope { epochs: 4, writes: 1, ..LOSING }, &met);
     holds("losses, two crashes", Scope { crashes: 2, writes: 1, ..LOSING }, &met[..2]);
     holds("losses, two blocks", Scope { blocks: 2, writes: 1, ..LOSING }, &met[..2]);
@@ -55,7 +54,7 @@ fn the_rules_hold_when_disks_lose_what_they_confirmed() {
 
 #[test]
 fn the_rules_hold_when_a_life_knows_less_than_the_one_before() {
-    let met = ["a life begins with an old view"];
+    let met = ["a restart with an old view"];
     holds("old views", BEHIND, &met);
     holds("old views, plans", Scope { has_plans: true, proposals: 2, writes: 1, ..BEHIND }, &met);
 }
@@ -70,7 +69,7 @@ fn every_broken_rule_is_caught() {
     }
 }
 
-/// `make model`. Some ten minutes, and 4 GiB.
+/// Run by `make model`. Takes about ten minutes and 4 GiB.
 #[test]
 #[ignore = "takes ten minutes; make model runs it"]
 fn the_rules_hold_in_large_scopes() {
@@ -90,13 +89,12 @@ fn the_rules_hold_in_large_scopes() {
     holds("large: clocks", Scope { is_clocked: true, epochs: 3, ..large }, &["B holds a lease", "forced"]);
 }
 
-/// No rule is superfluous: each broken one makes two servers or wrong data, with the checks of single
-/// rules left out.
+/// Every rule is necessary: breaking it leads to two servers or wrong data, even with the per-rule checks turned off.
 #[test]
 #[ignore = "takes minutes; make model runs it"]
 fn every_broken_rule_does_harm() {
     for (mutant, _, scope) in mutants::ALL {
-        // Losses have so many states that one more write is too much.
+        // With losses, one more write would make the state space too large.
         let writes = if scope.losses > 0 { scope.writes } else { scope.writes.max(2) };
         let wider = Scope { epochs: scope.epochs.max(4), writes, ..*scope };
         let report = run(&format!("harm of {mutant:?}"), wider, Some(*mutant), true, 4_000_000);
@@ -108,11 +106,11 @@ fn every_broken_rule_does_harm() {
 fn holds(name: &str, scope: Scope, landmarks: &[&str]) {
     let report = run(name, scope, None, false, MOST_STATES);
     print_trace(&report);
-    assert!(report.violation.is_none(), "{name}: the protocol has a hole, see the trace above");
+    assert!(report.violation.is_none(), "{name}: an invariant is violated, see the trace above");
     assert!(report.states < MOST_STATES, "{name}: the scope is too large for this machine");
     let met = met(&report);
     for landmark in landmarks {
-        assert!(met.contains(landmark), "{name}: never met: {landmark}");
+        assert!(met.contains(landmark), "{name}: never reached: {landmark}");
     }
 }
 
@@ -125,7 +123,7 @@ fn run(name: &str, scope: Scope, mutant: Option<Mutant>, only_harm: bool, most: 
         None => "holds".to_owned(),
     };
     println!(
-        "{name}: {outcome}, {} states, {} steps, depth {}, {:.1?}; met: {}",
+        "{name}: {outcome}, {} states, {} steps, depth {}, {:.1?}; reached: {}",
         report.states,
         report.steps,
         report.depth,
@@ -146,5 +144,5 @@ fn print_trace(report: &Report<Action>) {
     }
 }
 
-/// Where a run gives up: what fits into 16 GiB.
+/// The state limit of a run, chosen to fit into 16 GiB.
 const MOST_STATES: usize = 150_000_000;

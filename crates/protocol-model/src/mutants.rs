@@ -1,21 +1,21 @@
-//! Rules of the protocol, each of which can be broken, and how each broken one is caught.
+//! Mutants that each break one rule of the protocol, and the invariant that detects each.
 
 use super::rules::Scope;
 
-/// A rule that is not kept.
+/// A broken rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// Acknowledge when the write is durable locally.
     AcknowledgeLocally,
-    /// Acknowledge alone as soon as the smaller set is proposed.
+    /// Acknowledge solo as soon as the smaller in-sync set is proposed.
     AcknowledgeOnProposal,
-    /// Acknowledge alone while a larger set is proposed.
+    /// Acknowledge solo while a larger in-sync set is proposed.
     AcknowledgeAloneWhileExpanding,
-    /// Take a proposal of a larger set for failed while it may still commit.
+    /// Treat the proposal of a larger set as failed while it may still commit.
     GuessOutcome,
     /// A node outside the in-sync set proposes itself.
     PromoteStale,
-    /// A change commits whatever the epoch is.
+    /// A change commits regardless of the current epoch.
     NoCompareAndSwap,
     /// Depose without waiting for the lease.
     NoLeaseWait,
@@ -29,35 +29,35 @@ pub enum Mutant {
     ClockStopsInSuspend,
     /// A restarted voter does not wait for leases that it may have confirmed.
     RestartedVoterDoesNotWait,
-    /// A late give-back releases a lease of a newer epoch.
+    /// A late release message releases the lease of a newer epoch.
     GiveBackOfAnyEpoch,
-    /// Go on serving after the lease was given back.
+    /// Keep serving after releasing the lease.
     ServeAfterGiveBack,
     /// Serve as the sole member although a larger set is proposed.
     SoleServerWhileProposing,
     /// The promised epoch does not survive a restart.
     VolatilePromise,
-    /// Take data of older epochs.
+    /// Accept data from older epochs.
     NoFence,
-    /// Own writes of an older epoch still reach the disk after newer data did.
+    /// Local writes of an older epoch reach the disk after newer data.
     NoLocalDrain,
-    /// A restarted primary goes on in its old epoch.
+    /// A restarted primary continues in its old epoch.
     ResumeOldEpoch,
-    /// Reads return what is not durable everywhere yet.
+    /// Reads return data that is not yet durable on all replicas.
     ReadInFlight,
-    /// A take-over keeps the old primary in the set and settles nothing.
+    /// A failover keeps the old primary in the set and settles nothing.
     KeepSetOnTakeOver,
     /// A restart with both in sync settles nothing.
     RestartUnsettled,
-    /// A certificate of a stop on purpose is valid for longer than one epoch.
+    /// A shutdown certificate stays valid for more than one epoch.
     CertificateKept,
     /// Move while writes are in flight.
     MoveUndrained,
     /// A replica keeps whichever version has the newer tag.
     NewestTagWins,
-    /// A write acknowledged without the joiner does not undo the copy of its block.
+    /// A write acknowledged without the resync target does not invalidate the copy of its block.
     CopyNotInvalidated,
-    /// The replica takes messages in any order.
+    /// The replica accepts messages in any order.
     AcceptReordered,
     /// Resync reads a block past a mirrored write in flight.
     ResyncPassesWrite,
@@ -65,21 +65,21 @@ pub enum Mutant {
     OldAckCounts,
     /// An operator's force without fencing the primary.
     ForceWithoutFence,
-    /// A member serves, or takes over, although it has less than the watermark says.
+    /// A member serves or takes over although it is behind the watermark.
     LostTailServed,
-    /// A replica that lacks what is not in flight any more is sent to while it is in the set.
+    /// The primary sends to a replica in the in-sync set that lacks writes which are no longer in flight.
     BehindReplicaFed,
-    /// A node that did not live through it serves what was left to it.
+    /// A node serves an epoch that was yielded to it, although it has restarted since.
     YieldResumed,
-    /// What an earlier life of the node has proposed, in the same words, counts as proposed by the present one.
+    /// An identical proposal by an earlier incarnation of the node counts as the current incarnation's.
     ForeignEpochTaken,
-    /// What was handed to an earlier life of the node is served once more.
+    /// An epoch handed to an earlier incarnation of the node is served again.
     HandedOverTwice,
 }
 
 use Mutant::*;
 
-/// What is enough for most: one block, two writes, a crash, three epochs.
+/// Enough for most mutants: one block, two writes, one crash, three epochs.
 pub const SMALL: Scope = Scope {
     blocks: 1,
     epochs: 3,
@@ -96,13 +96,13 @@ pub const SMALL: Scope = Scope {
 const CLOCKED: Scope = Scope { is_clocked: true, ..SMALL };
 const PLANNED: Scope = Scope { has_plans: true, proposals: 2, writes: 1, ..SMALL };
 
-/// Disks that lie are found out.
+/// Disks may lose acknowledged writes, which is detected.
 pub const LOSING: Scope = Scope { losses: 1, ..SMALL };
 
-/// What a restarted node knows of Raft may be old.
+/// A restarted node may have an outdated view of Raft.
 pub const BEHIND: Scope = Scope { has_old_views: true, ..SMALL };
 
-/// Every mutant, the invariant that the shortest run breaks, and a scope in which it does.
+/// Every mutant, the invariant that its shortest trace violates, and a scope that contains the trace.
 pub const ALL: &[(Mutant, &str, Scope)] = &[
     (AcknowledgeLocally, "I2", SMALL),
     (AcknowledgeOnProposal, "I2", SMALL),

@@ -1,16 +1,16 @@
-//! What an initiator may see of one block: linearizability, and no resurrection.
+//! Checks what an initiator observes of one block: linearizability, and no resurrected writes.
 //!
-//! Every write has its own value, 1 to 3; 0 is what was there before. The oracle keeps every *world* in
-//! which all that was observed makes sense: the block's present value, and which writes have happened.
-//! When no world is left, some read or acknowledgement contradicted the others (I15).
+//! Every write has its own value, 1 to 3; the initial value is 0. The oracle tracks every *world* that is consistent
+//! with all observations. A world is the block's current value and the set of writes that have happened. If no world is
+//! left, some read or acknowledgement contradicted the others (I15).
 //!
-//! Stricter than linearizability (I16): a write whose server has lost it, or was replaced, may take
-//! effect only until its successor serves the block; never after.
+//! This is stricter than linearizability (I16): if a server loses a write or is replaced, the write may take effect
+//! only until the successor serves the block.
 
 /// A value; also the number of the write that wrote it.
 pub type Value = u8;
 
-/// Most writes of a run, over all blocks.
+/// The maximum number of writes in a run, over all blocks.
 pub const MOST_WRITES: u8 = 3;
 
 /// What is known of one block.
@@ -27,14 +27,14 @@ impl Oracle {
         Self { worlds: 1, open: 0 }
     }
 
-    /// Everything before is forgotten: an operator accepted that data is lost, and `value` is left.
+    /// Forgets the history: an operator has accepted data loss, and `value` remains.
     pub fn lose_all_but(&mut self, value: Value) {
-        // No write is open: none of those before may come back, or be acknowledged.
+        // No earlier write may reappear or be acknowledged.
         *self = Self { worlds: 1 << value, open: 0 };
     }
 
-    /// A server that holds write `own` in flight (0: none) now serves the block: no write of anybody
-    /// else happens from here on.
+    /// The block is served by a node that has write `own` in flight (0: none). No other open write may take effect
+    /// afterwards.
     pub fn served_by_holder_of(&mut self, own: Value) {
         self.worlds = self.closure();
         self.open &= bit(own);
@@ -92,7 +92,7 @@ fn an_unacknowledged_write_may_appear_once_and_never_late() {
     assert!(!appeared.is_contradicted());
     appeared.read(0);
     assert!(appeared.is_contradicted(), "flipped back");
-    // The server died; another one is read without the write. From then on it must not appear.
+    // The server crashed, and a read from its successor lacks the write. The write must never appear after that.
     oracle.served_by_holder_of(0);
     oracle.read(0);
     assert!(!oracle.is_contradicted());

@@ -1,7 +1,7 @@
-//! What may happen: the protocol's rules as the actions that they allow.
+//! The protocol's rules, expressed as the actions that they enable.
 //!
-//! An action is offered only where the rules allow it; a mutant allows more. Losing a message is never
-//! delivering it, a lost proposal never commits.
+//! An action is enabled only where the rules allow it; a mutant enables more. A lost message is one that is never
+//! delivered, and a lost proposal is one that never commits.
 
 use super::explorer::Model;
 use super::invariants;
@@ -13,11 +13,11 @@ use super::state::{
 
 /// Ticks for which a lease lasts, by its holder's clock.
 const LEASE: u8 = 1;
-/// Ticks by which a holder's clock may fall behind during a lease: voters wait so much longer.
+/// Ticks by which a holder's clock may fall behind during a lease. Voters wait that much longer.
 const DRIFT: u8 = 1;
 pub const WITNESS: usize = 2;
 
-/// How much may happen in a run.
+/// The bounds of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
     pub blocks: usize,
@@ -25,17 +25,17 @@ pub struct Scope {
     pub writes: u8,
     pub crashes: u8,
     pub forces: u8,
-    /// Disks that lose what they had confirmed, found out by the watermark.
+    /// How often disks may lose acknowledged writes. The watermark detects this.
     pub losses: u8,
-    /// Messages of a primary in each epoch.
+    /// Messages that a primary may send per epoch.
     pub messages: u8,
-    /// Proposals of a node whose outcome is unknown at one time, at most two.
+    /// A node's concurrent proposals with unknown outcome, at most two.
     pub proposals: usize,
-    /// Leases by ticking clocks that drift; otherwise they end at any moment, but at once for everybody.
+    /// Leases use drifting clocks. Otherwise they expire at an arbitrary time, but simultaneously for all members.
     pub is_clocked: bool,
-    /// Planned moves and stops on purpose happen too.
+    /// Enables planned moves and planned stops.
     pub has_plans: bool,
-    /// A restarted node may begin with what it knew of Raft before the last that it knew.
+    /// A restarted node may start with its second newest view of Raft.
     pub has_old_views: bool,
 }
 
@@ -93,12 +93,12 @@ pub enum Action {
     },
     Crash(usize),
     Restart(usize),
-    /// With an old view.
+    /// Restarts with an outdated view of Raft.
     RestartBehind(usize),
     RestartWitness,
-    /// The primary puts on record what was acknowledged.
+    /// The primary records the watermark of acknowledged writes.
     Record(usize),
-    /// The disks of a node that is down lose all writes, though they had confirmed them.
+    /// The disks of a stopped node lose all writes, although they had acknowledged them.
     Lose(usize),
 }
 
@@ -170,7 +170,7 @@ impl Model for Protocol {
                 state.committed = config;
                 state.loss_accepted |= config.is_forced;
                 if config.is_forced {
-                    // What is given up is not missed any more.
+                    // The forced primary's losses are accepted.
                     let primary = config.primary as usize;
                     state.is_marked &= state.nodes[primary].disk != [0; BLOCKS];
                     state.lost[primary] = false;
@@ -209,7 +209,7 @@ impl Model for Protocol {
     }
 }
 
-/// What is offered.
+/// Which actions are enabled.
 impl Protocol {
     pub fn is(&self, mutant: Mutant) -> bool {
         self.mutant == Some(mutant)
@@ -237,7 +237,7 @@ impl Protocol {
         own.view.in_sync == only(node) || own.peer[block] == Copied::Yes
     }
 
-    /// A primary in service, for which everything is settled, has something acknowledged to put on record.
+    /// Whether a serving primary has settled all blocks and has an acknowledged write to record in the watermark.
     fn may_record(&self, state: &State, node: usize) -> bool {
         let own = &state.nodes[node];
         let is_settled = (0..self.scope.blocks).all(|block| self.is_settled(state, node, block));
@@ -245,13 +245,13 @@ impl Protocol {
         self.scope.losses > 0 && !state.is_marked && is_present && is_settled && own.shown != [0; BLOCKS]
     }
 
-    /// Whether a node falls short of the watermark: it serves nothing, and takes nothing over.
+    /// Whether a node is behind the watermark. Such a node neither serves nor takes over.
     fn has_lost(&self, state: &State, node: usize) -> bool {
         state.lost[node] && !self.is(Mutant::LostTailServed)
     }
 
-    /// Whether a primary may send to its replica: one that lacks what is not in flight any more is sent nothing before it
-    /// has left the in-sync set, as its newest version would pass the watermark by that.
+    /// Whether a primary may send to its replica. A replica that has lost completed writes gets nothing until it has
+    /// left the in-sync set, because new data would move its newest version past the watermark.
     fn may_feed(&self, state: &State, node: usize) -> bool {
         let is_behind = state.lost[1 - node] && state.nodes[node].view.in_sync == BOTH;
         !is_behind || self.is(Mutant::BehindReplicaFed)
@@ -296,7 +296,8 @@ impl Protocol {
         }
     }
 
-    /// I1, I2: durable here, and at the peer or alone by a committed set while no larger one is proposed.
+    /// I1, I2: the write is durable locally, and either durable on the peer or the committed set is solo and no larger
+    /// set is proposed.
     fn may_acknowledge(&self, own: &Node, node: usize, pending: Pending) -> bool {
         let proposes = |in_sync: u8| own.proposed.iter().any(|config| config.in_sync == in_sync);
         let may_be_alone = own.view.in_sync == only(node)
@@ -326,7 +327,7 @@ impl Protocol {
         };
         let plain = Config::default();
         let settled = Config { is_settled: true, ..plain };
-        // The certificate of the present epoch is consumed by the next.
+        // The next epoch consumes the current epoch's certificate.
         let is_certified = own.view.is_stopped || (own.view.is_settled && self.is(Mutant::CertificateKept));
         let restarted = Config { is_settled: is_certified, ..plain };
         let (peer, is_both) = (1 - node, own.view.in_sync == BOTH);
@@ -346,7 +347,7 @@ impl Protocol {
                 offer(node, BOTH, Config { is_stopped: true, ..plain });
             }
         } else if own.view.in_sync & only(node) != 0 && self.has_lost(state, node) {
-            // The other member may have it all, and is not asked to take it from here.
+            // The other member may have all data. Yield to it, without offering this replica as a source.
             if is_primary && is_both {
                 offer(peer, only(peer), Config { is_yielded: true, ..plain });
             }
@@ -370,9 +371,9 @@ impl Protocol {
         }
     }
 
-    /// The entry is applied as a compare-and-swap, and not before the lease of a deposed primary is over.
+    /// An entry is applied as a compare-and-swap, and not before a deposed primary's lease has expired.
     fn may_commit(&self, state: &State, config: &Config) -> bool {
-        // Who yields does not serve, and can't.
+        // A primary that yields does not serve, and cannot.
         let deposes = config.primary != state.committed.primary && !config.is_yielded;
         let is_free = |voter: &usize| {
             let is_up = *voter == WITNESS || state.nodes[*voter].is_up;
@@ -387,7 +388,7 @@ impl Protocol {
         let own = &state.nodes[node];
         match own.lease.stage {
             Stage::None => {
-                // Where leases have no clock, asking and getting one is a single step.
+                // Without clocks, requesting and receiving a lease is a single step.
                 let may_ask = self.scope.is_clocked || self.may_confirm(state, node);
                 if may_ask && own.serving != 0 && !self.is_sole(state, node) {
                     actions.push(Action::Ask(node));
@@ -436,7 +437,7 @@ impl Protocol {
     }
 }
 
-/// What it does.
+/// The effects of the actions.
 impl Protocol {
     fn write(&self, state: &mut State, node: usize, block: usize) {
         let value = state.next_value;
@@ -516,7 +517,8 @@ impl Protocol {
         }
     }
 
-    /// I6, I7, I11, I12: in order, of no older epoch, after own older writes are gone, and as it is.
+    /// I6, I7, I11, I12: data is stored in order, unchanged, never from an older epoch, and only after older local
+    /// writes have ended.
     fn deliver_data(
         &self,
         state: &mut State,
@@ -548,7 +550,7 @@ impl Protocol {
         state.network.insert(Message::Ack { to: 1 - to as u8, epoch, sequence });
     }
 
-    /// Whether a replica takes data of that epoch and sequence number.
+    /// Whether a replica accepts data with this epoch and sequence number.
     fn takes(&self, own: &Node, epoch: u8, sequence: u8) -> bool {
         let is_in_order = sequence > own.last_received
             || (self.is(Mutant::AcceptReordered) && sequence != own.last_received);
@@ -557,7 +559,7 @@ impl Protocol {
             || (epoch < own.promised && self.is(Mutant::NoFence))
     }
 
-    /// Tags order versions; kept only where a rule is broken by comparing them.
+    /// Tags order versions. They are tracked only for the mutant that compares them.
     fn tag(&self, epoch: u8, value: u8) -> u8 {
         if self.is(Mutant::NewestTagWins) { epoch * 8 + value } else { 0 }
     }
@@ -580,7 +582,7 @@ impl Protocol {
     fn propose(&self, state: &mut State, node: usize, config: Config) {
         state.proposals.insert(config);
         if config.in_sync == BOTH && state.nodes[node].view.in_sync == only(node) {
-            // The joiner has everything at this moment.
+            // The resync target is complete at this point.
             state.lost[1 - node] = false;
         }
         state.forces += u8::from(config.is_forced);
@@ -616,7 +618,7 @@ impl Protocol {
         };
         let is_own = own.proposed.iter().any(is_same);
         own.proposed = Few::default();
-        // I8: an epoch is served only by who proposed it since its last restart, or was handed it, and no earlier life.
+        // I8: a node serves an epoch only if its current incarnation proposed it, or was the first to be handed it.
         let was_there = before.epoch != 0 || (config.is_yielded && self.is(Mutant::YieldResumed));
         let is_first = config.epoch > own.promised_before || self.is(Mutant::HandedOverTwice);
         let is_handed_over = (config.is_settled || config.is_yielded) && was_there && is_first;
@@ -646,14 +648,14 @@ impl Protocol {
         }
     }
 
-    /// The primary goes on in its next epoch: what is in flight stays so, and is sent again.
+    /// The primary continues in its next epoch. Writes in flight stay in flight and are sent again.
     fn continue_in(&self, own: &mut Node, node: usize, in_sync_before: u8, is_peer_lost: bool) {
         own.sequence = 0;
         let expands = own.view.in_sync == BOTH && in_sync_before != BOTH && !is_peer_lost;
         let is_alone = own.view.in_sync == only(node);
         for block in 0..BLOCKS {
             if is_alone && in_sync_before == BOTH && own.peer[block] != Copied::Yes {
-                // In doubt until now; the set of one settles it.
+                // The block was in doubt. Running solo settles it.
                 own.shown[block] = own.disk[block];
             }
             own.peer[block] = if expands { Copied::Yes } else { Copied::No };
@@ -738,7 +740,7 @@ impl Protocol {
         }
     }
 
-    /// Drops what no rule would ever act on, so that states which differ in nothing else are one.
+    /// Drops details that no rule would act on, so that states which differ only in them are merged.
     fn forget_what_cannot_matter(&self, state: &mut State) {
         let state_now = *state;
         if !self.is(Mutant::NoCompareAndSwap) {
@@ -772,7 +774,7 @@ impl Protocol {
     }
 }
 
-/// Nothing of the stream reaches it any more; the next one shows what it lacks.
+/// Erases a node's disks and the data in flight to it. The next stream reveals what it lacks.
 fn lose(state: &mut State, node: usize) {
     state.losses += 1;
     state.lost[node] = true;

@@ -1,4 +1,4 @@
-//! A state of the model: two data nodes, three voters, what Raft has committed, what is on its way.
+//! The model's state: two data nodes, three voters, the configuration that Raft has committed, and messages in flight.
 //!
 //! Everything is a small number and nothing is on the heap, so that millions of states fit in memory.
 //! Node 0 is A, node 1 is B; voter 2 is the witness. Sets of nodes are bit masks.
@@ -10,27 +10,27 @@ pub const BLOCKS: usize = 2;
 pub const VOTERS: usize = 3;
 pub const BOTH: u8 = 0b11;
 
-/// The whole world.
+/// The complete state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct State {
     pub nodes: [Node; NODES],
     pub voters: [Voter; VOTERS],
-    /// What Raft has committed last.
+    /// The configuration that Raft committed last.
     pub committed: Config,
     /// Proposed, and neither committed nor impossible yet.
     pub proposals: Few<Config, 4>,
-    /// Messages on their way; each may be delivered any number of times, in any order, or never.
+    /// Messages in flight. Each may be delivered any number of times, in any order, or never.
     pub network: Few<Message, 8>,
     /// Value of the next write.
     pub next_value: Value,
     pub oracles: [Oracle; BLOCKS],
     /// For each value: the nodes on which it has ever been durable.
     pub stored: [u8; MOST_WRITES as usize + 1],
-    /// An operator forced a primary: what it holds is the truth from its first service on.
+    /// An operator has forced a primary. Its data is authoritative once it starts serving.
     pub loss_accepted: bool,
-    /// The watermark is on record: something was acknowledged, and a member that lost its writes falls short of it.
+    /// The watermark is recorded: a write was acknowledged, so a member that has lost its writes is behind it.
     pub is_marked: bool,
-    /// Nodes whose disks have lost writes that they had confirmed, and that were not brought up to date since.
+    /// Nodes whose disks have lost acknowledged writes and that have not been resynced since.
     pub lost: [bool; NODES],
     /// How often each kind of fault has happened.
     pub crashes: u8,
@@ -38,23 +38,23 @@ pub struct State {
     pub losses: u8,
 }
 
-/// What Raft decides.
+/// A configuration, as committed by Raft.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Config {
     /// Zero: none.
     pub epoch: u8,
     pub primary: u8,
     pub in_sync: u8,
-    /// Proposed when nothing was in doubt: the primary may serve without settling (planned move, start
-    /// after a stop on purpose).
+    /// Proposed when nothing was in doubt, so the primary may serve without settling (a planned move, or a start after
+    /// a planned stop).
     pub is_settled: bool,
-    /// Certificate of a stop on purpose: both replicas are equal.
+    /// The certificate of a planned stop: both replicas are equal.
     pub is_stopped: bool,
-    /// By an operator.
+    /// Forced by an operator.
     pub is_forced: bool,
-    /// Left to the other member by a primary that has lost what was acknowledged.
+    /// Yielded to the other member by a primary that has lost acknowledged writes.
     pub is_yielded: bool,
-    /// Which life of its proposer has proposed it; only where lives may begin with old views.
+    /// The proposer's incarnation. Tracked only in scopes with outdated views.
     pub life: u8,
 }
 
@@ -64,33 +64,33 @@ pub struct Node {
     pub is_up: bool,
     // Durable.
     pub disk: [Value; BLOCKS],
-    /// Lowest epoch from which data is still taken.
+    /// The lowest epoch whose data is still accepted.
     pub promised: u8,
     /// Last sequence number received in the promised epoch.
     pub last_received: u8,
-    /// Tag of what is on the disk; only kept where a broken rule compares tags.
+    /// The tag of the data on disk. Tracked only for the mutant that compares tags.
     pub tag: [u8; BLOCKS],
-    /// What it had heard of Raft before the last it heard; only kept where lives may begin with it.
+    /// The second newest view of Raft. Tracked only in scopes with outdated views.
     pub known_before: Config,
-    /// Restarts so far, and what was promised at the last one; as before.
+    /// The number of restarts, and the promise at the last restart. Also tracked only in those scopes.
     pub life: u8,
     pub promised_before: u8,
     // Volatile.
-    /// What it has heard of Raft; epoch zero after a restart.
+    /// The node's view of Raft. Its epoch is zero after a restart.
     pub view: Config,
     /// The epoch that it serves; zero: none.
     pub serving: u8,
     /// What reads return.
     pub shown: [Value; BLOCKS],
     pub pending: [Pending; BLOCKS],
-    /// How far the peer has each block: for settling when the set is both, for joining when it is not.
+    /// The copy state of each block on the peer: for settling if both nodes are in sync, otherwise for the resync.
     pub peer: [Copied; BLOCKS],
     /// Last sequence number sent in this epoch.
     pub sequence: u8,
-    /// Own proposals whose outcome is unknown.
+    /// The node's proposals whose outcome is unknown.
     pub proposed: Few<Config, 2>,
     pub lease: Lease,
-    /// The greatest epoch it has ever promised: for the checks alone.
+    /// The highest epoch that it has ever promised. Used only by the checks.
     pub ever_promised: u8,
 }
 
@@ -105,7 +105,7 @@ pub struct Pending {
     pub is_remote: bool,
 }
 
-/// How far the peer has a block.
+/// The copy state of a block on the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub enum Copied {
     #[default]
@@ -119,9 +119,9 @@ pub enum Copied {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Lease {
     pub stage: Stage,
-    /// Ticks left by the holder's clock, counted from the moment of asking.
+    /// Ticks left on the holder's clock, counted from the request.
     pub left: u8,
-    /// Its clock has already fallen behind by a tick during this lease: as much as drift may do.
+    /// The holder's clock has already lost one tick during this lease, which is the maximum drift.
     pub has_slipped: bool,
 }
 
@@ -146,7 +146,7 @@ pub struct Voter {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Message {
-    /// A block from a primary: a mirrored write, a resync or a settlement; all overwrite alike.
+    /// A block from a primary: a mirrored write, a resync or a settlement. All overwrite in the same way.
     Data { to: u8, epoch: u8, sequence: u8, block: u8, value: Value, tag: u8 },
     /// Durable at the other node.
     Ack { to: u8, epoch: u8, sequence: u8 },
@@ -184,7 +184,7 @@ impl<T: Copy + Ord + Default, const MOST: usize> Few<T, MOST> {
         self.count as usize == MOST
     }
 
-    /// Adds `item`; what does not fit is lost, as the network and Raft may lose things.
+    /// Adds `item`, or drops it if the set is full. The network and Raft may lose messages too.
     pub fn insert(&mut self, item: T) {
         if self.is_full() || self.contains(&item) {
             return;
@@ -234,7 +234,7 @@ impl State {
 }
 
 impl Node {
-    /// Forgets all that a restart, or a deposition, forgets.
+    /// Clears the state that a restart or a deposition clears.
     pub fn stop_serving(&mut self) {
         self.serving = 0;
         self.shown = [0; BLOCKS];

@@ -1,5 +1,6 @@
-//! How protocol enums read in `--json` and in tables: `VOLUME_STATE_IN_SYNC` is `in-sync`.
+//! Names of protocol enum values in `--json` and in tables: `VOLUME_STATE_IN_SYNC` is `in-sync`.
 
+use gemel_message::message;
 use serde::{Deserialize, Deserializer, Serializer};
 
 use super::management::{
@@ -10,11 +11,11 @@ use super::management::{
 pub trait Named: TryFrom<i32> {
     /// The value's name in the protocol file.
     fn protocol_name(&self) -> &'static str;
-    /// What its names begin with.
+    /// The common prefix of its value names.
     const PREFIX: &'static str;
 }
 
-/// The name of the value of `E` that `number` stands for; `unknown` for one that a newer node sent.
+/// The name of value `number` of `E`, or `unknown` for a value from a newer node.
 #[must_use]
 pub fn name<E: Named>(number: i32) -> String {
     match E::try_from(number) {
@@ -31,12 +32,13 @@ pub fn name_of<S: Serializer, E: Named>(number: &i32, serializer: S) -> Result<S
     serializer.serialize_str(&name::<E>(*number))
 }
 
-/// Reads an enum field by the [`name`] of its value.
+/// Deserialises an enum field from the [`name`] of its value.
 pub fn number_of<'de, D: Deserializer<'de>, E: Named>(deserializer: D) -> Result<i32, D::Error> {
     let text = String::deserialize(deserializer)?;
-    // Values are few and numbered from 0 on.
+    // Enums have few values, numbered from 0.
     let found = (0..MOST_VALUES).find(|number| E::try_from(*number).is_ok() && name::<E>(*number) == text);
-    found.ok_or_else(|| serde::de::Error::custom(format!("{text:?} is no word for this")))
+    let unknown = || String::from(message!("value-unknown", text = text.escape_debug()));
+    found.ok_or_else(|| serde::de::Error::custom(unknown()))
 }
 
 const MOST_VALUES: i32 = 64;

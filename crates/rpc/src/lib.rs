@@ -1,17 +1,20 @@
 //! The messages that nodes, command line and console exchange over gRPC.
 //!
-//! [`management`] is generated from `proto/management.proto`. What the command line prints with
-//! `--json` is a serialisation of these same messages, so their field names are a promise
-//! (fields are only ever added).
+//! [`management`] is generated from `proto/management.proto`. The command line's `--json` output is a serialisation of
+//! the same messages, so their field names are a stable interface: fields are only ever added.
 
+pub mod error;
 pub mod json;
 pub mod schema;
 pub mod size;
+pub mod text;
 pub mod time;
 
 use tonic::transport::Channel;
 
 use self::management::management_client::ManagementClient;
+
+gemel_message::catalog!("rpc");
 
 /// The management service, version 1.
 #[allow(missing_docs)] // documented in proto/management.proto
@@ -20,7 +23,7 @@ pub mod management {
     tonic::include_proto!("gemel.management.v1");
 
     impl Event {
-        /// It as a line; without its time where that is not known.
+        /// The event as one line, without its time if that is unknown.
         #[must_use]
         pub fn line(&self) -> String {
             format!("{} {}", self.time, self.message).trim_start().to_owned()
@@ -28,7 +31,7 @@ pub mod management {
     }
 
     impl Disk {
-        /// Whether somebody means it by this: its identity, path or place.
+        /// Whether `name` is the disk's identity, path or slot.
         #[must_use]
         pub fn is_called(&self, name: &str) -> bool {
             self.id == name || self.path == name || self.slot.is_some_and(|place| place.to_string() == name)
@@ -36,7 +39,7 @@ pub mod management {
     }
 
     impl Volume {
-        /// All schedules by which its snapshots are taken; an older release tells of the one that it knows.
+        /// All snapshot schedules of the volume. An older release reports only one.
         #[must_use]
         pub fn schedules(&self) -> &[SnapshotSchedule] {
             match &self.snapshot_schedules[..] {
@@ -59,16 +62,16 @@ pub mod management {
     }
 
     impl ListDisksResponse {
-        /// The node whose disk somebody means by this, spares aside; none where no node has such a disk.
+        /// The node that has this disk, ignoring spares; `None` if no node has it.
         ///
         /// # Errors
-        /// What to say when more than one node has one.
+        /// A message if more than one node has such a disk.
         pub fn node_with(&self, disk: &str) -> Result<Option<&str>, String> {
             let is_it = |known: &&Disk| known.state() != DiskState::Spare && known.is_called(disk);
             let mut nodes = self.disks.iter().filter(is_it).map(|known| known.node.as_str());
             let first = nodes.next();
             if nodes.any(|node| Some(node) != first) {
-                return Err(format!("both nodes have a disk {disk}: say which with --node"));
+                return Err(gemel_message::message!("disk-on-both-nodes", disk).into());
             }
             Ok(first)
         }
@@ -130,26 +133,27 @@ pub mod management {
     }
 }
 
-/// A client of the management service, for answers as long as a list of all snapshots may be.
+/// A management client that accepts responses as large as a list of all snapshots.
 #[must_use]
 pub fn client(channel: Channel) -> ManagementClient<Channel> {
     ManagementClient::new(channel).max_decoding_message_size(MOST_ANSWER_BYTES)
 }
 
-/// What stands behind a member's name to say where it is: ` (attic)`, and nothing while its room has no name.
+/// The room suffix for a member's name, such as ` (attic)`; empty if the room has no name.
 #[must_use]
 pub fn in_room(room: &str) -> String {
     if room.is_empty() { String::new() } else { format!(" ({room})") }
 }
 
-/// Some 60 volumes with all the snapshots that they may have, under long names.
+/// Enough for about 60 volumes with the maximum number of snapshots and long names.
 const MOST_ANSWER_BYTES: usize = 64 << 20;
 
-/// Socket file of the management service on a node itself.
+/// The local socket of the management service.
 pub const MANAGEMENT_SOCKET: &str = "/run/gemel/gemeld.sock";
 /// Default port of the management service.
 pub const MANAGEMENT_PORT: u16 = 3261;
-/// Comes with events from a node that heeds whose are asked for: older releases give their own all the same.
+/// Metadata key in event responses from a node that honours the request's `node` field. Older releases always return
+/// their own events.
 pub const HEEDS_NODE: &str = "gemel-heeds-node";
 
 #[cfg(test)]

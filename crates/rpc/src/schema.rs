@@ -1,8 +1,10 @@
-//! What the management service's messages are made of: their fields in words, for the REST API, its description and the
-//! console's forms. It is made from `proto/management.proto` when the program is built, so it is never out of date.
+//! The schema of the management service, for the REST API, its OpenAPI description and the console's forms. It is
+//! generated from `proto/management.proto` at build time, so it is never out of date.
 //!
-//! Texts become values here, and nowhere else: [`read`] makes a request's JSON of the fields of a form or an address.
+//! This is the only place that parses text into request values: [`read`] builds a request's JSON from the fields of a
+//! form or a query string.
 
+use gemel_message::{ToMessage, message};
 use serde_json::{Map, Value};
 
 include!(concat!(env!("OUT_DIR"), "/schema.rs"));
@@ -12,71 +14,79 @@ include!(concat!(env!("OUT_DIR"), "/schema.rs"));
 pub struct Message {
     /// Its name.
     pub name: &'static str,
-    /// What the protocol file says of it.
+    /// Its comment in the protocol file.
     pub about: &'static str,
-    /// What is in it.
+    /// Its fields.
     pub fields: &'static [Field],
 }
 
-/// A part of a message.
+/// A field of a message.
 #[derive(Debug)]
 pub struct Field {
     /// Its name.
     pub name: &'static str,
-    /// What the protocol file says of it.
+    /// Its comment in the protocol file.
     pub about: &'static str,
-    /// What it holds.
+    /// Its type.
     pub kind: Kind,
-    /// Whether it holds any number of these.
+    /// Whether it is repeated.
     pub is_list: bool,
-    /// Whether there is a difference between absent and empty.
+    /// Whether absent and empty are distinct.
     pub is_optional: bool,
-    /// Whether it is taken and never given.
+    /// Whether it is write-only.
     pub is_hidden: bool,
 }
 
-/// What a field holds.
+/// The type of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Text.
     Text,
     /// True or false.
     YesNo,
-    /// A whole number, at most this.
+    /// An unsigned integer with this maximum.
     Number(u64),
-    /// One of these words.
+    /// One of these enum values.
     Word(&'static [&'static str]),
     /// A message of this name.
     Message(&'static str),
 }
 
-/// A call of the service.
+/// An RPC method of the service.
 #[derive(Debug)]
 pub struct Call {
     /// Its name.
     pub name: &'static str,
-    /// What the protocol file says of it.
+    /// Its comment in the protocol file.
     pub about: &'static str,
-    /// What it takes.
+    /// The name of its request message.
     pub request: &'static str,
-    /// What it gives.
+    /// The name of its response message.
     pub response: &'static str,
 }
 
-/// Why texts are no request.
+/// Why text fields cannot be parsed into a request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum ReadError {
     /// No such field.
-    #[error("there is no field {0}")]
     Unknown(String),
-    /// A text that is no value of its field.
-    #[error("{field}: {reason}")]
+    /// A field has an invalid value.
     Value {
         /// The field.
         field: String,
         /// What is wrong.
         reason: String,
     },
+}
+
+impl ToMessage for ReadError {
+    fn to_message(&self) -> gemel_message::Message {
+        match self {
+            Self::Unknown(field) => message!("request-field-unknown", field),
+            Self::Value { field, reason } => message!("request-field-invalid", field, reason),
+        }
+    }
 }
 
 /// A message by its name.
@@ -91,9 +101,9 @@ pub fn call(name: &str) -> Option<&'static Call> {
     CALLS.iter().find(|call| call.name == name)
 }
 
-/// The JSON of the message `name` with these fields. Those of a message within it are written with a dot
-/// (`schedule.keep`). Sizes may have units, times be dates; a list is written with commas. What is empty is not there. Blanks
-/// around a text are not part of it, but for passwords and secrets.
+/// Builds the JSON of the message `name` from text fields. Nested fields use a dot (`schedule.keep`). Sizes may have
+/// units, times may be dates, and lists are comma-separated. Empty fields are omitted. Surrounding whitespace is
+/// trimmed, except in passwords and secrets.
 ///
 /// # Errors
 /// [`ReadError`].
@@ -121,7 +131,7 @@ pub fn read<'a>(
     Ok(object)
 }
 
-/// The field of the message `name` that is meant by a path, and is no message itself.
+/// The scalar field at `path` in the message `name`.
 fn field(name: &str, path: &str) -> Option<&'static Field> {
     let (first, rest) = path.split_once('.').map_or((path, None), |(first, rest)| (first, Some(rest)));
     let found = message(name)?.fields.iter().find(|field| field.name == first)?;
@@ -134,22 +144,26 @@ fn field(name: &str, path: &str) -> Option<&'static Field> {
 
 fn value(path: &str, field: &Field, text: &str) -> Result<Value, ReadError> {
     let one = |text: &str| {
-        let refused = |reason: String| ReadError::Value { field: path.to_owned(), reason };
+        let refused = |reason: gemel_message::Message| ReadError::Value {
+            field: path.to_owned(),
+            reason: reason.into(),
+        };
         Ok(match field.kind {
             Kind::YesNo => match text {
                 "true" | "on" | "1" | "yes" => Value::Bool(true),
                 "false" | "off" | "0" | "no" => Value::Bool(false),
-                _ => return Err(refused(format!("{text:?} is neither true nor false"))),
+                _ => return Err(refused(message!("value-not-a-boolean", text = text.escape_debug()))),
             },
             Kind::Number(most) => {
                 let number = number(field.name, text).map_err(refused)?;
                 if number > most {
-                    return Err(refused(format!("{number} is more than {most}")));
+                    return Err(refused(message!("value-too-large", number, max = most)));
                 }
                 number.into()
             }
             Kind::Word(words) if !words.contains(&text) => {
-                return Err(refused(format!("{text:?} is none of {}", words.join(", "))));
+                let choices = words.join(", ");
+                return Err(refused(message!("value-not-a-choice", text = text.escape_debug(), choices)));
             }
             Kind::Word(_) | Kind::Text | Kind::Message(_) => text.into(),
         })
@@ -160,13 +174,13 @@ fn value(path: &str, field: &Field, text: &str) -> Result<Value, ReadError> {
     Ok(Value::Array(list(text).map(one).collect::<Result<_, _>>()?))
 }
 
-/// The items of a list that is written with commas, semicolons or spaces.
+/// Splits a list at commas, semicolons and whitespace.
 pub fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(|letter: char| matches!(letter, ',' | ';') || letter.is_whitespace())
         .filter(|part| !part.is_empty())
 }
 
-/// In the JSON of the message `name`, replaces strings that stand for numbers or lists (`"1.5T"`, `"a@x, b@x"`) by these.
+/// Converts strings that represent numbers or lists (`"1.5T"`, `"a@x, b@x"`) in the JSON of the message `name`.
 ///
 /// # Errors
 /// [`ReadError::Value`].
@@ -184,10 +198,10 @@ pub fn read_strings(name: &str, object: &mut Map<String, Value>) -> Result<(), R
     Ok(())
 }
 
-/// A number, whose field's name says what it counts.
-fn number(name: &str, text: &str) -> Result<u64, String> {
+/// Parses a number. The field's name determines the unit.
+fn number(name: &str, text: &str) -> Result<u64, gemel_message::Message> {
     if name.ends_with("_bytes") || name.ends_with("_bytes_per_second") {
-        return super::size::parse(text).map_err(|error| error.to_string());
+        return super::size::parse(text).map_err(|error| error.to_message());
     }
     if (name == "seconds" || name.ends_with("_seconds")) && !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Ok(super::time::parse_duration(text)?.as_secs());
@@ -195,9 +209,9 @@ fn number(name: &str, text: &str) -> Result<u64, String> {
     if name.ends_with("_ms") && !text.bytes().all(|byte| byte.is_ascii_digit()) {
         let time = super::time::parse(text, super::time::DayMeans::End)?;
         let since = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-        return u64::try_from(since.as_millis()).map_err(|error| error.to_string());
+        return u64::try_from(since.as_millis()).map_err(gemel_message::Message::plain);
     }
-    text.parse().map_err(|_| format!("{text:?} is no whole number"))
+    text.parse().map_err(|_| message!("value-not-a-number", text = text.escape_debug()))
 }
 
 #[cfg(test)]
@@ -221,7 +235,7 @@ mod tests {
             json("SetSnapshotScheduleRequest", &schedule).unwrap(),
             r#"{"schedule":{"every_seconds":3600,"keep":24},"volume":"v"}"#
         );
-        // What is left empty is not there, nor is what it would be in.
+        // Empty fields are omitted, and so is a nested message that has only empty fields.
         let chap = [("incoming.user", "x"), ("outgoing.user", ""), ("outgoing.secret", " ")];
         assert_eq!(json("SetChapRequest", &chap).unwrap(), r#"{"incoming":{"user":"x"}}"#);
         let password = [("name", " anne "), ("password", " with blanks ")];
@@ -257,12 +271,12 @@ mod tests {
     fn other_texts_do_not() {
         for (name, fields, reason) in [
             ("CreateVolumeRequest", ("size_bytes", "ten"), "not a size"),
-            ("CreateVolumeRequest", ("sector_bytes", "4294967296"), "more than 4294967295"),
-            ("CreateVolumeRequest", ("colour", "red"), "no field colour"),
-            ("SetAlertRequest", ("alert", "x"), "no field alert"),
-            ("SetAlertRequest", ("alert.severity", "bad"), "none of info, warning, error"),
+            ("CreateVolumeRequest", ("sector_bytes", "4294967296"), "exceeds the maximum of 4294967295"),
+            ("CreateVolumeRequest", ("colour", "red"), "unknown field colour"),
+            ("SetAlertRequest", ("alert", "x"), "unknown field alert"),
+            ("SetAlertRequest", ("alert.severity", "bad"), "not one of info, warning, error"),
             ("ResizeVolumeRequest", ("shrink", "perhaps"), "neither"),
-            ("Nothing", ("x", "y"), "no field"),
+            ("Nothing", ("x", "y"), "unknown field"),
         ] {
             let error = json(name, &[fields]).unwrap_err();
             assert!(error.contains(reason), "{error}");

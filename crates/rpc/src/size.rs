@@ -1,14 +1,23 @@
-//! Sizes as people write them: `512M`, `10G`, `2T` are powers of two.
+//! Human-readable sizes. `512M`, `10G` and `2T` use powers of two.
 
-/// Why a text is no size.
+use gemel_message::{Message, ToMessage, message};
+
+/// The text is not a valid size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a size: write one such as 512M, 10G or 1.5 TiB")]
+#[error("{}", self.to_message())]
 pub struct SizeError(String);
+
+impl ToMessage for SizeError {
+    fn to_message(&self) -> Message {
+        message!("value-not-a-size", text = self.0.escape_debug())
+    }
+}
 
 const UNITS: [(char, u32); 5] = [('K', 10), ('M', 20), ('G', 30), ('T', 40), ('P', 50)];
 
-/// Bytes that `text` stands for. `K` to `P` are powers of 1024, also with `B` or `iB` (in French `o` or `io`) after them. A
-/// fraction is rounded up to whole 4 KiB blocks. `1,500G` is refused: the comma may mean a fraction or thousands.
+/// Parses a size in bytes. `K` to `P` are powers of 1024, optionally followed by `B` or `iB` (in French `o` or `io`). A
+/// fraction is rounded up to whole 4 KiB blocks. `1,500G` is refused, because the comma could be a decimal or a
+/// thousands separator.
 pub fn parse(text: &str) -> Result<u64, SizeError> {
     bytes_of(text.trim()).ok_or_else(|| SizeError(text.to_owned()))
 }
@@ -35,7 +44,7 @@ fn bytes_of(text: &str) -> Option<u64> {
     u64::try_from(bytes).ok()?.checked_next_multiple_of(grain)
 }
 
-/// `bytes` for people: exact where it is a round number of a unit, else with one decimal.
+/// Formats a size: exactly if it is a whole number of a unit, otherwise with one decimal.
 #[must_use]
 pub fn show(bytes: u64) -> String {
     let Some((name, shift)) = UNITS.iter().rev().find(|(_, shift)| bytes >> shift > 0) else {

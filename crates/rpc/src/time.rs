@@ -1,25 +1,27 @@
-//! Times as people and logs read them.
+//! Parsing and formatting of times and durations.
 
 use std::time::{Duration, SystemTime};
 
-/// The last millisecond that RFC 3339 can write: the end of the year 9999.
+use gemel_message::message;
+
+/// The last millisecond that RFC 3339 can represent: the end of the year 9999.
 const LAST_MS: u64 = 253_402_300_799_999;
 
-/// Milliseconds since the Unix epoch in RFC 3339, UTC.
+/// Formats milliseconds since the Unix epoch as RFC 3339, in UTC.
 #[must_use]
 pub fn show(unix_ms: u64) -> String {
     let time = SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms.min(LAST_MS));
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-/// Milliseconds since the Unix epoch in RFC 3339, UTC, to the second.
+/// Formats milliseconds since the Unix epoch as RFC 3339, in UTC, to the second.
 #[must_use]
 pub fn show_seconds(unix_ms: u64) -> String {
     let time = SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms.min(LAST_MS));
     humantime::format_rfc3339_seconds(time).to_string()
 }
 
-/// A length of time for people, in its two largest units.
+/// Formats a duration in its two largest units.
 #[must_use]
 pub fn show_duration(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60);
@@ -31,7 +33,7 @@ pub fn show_duration(seconds: u64) -> String {
     }
 }
 
-/// Which moment of a day is meant when no time is given.
+/// The time of day to assume for a date without one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DayMeans {
     /// 00:00:00.
@@ -40,14 +42,13 @@ pub enum DayMeans {
     End,
 }
 
-/// A date as `2027-03-31`, with a time or without; in UTC unless an offset such as `+01:00` follows.
+/// Parses a date such as `2027-03-31`, with an optional time. It is in UTC unless an offset such as `+01:00` follows.
 ///
 /// # Errors
 /// A message with an example.
 pub fn parse(text: &str, day: DayMeans) -> Result<SystemTime, String> {
-    moment_of(&text.trim().to_ascii_uppercase(), day).ok_or_else(|| {
-        format!("{text:?} is not a date: write 2030-12-31, 2030-12-31 12:00 (UTC) or 2030-12-31 12:00+01:00")
-    })
+    moment_of(&text.trim().to_ascii_uppercase(), day)
+        .ok_or_else(|| message!("value-not-a-date", text = text.escape_debug()).into())
 }
 
 fn moment_of(text: &str, day: DayMeans) -> Option<SystemTime> {
@@ -71,14 +72,14 @@ fn moment_of(text: &str, day: DayMeans) -> Option<SystemTime> {
     if sign == "+" { local.checked_sub(offset) } else { local.checked_add(offset) }
 }
 
-/// A length of time such as `15min`, `1h 30m` or `7 days`.
+/// Parses a duration such as `15min`, `1h 30m` or `7 days`.
 ///
 /// # Errors
 /// A message with an example.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     humantime::parse_duration(text.trim())
         .or_else(|_| humantime::parse_duration(&text.trim().to_lowercase()))
-        .map_err(|_| format!("{text:?} is not a duration: write one such as 15min, 1h or 30d"))
+        .map_err(|_| message!("value-not-a-duration", text = text.escape_debug()).into())
 }
 
 #[cfg(test)]

@@ -1,27 +1,28 @@
-//! Asymmetric logical unit access (SPC-4 section 5.15): one logical unit, presented by several nodes, served by
-//! one of them.
+//! Asymmetric logical unit access (ALUA, SPC-4 section 5.15): one logical unit that several nodes present and one of
+//! them serves.
 //!
-//! A portal group is a target port group, and each node has its own. The cluster says which state each group has
-//! ([`LogicalUnit::set_access_states`]); the unit reports it, answers by it, and tells its nexuses of a change.
+//! Each node has its own portal group, which is a target port group. The cluster sets each group's state
+//! ([`LogicalUnit::set_access_states`]). The unit reports that state, handles commands according to it, and notifies
+//! its nexuses of changes.
 //!
-//! Invariant I23: what a node reports of its own groups is active/optimized only while it has the device and the
-//! right to serve ([`AccessState::as_reported`]); whatever it has been told, it says transitioning otherwise.
+//! Invariant I23: a node reports its own groups as active/optimized only while it has the device and the right to serve
+//! ([`AccessState::as_reported`]). Otherwise it reports transitioning, even if the state was set to active/optimized.
 //!
-//! What a command gets where it can't be executed, by the state of the group that it came through:
+//! A command that cannot be executed fails according to the state of the group through which it arrived:
 //!
-//! | state | sense | what hosts do |
+//! | state | sense | host behaviour |
 //! |---|---|---|
-//! | transitioning | NOT READY, 04/0A | Linux retries the command on the path and asks for the states again, ESX and MSDSM retry after a pause: none counts the path as failed |
-//! | standby | NOT READY, 04/0B | dm-multipath takes the next path group and keeps the path (a "ghost" for its checker), ESX and MSDSM fail over at once |
-//! | unavailable | NOT READY, 04/0C | as standby, but path checkers count the path as down |
+//! | transitioning | NOT READY, 04/0A | Linux retries the command on the path and queries the states again; ESX and MSDSM retry after a pause. None counts the path as failed |
+//! | standby | NOT READY, 04/0B | dm-multipath switches to the next path group and keeps the path (a "ghost" for its checker); ESX and MSDSM fail over at once |
+//! | unavailable | NOT READY, 04/0C | like standby, but path checkers count the path as down |
 //!
-//! That is for commands that come then. One that the change has caught on its way gets BUSY, unless its path is standby or
-//! unavailable by then.
+//! The table applies to commands that arrive in that state. A command that is in flight during the change gets BUSY,
+//! unless its path is standby or unavailable by then.
 //!
-//! So a node that does not serve says standby, whose path is in use again the moment that it serves, and a change
-//! is short of any of these in most cases: commands that need the device and come while their group is
-//! transitioning are held back until the state settles, for [`limits::TRANSITION_HOLD`] at most. A host that asks
-//! only every other second how the transition goes (Linux) loses that much time otherwise.
+//! So a node that does not serve reports standby, and its path is usable again as soon as it serves. Most transitions
+//! cause none of these errors: a command that needs the device and arrives while its group is transitioning is held
+//! until the state settles, for at most [`limits::TRANSITION_HOLD`]. Otherwise a host that polls the transition only
+//! every two seconds (Linux) would lose that much time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,7 +43,7 @@ use super::task_set::Task;
 use gemel_base::runtime::Instant;
 use gemel_volume::device::BlockDevice;
 
-/// Asymmetric access state of a target port group (SPC-4 section 5.15.2); the values are the wire's.
+/// Asymmetric access state of a target port group (SPC-4 section 5.15.2), with its wire values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 #[allow(missing_docs)] // the standard's own names
@@ -54,7 +55,7 @@ pub enum AccessState {
     Transitioning = 0xf,
 }
 
-/// What the cluster says of one target port group.
+/// The state that the cluster assigns to one target port group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupAccess {
     /// The portal group.
@@ -65,34 +66,34 @@ pub struct GroupAccess {
     pub preferred: bool,
 }
 
-/// What decides about access to a logical unit, above it.
+/// The cluster's control over access to a logical unit.
 pub trait AccessAuthority {
     /// Whether this node's ports are in the group.
     fn is_local(&self, portal_group: u16) -> bool;
 
-    /// Whether this node has the right to serve now: its lease has not run out. Asked for each command and each
+    /// Whether this node has the right to serve, that is, its lease has not expired. Checked for each command and
     /// report.
     fn may_serve(&self) -> bool;
 
-    /// Whether several nodes can serve the unit. Without it there is one state for ever.
+    /// Whether several nodes can serve the unit. If not, its state never changes.
     fn is_movable(&self) -> bool;
 
-    /// Whether hosts may move it by SET TARGET PORT GROUPS. Each host knows its own paths only: two that have lost different
-    /// ones would pull the unit to and fro for ever.
+    /// Whether hosts may move the unit with SET TARGET PORT GROUPS. Each host knows only its own paths, so two hosts
+    /// that have lost different paths would move the unit back and forth forever.
     fn is_moved_by_hosts(&self) -> bool;
 
-    /// Moves the unit to the node of `portal_group`, as a host has asked by SET TARGET PORT GROUPS. Completes when
-    /// that node serves and [`LogicalUnit::set_access_states`] has said so here. The future may be dropped when
-    /// the host gives up.
+    /// Moves the unit to the node of `portal_group`, for a host's SET TARGET PORT GROUPS. Completes when that node
+    /// serves and [`LogicalUnit::set_access_states`] has been called with the new states here. The future may be
+    /// dropped if the host gives up.
     fn activate(&self, portal_group: u16) -> LocalBoxFuture<'_, Result<(), ActivationFailed>>;
 }
 
-/// The unit was not moved, and is served where it was.
+/// The unit was not moved, and is still served by the same node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the volume was not moved: {0}")]
 pub struct ActivationFailed(pub String);
 
-/// The authority where there is no other node.
+/// The access authority of a single node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OnlyNode;
 
@@ -119,22 +120,22 @@ impl AccessAuthority for OnlyNode {
 }
 
 impl AccessState {
-    /// Whether commands are executed through ports of this state.
+    /// Whether ports in this state execute commands.
     #[must_use]
     pub fn is_active(self) -> bool {
         matches!(self, Self::ActiveOptimized | Self::ActiveNonOptimized)
     }
 
-    /// The state that a node may report of a group that it was told to be in this state. `serves`: it has the
-    /// device and the right to serve. I23: without that, never active/optimized for a group of its own.
+    /// The state that a node may report for a group that is set to this state. `serves` means that the node has the
+    /// device and the right to serve. Without that, its own groups are never active/optimized (I23).
     #[must_use]
     pub fn as_reported(self, is_local: bool, serves: bool) -> Self {
         let may_say = !is_local || serves || mutant::is(Mutant::OptimizedWithoutRight);
         if self == Self::ActiveOptimized && !may_say { Self::Transitioning } else { self }
     }
 
-    /// What a command gets that can't be executed in this state. An active state is one that has just come: the
-    /// command has to be sent again.
+    /// The sense data for a command that cannot be executed in this state. If the state is active, it has only just
+    /// become so, and the command must be retried.
     pub(super) fn refusal(self) -> Sense {
         let code = match self {
             Self::Standby => AdditionalSense::TARGET_PORT_IN_STANDBY_STATE,
@@ -148,8 +149,9 @@ impl AccessState {
 
     /// Whether a command that needs no device is executed in this state (SPC-4 section 5.15.2).
     ///
-    /// Standby adds what lets a host set up its disk on such a path. It leaves out MODE SELECT and the persistent
-    /// reserve commands, which SPC-4 lists there: only the node that serves could answer them truthfully.
+    /// Standby also allows the commands that a host needs to set up its disk on the path. It excludes MODE SELECT and
+    /// the persistent reserve commands, although SPC-4 lists them, because only the serving node can answer them
+    /// correctly.
     pub(super) fn allows(self, kind: Kind) -> bool {
         match kind {
             Kind::Inquiry
@@ -170,17 +172,17 @@ impl AccessState {
     }
 }
 
-/// The states of a logical unit's groups, as told, and who waits for a change.
+/// The assigned states of a logical unit's groups, and the commands that wait for a change.
 #[derive(Debug, Default)]
 pub(super) struct AsymmetricAccess {
     groups: RefCell<Vec<Group>>,
-    /// Since when the states are as they are.
+    /// When the states were last set.
     since: Cell<Instant>,
-    /// Initiators whose PERSISTENT RESERVE OUT was refused since then.
+    /// Initiators whose PERSISTENT RESERVE OUT has been rejected since then.
     turned_away: RefCell<BTreeSet<String>>,
-    /// SET TARGET PORT GROUPS commands under way.
+    /// SET TARGET PORT GROUPS commands in progress.
     explicit: Cell<usize>,
-    /// Commands that are held back, by the order in which that began.
+    /// Held commands, in the order in which they were held.
     held: RefCell<BTreeMap<u64, Waker>>,
     next_held: Cell<u64>,
 }
@@ -189,14 +191,14 @@ pub(super) struct AsymmetricAccess {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Group {
     pub(super) access: GroupAccess,
-    /// The latest state that was no transition: what hosts have been told of.
+    /// The latest state other than transitioning, which is the one that hosts were notified of.
     settled: Option<AccessState>,
-    /// STATUS CODE: what changed the state last.
+    /// STATUS CODE: the cause of the last state change.
     pub(super) status: u8,
 }
 
 impl AsymmetricAccess {
-    /// Every group of `ports` in transition: nothing has been said yet.
+    /// The initial state: every group of `ports` is transitioning.
     pub(super) fn transitioning(ports: &[TargetPort]) -> Self {
         let group = |port: &TargetPort| Group {
             access: GroupAccess {
@@ -210,7 +212,7 @@ impl AsymmetricAccess {
         Self { groups: RefCell::new(ports.iter().map(group).collect()), ..Self::default() }
     }
 
-    /// What was told of a group.
+    /// The assigned state of a group.
     pub(super) fn group(&self, portal_group: u16) -> Group {
         let groups = self.groups.borrow();
         let found = groups.iter().find(|group| group.access.portal_group == portal_group);
@@ -221,7 +223,7 @@ impl AsymmetricAccess {
         })
     }
 
-    /// Takes up what was told; gives back whether hosts have to hear of it.
+    /// Stores the new states, and returns whether hosts must be notified.
     fn replace(&self, told: &[GroupAccess]) -> bool {
         let cause = if self.explicit.get() > 0 { CHANGED_EXPLICITLY } else { CHANGED_IMPLICITLY };
         let mut is_news = false;
@@ -239,7 +241,7 @@ impl AsymmetricAccess {
         is_news
     }
 
-    /// Has commands that are held back look again.
+    /// Wakes the held commands so that they check the state again.
     pub(super) fn wake(&self) {
         for waker in self.held.take().into_values() {
             waker.wake();
@@ -252,14 +254,14 @@ impl AsymmetricAccess {
         Hold { access: self, number }
     }
 
-    /// Marks that SET TARGET PORT GROUPS is under way, until the returned value is dropped.
+    /// Marks SET TARGET PORT GROUPS as in progress until the returned guard is dropped.
     pub(super) fn begin_explicit(&self) -> ExplicitChange<'_> {
         self.explicit.set(self.explicit.get() + 1);
         ExplicitChange(&self.explicit)
     }
 }
 
-/// A command that is held back. It is forgotten when it ends, however it does.
+/// A held command. Dropping it removes its waker.
 struct Hold<'a> {
     access: &'a AsymmetricAccess,
     number: u64,
@@ -277,7 +279,7 @@ impl Drop for Hold<'_> {
     }
 }
 
-/// A SET TARGET PORT GROUPS under way.
+/// A SET TARGET PORT GROUPS in progress.
 pub(super) struct ExplicitChange<'a>(&'a Cell<usize>);
 
 impl Drop for ExplicitChange<'_> {
@@ -287,15 +289,15 @@ impl Drop for ExplicitChange<'_> {
 }
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// Says which state each target port group has, those of other nodes included; one that is left out is
-    /// unavailable. All nexuses are told when a state has changed (SPC-4 section 5.15.2), but not of the begin of
-    /// a transition: a host could do nothing but ask again, and would miss the end.
+    /// Sets the state of each target port group, including those of other nodes. A group that is left out is
+    /// unavailable. All nexuses get a unit attention when a state changes (SPC-4 section 5.15.2), but not when a
+    /// transition starts: a host could only query again, and would miss the end.
     ///
-    /// The node that is to serve is given its device first, and the one that is to serve no more is told
-    /// transitioning or standby before its device is taken; in between it reports a transition by itself.
+    /// Attach the device to the new serving node before this call. Set the old serving node to transitioning or standby
+    /// before detaching its device. In between, a node reports transitioning on its own.
     pub fn set_access_states(&self, groups: &[GroupAccess]) {
         if self.asymmetric_access().replace(groups) {
-            // Sessions at the other node are told there.
+            // The other node notifies its own sessions.
             self.attention_to_own(AdditionalSense::ASYMMETRIC_ACCESS_STATE_CHANGED);
         }
         self.asymmetric_access().since.set(self.services().runtime.now());
@@ -303,7 +305,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.asymmetric_access().wake();
     }
 
-    /// Lets commands that are held back begin if they may: the right to serve can come back without a change of state.
+    /// Lets held commands start if they now can. The right to serve can return without a state change.
     pub fn look_again(&self) {
         self.asymmetric_access().wake();
     }
@@ -314,15 +316,15 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         told.as_reported(self.services().access.is_local(portal_group), self.serves())
     }
 
-    /// Whether this node serves the unit: it has the device and the right.
+    /// Whether this node serves the unit: it has the device and the right to serve.
     pub fn serves(&self) -> bool {
         self.has_device() && self.services().access.may_serve()
     }
 
-    /// Refuses a command that can't be executed through its port, or here at all, now.
+    /// Rejects a command that cannot currently be executed through its port or on this node.
     pub(super) fn check_access(&self, nexus: NexusId, kind: Kind) -> Result<(), Failure> {
         if self.is_forwarded(nexus) {
-            // The state of its port is the other node's business, which has let the command through.
+            // The forwarding node has already checked the state of its port.
             return if self.serves() { Ok(()) } else { Err(Failure::Status(SEND_AGAIN)) };
         }
         let TargetPort { portal_group, .. } = self.target_port(nexus);
@@ -343,9 +345,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Err(reported.refusal().into())
     }
 
-    /// Initiators that have registered, or wanted to, while this node could neither execute nor forward anything for long.
-    /// Microsoft's clusters register by every path that has not failed, and give up when one refuses: they get on without
-    /// the paths of this node.
+    /// Initiators that are registered, or tried to register, while this node has long been unable to execute or forward
+    /// commands. Microsoft's clusters register on every path that has not failed and give up if one refuses, so they
+    /// work only once this node's paths are gone.
     pub fn stranded_registrants(&self) -> BTreeSet<String> {
         let access = self.asymmetric_access();
         let mut ports = self.identity().target_ports.iter().map(|port| port.portal_group);
@@ -360,7 +362,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         registered.chain(access.turned_away.borrow().iter().cloned()).collect()
     }
 
-    /// What a command that needs the device would get by the state of its port: nothing when it is active.
+    /// The sense data that a command which needs the device would get from its port's state; `None` if the port is
+    /// active.
     pub(super) fn access_sense(&self, nexus: NexusId) -> Option<Sense> {
         match self.check_access(nexus, Kind::TestUnitReady) {
             Err(Failure::Check(sense)) => Some(sense),
@@ -368,8 +371,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// Holds back a command that would be refused because its port's group is transitioning. TEST UNIT READY too: older
-    /// path checkers take 04/0A for a dead path.
+    /// Whether to hold a command that would be rejected because its port's group is transitioning. This includes TEST
+    /// UNIT READY, because older path checkers treat 04/0A as a dead path.
     pub(super) fn is_held(&self, nexus: NexusId, cdb: &Cdb) -> bool {
         let state = self.access_state(self.target_port(nexus).portal_group);
         state == AccessState::Transitioning
@@ -378,8 +381,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             && Operation::find(cdb).is_ok_and(|operation| !state.allows(operation.kind))
     }
 
-    /// Waits until the transition is over, takes too long, or the task is aborted. The task has not started, so
-    /// neither a drain nor the detaching of the device waits for it.
+    /// Waits until the transition ends or times out, or the task is aborted. The task has not started, so neither a
+    /// drain nor a device detach waits for it.
     pub(super) async fn hold(&self, task: &Task, cdb: &Cdb) {
         let hold = self.asymmetric_access().begin_hold();
         let settled = std::future::poll_fn(|context| {

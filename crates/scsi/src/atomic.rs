@@ -1,5 +1,5 @@
-//! COMPARE AND WRITE and ORWRITE (16) (SBC-3 sections 5.2 and 5.9): reading, deciding and writing as
-//! one step that no other write comes between.
+//! COMPARE AND WRITE and ORWRITE (16) (SBC-3 sections 5.2 and 5.9): read-modify-write operations that are atomic with
+//! respect to other writes.
 
 use bytes::Bytes;
 
@@ -26,7 +26,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.check_writable()?;
         let half = usize::from(cdb.byte(13)) * self.block_bytes() as usize;
         context.wants(2 * half as u64);
-        // Another amount than two instances of the blocks means another command.
+        // The data must be exactly two instances of the blocks. Otherwise the initiator meant something else.
         if total_length(&data_out) != 2 * half {
             return Err(Sense::invalid_cdb_field(13).into());
         }
@@ -78,12 +78,12 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 return Ok(Reply::good());
             }
         }
-        // Others keep writing the same blocks: the initiator tries again later.
+        // Other commands keep writing the same blocks. The initiator retries later.
         Err(Failure::Status(Status::Busy))
     }
 }
 
-/// How often ORWRITE starts over because another write came between its read and its write.
+/// Maximum ORWRITE attempts when other writes get between its read and its write.
 const OR_WRITE_ATTEMPTS: usize = 32;
 
 #[cfg(test)]

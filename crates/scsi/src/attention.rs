@@ -12,8 +12,8 @@ pub struct UnitAttentions {
 }
 
 impl UnitAttentions {
-    /// Adds a condition unless it is pending already. A reset or nexus loss replaces everything that
-    /// came before it (SAM-5 section 5.14: the conditions that it implies).
+    /// Adds a condition unless it is already pending. A reset or nexus loss replaces all earlier conditions, which it
+    /// implies (SAM-5 section 5.14).
     pub fn establish(&mut self, code: AdditionalSense) {
         if is_reset(code) {
             self.pending.clear();
@@ -40,13 +40,13 @@ impl UnitAttentions {
         self.pending.is_empty()
     }
 
-    /// Forgets a condition that REPORT LUNS has made known.
+    /// Clears a condition that REPORT LUNS has already reported.
     pub fn clear(&mut self, code: AdditionalSense) {
         self.pending.retain(|pending| *pending != code);
     }
 }
 
-/// Whether it says that everything began anew, a reservation by RESERVE included.
+/// Whether the code reports a power on, reset or nexus loss, which also ends a RESERVE reservation.
 pub(super) fn is_reset(code: AdditionalSense) -> bool {
     code.0 >> 8 == 0x29
 }

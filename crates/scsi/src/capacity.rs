@@ -7,7 +7,7 @@ use super::sense::Sense;
 use gemel_volume::device::BlockDevice;
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// READ CAPACITY (10): eight bytes; FFFFFFFFh says that READ CAPACITY (16) knows.
+    /// READ CAPACITY (10): eight bytes. FFFFFFFFh tells the initiator to use READ CAPACITY (16).
     pub(super) fn read_capacity_10(&self, cdb: &Cdb) -> Outcome {
         if cdb.u32(2) != 0 || cdb.bit(8, 0) {
             return Err(Sense::invalid_cdb_field(2).into()); // PMI, obsolete

@@ -1,7 +1,7 @@
 //! A command descriptor block: up to 16 bytes, read by field.
 //!
-//! Longer (variable-length, 7Eh and 7Fh) CDBs are cut off here: no supported command has one, so only
-//! the operation code matters, and it is answered with INVALID COMMAND OPERATION CODE.
+//! Longer (variable-length, 7Eh and 7Fh) CDBs are truncated. No supported command has one, so only the operation code
+//! matters, and the command fails with INVALID COMMAND OPERATION CODE.
 
 /// The first 16 bytes of a CDB, shorter ones padded with zeros.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -13,7 +13,7 @@ impl Cdb {
     /// Bytes kept of a CDB.
     pub const BYTES: usize = 16;
 
-    /// Keeps `bytes`, padded with zeros or cut off.
+    /// Copies `bytes`, padded with zeros or truncated.
     #[must_use]
     pub fn new(bytes: &[u8]) -> Self {
         let mut kept = [0; Self::BYTES];
@@ -67,10 +67,6 @@ impl Cdb {
 
 impl std::fmt::Debug for Cdb {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Cdb(")?;
-        for byte in self.bytes {
-            write!(f, "{byte:02x}")?;
-        }
-        f.write_str(")")
+        write!(f, "Cdb({})", hex::encode(self.bytes))
     }
 }

@@ -1,5 +1,5 @@
-//! Turns of commands that work through a range and return nothing of it, as VERIFY: one for each chunk that a node has in
-//! memory for them, so that they take a bounded part of it, however many there are.
+//! A semaphore for commands such as VERIFY, which process a range without returning its data. Each chunk in memory
+//! takes one permit, so their memory use is bounded however many such commands run.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -7,7 +7,7 @@ use std::rc::Rc;
 use super::limits;
 use gemel_base::signal::Signal;
 
-/// The turns of all units of a node. Clones are handles of the same.
+/// The chunk semaphore for all units of a node. Clones share it.
 #[derive(Clone, Default)]
 pub struct ChunkTurns(Rc<Shared>);
 
@@ -17,7 +17,7 @@ struct Shared {
     given_back: Signal,
 }
 
-/// A chunk may be in memory until this is dropped.
+/// A permit to keep one chunk in memory, until it is dropped.
 pub(super) struct ChunkTurn(Rc<Shared>);
 
 impl ChunkTurns {

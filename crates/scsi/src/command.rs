@@ -1,4 +1,4 @@
-//! A command as the transport hands it over, and the response that it gets back.
+//! A command as the transport passes it in, and the response that the transport gets back.
 
 use bytes::Bytes;
 
@@ -13,8 +13,7 @@ pub struct Command {
     pub cdb: Cdb,
     /// What the initiator sent, in pieces. May be shorter or longer than the CDB asks for.
     pub data_out: Vec<Bytes>,
-    /// How many bytes the initiator is prepared to receive: an upper bound for the data-in that is
-    /// worth reading.
+    /// The number of bytes that the initiator expects to receive. Reading more data-in than this is pointless.
     pub expected_in: usize,
 }
 
@@ -45,30 +44,30 @@ pub enum Status {
     TaskAborted = 0x40,
 }
 
-/// What a command gets that a change of the serving node has caught on its way, and that can have no effect any more. Every
-/// initiator sends it again after BUSY, on the same path; after NOT READY, 04/0A, one without multipath (qemu's own, a
-/// pass-through) gives its user an error. SPC-4 section 5.15.2 allows either.
+/// The status of a command that was in flight when the serving node changed, and that can no longer take effect. Every
+/// initiator retries after BUSY, on the same path. After NOT READY, 04/0A, an initiator without multipath (qemu's own,
+/// or a pass-through) returns an error to its user. SPC-4 section 5.15.2 allows either.
 pub(super) const SEND_AGAIN: Status = Status::Busy;
 
-/// The end of a command.
+/// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
     /// Status.
     pub status: Status,
     /// Encoded sense data; empty unless the status is CHECK CONDITION.
     pub sense: Vec<u8>,
-    /// Data for the initiator. Never longer than the CDB's allocation or transfer length; it may be
-    /// longer than what the initiator expects, and the transport cuts it off there.
+    /// Data for the initiator, never longer than the CDB's allocation or transfer length. The transport truncates it if
+    /// the initiator expects less.
     pub data_in: Vec<Bytes>,
-    /// Bytes that the command has for the initiator: at least what `data_in` holds. The transport's
-    /// residual is the difference from what the initiator expected.
+    /// The command's full data-in length, which is at least what `data_in` holds. The transport's residual is the
+    /// difference from the length that the initiator expected.
     pub data_in_length: u64,
-    /// Bytes that the command wanted from the initiator.
+    /// The data-out length that the command required.
     pub data_out_length: u64,
 }
 
 impl Response {
-    /// A response of `status` alone.
+    /// A response with only a status.
     #[must_use]
     pub fn of(status: Status) -> Self {
         Self { status, sense: Vec::new(), data_in: Vec::new(), data_in_length: 0, data_out_length: 0 }
@@ -82,8 +81,8 @@ impl Response {
 }
 
 impl Response {
-    /// The response to a command that ended with `outcome` and wanted `data_out_length` bytes of data;
-    /// none when it was aborted silently.
+    /// The response to a command that ended with `outcome` and required `data_out_length` bytes. `None` if it was
+    /// aborted silently.
     pub(super) fn from_outcome(
         outcome: Outcome,
         data_out_length: u64,
@@ -104,7 +103,7 @@ impl Response {
     }
 }
 
-/// What a command that succeeds gives back.
+/// The result of a successful command.
 #[derive(Debug, Default)]
 pub(super) struct Reply {
     pub(super) data_in: Vec<Bytes>,
@@ -118,7 +117,7 @@ impl Reply {
         Self::default()
     }
 
-    /// GOOD with `data`, cut off at the allocation length of the CDB.
+    /// GOOD with `data`, truncated to the allocation length of the CDB.
     pub(super) fn parameters(mut data: Vec<u8>, allocation_length: usize) -> Self {
         data.truncate(allocation_length);
         let data_in = if data.is_empty() { Vec::new() } else { vec![Bytes::from(data)] };
@@ -126,16 +125,17 @@ impl Reply {
     }
 }
 
-/// Why a command ends otherwise than well.
+/// The reason why a command failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// CHECK CONDITION.
     Check(Sense),
     /// A status without sense data.
     Status(Status),
-    /// The task was aborted on its way; nobody is told.
+    /// The task was aborted, and no response is sent.
     Aborted,
-    /// This node does not serve the unit, or does no more: answered by the access state of the task's port.
+    /// This node does not, or no longer does, serve the unit. The response depends on the access state of the task's
+    /// port.
     NotServing,
 }
 
@@ -156,9 +156,9 @@ impl From<DeviceError> for Failure {
                 Sense::new(SenseKey::MediumError, AdditionalSense::UNRECOVERED_READ_ERROR)
                     .with_information(address)
             }
-            // BECOMING READY rather than a hardware error: Linux, ESX and Windows retry it on this or
-            // another path for as long as their own time-out allows, and none of them fails the
-            // file system at once. Nor BUSY, which would keep them on this path while another one serves.
+            // BECOMING READY rather than a hardware error: Linux, ESX and Windows retry it on this or another path
+            // until their own timeout, and none of them fails the file system at once. BUSY would keep them on this
+            // path while another node serves.
             DeviceError::Offline => Sense::new(SenseKey::NotReady, AdditionalSense::BECOMING_READY),
             DeviceError::OutOfRange => Sense::illegal(AdditionalSense::LBA_OUT_OF_RANGE),
             DeviceError::Gone => Sense::illegal(AdditionalSense::LOGICAL_UNIT_NOT_SUPPORTED),

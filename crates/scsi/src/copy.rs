@@ -1,10 +1,9 @@
-//! Third-party copy (SPC-4 sections 6.4 and 6.17): EXTENDED COPY (LID1) from block device to block
-//! device, and RECEIVE COPY RESULTS.
+//! Third-party copy (SPC-4 sections 6.4 and 6.17): EXTENDED COPY (LID1) from block device to block device, and RECEIVE
+//! COPY RESULTS.
 //!
-//! A copy reaches only logical units that its initiator may reach, which a [`CopyResolver`] decides;
-//! reservations and write protection there count as if the initiator had written itself. At the
-//! destination each copy is a task of that unit's own set, so that whoever changes reservations or
-//! resets the unit there waits for it (I16, I17).
+//! A copy can access only logical units that its initiator may access, as a [`CopyResolver`] decides. Their
+//! reservations and write protection apply as if the initiator had issued the I/O itself. At the destination, each copy
+//! is a task in that unit's own task set, so reservation changes and resets there wait for it (I16, I17).
 
 use std::cell::Cell;
 use std::future::ready;
@@ -113,7 +112,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// Finds the ends of a segment.
+    /// Resolves the source and destination of a segment.
     fn plan_copy(
         &self,
         initiator: &InitiatorPort,
@@ -147,8 +146,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.services().copies.resolve(initiator, naa)
     }
 
-    /// Whether a copy of `initiator` may read or write here: reservations as if it had come through
-    /// any of its nexuses, write protection, and a sanitize operation.
+    /// Checks that a copy by `initiator` may read or write this unit: reservations (as if it came through any of the
+    /// initiator's nexuses), write protection, and sanitize state.
     pub(super) fn check_copy(&self, initiator: &InitiatorPort, access: Access) -> Result<(), Failure> {
         self.sanitizer().check(access)?;
         if access == Access::Write {
@@ -167,7 +166,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 }
 
-/// What a segment asks for.
+/// The copy that one segment requests.
 struct SegmentCopy<D> {
     source: Rc<LogicalUnit<D>>,
     from: Extent,
@@ -177,7 +176,7 @@ struct SegmentCopy<D> {
 }
 
 impl<D: BlockDevice + 'static> SegmentCopy<D> {
-    /// Whether one of the two writes what the other one reads or writes.
+    /// Whether either copy writes blocks that the other reads or writes.
     fn needs_order(&self, other: &Self) -> bool {
         let (from, to) = ((&self.source, self.from), (&self.destination, self.to));
         let (other_from, other_to) = ((&other.source, other.from), (&other.destination, other.to));
@@ -191,19 +190,19 @@ impl<D: BlockDevice + 'static> SegmentCopy<D> {
     }
 }
 
-/// Blocks of one unit, and where they are copied to, in another one or the same: as many bytes, and at most what can be shared at
-/// a time. Both units have been entered.
+/// A source extent and a destination extent, in the same or different units. Both have the same size in bytes, at most
+/// what can be shared in one step. The copy has entered both units' task sets.
 pub(super) type Piece<'a, D> = [(&'a LogicalUnit<D>, Extent); 2];
 
-/// Copies that go on together for one command, with a task on each unit that they reach: so whoever changes something there stops
+/// The concurrent copies of one command. They have a task on each unit that they access, so a change on that unit stops
 /// them and waits for them.
 pub(super) struct Copying<'a, D> {
     context: &'a Context<'a>,
-    /// Which received the command.
+    /// The unit that received the command.
     unit: &'a LogicalUnit<D>,
     initiator: &'a InitiatorPort,
     tasks: Vec<([u8; 16], Task)>,
-    /// What can't be shared is copied while this is held: it takes memory, and the disks' time from hosts.
+    /// Held while copying data that cannot be shared, which costs memory and takes disk time from hosts.
     data_turn: Mutex<()>,
 }
 
@@ -216,7 +215,7 @@ impl<'a, D: BlockDevice + 'static> Copying<'a, D> {
         Self { context, unit, initiator, tasks: Vec::new(), data_turn: Mutex::new(()) }
     }
 
-    /// Enters a unit's task set, if the initiator may reach it still.
+    /// Enters a unit's task set, if the initiator may still access the unit.
     pub(super) async fn enter(&mut self, unit: &LogicalUnit<D>) -> Result<(), Failure> {
         let naa = unit.identity().naa();
         if self.tasks.iter().any(|(known, _)| *known == naa) {
@@ -236,11 +235,12 @@ impl<'a, D: BlockDevice + 'static> Copying<'a, D> {
         self.tasks.iter().any(|(_, task)| task.is_stopped())
     }
 
-    /// Copies pieces of which none needs another one first, and tells what became of them, in their order. None is begun once
-    /// one has failed, and those that were are waited for.
+    /// Copies independent pieces, and returns their results in order. After a failure no further piece starts, and
+    /// those already started are awaited.
     pub(super) async fn copy_all(&self, pieces: Vec<Piece<'_, D>>) -> Vec<Result<(), Failure>> {
         let has_failed = Cell::new(false);
-        // Each is sent to the other node before the next one is looked up: else the two would take turns.
+        // Yield so that each piece is sent to the other node before the next lookup. Otherwise the nodes would
+        // alternate.
         let in_turn = |(index, piece)| async move {
             if index > 0 {
                 self.unit.services().runtime.give_way().await;
@@ -280,14 +280,14 @@ impl<'a, D: BlockDevice + 'static> Copying<'a, D> {
                 }
                 let chunk = self.unit.services().chunks.take();
                 turn = Some((self.data_turn.lock().await, context.unless_aborted(chunk).await?));
-                continue; // things may have changed meanwhile
+                continue; // the state may have changed during the wait
             }
             let step = u64::from(limits::CHUNK_BYTES).min(bytes - done);
             let data =
                 source.copy_medium()?.read(from.address + done / from_bytes, step / from_bytes).await?;
             destination.check_copy(initiator, Access::Write)?;
             if context.task().is_stopped() || self.is_stopped() {
-                continue; // noticed above
+                continue; // handled at the top of the loop
             }
             destination.copy_medium()?.write(to.address + done / to_bytes, data).await?;
             done += step;
@@ -298,8 +298,8 @@ impl<'a, D: BlockDevice + 'static> Copying<'a, D> {
     }
 }
 
-/// There was no place for a copy. Where nothing has been copied yet the host sends the whole command again; later it can't, as
-/// segments may need what others have written.
+/// Maps a full or busy task set to a result. If nothing has been copied yet, the host can resend the whole command.
+/// Later it cannot, because segments may depend on what earlier ones wrote.
 fn as_refusal(refused: Failure, is_blank: bool) -> Failure {
     match refused {
         Failure::Status(_) if !is_blank => Sense::new(SenseKey::CopyAborted, AdditionalSense::NONE).into(),
@@ -307,7 +307,7 @@ fn as_refusal(refused: Failure, is_blank: bool) -> Failure {
     }
 }
 
-/// What is kept of a copy that failed, for whoever asks later. What was aborted has no sense data of its own.
+/// The sense data kept for later queries about a failed copy. An aborted copy has none of its own.
 pub(super) fn sense_of(failure: &Failure) -> Sense {
     match failure {
         Failure::Check(sense) => *sense,
@@ -315,14 +315,15 @@ pub(super) fn sense_of(failure: &Failure) -> Sense {
     }
 }
 
-/// A segment that fails aborts the copy (SPC-4 section 6.4.5): its sense key says so, except where the
-/// parameter list itself is wrong.
+/// A failed segment aborts the copy (SPC-4 section 6.4.5), so the sense key is COPY ABORTED unless the parameter list
+/// itself is invalid.
 pub(super) fn as_copy_failure(failure: Failure) -> Failure {
     let Failure::Check(sense) = failure else { return failure };
     let code = match (sense.key, sense.code) {
         (SenseKey::IllegalRequest, AdditionalSense::INVALID_FIELD_IN_PARAMETER_LIST) => return failure,
         (SenseKey::IllegalRequest, AdditionalSense::LBA_OUT_OF_RANGE) => AdditionalSense::NONE,
-        // Running out of space pauses a machine and loses nothing; hosts know that code only so.
+        // On running out of space, hosts pause the virtual machine without loss, but only if they see this exact sense
+        // data.
         (SenseKey::DataProtect, _) => return failure,
         (SenseKey::CopyAborted, code) => code,
         _ => AdditionalSense::THIRD_PARTY_DEVICE_FAILURE,
@@ -334,10 +335,10 @@ fn unreachable_target() -> Failure {
     Sense::new(SenseKey::CopyAborted, AdditionalSense::COPY_TARGET_NOT_REACHABLE).into()
 }
 
-/// Pieces that are on their way side by side, so that they wait for the disks and the other node together.
+/// Maximum number of pieces in flight, so that their waits for the disks and the other node overlap.
 const PIECES_AT_A_TIME: usize = 16;
 
-/// The nexus that copies have as tasks: no initiator's.
+/// The nexus of copy tasks, which belongs to no initiator.
 pub(super) const COPY_MANAGER: NexusId = NexusId(u64::MAX);
 
 #[cfg(test)]
@@ -447,7 +448,7 @@ mod tests {
         let targets = [own(&bench), OTHER];
         assert_eq!(copy(&bench, 1, &targets, &[(0, 1, 16, 0, 5)]).status, Status::Good);
         assert_eq!(good(&other.send(&[0x08, 0, 0, 5, 2, 0])), [3; 8192]);
-        // Not a whole number of the destination's blocks.
+        // Not a multiple of the destination's block size.
         assert_eq!(sense_of(&copy(&bench, 1, &targets, &[(0, 1, 4, 0, 5)])), (0xa, 0x260a));
         // Another initiator has reserved the destination.
         let stranger = other.attach(2);
@@ -470,7 +471,7 @@ mod tests {
         assert_eq!(status[4..7], [2, 0, 21], "completed with errors, in that segment");
     }
 
-    /// A parameter list that copies so many pieces of eight blocks to the second half of the unit.
+    /// A parameter list that copies `count` pieces of eight blocks to the second half of the unit.
     fn pieces(bench: &Bench, count: u64) -> Vec<u8> {
         let segments: Vec<_> = (0..count).map(|at| (0, 0, 8, at * 8, 8192 + at * 8)).collect();
         list(7, &[own(bench)], &segments)

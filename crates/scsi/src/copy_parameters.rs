@@ -1,4 +1,4 @@
-//! The EXTENDED COPY (LID1) parameter list (SPC-4 section 6.4.3): checked bytes in, values out.
+//! Parses and validates the EXTENDED COPY (LID1) parameter list (SPC-4 section 6.4.3).
 
 use super::limits;
 use super::sense::{AdditionalSense, Sense};
@@ -15,8 +15,8 @@ pub(super) struct CopyList {
     pub(super) segments: Vec<Segment>,
 }
 
-/// A block to block segment descriptor (SPC-4 section 6.4.6.7). The targets are indexes into the list,
-/// not yet checked: a wrong one fails its segment, after those before it have been copied.
+/// A block to block segment descriptor (SPC-4 section 6.4.6.7). The targets are unchecked indexes into the list. An
+/// invalid one fails its segment, after the earlier segments have been copied.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Segment {
     pub(super) source: u16,
@@ -75,8 +75,8 @@ fn parse_targets(list: &[u8]) -> Result<Vec<[u8; 16]>, Sense> {
         }
         let descriptor: &[u8; TARGET_BYTES] =
             descriptor.try_into().map_err(|_| Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH))?;
-        // A binary NAA designator of the logical unit; what else could be named is nobody here. An
-        // impossible designator stands in for it, so that only segments that use it fail.
+        // Only a binary NAA designator of a logical unit can name a target here. Any other kind becomes an impossible
+        // designator, so that only the segments that use it fail.
         let is_naa = descriptor[4] & 0x0f == 1 && descriptor[5] & 0x3f == 3 && descriptor[7] == 16;
         let naa = <[u8; 16]>::try_from(&descriptor[8..24]).expect("sixteen bytes");
         targets.push(if is_naa { naa } else { [0; 16] });

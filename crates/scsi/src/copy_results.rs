@@ -25,7 +25,7 @@ impl CopyResult {
         Self { segments, segments_processed: 0, bytes: 0, failure: None }
     }
 
-    /// Whether no segment has been looked at.
+    /// Whether no segment has been processed.
     pub(super) fn is_blank(&self) -> bool {
         self.segments_processed == 0
     }
@@ -40,8 +40,8 @@ impl CopyResult {
     }
 }
 
-/// What commands have left to be asked for: until the same nexus uses their identifier again or ends, or newer
-/// ones need the room.
+/// Results of finished commands. Each is kept until its nexus reuses the list identifier or ends, or until newer
+/// results displace it.
 #[derive(Debug)]
 pub(super) struct Results<T> {
     held: VecDeque<(NexusId, u32, T)>,
@@ -95,7 +95,7 @@ fn copy_status(result: &CopyResult) -> Vec<u8> {
     data.push(if result.failure.is_some() { 2 } else { 1 }); // completed with or without errors
     let processed = usize::from(result.segments_processed).min(result.segments);
     data.extend_from_slice(&u16::try_from(processed).unwrap_or(u16::MAX).to_be_bytes());
-    // Kibibytes, unless that field would be too small: never, with these limits.
+    // The unit is kibibytes. With these limits the count always fits the field.
     data.push(1);
     data.extend_from_slice(&u32::try_from(result.bytes >> 10).unwrap_or(u32::MAX).to_be_bytes());
     data

@@ -1,10 +1,10 @@
-//! Copies by token, which Windows calls offloaded data transfer (ODX): POPULATE TOKEN and WRITE USING TOKEN of SBC-3,
-//! RECEIVE ROD TOKEN INFORMATION of SPC-4.
+//! Token-based copies, which Windows calls offloaded data transfer (ODX): POPULATE TOKEN and WRITE USING TOKEN of
+//! SBC-3, and RECEIVE ROD TOKEN INFORMATION of SPC-4.
 //!
-//! A host gets a token for some blocks, and gives it back where they are to be written, on any unit of this node that it may
-//! reach. The token stands for the blocks as they were when it was made, and is void as soon as one of them changes (ROD type
-//! "point in time copy - change vulnerable"): then, as after a failover, the host copies the data itself. Nothing is kept for
-//! a token but where its blocks are.
+//! A host gets a token for some blocks and presents it at the destination, which can be any unit of this node that the
+//! host may access. The token represents the blocks as they were at its creation, and becomes invalid as soon as one of
+//! them changes (ROD type "point in time copy - change vulnerable"). The host then copies the data itself, as it does
+//! after a failover. A token records only the location of its blocks, not their data.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -28,7 +28,7 @@ use gemel_base::runtime::Instant;
 use gemel_volume::device::BlockDevice;
 use gemel_volume::watch::Watch;
 
-/// Tokens that stand for blocks of a unit, and what became of its commands that make and use tokens.
+/// A unit's tokens, and the results of its commands that create and use tokens.
 pub(super) struct Tokens<D> {
     held: RefCell<VecDeque<Token<D>>>,
     results: RefCell<Results<TokenResult>>,
@@ -47,17 +47,17 @@ impl<D> Tokens<D> {
 }
 
 struct Token<D> {
-    /// All that hosts see of it.
+    /// The token as hosts see it.
     bytes: Bytes,
     extents: Vec<Extent>,
     watch: Watch,
-    /// Of a device that served the unit before, nobody knows what has changed since.
+    /// The token is valid only on this device: changes made since the unit had an earlier device are unknown.
     device: Weak<D>,
     timeout: Duration,
     used: Instant,
 }
 
-/// What one of the commands did.
+/// The result of a token command.
 struct TokenResult {
     service_action: u8,
     blocks: u64,
@@ -153,7 +153,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         for unit in [&*source, self] {
             copying.enter(unit).await?;
         }
-        // None needs another one first: what writes a block of the token makes it void.
+        // The pieces are independent, because writing one of the token's blocks invalidates the token.
         let pieces = steps.into_iter().map(|(from, to)| [(&*source, from), (self, to)]).collect();
         copying.copy_all(pieces).await.into_iter().collect::<Result<(), _>>().map_err(as_copy_failure)?;
         if watch.has_changed() {
@@ -165,7 +165,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(())
     }
 
-    /// Whose blocks a token of this unit stands for, unless it is void.
+    /// The blocks that a token of this unit represents, unless the token is invalid.
     fn use_token(&self, bytes: &Bytes) -> Option<(Extents, Watch)> {
         let (now, device) = (self.services().runtime.now(), self.device()?);
         let mut held = self.tokens().held.borrow_mut();
@@ -179,7 +179,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         is_valid.then(|| (Extents(token.extents.clone()), token.watch.clone()))
     }
 
-    /// Keeps what became of a command for RECEIVE ROD TOKEN INFORMATION.
+    /// Saves a command's result for RECEIVE ROD TOKEN INFORMATION.
     fn finish(
         &self,
         context: &Context<'_>,
@@ -221,7 +221,7 @@ fn information(result: &TokenResult) -> Vec<u8> {
     data
 }
 
-/// The parameter list of either command; none when there is none, which is no error.
+/// The parameter list of either command. `None` if it is empty, which is not an error.
 fn token_parameters(context: &Context<'_>, cdb: &Cdb, data_out: &[Bytes]) -> Result<Option<Bytes>, Failure> {
     let length = usize::try_from(cdb.u32(10)).unwrap_or(usize::MAX);
     context.wants(length as u64);
@@ -231,7 +231,7 @@ fn token_parameters(context: &Context<'_>, cdb: &Cdb, data_out: &[Bytes]) -> Res
     Ok((length > 0).then(|| joined(data_out, length)))
 }
 
-/// Blocks, one extent after the other.
+/// A sequence of extents.
 struct Extents(Vec<Extent>);
 
 impl Extents {
@@ -312,7 +312,7 @@ impl WriteList {
     }
 }
 
-/// What is copied to where, in steps that each can be shared. `offset` is in bytes.
+/// Splits a copy into source and destination extents that can each be shared in one step. `offset` is in bytes.
 fn steps(
     source: &Extents,
     source_bytes: u64,
@@ -335,7 +335,7 @@ fn steps(
             there = next;
         }
         while here.1 == 0 {
-            // There is as much as is asked for.
+            // The source was checked to be long enough.
             let Some((start, length)) = from.next() else { return Ok(steps) };
             let skip = skipped.min(length);
             (here, skipped) = ((start + skip, length - skip), skipped - skip);
@@ -353,8 +353,8 @@ fn steps(
     }
 }
 
-/// A new token (SPC-4, ROD token format): type, length, identifier, the unit as an identification descriptor, how many
-/// bytes it stands for, and what nobody guesses.
+/// Creates a token (SPC-4, ROD token format): type, length, identifier, the unit as an identification descriptor, the
+/// number of bytes represented, and random bytes that make it unguessable.
 fn token_bytes(naa: &[u8; 16], bytes: u64, random: impl Fn() -> u64) -> Bytes {
     let mut token = vec![0; TOKEN_LENGTH];
     token[0..4].copy_from_slice(&CHANGE_VULNERABLE.to_be_bytes());
@@ -368,7 +368,7 @@ fn token_bytes(naa: &[u8; 16], bytes: u64, random: impl Fn() -> u64) -> Bytes {
     token.into()
 }
 
-/// The unit that has made a token.
+/// The unit that created a token.
 fn creator(token: &Bytes) -> [u8; 16] {
     token[24..40].try_into().expect("sixteen bytes")
 }
@@ -377,7 +377,7 @@ const TOKEN_LENGTH: usize = 512;
 const RANGE_BYTES: usize = 16;
 const POPULATE_HEAD_BYTES: usize = 16;
 const WRITE_HEAD_BYTES: usize = 536;
-/// Types of representations of data (SPC-4).
+/// Representation of data (ROD) types (SPC-4).
 const CHANGE_VULNERABLE: u32 = 0x0080_0001;
 const ANY_POINT_IN_TIME: u32 = 0x0080_ffff;
 const ZEROS: u32 = 0xffff_0001;
@@ -484,7 +484,7 @@ mod tests {
         assert_eq!(sense_of(&populate(&bench, &[(1 << 40, 2)])), (5, 0x2100));
         assert_eq!(sense_of(&send(&bench, 0x10, &[0; 15])), (5, 0x1a00));
         assert_eq!(sense_of(&send(&bench, 0x11, &[0; 535])), (5, 0x1a00));
-        // A type that nobody makes here.
+        // An unsupported ROD type.
         let persistent =
             [[0, 0, 2, 0, 0, 0, 0, 0, 0, 0x80, 0, 2, 0, 0].as_slice(), &ranges(&[(0, 1)])].concat();
         assert_eq!(sense_of(&send(&bench, 0x10, &persistent)), (5, 0x2301));

@@ -1,8 +1,7 @@
-//! The execution of a command: the checks that come before every command, in their order, and the
-//! dispatch to the code of its family.
+//! Command execution: the checks that precede every command, and the dispatch to its handler.
 //!
-//! Order: abortion, unit attention, operation code, the access state of the port, a sanitize operation
-//! under way, reservations; then the command's own checks.
+//! The checks run in this order: task abort, unit attention, operation code, the port's access state, a sanitize
+//! operation in progress, reservations, and then the command's own checks.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -21,12 +20,12 @@ use super::task_set::{Task, TaskAttribute};
 use gemel_volume::device::BlockDevice;
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// Executes a command whose task has its turn.
+    /// Executes a command whose task is allowed to start.
     pub(super) async fn run(&self, context: &Context<'_>, command: Command) -> Outcome {
         context.check_aborted()?;
         let nexus = context.nexus();
         if !self.is_attached(nexus) && !mutant::is(Mutant::LostNexusIsServed) {
-            return Err(Failure::Aborted); // the nexus was lost; whatever it sent goes with it
+            return Err(Failure::Aborted); // the nexus was lost, and its commands with it
         }
         self.watch_space();
         let found = Operation::find(&command.cdb);
@@ -43,7 +42,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let operation =
             found.and_then(|operation| self.supported(operation)).map_err(|unknown| match unknown {
                 Unknown::OperationCode => Sense::illegal(AdditionalSense::INVALID_OPERATION_CODE),
-                // A unit that has no action of an operation code has not the code either.
+                // If the unit supports no service action of an operation code, the code itself is unsupported.
                 Unknown::ServiceAction
                     if !self.operations().any(|one| one.opcode == command.cdb.opcode()) =>
                 {
@@ -64,8 +63,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             self.sanitizer().check(access)?;
         }
         self.check_reservations(context, access)?;
-        // No await between the check and this, so that whoever changes reservations either stops
-        // this command or waits for it.
+        // There must be no await between the check and this point, so that a reservation change either rejects this
+        // command or waits for it.
         if matches!(access, Access::Read | Access::Write) {
             context.task.set_conflicts();
         }
@@ -78,7 +77,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             Kind::Read => self.read(&cdb, expected_in).await,
             Kind::Write => self.write(context, &cdb, data_out).await,
             Kind::SynchronizeCache => self.synchronize_cache(&cdb).await,
-            // Boxed: rarer, and their state would make every command's future larger.
+            // Boxed because these are rarer, and their state would enlarge every command's future.
             Kind::WriteAndVerify => Box::pin(self.write_and_verify(context, &cdb, data_out)).await,
             Kind::Verify => Box::pin(self.verify(context, &cdb, data_out)).await,
             Kind::Unmap => Box::pin(self.unmap(context, &cdb, data_out)).await,
@@ -99,7 +98,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// The commands that wait for nothing.
+    /// Dispatches the commands that complete without waiting.
     fn dispatch_immediate(
         &self,
         context: &Context<'_>,
@@ -136,8 +135,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// REQUEST SENSE (SPC-4 section 6.39): a pending unit attention, else what keeps the unit from being ready,
-    /// else nothing to say.
+    /// REQUEST SENSE (SPC-4 section 6.39): a pending unit attention, otherwise the reason why the unit is not ready,
+    /// otherwise NO SENSE.
     fn request_sense(&self, nexus: NexusId, cdb: &Cdb) -> Outcome {
         let pending = self.sanitizer().in_progress().or_else(|| self.take_attention(nexus));
         let pending = pending.or_else(|| self.access_sense(nexus));
@@ -158,7 +157,7 @@ fn effective_access(operation: &Operation, cdb: &Cdb) -> Access {
     }
 }
 
-/// What a command's code knows of its task.
+/// The task context of an executing command.
 pub(super) struct Context<'a> {
     task: &'a Task,
     /// Bytes of data-out that the command asked for.
@@ -188,7 +187,7 @@ impl<'a> Context<'a> {
         self.wanted.set(bytes);
     }
 
-    /// What `waiting` gives, unless the task is aborted first or has no device any more.
+    /// Awaits `waiting`, and fails if the task is aborted or has lost its device.
     pub(super) async fn unless_aborted<T>(&self, waiting: impl Future<Output = T>) -> Result<T, Failure> {
         let (waiting, aborted) = (pin!(waiting), pin!(self.task.aborted()));
         let ended = select(waiting, aborted).await;
@@ -199,8 +198,8 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// To be called before each device request: a task that was aborted, or whose device was detached, starts no
-    /// more of them.
+    /// Call this before each device request. A task that was aborted, or whose device was detached, must not start
+    /// another.
     pub(super) fn check_aborted(&self) -> Result<(), Failure> {
         match (self.task.is_aborted(), self.task.is_withdrawn()) {
             (true, _) if mutant::is(Mutant::AbortedTaskBegins) => Ok(()),

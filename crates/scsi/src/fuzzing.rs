@@ -1,6 +1,5 @@
-//! Entry points for fuzzing: bytes from an initiator into a logical unit over a device that holds
-//! nothing. The fuzz targets are thin wrappers around these functions, and the tests replay the corpora
-//! through them.
+//! Fuzzing entry points: they feed an initiator's bytes into a logical unit on a device that stores nothing. The fuzz
+//! targets are thin wrappers around these functions, and the tests replay the corpora through them.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -95,7 +94,7 @@ impl World {
             physical_block_bytes: 4096,
             non_rotating: true,
         };
-        // A node of two, so that SET TARGET PORT GROUPS is there.
+        // One node of a pair, so that SET TARGET PORT GROUPS is supported.
         let services = Services {
             runtime: runtime.clone(),
             reservations: Rc::new(Volatile),
@@ -133,7 +132,7 @@ impl Drop for World {
     }
 }
 
-/// Runs background tasks beside the command that waits for them; time does not pass.
+/// Runs background tasks alongside the command that waits for them. Time does not advance.
 #[derive(Default)]
 struct Background {
     tasks: RefCell<Vec<LocalBoxFuture<'static, ()>>>,
@@ -165,7 +164,7 @@ impl Runtime for Background {
     }
 }
 
-/// Moves the unit as it is asked to, with nothing behind it.
+/// An access authority that reports every move as successful.
 struct Settled;
 
 impl AccessAuthority for Settled {
@@ -190,7 +189,7 @@ impl AccessAuthority for Settled {
     }
 }
 
-/// A small device that forgets what is written and reads as zeros.
+/// A small device that discards writes and reads as zeros.
 struct Blank;
 
 impl BlockDevice for Blank {

@@ -1,10 +1,9 @@
-//! Who a logical unit is, and who talks to it: the names in INQUIRY pages, transport IDs and
-//! reservations.
+//! The identities of a logical unit and its initiators: the names in INQUIRY pages, transport IDs and reservations.
 
-/// The names of a logical unit. The same on every node that offers it.
+/// The identity of a logical unit, which is the same on every node that presents it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Name of the volume, for people.
+    /// Human-readable name of the volume.
     pub volume: String,
     /// The volume's UUID, which no other volume ever has.
     pub uuid: [u8; 16],
@@ -14,15 +13,15 @@ pub struct Identity {
     pub target_ports: Vec<TargetPort>,
     /// Product revision level, four ASCII characters.
     pub revision: [u8; 4],
-    /// What READ CAPACITY says of the physical block, in bytes: 4096, or 512 for hosts that want no larger one.
+    /// The physical block size in READ CAPACITY, in bytes: 4096, or 512 for hosts that do not support more.
     pub physical_block_bytes: u32,
-    /// Whether the disks below have no moving parts.
+    /// Whether the underlying disks are solid-state.
     pub non_rotating: bool,
 }
 
 impl Identity {
-    /// The NAA 6 designator (SPC-4 section 7.8.6.6.5), from the UUID's random part. The company
-    /// identifier has the locally administered bit set, so that it is nobody else's.
+    /// The NAA 6 designator (SPC-4 section 7.8.6.6.5), from the UUID's random part. The company identifier has the
+    /// locally administered bit set, so it cannot collide with an assigned one.
     #[must_use]
     pub fn naa(&self) -> [u8; 16] {
         let mut naa = self.uuid;
@@ -38,7 +37,7 @@ impl Identity {
     /// The serial number: the UUID in hexadecimal.
     #[must_use]
     pub fn serial_number(&self) -> String {
-        self.uuid.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(self.uuid)
     }
 }
 

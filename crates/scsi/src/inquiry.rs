@@ -1,4 +1,5 @@
-//! INQUIRY and REPORT LUNS (SPC-4 sections 6.6 and 6.33): what there is, before anything else works.
+//! INQUIRY and REPORT LUNS (SPC-4 sections 6.6 and 6.33): device discovery, which works even when other commands do
+//! not.
 
 use super::cdb::Cdb;
 use super::command::{Outcome, Reply};
@@ -67,7 +68,7 @@ pub(super) fn standard(identity: &Identity, is_moved_by_hosts: bool) -> Vec<u8> 
     data[2] = 0x06; // SPC-4
     data[3] = 0x12; // HISUP, response data format 2
     data[4] = u8::try_from(STANDARD_BYTES - 5).expect("checked below");
-    // TPGS: implicit changes of asymmetric access, or explicit ones too; third-party copy (3PC).
+    // TPGS: implicit ALUA, or both implicit and explicit. Also third-party copy (3PC).
     data[5] = if is_moved_by_hosts { 0x38 } else { 0x18 };
     data[6] = 0x10; // MULTIP
     data[7] = 0x02; // CMDQUE
@@ -81,7 +82,7 @@ pub(super) fn standard(identity: &Identity, is_moved_by_hosts: bool) -> Vec<u8> 
     data
 }
 
-/// INQUIRY data of a logical unit that is not there: peripheral qualifier 011b, type 1Fh.
+/// INQUIRY data for a nonexistent logical unit: peripheral qualifier 011b, type 1Fh.
 pub(super) fn missing(cdb: &Cdb) -> Outcome {
     if cdb.bit(1, 0) {
         return Err(Sense::invalid_cdb_bit(1, 0).into());
@@ -100,5 +101,5 @@ pub(super) fn missing(cdb: &Cdb) -> Outcome {
 const STANDARD_BYTES: usize = 96;
 const _: () = assert!(STANDARD_BYTES - 5 < 256);
 
-/// SAM-5, iSCSI, SPC-4, SBC-3: no version claimed of each.
+/// SAM-5, iSCSI, SPC-4 and SBC-3, each as "no version claimed".
 const VERSION_DESCRIPTORS: [u16; 4] = [0x00a0, 0x0960, 0x0460, 0x04c0];

@@ -1,14 +1,13 @@
-//! The SCSI direct-access block device: SAM-5 task management, SPC-4 primary commands and SBC-3 block
-//! commands over a [`gemel_volume::device::BlockDevice`].
+//! The SCSI direct-access block device: SAM-5 task management, SPC-4 primary commands and SBC-3 block commands over a
+//! [`gemel_volume::device::BlockDevice`].
 //!
-//! A [`logical_unit::LogicalUnit`] is one volume seen by its initiators. It knows nexuses, tasks, unit
-//! attentions, mode parameters and reservations, and turns a CDB with its data into device requests.
-//! It knows no transport, no socket and no clock: a transport attaches nexuses, admits tasks when their
-//! command arrives, executes them when their data is there, and computes its own residuals.
+//! A [`logical_unit::LogicalUnit`] is one volume as its initiators see it. It manages nexuses, tasks, unit attentions,
+//! mode parameters and reservations, and turns a CDB and its data into device requests. It uses no transport, socket or
+//! clock. A transport attaches nexuses, admits tasks when their command arrives, executes them when their data is
+//! complete, and computes its own residuals.
 //!
-//! Guarantees: no byte of a CDB or a parameter list panics or allocates beyond the limits in
-//! [`limits`]; a task that has been aborted, or whose nexus is lost or preempted, has no effect on the
-//! medium after the wait for its drain has ended.
+//! Guarantees: no CDB or parameter list can cause a panic or an allocation beyond [`limits`]. A task that was aborted,
+//! or whose nexus was lost or preempted, has no effect on the medium once its drain has completed.
 
 pub mod asymmetric_access;
 pub mod attention;
@@ -55,7 +54,7 @@ mod testing;
 #[cfg(test)]
 mod tests;
 
-/// As in `gemeld`: simulated worlds allocate all the time.
+/// The same allocator as in `gemeld`, because simulations allocate heavily.
 #[cfg(test)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

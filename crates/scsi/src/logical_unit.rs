@@ -1,14 +1,14 @@
 //! The logical unit: one volume as its initiators see it.
 //!
-//! Life of a command: the transport admits a [`Task`] when the command arrives, collects its data-out,
-//! and executes it: the task waits for its turn, then the execution module checks and dispatches it.
+//! The transport admits a [`Task`] when a command arrives, collects its data-out, and executes it. The task waits until
+//! its attribute allows it to start, and the execution module then checks and dispatches it.
 //!
-//! Invariant I16: whatever ends a nexus or its tasks ([`LogicalUnit::detach`], aborts, resets, PREEMPT
-//! AND ABORT) gives back a [`Drain`]; when it is over, no effect of these tasks can follow. The
-//! transport answers the management function, or takes up the session again, only then.
+//! Invariant I16: every operation that ends a nexus or its tasks ([`LogicalUnit::detach`], aborts, resets, PREEMPT AND
+//! ABORT) returns a [`Drain`]. Once that has completed, those tasks can have no further effect. Only then does the
+//! transport respond to the task management function or reinstate the session.
 //!
-//! The unit is presented by every node and served by one: its device comes and goes (the `serving` module), and
-//! what it answers meanwhile follows from [`super::asymmetric_access`].
+//! Every node presents the unit, and one serves it. Its device is attached and detached (the `serving` module), and
+//! [`super::asymmetric_access`] determines its responses in between.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -44,7 +44,7 @@ use gemel_volume::device::{BlockDevice, DeviceGeometry};
 pub struct LogicalUnit<D> {
     identity: Identity,
     device: RefCell<Option<Rc<D>>>,
-    /// The device's size, as it was when there was one last, or as [`LogicalUnit::set_geometry`] has it.
+    /// The size of the last attached device, or the one given to [`LogicalUnit::set_geometry`].
     geometry: Cell<DeviceGeometry>,
     services: Services<D>,
     pub(super) nexuses: Nexuses,
@@ -58,12 +58,12 @@ pub struct LogicalUnit<D> {
     asymmetric_access: AsymmetricAccess,
     statistics: Statistics,
     rate_limiter: RateLimiter,
-    /// The way to the node that serves, while commands are forwarded.
+    /// The path to the serving node, while commands are forwarded.
     forwarding: RefCell<Option<Rc<dyn ForwardPath>>>,
     this: Weak<Self>,
 }
 
-/// What a logical unit needs of the world besides its device.
+/// The services that a logical unit needs besides its device.
 pub struct Services<D> {
     /// Timers and background tasks.
     pub runtime: RuntimeHandle,
@@ -71,20 +71,20 @@ pub struct Services<D> {
     pub reservations: Rc<dyn ReservationStore>,
     /// Other logical units that copies may reach.
     pub copies: Rc<dyn CopyResolver<D>>,
-    /// How much space there is.
+    /// Reports the available space.
     pub space: Rc<dyn PoolSpace>,
-    /// Whether this node may serve the unit, and who moves it.
+    /// Decides whether this node may serve the unit, and moves it.
     pub access: Rc<dyn AccessAuthority>,
-    /// Of all units of the node.
+    /// The chunk semaphore, shared by all units of the node.
     pub chunks: ChunkTurns,
 }
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// The logical unit of `device`, served here through all its ports, with the persistent reservations that
-    /// were saved: as they are after a takeover, or as [`PersistedReservations::after_power_loss`] leaves them.
+    /// Creates the logical unit of `device`, served here through all its ports. `saved` has the persistent
+    /// reservations, either unchanged after a failover or as [`PersistedReservations::after_power_loss`] leaves them.
     ///
     /// # Errors
-    /// The saved reservations can't be used; serving without them would break their promise.
+    /// If the saved reservations are unusable. Serving without them would break their guarantee.
     pub fn new(
         identity: Identity,
         device: D,
@@ -102,8 +102,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(unit)
     }
 
-    /// A logical unit that this node presents and does not serve yet: of the size of `geometry`, in transition
-    /// until [`LogicalUnit::set_access_states`] has said more.
+    /// Creates a logical unit of size `geometry` that this node presents but does not serve yet. It is transitioning
+    /// until [`LogicalUnit::set_access_states`] is called.
     #[must_use]
     pub fn without_device(identity: Identity, geometry: DeviceGeometry, services: Services<D>) -> Rc<Self> {
         assert!(!identity.target_ports.is_empty(), "a logical unit without a port");
@@ -129,17 +129,16 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         })
     }
 
-    /// Admits a task when its command arrives. `tag` tells the nexus's tasks apart for ABORT TASK.
+    /// Admits a task when its command arrives. `tag` identifies the task within its nexus, for ABORT TASK.
     ///
     /// # Errors
-    /// The response to give when the task set is full or being reset.
+    /// The response to send if the task set is full or being reset.
     pub fn admit(&self, nexus: NexusId, tag: u64, attribute: TaskAttribute) -> Result<Task, Response> {
         self.tasks.admit(nexus, tag, attribute).map_err(|refusal| Response::of(refusal.status()))
     }
 
-    /// Executes a task whose data-out is complete. Gives back nothing when the task was aborted
-    /// without a response being due. Has to be polled to its end: what a dropped execution leaves
-    /// behind in the device is waited for by nobody.
+    /// Executes a task whose data-out is complete. Returns `None` if the task was aborted and no response is due. Poll
+    /// the future to completion: nothing waits for the device requests of a dropped execution.
     pub async fn execute(&self, task: Task, command: Command) -> Option<Response> {
         let mut is_counted = false;
         for _ in 0..=limits::FORWARD_ATTEMPTS {
@@ -148,7 +147,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             }
             task.start().await;
             let Some(path) = self.way_of(&task, &command) else {
-                // Whoever has waited looks again: another node may serve by now.
+                // After waiting for the rate limit, check again: another node may be serving by now.
                 if is_counted || !self.rate_limiter.is_on() || Box::pin(self.count(&task, &command)).await {
                     break;
                 }
@@ -161,7 +160,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
         let context = Context::new(&task);
         let outcome = self.run(&context, command).await.map_err(|failure| match failure {
-            // Whatever a withdrawn task failed of: the host is to send it again.
+            // Whatever the error, the host must retry a task whose device was detached.
             _ if task.is_withdrawn() => self.refusal(task.nexus()),
             Failure::NotServing => self.refusal(task.nexus()),
             other => other,
@@ -178,8 +177,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// Counts a command that reaches for the medium towards the limits of what is done in a second. False when it had to
-    /// wait for that.
+    /// Charges a command that accesses the medium against the rate limits. Returns false if it had to wait.
     async fn count(&self, task: &Task, command: &Command) -> bool {
         let is_medium = Operation::find(&command.cdb).is_ok_and(|operation| operation.kind.moves_blocks());
         let bytes = total_length(&command.data_out).max(command.expected_in) as u64;
@@ -192,18 +190,18 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         false
     }
 
-    /// The limits of what is done in a second, for commands that are served here.
+    /// The rate limiter for commands that are served here.
     pub fn rate_limiter(&self) -> &RateLimiter {
         &self.rate_limiter
     }
 
-    /// Ends the copies to and from this unit, whoever asked for them: someone may not reach it any more. Hosts that still may
-    /// copy the data themselves.
+    /// Aborts all copies to and from this unit, of any initiator, because one has lost access to it. Hosts that still
+    /// have access fall back to copying the data themselves.
     pub fn end_copies(&self) -> Drain {
         self.tasks.abort_nexus(COPY_MANAGER)
     }
 
-    /// ABORT TASK. Nothing when the nexus has no such task.
+    /// ABORT TASK. Returns `None` if the nexus has no such task.
     pub fn abort_task(&self, nexus: NexusId, tag: u64) -> Option<Drain> {
         self.tasks.abort_task(nexus, tag)
     }
@@ -213,7 +211,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.tasks.abort_nexus(nexus)
     }
 
-    /// CLEAR TASK SET: all tasks of all nexuses; the others that lost some are told.
+    /// CLEAR TASK SET: all tasks of all nexuses. Other nexuses that lose tasks get a unit attention.
     pub fn clear_task_set(&self, nexus: NexusId) -> Drain {
         let (drain, others) = self.tasks.abort_all(Some(nexus));
         for other in others {
@@ -237,17 +235,17 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.tasks.query(nexus, tag)
     }
 
-    /// To be called when the device has a new size.
+    /// Call this when the device's size has changed.
     pub fn capacity_changed(&self) {
         self.attention_to_all(AdditionalSense::CAPACITY_DATA_HAS_CHANGED);
     }
 
-    /// To be called when the device has other contents than hosts have put there.
+    /// Call this when the device's content has changed other than by host writes.
     pub fn contents_changed(&self) {
         self.attention_to_all(AdditionalSense::MEDIUM_MAY_HAVE_CHANGED);
     }
 
-    /// The names of the logical unit.
+    /// The identity of the logical unit.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -266,11 +264,11 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(())
     }
 
-    /// What a command gets that the change of the serving node has caught. Where its path is of no use any more it is told
-    /// so, and takes another one.
+    /// The failure for a command that was in flight when the serving node changed. If its path is no longer usable, the
+    /// sense data says so, and the host switches to another path.
     fn refusal(&self, nexus: NexusId) -> Failure {
         match self.access_state(self.target_port(nexus).portal_group) {
-            // The path of a forwarded command is the other node's business.
+            // The forwarding node is responsible for the path of a forwarded command.
             state @ (AccessState::Standby | AccessState::Unavailable) if !self.is_forwarded(nexus) => {
                 state.refusal().into()
             }
@@ -337,7 +335,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
 
     /// This unit, for work that outlives the command.
     pub(super) fn shared(&self) -> Rc<Self> {
-        self.this.upgrade().expect("whoever calls holds a reference")
+        self.this.upgrade().expect("the caller holds a reference")
     }
 }
 

@@ -1,5 +1,4 @@
-//! Which commands and task management functions there are: REPORT SUPPORTED OPERATION CODES and TASK
-//! MANAGEMENT FUNCTIONS (SPC-4 sections 6.35 and 6.36).
+//! REPORT SUPPORTED OPERATION CODES and REPORT SUPPORTED TASK MANAGEMENT FUNCTIONS (SPC-4 sections 6.35 and 6.36).
 
 use super::cdb::Cdb;
 use super::command::{Outcome, Reply};

@@ -19,7 +19,7 @@ pub(super) struct Extent {
     pub(super) count: u64,
 }
 
-/// LOGICAL BLOCK ADDRESS and TRANSFER LENGTH (or their like) as they stand in the CDB.
+/// LOGICAL BLOCK ADDRESS and TRANSFER LENGTH (or their equivalents) from the CDB.
 pub(super) fn addressed(cdb: &Cdb) -> Extent {
     match cdb.opcode() >> 5 {
         0 => {
@@ -43,8 +43,7 @@ pub(super) fn length_field(cdb: &Cdb) -> u16 {
     }
 }
 
-/// RDPROTECT, WRPROTECT, VRPROTECT and ORPROTECT: anything but zero asks for protection information,
-/// which there is none of.
+/// Rejects a nonzero RDPROTECT, WRPROTECT, VRPROTECT or ORPROTECT, because protection information is not supported.
 pub(super) fn check_protect(cdb: &Cdb) -> Result<(), Failure> {
     if cdb.byte(1) & 0xe0 != 0 {
         return Err(Sense::invalid_cdb_bit(1, 7).into());
@@ -71,7 +70,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(usize::try_from(bytes).expect("at most TRANSFER_BYTES"))
     }
 
-    /// The first `bytes` of what the initiator sent; all of it has to be there.
+    /// The first `bytes` of the data-out. Fails if the initiator sent less.
     pub(super) fn data_out(
         &self,
         context: &Context<'_>,
@@ -86,20 +85,20 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(if sent == bytes { data_out } else { slice_pieces(&data_out, 0, bytes) })
     }
 
-    /// What a write of `bytes` gets from the initiator. One may announce fewer bytes than its CDB asks to
-    /// write; these are written then, and the residual count tells it (RFC 7143 section 11.4.5.1).
+    /// The data for a write of `bytes`. An initiator may announce fewer bytes than its CDB specifies. Only those are
+    /// written, and the residual count reports the difference (RFC 7143 section 11.4.5.1).
     fn data_to_write(&self, context: &Context<'_>, data_out: Vec<Bytes>, bytes: usize) -> Vec<Bytes> {
         context.wants(bytes as u64);
         if total_length(&data_out) <= bytes { data_out } else { slice_pieces(&data_out, 0, bytes) }
     }
 
-    /// Writes `data` at `address`; where it ends inside a block, the rest of that block stays.
+    /// Writes `data` at `address`. If it ends inside a block, the rest of that block is preserved.
     async fn write_data(&self, context: &Context<'_>, address: u64, data: Vec<Bytes>) -> Result<(), Failure> {
         let block_bytes = self.block_bytes() as usize;
         let bytes = total_length(&data);
         let whole = bytes - bytes % block_bytes;
         if whole == bytes {
-            // The common case hands the pieces on as they came.
+            // In the common case the pieces are passed on unchanged.
             if bytes > 0 {
                 self.medium()?.write(address, data).await?;
             }
@@ -136,7 +135,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let extent = addressed(cdb);
         self.check_extent(extent)?;
         let bytes = self.transfer_bytes(cdb, extent.count)?;
-        // What the initiator does not accept is not read: its memory is not accounted for either.
+        // Read no more than the initiator expects, because no memory is budgeted for the rest.
         let block_bytes = self.block_bytes() as usize;
         let wanted = (expected_in.div_ceil(block_bytes) as u64).min(extent.count);
         let data_in = match wanted {
@@ -147,7 +146,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply { data_in, whole_length: Some(bytes as u64) })
     }
 
-    /// WRITE (6), (10), (12), (16). Every write is through to stable media, so FUA adds nothing.
+    /// WRITE (6), (10), (12), (16). Every write goes through to stable media, so FUA has no effect.
     pub(super) async fn write(&self, context: &Context<'_>, cdb: &Cdb, data_out: Vec<Bytes>) -> Outcome {
         if cdb.opcode() != 0x0a {
             check_protect(cdb)?;
@@ -222,7 +221,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::good())
     }
 
-    /// SYNCHRONIZE CACHE (10), (16). There is no volatile cache; the flush is a barrier all the same.
+    /// SYNCHRONIZE CACHE (10), (16). There is no volatile cache, but the flush still acts as a barrier.
     pub(super) async fn synchronize_cache(&self, cdb: &Cdb) -> Outcome {
         let extent = addressed(cdb);
         // Zero blocks: from the address to the end.
@@ -236,7 +235,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.compare_at(context, extent, data, 0).await
     }
 
-    /// The same, where `extent` starts `base` bytes into what the command compares.
+    /// Like `compare`, for an `extent` that starts `base` bytes into the command's range.
     async fn compare_at(
         &self,
         context: &Context<'_>,
@@ -262,9 +261,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(())
     }
 
-    /// Reads at most [`Self::chunk_blocks`] for a command that works through a range. The data counts among the few chunks that
-    /// a node has in memory until the second value is dropped. Others get their turn before each: a device may answer at once
-    /// for as long as the range is.
+    /// Reads at most [`Self::chunk_blocks`] for a command that processes a range. The data counts against the node's
+    /// chunk limit until the second value is dropped. Yields first, because a device may complete every read of a long
+    /// range immediately.
     pub(super) async fn read_chunk(
         &self,
         context: &Context<'_>,
@@ -276,13 +275,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok((self.medium()?.read(address, count).await?, turn))
     }
 
-    /// Blocks that commands which work through a range take at a time.
+    /// Blocks per chunk, for commands that process a range.
     pub(super) fn chunk_blocks(&self) -> u64 {
         u64::from(limits::CHUNK_BYTES / self.block_bytes())
     }
 }
 
-/// How often writing part of a block starts over because another write came between.
+/// Maximum attempts at a partial block write when other writes intervene.
 const PART_ATTEMPTS: usize = 32;
 
 /// BYTCHK of VERIFY and WRITE AND VERIFY.
@@ -346,12 +345,12 @@ mod tests {
             assert!(poll(verifying, 3).is_none());
         }
         assert_eq!(bench.device.state().waiting.get(), limits::CHUNKS);
-        // One that waits for its turn can be aborted.
+        // A command that waits for a permit can be aborted.
         let drain = bench.unit.abort_task(bench.nexus, limits::CHUNKS as u64 * 3 - 1).unwrap();
         assert!(poll(&mut all.pop().unwrap(), 1).is_some_and(|response| response.is_none()));
         run(drain.wait());
         bench.device.state().held.set(false);
-        // All go on together: each turn that ends is another one's.
+        // All make progress: each released permit goes to another command.
         while !all.is_empty() {
             all.retain_mut(|verifying| {
                 let done = poll(verifying, 1);

@@ -19,7 +19,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         data[3] = u8::try_from(descriptor.len()).expect("0 or 8");
         data.extend_from_slice(&descriptor);
         data.extend_from_slice(&pages);
-        // A list that is longer than the field can say is cut off (SPC-4 section 6.11.1).
+        // A length that does not fit the field is capped (SPC-4 section 6.11.1).
         data[0] = u8::try_from(data.len() - 1).unwrap_or(u8::MAX);
         Ok(Reply::parameters(data, usize::from(cdb.byte(4))))
     }
@@ -91,7 +91,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::good())
     }
 
-    /// A parameter list of `length` bytes, all of which the initiator has to have sent.
+    /// A parameter list of `length` bytes. Fails if the initiator sent less.
     pub(super) fn parameter_list(
         &self,
         context: &Context<'_>,
@@ -139,8 +139,8 @@ fn long_descriptor(geometry: DeviceGeometry) -> Vec<u8> {
     descriptor
 }
 
-/// A block descriptor in MODE SELECT may only repeat what is: neither size can be changed this way.
-/// Zero blocks mean "unchanged".
+/// A block descriptor in MODE SELECT may only repeat the current values, because neither size can be changed this way.
+/// Zero blocks means "unchanged".
 fn check_descriptor(
     descriptor: &[u8],
     long: bool,

@@ -1,5 +1,5 @@
-//! The mode pages of a logical unit (SPC-4 section 7.5, SBC-3 section 6.4): current, default and
-//! changeable values. Nothing can be saved; a restart brings the defaults back.
+//! The mode pages of a logical unit (SPC-4 section 7.5, SBC-3 section 6.4): current, default and changeable values.
+//! Nothing can be saved, so a restart restores the defaults.
 
 use super::sense::{AdditionalSense, Sense};
 use super::space::AVAILABLE_RESOURCE;
@@ -62,8 +62,8 @@ impl ModePages {
         self.page(READ_WRITE_ERROR_RECOVERY)[7] & 0x80 != 0
     }
 
-    /// The pages that `code` and `subpage` ask for, one after the other; nothing when there are none. `threshold` is
-    /// the count of the one threshold of the Logical Block Provisioning page.
+    /// The pages that `code` and `subpage` select, concatenated; `None` if there are none. `threshold` is the threshold
+    /// count for the Logical Block Provisioning page.
     pub(super) fn sense(
         &self,
         code: u8,
@@ -98,8 +98,8 @@ impl ModePages {
         (!data.is_empty()).then_some(data)
     }
 
-    /// Applies the pages of a MODE SELECT list, all or none. `base` is where they start in the
-    /// parameter list, for field pointers. Gives back whether anything changed.
+    /// Applies the pages of a MODE SELECT list, all or none. `base` is their offset in the parameter list, for field
+    /// pointers. Returns whether anything changed.
     pub(super) fn select(&mut self, mut list: &[u8], base: usize, threshold: u32) -> Result<bool, Sense> {
         let mut chosen = self.clone();
         let mut position = base;
@@ -158,7 +158,7 @@ impl ModePage {
     }
 }
 
-/// The values of a page with the count that only the pool knows.
+/// A page's values, with the pool's threshold count filled in.
 fn with_threshold(layout: &Layout, values: &[u8], threshold: u32) -> Vec<u8> {
     let mut values = values.to_vec();
     if layout.identity() == LOGICAL_BLOCK_PROVISIONING {
@@ -192,9 +192,9 @@ static LAYOUTS: [Layout; 7] = [
         default: &[0x01, 0x0a, 0xc0, 0, 0, 0, 0, 0x80, 0, 0, 0, 0],
         changeable: &[0, 0, 0, 0, 0, 0, 0, 0x80, 0, 0, 0, 0],
     },
-    // Disconnect-reconnect: no limit of the transport's is set here.
+    // Disconnect-reconnect: no transport limits are set here.
     Layout { default: &[0x02, 0x0e, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], changeable: &[0; 16] },
-    // Caching: WCE is zero, every write is durable when it is answered. RCD is zero.
+    // Caching: WCE is zero, because every write is durable when it is acknowledged. RCD is zero.
     Layout {
         default: &[0x08, 0x12, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
         changeable: &[0; 20],
@@ -204,7 +204,7 @@ static LAYOUTS: [Layout; 7] = [
         default: &[0x0a, 0x0a, 0x00, 0x10, 0x00, 0x40, 0, 0, 0xff, 0xff, 0, 0],
         changeable: &[0, 0, 0x04, 0, 0x08, 0, 0, 0, 0, 0, 0, 0],
     },
-    // Control extension: no time stamp, priority or sense length of their own.
+    // Control extension: no timestamp, priority or sense length settings.
     Layout {
         default: &[
             0x4a, 0x01, 0, 0x1c, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
@@ -214,8 +214,8 @@ static LAYOUTS: [Layout; 7] = [
     },
     // Informational exceptions: disabled (DEXCPT); the array reports its health by other means.
     Layout { default: &[0x1c, 0x0a, 0x08, 0, 0, 0, 0, 0, 0, 0, 0, 0], changeable: &[0; 12] },
-    // Logical block provisioning: one threshold, enabled, soft, armed decreasing, of the available space. Every
-    // nexus is told (SITUA is zero). The count is filled in.
+    // Logical block provisioning: one threshold on the available space, enabled, soft and armed decreasing. Every nexus
+    // is notified (SITUA is zero). The count is filled in later.
     Layout {
         default: &[
             0x5c,

@@ -1,17 +1,17 @@
-//! Seeded bugs of this layer, for proof that its tests find such bugs. In no product: outside the crate's own tests
-//! [`is`] is the constant `false`. Some are found by random lives of one unit on two nodes (`forward/world`), some by
-//! those of the whole cluster (`gemel-cluster-sim`), the others by the tests that are named below.
+//! Seeded bugs that prove that this layer's tests can find such bugs. They are never in a release build: outside tests,
+//! [`is`] is the constant `false`. Some are found by random runs of one unit on two nodes (`forward/world`), some by
+//! runs of the whole cluster (`gemel-cluster-sim`), and the rest by the tests named below.
 
 use gemel_base::mutant::seeded_bugs;
 
 seeded_bugs! {
-    /// A mistake that a logical unit like this one could make.
+    /// A plausible bug in a logical unit.
     pub enum Mutant {
-        /// What is in limbo is answered before it is known to be over.
+        /// A command in limbo is answered while it may still take effect.
         LimboAnswered,
-        /// What is in limbo is executed again elsewhere.
+        /// A command in limbo is executed again elsewhere.
         LimboRepeated,
-        /// A write of which nothing is known is answered GOOD.
+        /// A write with an unknown outcome is answered GOOD.
         LostIsGood,
         /// Tasks of a lost connection are aborted but not waited for.
         LostConnectionNotDrained,
@@ -19,9 +19,9 @@ seeded_bugs! {
         WelcomeUndrained,
         /// Unit attentions that were pending at the serving node are lost with the connection.
         AttentionsForgotten,
-        /// What was forwarded to a node is forwarded again when that serves no more.
+        /// A node that has stopped serving forwards a forwarded command again.
         ForwardedAgain,
-        /// What was forwarded, and waits for its turn when the device is taken away, is done when it comes back.
+        /// A forwarded command that is queued when the device is detached runs when the device returns.
         ForwardedOutlivesItsTerm,
         /// PERSISTENT RESERVE OUT does not wait for the writes that it forbids.
         ReservationNotDrained,
@@ -29,46 +29,46 @@ seeded_bugs! {
         PreemptedNotAborted,
         /// An abort is answered before its tasks have ended.
         AbortNotAwaited,
-        /// An aborted task that has its turn begins all the same.
+        /// An aborted task starts anyway.
         AbortedTaskBegins,
-        /// A node says active/optimized without the right to serve.
+        /// A node reports active/optimized without the right to serve.
         OptimizedWithoutRight,
-        /// Tasks go on when their device is taken from the unit.
+        /// Tasks continue after their device is detached.
         DeviceNotWithdrawn,
         /// The next node serves without the reservations.
         ReservationsForgotten,
-        /// Nobody hears of what was lost by actions at another node.
+        /// Initiators are not notified of registrations and reservations lost through another node.
         LossNotTold,
         /// ORDERED tasks start as SIMPLE ones do.
         OrderedAsSimple,
-        /// A reservation by RESERVE outlives its nexus.
+        /// A RESERVE reservation outlives its nexus.
         ReserveOutlivesNexus,
         /// The loss of a nexus aborts nothing.
         NexusLossAbortsNothing,
         /// A command of a nexus that was lost is executed when it comes late.
         LostNexusIsServed,
-        /// A command that the loss of the device has cut off is answered GOOD.
+        /// A command interrupted by the loss of the device is answered GOOD.
         WithdrawnIsGood,
-        /// Reservations are not looked at.
+        /// Reservations are not checked.
         ReservationsIgnored,
         /// PERSISTENT RESERVE OUT is answered before it is saved.
         ReservationNotSaved,
-        /// PREEMPT AND ABORT waits for nobody.
+        /// PREEMPT AND ABORT does not wait for any task.
         PreemptedNotAwaited,
-        /// The preempted stay registered.
+        /// Preempted nexuses stay registered.
         PreemptedStayRegistered,
         /// ALL_TG_PT registers the nexus's own port only.
         RegisteredOnOnePort,
-        /// Whoever is registered releases what another one holds.
+        /// Any registrant can release another's reservation.
         ReleaseByAnyone,
-        /// COMPARE AND WRITE compares, then writes.
+        /// COMPARE AND WRITE is not atomic.
         CompareThenWrite,
         /// UNMAP leaves out the last block.
         UnmapLeavesLast,
     }
 }
 
-/// Those that random lives of the whole cluster find; what is not among them is found here or in `forward/world`.
+/// The mutants that random runs of the whole cluster find. The others are found here or in `forward/world`.
 pub const FOUND_IN_CLUSTER_WORLD: [Mutant; 14] = [
     Mutant::AbortNotAwaited,
     Mutant::AbortedTaskBegins,

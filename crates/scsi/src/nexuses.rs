@@ -1,7 +1,7 @@
-//! The nexuses of a logical unit: who is attached, what each has to be told, who was lost.
+//! The nexuses of a logical unit: the attached ones with their unit attentions, and the lost ones.
 //!
-//! A nexus begins with a login ([`LogicalUnit::attach`]) and ends with its loss ([`LogicalUnit::detach`]). What is
-//! remembered of lost ones is bounded ([`limits::LOST_NEXUSES`]).
+//! A nexus starts with a login ([`LogicalUnit::attach`]) and ends with its loss ([`LogicalUnit::detach`]). The number
+//! of lost nexuses that are remembered is bounded ([`limits::LOST_NEXUSES`]).
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -27,15 +27,15 @@ pub(super) struct Nexuses {
     lost: RefCell<VecDeque<Nexus>>,
 }
 
-/// What is known of a nexus while it is attached.
+/// The state of an attached nexus.
 struct AttachedNexus {
     nexus: Nexus,
     attentions: UnitAttentions,
-    /// Of a session at another node: who is told what is pending.
+    /// For a session on another node, the callback that reports its pending unit attentions.
     watch: Option<AttentionWatch>,
 }
 
-/// Is told of each change of a nexus's unit attentions, with all that are pending then.
+/// Called on each change of a nexus's unit attentions, with all that are then pending.
 pub type AttentionWatch = Rc<dyn Fn(Vec<AdditionalSense>)>;
 
 impl AttachedNexus {
@@ -63,8 +63,8 @@ impl AttachedNexus {
 }
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// Attaches a nexus: an initiator has logged in. It is first told of a power on, or of the loss of
-    /// the nexus when it has been here before.
+    /// Attaches a nexus when an initiator logs in. Its first unit attention reports a power on, or a nexus loss if it
+    /// was attached before.
     pub fn attach(&self, nexus: Nexus) -> NexusId {
         let id = self.attach_nexus(nexus.clone());
         if let Some(path) = self.forwarding() {
@@ -91,8 +91,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         id
     }
 
-    /// Ends a nexus: logout, a lost connection, reinstatement. Its tasks are aborted; the session may
-    /// be taken up again when the drain is over.
+    /// Ends a nexus on logout, connection loss or session reinstatement, and aborts its tasks. The session may be
+    /// reinstated once the drain has completed.
     pub fn detach(&self, nexus: NexusId) -> Drain {
         let is_own = !self.is_forwarded(nexus);
         if let Some(attached) = self.nexuses.attached.borrow_mut().remove(&nexus) {
@@ -118,7 +118,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.nexuses.attached.borrow().contains_key(&nexus)
     }
 
-    /// What `look` finds in an attached nexus.
+    /// Applies `look` to a nexus, if it is attached.
     pub(super) fn with_nexus<T>(&self, nexus: NexusId, look: impl FnOnce(&Nexus) -> T) -> Option<T> {
         self.nexuses.attached.borrow().get(&nexus).map(|attached| look(&attached.nexus))
     }
@@ -138,7 +138,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         ports.filter(|port| port.name == name).cloned().collect()
     }
 
-    /// Whether reservations let `initiator` do something of the kind `access` through any of its ports.
+    /// Whether the reservations allow `initiator` this kind of `access` through any of its ports.
     pub(super) fn initiator_may(&self, initiator: &InitiatorPort, access: Access) -> bool {
         let same = |other: &InitiatorPort| other.name == initiator.name;
         if let Some(holder) = self.reservations().reserved_by()

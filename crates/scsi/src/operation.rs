@@ -1,5 +1,5 @@
-//! The one table of supported commands: it drives dispatch, REPORT SUPPORTED OPERATION CODES and the
-//! checks for reservations and unit attentions, so these cannot disagree.
+//! The table of supported commands. It drives dispatch, REPORT SUPPORTED OPERATION CODES, and the checks for
+//! reservations and unit attentions, so these cannot disagree.
 
 use super::cdb::Cdb;
 use super::logical_unit::LogicalUnit;
@@ -8,35 +8,35 @@ use gemel_volume::device::BlockDevice;
 /// A supported command.
 #[derive(Debug)]
 pub struct Operation {
-    /// What executes it.
+    /// Selects the handler.
     pub(super) kind: Kind,
     /// OPERATION CODE.
     pub opcode: u8,
     /// SERVICE ACTION, for operation codes that have one.
     pub service_action: Option<u16>,
-    /// CDB USAGE DATA (SPC-4 section 6.35.3): the operation code and service action themselves, and
-    /// a one for each bit that is looked at. Its length is the CDB's.
+    /// CDB USAGE DATA (SPC-4 section 6.35.3): the operation code and service action themselves, and a one for each bit
+    /// that is evaluated. It has the length of the CDB.
     pub usage: &'static [u8],
     /// How reservations of other nexuses restrict it.
     pub(super) access: Access,
 }
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// The command, if this unit has it: one that hosts may not move has no SET TARGET PORT GROUPS.
+    /// Checks that this unit supports the command. SET TARGET PORT GROUPS is supported only if hosts may move the unit.
     pub(super) fn supported<'a>(&self, operation: &'a Operation) -> Result<&'a Operation, Unknown> {
         let is_supported =
             operation.kind != Kind::SetTargetPortGroups || self.services().access.is_moved_by_hosts();
         if is_supported { Ok(operation) } else { Err(Unknown::OperationCode) }
     }
 
-    /// All commands that this unit has, in ascending order.
+    /// All commands that this unit supports, in ascending order.
     pub(super) fn operations(&self) -> impl Iterator<Item = &'static Operation> + Clone {
         Operation::all().iter().filter(|operation| self.supported(operation).is_ok())
     }
 }
 
 impl Operation {
-    /// The supported command that `cdb` asks for, or how much of it is unknown.
+    /// Finds the command for `cdb`, or reports which part of it is unsupported.
     pub(super) fn find(cdb: &Cdb) -> Result<&'static Self, Unknown> {
         let mut unknown = Unknown::OperationCode;
         let from = usize::from(FIRST_BY_OPCODE[usize::from(cdb.opcode())]);
@@ -57,17 +57,17 @@ impl Operation {
     }
 }
 
-/// What is not supported about a CDB.
+/// The unsupported part of a CDB.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unknown {
     OperationCode,
     ServiceAction,
 }
 
-/// What a reservation of another nexus does to a command (SPC-4 table 71, SBC-3 table 13).
+/// How another nexus's reservation restricts a command (SPC-4 table 71, SBC-3 table 13).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// Allowed whatever is reserved, SPC-2 reservations included (SPC-2 section 5.5.1).
+    /// Allowed under every reservation, including SPC-2 reservations (SPC-2 section 5.5.1).
     Always,
     /// Allowed under every persistent reservation; SPC-2 reservations exclude it.
     Query,
@@ -75,11 +75,11 @@ pub(super) enum Access {
     Read,
     /// Changes the medium or the logical unit.
     Write,
-    /// Decides by itself: the reservation commands, and commands whose fields matter.
+    /// Checked separately: the reservation commands, and commands whose access depends on their fields.
     Special,
 }
 
-/// Which code executes a command.
+/// Identifies a command's handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     TestUnitReady,
@@ -125,7 +125,8 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Whether it reads, writes or frees blocks, or waits for those that do: what limits of a volume count.
+    /// Whether the command reads, writes or frees blocks, or waits for commands that do. A volume's rate limits count
+    /// these.
     pub(super) fn moves_blocks(self) -> bool {
         matches!(
             self,

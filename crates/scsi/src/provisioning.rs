@@ -41,7 +41,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// The descriptors of an UNMAP parameter list that name any blocks.
     fn unmap_extents(&self, list: &[u8]) -> Result<Vec<Extent>, Failure> {
         let named = usize::from(u16::from_be_bytes([list[2], list[3]]));
-        // A descriptor that is cut off is ignored (SBC-3 section 5.30.2).
+        // A truncated descriptor is ignored (SBC-3 section 5.30.2).
         let available = (list.len() - UNMAP_HEADER_BYTES).min(named);
         let descriptors = list[UNMAP_HEADER_BYTES..][..available].chunks_exact(16);
         if descriptors.len() > limits::UNMAP_DESCRIPTORS as usize {
@@ -84,7 +84,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let no_data_out = cdb.opcode() == WRITE_SAME_16 && cdb.bit(1, 0);
         let pattern = if no_data_out { None } else { Some(self.pattern_block(context, &data_out)?) };
         match pattern.filter(|pattern| pattern.iter().any(|byte| *byte != 0)) {
-            // Zeros are what unmapped blocks hold; so this is right with and without UNMAP.
+            // Unmapped blocks read as zeros, so this is correct with or without the UNMAP bit.
             None => self.medium()?.unmap(extent.address, extent.count).await?,
             Some(pattern) => self.fill(context, extent, &pattern).await?,
         }
@@ -92,8 +92,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::good())
     }
 
-    /// The one block of data-out that WRITE SAME wants: no more and no less, since an initiator that
-    /// sends another amount means another command.
+    /// The data-out of WRITE SAME, which must be exactly one block. An initiator that sends another amount meant
+    /// something else.
     fn pattern_block(&self, context: &Context<'_>, data_out: &[Bytes]) -> Result<Bytes, Failure> {
         let block_bytes = self.block_bytes() as usize;
         context.wants(block_bytes as u64);
@@ -141,8 +141,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::parameters(data, allocation_length))
     }
 
-    /// Up to `limit` runs from `address` on. Looking at mapped blocks costs time, so that the answer
-    /// ends once enough of them have been seen.
+    /// Up to `limit` runs from `address` on. Scanning mapped blocks takes time, so the result ends after a fixed number
+    /// of them.
     async fn allocation_runs(&self, address: u64, limit: usize) -> Result<Vec<AllocationRun>, Failure> {
         let end = self.geometry().block_count;
         let window = u64::from(LBA_STATUS_WINDOW_BYTES / self.block_bytes());
@@ -151,11 +151,11 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let (mut at, mut looks) = (address, 0u32);
         while at < end && mapped_left > 0 {
             looks += 1;
-            // Where the map is in memory nothing waits, and a hole may be as long as the volume.
+            // Lookups in an in-memory map never yield, and a hole may span the whole volume.
             if looks.is_multiple_of(LBA_STATUS_LOOKS_IN_A_TURN) {
                 yield_now().await;
             }
-            // One more than fits, so that the last one that does is complete.
+            // Ask for one extra run, so that the last one that fits is complete.
             let found = self.medium()?.allocation(at, window.min(end - at), limit + 1).await?;
             let Some(last) = found.last() else { break };
             at = last.address + last.count;
@@ -185,15 +185,15 @@ const UNMAP_HEADER_BYTES: usize = 8;
 const WRITE_SAME_16: u8 = 0x93;
 const LBA_STATUS_HEADER_BYTES: usize = 8;
 const LBA_STATUS_BYTES: usize = 16;
-/// Range that the device is asked about at a time.
+/// Size of the range in each query to the device.
 const LBA_STATUS_WINDOW_BYTES: u32 = 256 << 20;
-/// Windows' worth of mapped blocks after which an answer ends.
+/// A response ends after this many windows of mapped blocks.
 const LBA_STATUS_WINDOWS: u64 = 8;
-/// Windows that are looked at before others get their turn.
+/// Number of windows scanned between yields.
 const LBA_STATUS_LOOKS_IN_A_TURN: u32 = 64;
 
-/// Adds `extent`, to the one before where it goes on from there: a list of single blocks is one change of the
-/// volume, not as many.
+/// Adds `extent`, merging it into the previous one if they are contiguous. A list of adjacent single blocks then
+/// becomes one change to the volume.
 fn append_extent(extents: &mut Vec<Extent>, extent: Extent) {
     match extents.last_mut() {
         Some(last) if last.address + last.count == extent.address => last.count += extent.count,
@@ -235,7 +235,7 @@ mod tests {
         assert_eq!(status[..4], [0, 0, 0, 4 + 4 * 16]);
         assert_eq!(status[8..24], [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0]);
         assert_eq!(status[24..40], [0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 8, 1, 0, 0, 0]);
-        // One descriptor's room: one descriptor, from the address that was asked for.
+        // With room for one descriptor, the response has one, starting at the requested address.
         assert_eq!(
             lba_status(&bench, 9, 24)[4..24],
             [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 7, 1, 0, 0, 0]

@@ -1,15 +1,15 @@
-//! How much a logical unit does in a second: a limit of operations and one of bytes, so that one volume leaves the others
-//! their share.
+//! Per-unit rate limits on operations and bytes per second, so that one volume cannot starve the others.
 //!
-//! Each limit is a bucket that holds what it allows in [`BURST`]: a command goes while there is something in every bucket,
-//! and takes out what it costs, if need be more than there is; what follows makes up for that. So a command of any size
-//! goes, and over any time no more is done than the limit allows in that time and a burst, but for one command.
+//! Each limit is a token bucket that holds the allowance for [`BURST`]. A command may start while no bucket is empty.
+//! It takes its full cost even if that overdraws a bucket, and later commands wait longer to compensate. So a command
+//! of any size can start, and the work done in any period is at most that period's allowance plus a burst and one
+//! command.
 //!
-//! Guarantees: commands of one nexus go in the order in which they came; nexuses that wait take turns, so that one with a deep
-//! queue does not keep another one waiting; an aborted command leaves at once, and costs nothing; while there is no limit,
-//! nothing waits and nothing is counted. There is one timer for all that wait.
+//! Guarantees: commands of one nexus start in arrival order. Waiting nexuses are served round-robin, so a deep queue
+//! does not starve another nexus. An aborted command leaves the queue immediately and costs nothing. Without a limit,
+//! nothing waits and nothing is counted. One timer serves all waiters.
 //!
-//! Left to others: which commands cost what (`LogicalUnit::execute`).
+//! Left to others: the cost of each command (`LogicalUnit::execute`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -24,16 +24,16 @@ use super::limits;
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 
-/// What is allowed in a second; zero stands for no limit.
+/// Limits per second. Zero means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RateLimits {
-    /// Commands that reach for the medium.
+    /// Commands that access the medium.
     pub operations_per_second: u64,
     /// Bytes that they transfer.
     pub bytes_per_second: u64,
 }
 
-/// The limits of a logical unit, and who waits for them. A handle; clones share them.
+/// The rate limits of a logical unit, and the commands that wait for them. Clones share the same state.
 #[derive(Clone, Default)]
 pub struct RateLimiter {
     shared: Rc<Shared>,
@@ -45,7 +45,7 @@ struct Shared {
     operations: Bucket,
     bytes: Bucket,
     waiting: RefCell<BTreeMap<NexusId, VecDeque<Waiting>>>,
-    /// Whose turn was last.
+    /// The nexus that was served last.
     last: Cell<Option<NexusId>>,
     is_timing: Cell<bool>,
     changed: Signal,
@@ -57,7 +57,7 @@ struct Waiting {
 }
 
 impl RateLimiter {
-    /// Sets the limits; who waits goes on by the new ones.
+    /// Sets the limits, which also apply to waiting commands.
     pub fn set(&self, limits: RateLimits) {
         if self.shared.limits.replace(limits) != limits {
             self.shared.operations.fill();
@@ -78,7 +78,7 @@ impl RateLimiter {
         self.limits() != RateLimits::default()
     }
 
-    /// Takes what a command costs, if that can be at once. False when it has to [`Self::wait`] for its turn.
+    /// Charges a command if it may start immediately. Returns false if it must [`Self::wait`].
     pub(super) fn try_take(&self, now: Instant, bytes: u64) -> bool {
         let may_go = self.shared.waiting.borrow().is_empty() && self.shared.next(now) <= now;
         if may_go {
@@ -87,7 +87,7 @@ impl RateLimiter {
         may_go
     }
 
-    /// Waits until a command may go, and takes what it costs. To be dropped when it is aborted.
+    /// Waits until a command may start, and charges it. Drop the future if the command is aborted.
     pub(super) async fn wait(&self, runtime: &RuntimeHandle, nexus: NexusId, bytes: u64) {
         let (go, gone) = oneshot::channel();
         {
@@ -101,13 +101,13 @@ impl RateLimiter {
         if !self.shared.is_timing.replace(true) {
             runtime.spawn(Box::pin(self.shared.clone().let_go(runtime.clone())));
         }
-        // An error would mean that nobody lets anybody go any more.
+        // An error would mean that the timer task is gone.
         let _ = gone.await;
     }
 }
 
 impl Shared {
-    /// Lets those go who wait, each at its time, until nobody waits.
+    /// Releases waiting commands as the limits allow, until none is left.
     async fn let_go(self: Rc<Self>, runtime: RuntimeHandle) {
         loop {
             let changed = self.changed.wait();
@@ -128,7 +128,7 @@ impl Shared {
         }
     }
 
-    /// Whoever is next, of those that still want to go.
+    /// The next waiter in round-robin order, skipping cancelled ones.
     fn next_waiting(&self) -> Option<Waiting> {
         let mut waiting = self.waiting.borrow_mut();
         loop {
@@ -149,7 +149,7 @@ impl Shared {
         }
     }
 
-    /// When the next command may go.
+    /// When the next command may start.
     fn next(&self, now: Instant) -> Instant {
         let limits = self.limits.get();
         let operations = self.operations.ready(limits.operations_per_second);
@@ -163,7 +163,7 @@ impl Shared {
     }
 }
 
-/// What is left of a limit, told by the time at which the bucket is full again if nothing is taken out.
+/// A token bucket, represented by the time at which it will be full again if nothing more is taken.
 #[derive(Default)]
 struct Bucket {
     full_at: Cell<Instant>,
@@ -174,12 +174,12 @@ impl Bucket {
         self.full_at.set(Instant::default());
     }
 
-    /// From when on there is something in it.
+    /// The time from which the bucket is not empty.
     fn ready(&self, per_second: u64) -> Instant {
         if per_second == 0 {
             return Instant::default();
         }
-        // Behind the time at which it is quite empty.
+        // Just after the time at which it is exactly empty.
         Instant((self.full_at.get().0 + 1).saturating_sub(BURST.as_nanos() as u64))
     }
 
@@ -192,9 +192,9 @@ impl Bucket {
     }
 }
 
-/// What a bucket holds: what its limit allows in this time.
+/// A bucket holds the allowance for this duration.
 const BURST: Duration = Duration::from_secs(1);
-/// The timer does not go more often: several commands go at once instead.
+/// Minimum timer interval. At higher rates, several commands are released per tick.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 
 #[cfg(test)]
@@ -203,7 +203,7 @@ mod tests {
     use gemel_base::runtime::Runtime;
     use gemel_testkit::executor::Executor;
 
-    /// The time at which each of `count` commands of so many bytes went, in milliseconds, all asked for at once by this nexus.
+    /// Submits `count` commands of the given size at once on one nexus, and records their start times in milliseconds.
     fn asked(
         executor: &Executor,
         limiter: &RateLimiter,
@@ -242,7 +242,7 @@ mod tests {
             executor.run_for(Duration::from_secs(10)).unwrap();
             let went = went.borrow();
             assert_eq!(went.len(), 400);
-            // A hundred go at once, a hundred in each second after that.
+            // A hundred start at once, then a hundred per second.
             for second in 0..3 {
                 let gone = went.iter().filter(|at| **at < second * 1000 + 500).count() as u64;
                 assert!((145..=155).contains(&(gone - second * 100)), "{gone} in {second}.5 s");

@@ -1,9 +1,8 @@
 //! SANITIZE (SBC-3 section 5.23): BLOCK ERASE, OVERWRITE and EXIT FAILURE MODE.
 //!
-//! The work goes on by itself, whatever becomes of the command, its nexus or the task set; until it
-//! ends every other command is refused. Where the medium is a log, an overwritten block's earlier
-//! contents stay on the disks until cleaning reuses their segment: what is promised is that no command
-//! gives them back.
+//! The operation runs in the background, whatever happens to the command, its nexus or the task set. All other commands
+//! are rejected until it ends. On a log-structured medium, the old content of an overwritten block stays on the disks
+//! until the cleaner reuses its segment. The guarantee is only that no command returns that content.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -24,7 +23,7 @@ use super::operation::Access;
 use super::sense::{AdditionalSense, Sense, SenseKey};
 use gemel_volume::device::{BlockDevice, DeviceError};
 
-/// Whether a sanitize operation is under way, or has failed.
+/// Tracks whether a sanitize operation is in progress or has failed.
 #[derive(Debug, Default)]
 pub(super) struct Sanitizer {
     state: Cell<State>,
@@ -38,11 +37,11 @@ enum State {
     Idle,
     /// Progress in 65536ths.
     Running { progress: u16 },
-    /// Only another SANITIZE helps; EXIT FAILURE MODE where AUSE allowed it.
+    /// Cleared only by another SANITIZE, or by EXIT FAILURE MODE if AUSE was set.
     Failed { exit_allowed: bool },
 }
 
-/// What is done to every block.
+/// The operation applied to every block.
 enum Erasure {
     Unmap,
     /// Each pass writes its pattern over everything.
@@ -52,7 +51,7 @@ enum Erasure {
 }
 
 impl Sanitizer {
-    /// The sense data that tells of an operation under way.
+    /// The sense data for an operation in progress.
     pub(super) fn in_progress(&self) -> Option<Sense> {
         match self.state.get() {
             State::Running { progress } => {
@@ -63,7 +62,7 @@ impl Sanitizer {
         }
     }
 
-    /// Refuses what may not happen now.
+    /// Rejects an access that the current state does not allow.
     pub(super) fn check(&self, access: Access) -> Result<(), Failure> {
         if let Some(sense) = self.in_progress() {
             return Err(sense.into());
@@ -76,8 +75,8 @@ impl Sanitizer {
         Ok(())
     }
 
-    /// Has an operation that is under way end where it is, and forgets one that has failed: the next device may
-    /// have had another since.
+    /// Stops an operation in progress, and clears a failure, because another SANITIZE may run before the next device is
+    /// attached.
     pub(super) fn cancel(&self) {
         self.is_cancelled.set(true);
         if matches!(self.state.get(), State::Failed { .. }) {
@@ -92,7 +91,7 @@ impl Sanitizer {
         }
     }
 
-    /// Completes when no operation is under way.
+    /// Completes when no operation is in progress.
     pub(super) async fn ended(&self) {
         poll_fn(|context| {
             if matches!(self.state.get(), State::Running { .. }) {
@@ -126,7 +125,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.check_writable()?;
         self.sanitizer().is_cancelled.set(false);
         self.sanitizer().set(State::Running { progress: 0 });
-        // Writes that are under way land before the erasure, not after it.
+        // Writes in flight must land before the erasure, not after it.
         let drain = self.tasks().drain_conflicting(context.task());
         let unit = self.shared();
         let exit_allowed = cdb.bit(1, 5); // AUSE
@@ -135,7 +134,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             let state = match unit.erase(&erasure).await {
                 Ok(()) => State::Idle,
                 Err(error) if unit.sanitizer().is_cancelled.get() => {
-                    tracing::warn!(volume = unit.identity().volume, %error, "sanitize ended by a move");
+                    tracing::warn!(volume = unit.identity().volume, %error, "sanitize interrupted because the volume moved");
                     State::Idle
                 }
                 Err(error) => {
@@ -146,7 +145,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             unit.sanitizer().set(state);
         }));
         if !cdb.bit(1, 7) {
-            // Not IMMED: wait for the end, unless the task is aborted, which doesn't end the work.
+            // Without IMMED, wait for the end. Aborting the task ends the wait but not the operation.
             let ended = pin!(self.sanitizer().ended());
             let aborted = pin!(context.task().aborted());
             if let Either::Right(_) = select(ended, aborted).await {
@@ -200,12 +199,12 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Erasure::Overwrite { passes })
     }
 
-    /// The device, unless the operation is to end.
+    /// The device, unless the operation was cancelled.
     fn erasable(&self) -> Result<Rc<D>, DeviceError> {
         self.device().filter(|_| !self.sanitizer().is_cancelled.get()).ok_or(DeviceError::NotServing)
     }
 
-    /// Does the work, at a pace that leaves other volumes their share.
+    /// Runs the operation, throttled so that other volumes get their share.
     async fn erase(&self, erasure: &Erasure) -> Result<(), DeviceError> {
         let (step_bytes, passes) = match erasure {
             Erasure::Unmap => (UNMAP_STEP_BYTES, 1),
@@ -239,8 +238,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 }
 
-/// Pause after a step of an overwrite over `blocks` in all, of which the step is `count`: for its share
-/// of the bandwidth, and of the least time that an overwrite takes.
+/// The pause after overwriting `count` of `blocks` blocks. It enforces both the bandwidth limit and the minimum
+/// duration of a pass.
 fn overwrite_pause(block_bytes: u32, count: u64, blocks: u64) -> Duration {
     let at_full_pace = count as f64 * f64::from(block_bytes) / OVERWRITE_BYTES_PER_SECOND;
     let at_least = OVERWRITE_SECONDS * count as f64 / blocks as f64;
@@ -251,10 +250,10 @@ const OVERWRITE: u8 = 1;
 const BLOCK_ERASE: u8 = 2;
 const EXIT_FAILURE_MODE: u8 = 0x1f;
 const OVERWRITE_HEADER_BYTES: usize = 4;
-/// Most that an overwrite writes in a second.
+/// Maximum rate of an overwrite.
 const OVERWRITE_BYTES_PER_SECOND: f64 = 128.0 * 1024.0 * 1024.0;
-/// Least time that a pass takes, on however small a unit: initiators take the operation for a long one,
-/// and look for it seconds after they have asked.
+/// Minimum duration of a pass, however small the unit. Initiators expect a long operation, and check for it seconds
+/// after starting it.
 const OVERWRITE_SECONDS: f64 = 8.0;
 /// Range that is unmapped at a time.
 const UNMAP_STEP_BYTES: u32 = 1 << 30;

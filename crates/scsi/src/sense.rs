@@ -1,7 +1,7 @@
-//! Sense data (SPC-4 section 4.5): what went wrong, in fixed or in descriptor format.
+//! Sense data (SPC-4 section 4.5), in fixed or descriptor format.
 //!
-//! A [`Sense`] is format-free; the D_SENSE bit of the control mode page (or DESC in REQUEST SENSE)
-//! decides at the end how it is encoded.
+//! A [`Sense`] is independent of the format. The D_SENSE bit of the control mode page (or DESC in REQUEST SENSE)
+//! selects the format when it is encoded.
 
 /// Sense key (SPC-4 table 48).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,20 +94,20 @@ pub struct Sense {
     pub key: SenseKey,
     /// Additional sense code and qualifier.
     pub code: AdditionalSense,
-    /// INFORMATION field: a logical block address or a byte offset, by what the command defines.
+    /// INFORMATION field: a logical block address or a byte offset, as the command defines.
     pub information: Option<u64>,
     /// Sense-key specific bytes, SKSV included.
     specific: Option<[u8; 3]>,
 }
 
 impl Sense {
-    /// Sense data of `key` and `code` alone.
+    /// Sense data with only `key` and `code`.
     #[must_use]
     pub const fn new(key: SenseKey, code: AdditionalSense) -> Self {
         Self { key, code, information: None, specific: None }
     }
 
-    /// ILLEGAL REQUEST with `code` alone.
+    /// ILLEGAL REQUEST with only `code`.
     #[must_use]
     pub const fn illegal(code: AdditionalSense) -> Self {
         Self::new(SenseKey::IllegalRequest, code)
@@ -144,14 +144,14 @@ impl Sense {
         sense
     }
 
-    /// The same with an INFORMATION field.
+    /// Adds an INFORMATION field.
     #[must_use]
     pub const fn with_information(mut self, information: u64) -> Self {
         self.information = Some(information);
         self
     }
 
-    /// The same with a progress indication, in 65536ths.
+    /// Adds a progress indication, in 65536ths.
     #[must_use]
     pub const fn with_progress(mut self, progress: u16) -> Self {
         self.specific = Some([0x80, (progress >> 8) as u8, progress as u8]);

@@ -1,23 +1,25 @@
-//! The device of a logical unit, which comes and goes: at one node at a time, in its turn.
+//! Attaching and detaching a logical unit's device, which is on one node at a time.
 //!
-//! A unit is given its device with [`LogicalUnit::attach_device`] and loses it with
-//! [`LogicalUnit::detach_device`]; sessions, nexuses and their unit attentions outlive both. Guarantees:
-//! - a command that had its checks under one device has no effect on a later one: reservations may have changed;
-//! - a command that the change cuts off is never answered GOOD, but so that the host sends it again. Whether it
-//!   had an effect is not known: COMPARE AND WRITE may find its own data, as after a lost response. A planned
-//!   move avoids that by letting the device end what it has begun;
-//! - what is over when the detaching has completed is over: nothing of this unit reaches the device.
+//! A unit gets its device with [`LogicalUnit::attach_device`] and loses it with [`LogicalUnit::detach_device`].
+//! Sessions, nexuses and their unit attentions outlive both. Guarantees:
+//! - A command that passed its checks under one device has no effect on a later one, because reservations may have
+//!   changed.
+//! - A command that the change interrupts never gets GOOD, but a status that makes the host retry. It may or may not
+//!   have taken effect: a retried COMPARE AND WRITE may find its own data, as after a lost response. A planned move
+//!   avoids that by letting the device finish the requests that it has started.
+//! - Once the detach has completed, no request of this unit reaches the device.
 //!
-//! Carried over: persistent reservations, by whoever keeps them, unchanged, since no power was lost (SPC-4 section
-//! 5.13.5); the names and the size. Not carried over, and told where it can be:
-//! - unit attentions that were pending for nexuses of other nodes. Those nexuses are attached there, and hear
-//!   what follows from the state itself: ASYMMETRIC ACCESS STATE CHANGED, registrations that have ended, a
-//!   reservation that was released, a new capacity;
-//! - a reservation by RESERVE ends; its holder hears of a power on;
-//! - mode parameters go back to their defaults; the nexuses here hear of it when they were not;
-//! - SANITIZE ends where it is, and a host that waits for it is told to send it again. With IMMED nobody waits:
-//!   [`LogicalUnit::is_sanitizing`] lets whoever plans a move put it off;
-//! - results of copies, and the task set: see above.
+//! The identity, the size and the persistent reservations carry over to the next node. The reservation store keeps the
+//! latter unchanged, since no power was lost (SPC-4 section 5.13.5). The following do not carry over, and hosts are
+//! notified where possible:
+//! - Unit attentions that were pending for other nodes' nexuses. Those nexuses are attached on their own nodes, and get
+//!   the unit attentions that follow from the state itself: ASYMMETRIC ACCESS STATE CHANGED, removed registrations, a
+//!   released reservation, a new capacity.
+//! - A RESERVE reservation ends, and its holder gets a power-on unit attention.
+//! - Mode parameters return to their defaults. The local nexuses are notified if that changes them.
+//! - SANITIZE stops, and a host that is waiting for it is told to retry. With IMMED no host is waiting, so a planned
+//!   move can check [`LogicalUnit::is_sanitizing`] and be postponed.
+//! - Copy results, and the task set (see above).
 
 use std::rc::Rc;
 
@@ -34,18 +36,18 @@ use super::sense::AdditionalSense;
 use gemel_volume::device::{BlockDevice, DeviceGeometry};
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// Gives the unit its device: this node serves it from now on, as far as the access states let it. With the
-    /// persistent reservations as the cluster has decided them, everything up to this node's turn included (I18).
+    /// Attaches the device. This node then serves the unit, as far as the access states allow. `saved` must be the
+    /// persistent reservations as the cluster has committed them, with every change up to this node's takeover (I18).
     ///
     /// # Errors
-    /// The reservations can't be used; serving without them would break their promise. The unit stays without a
+    /// If the reservations are unusable. Serving without them would break their guarantee, so the unit stays without a
     /// device.
     ///
     /// # Panics
-    /// When the unit has a device.
+    /// If the unit already has a device.
     pub fn attach_device(&self, device: D, saved: &PersistedReservations) -> Result<(), RestoreError> {
         assert!(!self.has_device(), "a logical unit has one device at a time");
-        assert!(self.forwarding().is_none(), "what is forwarded is served elsewhere");
+        assert!(self.forwarding().is_none(), "a forwarding unit must not get a device");
         self.succeed_reservations(PersistentState::try_from(saved)?);
         self.set_geometry(device.geometry());
         *self.device_slot().borrow_mut() = Some(Rc::new(device));
@@ -53,10 +55,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(())
     }
 
-    /// Takes the device from the unit. From the call on no command begins to use it; the future completes when none
-    /// uses it any more. Commands that wait for the device keep it waiting: where the device is to give up what it
-    /// holds, make it fail that meanwhile. What executions that were dropped have left in the device is the
-    /// device's own to drain.
+    /// Detaches the device. From this call on no command starts to use it, and the future completes when none is still
+    /// using it. Commands that are blocked in the device delay the future, so to abandon them, make the device fail
+    /// them in the meantime. The device itself must drain any requests left by dropped executions.
     #[must_use = "the device is in use until the future completes"]
     pub fn detach_device(&self) -> LocalBoxFuture<'static, ()> {
         let geometry = self.geometry();
@@ -68,7 +69,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.sanitizer().cancel();
         if let Some(holder) = self.reservations().reserved_by() {
             self.reservations().reset();
-            // What tells a host that reservations of this kind are gone (SPC-2 section 5.5.1).
+            // This unit attention tells a host that its RESERVE reservation is gone (SPC-2 section 5.5.1).
             self.attention(holder, AdditionalSense::POWER_ON_RESET);
         }
         let pages = self.mode_pages().replace(ModePages::default());
@@ -82,12 +83,12 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         })
     }
 
-    /// Tells a unit without a device the persistent reservations as the cluster has decided them since, so that
-    /// initiators hear of what they have lost by actions at another node. With a device it does nothing: the
-    /// unit itself is where they change. While commands are forwarded, the serving node tells.
+    /// Updates a unit without a device with the persistent reservations that the cluster has committed, so that
+    /// initiators are notified of what they have lost through another node. Does nothing if the unit has a device,
+    /// because reservations then change here, or while commands are forwarded, because the serving node then notifies.
     ///
     /// # Errors
-    /// They can't be used; what was known before stays.
+    /// If the reservations are unusable. The previous state is kept.
     pub fn learn_reservations(&self, saved: &PersistedReservations) -> Result<(), RestoreError> {
         if !self.has_device() && self.forwarding().is_none() {
             self.succeed_reservations(PersistentState::try_from(saved)?);
@@ -95,7 +96,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(())
     }
 
-    /// Tells a unit without a device its size. With a device, [`LogicalUnit::capacity_changed`] is the call.
+    /// Sets the size of a unit without a device. For a unit with a device, call [`LogicalUnit::capacity_changed`].
     pub fn set_geometry(&self, geometry: DeviceGeometry) {
         if self.geometry().block_count != geometry.block_count && self.forwarding().is_none() {
             self.capacity_changed();
@@ -108,12 +109,12 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.device_slot().borrow().is_some()
     }
 
-    /// Whether a SANITIZE is under way, which detaching the device would end.
+    /// Whether a SANITIZE is in progress, which detaching the device would stop.
     pub fn is_sanitizing(&self) -> bool {
         self.sanitizer().in_progress().is_some()
     }
 
-    /// The device below, if there is one now.
+    /// The attached device, if any.
     pub fn device(&self) -> Option<Rc<D>> {
         self.device_slot().borrow().clone()
     }

@@ -1,11 +1,11 @@
-//! How much space a thin logical unit still finds in its pool, and the warning when it becomes short (SBC-3
-//! section 4.7.3.9): the Logical Block Provisioning log page (0Ch) and mode page (1Ch/02h), the unit attention THIN
-//! PROVISIONING SOFT THRESHOLD REACHED.
+//! Free space reporting and the low-space warning of a thin logical unit (SBC-3 section 4.7.3.9): the Logical Block
+//! Provisioning log page (0Ch) and mode page (1Ch/02h), and the unit attention THIN PROVISIONING SOFT THRESHOLD
+//! REACHED.
 //!
-//! Counts are in threshold sets of one MiB. There is one threshold: available space, armed decreasing. It is the same share of
-//! each thing that bounds the unit: the pool, that of the other node where the unit is on both, and its quota. What is left is
-//! the least that one of them leaves. Every host is told when one is crossed, once, and again when it is crossed after there
-//! was clearly more.
+//! Counts are in threshold sets of one MiB. There is one threshold: available space, armed decreasing. The same
+//! percentage applies to each limit on the unit: the pool, the other node's pool if the volume is mirrored, and its
+//! quota. The available space is the minimum over these. Every host is notified once when a threshold is crossed, and
+//! again only after free space has been well above it.
 
 use std::cell::Cell;
 
@@ -14,25 +14,25 @@ use super::sense::AdditionalSense;
 use gemel_store_api::space::{Room, Rooms};
 use gemel_volume::device::BlockDevice;
 
-/// Tells how much space there is.
+/// Reports the available space.
 pub trait PoolSpace {
-    /// As it is now. Asked now and then as commands come.
+    /// The current space. Polled periodically as commands arrive.
     fn space(&self) -> Space;
 }
 
 /// Space for one volume, before parity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
-    /// What bounds it.
+    /// The pools and quota that limit the volume.
     pub rooms: Rooms,
-    /// What the logical unit's own volume holds, in bytes.
+    /// Space used by the logical unit's own volume, in bytes.
     pub volume_used_bytes: u64,
-    /// Hosts are warned when no more than this share of one of these is left.
+    /// Hosts are warned when the free space of any of these limits falls to this percentage.
     pub threshold_percent: u64,
 }
 
 impl Space {
-    /// The one that leaves the least.
+    /// The limit with the least free space.
     fn tightest(&self) -> Room {
         self.rooms.all().min_by_key(|room| room.free_bytes).unwrap_or_default()
     }
@@ -45,7 +45,7 @@ impl Space {
         self.rooms.all().any(|room| room.free_bytes <= self.threshold_bytes(room))
     }
 
-    /// So much more than the threshold that crossing it again is news.
+    /// Whether free space is far enough above the threshold to re-arm the warning.
     fn is_ample(&self) -> bool {
         let is_ample = |room: Room| {
             room.free_bytes > self.threshold_bytes(room).saturating_add(room.capacity_bytes / 64)
@@ -54,7 +54,7 @@ impl Space {
     }
 }
 
-/// When a logical unit looks at its space, and what it saw last.
+/// A logical unit's state for polling its free space.
 #[derive(Debug, Default)]
 pub(super) struct SpaceWatch {
     commands: Cell<u32>,
@@ -62,7 +62,7 @@ pub(super) struct SpaceWatch {
 }
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// Looks at the space now and then, and tells all hosts when it has become short.
+    /// Checks the free space periodically, and notifies all hosts when it has become low.
     pub(super) fn watch_space(&self) {
         let watch = self.space_watch();
         let number = watch.commands.get();
@@ -78,7 +78,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// The threshold as the mode page has it.
+    /// The threshold count for the mode page.
     pub(super) fn threshold_count(&self) -> u32 {
         let space = self.services().space.space();
         threshold_sets(space.threshold_bytes(space.tightest()))
@@ -113,11 +113,11 @@ fn threshold_sets(bytes: u64) -> u32 {
 /// Available LBA Mapping Resource Count, as a log parameter and as a threshold resource.
 pub(super) const AVAILABLE_RESOURCE: u8 = 1;
 const USED_RESOURCE: u8 = 2;
-/// SCOPE: the count is this logical unit's alone, or others draw on it too.
+/// SCOPE: whether the resource is dedicated to this logical unit or shared.
 const DEDICATED: u8 = 1;
 const SHARED: u8 = 2;
 const THRESHOLD_SET_BYTES: u32 = 1 << 20;
-/// Commands from one look at the space to the next.
+/// Number of commands between checks of the free space.
 const LOOK_EVERY: u32 = 64;
 
 #[cfg(test)]
@@ -133,7 +133,7 @@ mod tests {
         bench.space.set(Space { rooms: Rooms { pool, ..space.rooms }, ..space });
     }
 
-    /// Sends until the unit has looked again; counts the warnings that `nexus` gets.
+    /// Sends commands until the unit has checked its space again, and counts the warnings that `nexus` gets.
     fn warnings(bench: &Bench, nexus: crate::identity::NexusId) -> usize {
         let sent = (0..=LOOK_EVERY).map(|_| bench.send_from(nexus, &[0; 6], &[]));
         let warned = sent.filter(|response| response.status as u8 != 0);
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(warnings(&bench, bench.nexus), 1);
         set(room(500, 400), None);
         assert_eq!((warnings(&bench, bench.nexus), available()), (0, vec![0, 0, 1, 144]));
-        // The quota leaves less, and is not crossed.
+        // The quota has less free space, but its threshold is not crossed.
         set(room(500, 100), room(100, 90));
         assert_eq!((warnings(&bench, bench.nexus), available()), (1, vec![0, 0, 0, 90]));
     }

@@ -1,4 +1,4 @@
-//! The device level: which logical unit a LUN means, and what is answered where there is none.
+//! The SCSI target device: maps a LUN to a logical unit, and answers commands for nonexistent LUNs.
 //!
 //! A target has one logical unit, LUN 0.
 
@@ -11,7 +11,7 @@ use super::sense::{AdditionalSense, Sense, SenseKey};
 pub enum Route {
     /// The target's logical unit.
     LogicalUnit,
-    /// Nowhere: answer with [`answer_missing`].
+    /// No such logical unit: respond with [`answer_missing`].
     Missing,
 }
 
@@ -23,7 +23,7 @@ pub fn route(lun: [u8; 8]) -> Route {
     if zero && method <= 1 { Route::LogicalUnit } else { Route::Missing }
 }
 
-/// The answer to a command for a LUN that is not there (SPC-4 section 6.6.1, SAM-5 section 5.12).
+/// The response to a command for a nonexistent LUN (SPC-4 section 6.6.1, SAM-5 section 5.12).
 #[must_use]
 pub fn answer_missing(command: &Command) -> Response {
     let unsupported = Sense::illegal(AdditionalSense::LOGICAL_UNIT_NOT_SUPPORTED);

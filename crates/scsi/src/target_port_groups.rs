@@ -1,5 +1,5 @@
-//! REPORT TARGET PORT GROUPS and SET TARGET PORT GROUPS (SPC-4 sections 6.37 and 6.45): by which ports, in which
-//! states, the logical unit is reached, and a host's wish to have it served at another node.
+//! REPORT TARGET PORT GROUPS and SET TARGET PORT GROUPS (SPC-4 sections 6.37 and 6.45). They report the unit's ports
+//! and their states, and let a host move the unit to another node.
 
 use bytes::Bytes;
 
@@ -51,7 +51,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// SET TARGET PORT GROUPS: GOOD when the node of the group that is to be active/optimized serves.
+    /// SET TARGET PORT GROUPS. Returns GOOD once the node of the requested active/optimized group is serving.
     pub(super) async fn set_target_port_groups(
         &self,
         context: &Context<'_>,
@@ -62,26 +62,26 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let length = usize::try_from(cdb.u32(6)).unwrap_or(usize::MAX);
         let list = self.parameter_list(context, &data_out, length)?;
         if list.is_empty() {
-            return Ok(Reply::good()); // no change is asked for, which is no error
+            return Ok(Reply::good()); // an empty list requests no change and is not an error
         }
         let Some(portal_group) = self.wanted_group(&list)? else { return Ok(Reply::good()) };
         let change = self.asymmetric_access().begin_explicit();
         let activated = self.services().access.activate(portal_group).await;
         drop(change);
         activated.map_err(|error| {
-            tracing::info!(volume = self.identity().volume, portal_group, %error, "not moved for a host");
+            tracing::info!(volume = self.identity().volume, portal_group, %error, "move requested by a host failed");
             let code = AdditionalSense::SET_TARGET_PORT_GROUPS_COMMAND_FAILED;
             Failure::from(Sense::new(SenseKey::HardwareError, code))
         })?;
-        // The one who has asked is not told (SPC-4 section 5.15.2).
+        // The requester gets no unit attention (SPC-4 section 5.15.2).
         self.clear_attention(context.nexus(), AdditionalSense::ASYMMETRIC_ACCESS_STATE_CHANGED);
         Ok(Reply::good())
     }
 
-    /// The group that a parameter list wants active/optimized; nothing when all is as it wants already.
+    /// The group that a parameter list makes active/optimized; `None` if no move is needed.
     ///
-    /// One node serves, so exactly one group can be active/optimized. The others follow: each may be asked for
-    /// active/non-optimized or standby, and gets what its node can do.
+    /// One node serves, so exactly one group can be active/optimized. The others may be set to active/non-optimized or
+    /// standby, and get whichever state their node can provide.
     fn wanted_group(&self, list: &[u8]) -> Result<Option<u16>, Sense> {
         let descriptors = list.get(LIST_HEADER_BYTES..).unwrap_or_default().chunks_exact(DESCRIPTOR_BYTES);
         if descriptors.len() == 0 && list.len() != LIST_HEADER_BYTES || !descriptors.remainder().is_empty() {
@@ -114,13 +114,13 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             _ if !is_change => Ok(None),
             Some(group) if self.access_state(group) == AccessState::ActiveOptimized => Ok(None),
             Some(group) => Ok(Some(group)),
-            // Nobody would serve.
+            // No node would serve.
             None => Err(Sense::invalid_parameter(LIST_HEADER_BYTES)),
         }
     }
 }
 
-/// How long a host may have to wait for a takeover, in seconds.
+/// How long a host may have to wait for a failover, in seconds.
 const IMPLICIT_TRANSITION_SECONDS: u8 = 15;
 /// T_SUP, U_SUP, S_SUP, AN_SUP and AO_SUP.
 const MOVABLE_STATES: u8 = 0x8f;

@@ -1,13 +1,11 @@
-//! The task set of a logical unit (SAM-5 sections 5.5 and 8): which tasks there are, in which order
-//! they may start, and how they are aborted.
+//! The task set of a logical unit (SAM-5 sections 5.5 and 8): its tasks, their start order, and aborts.
 //!
-//! A task enters at admission and leaves when its [`Task`] is dropped. Aborting sets a flag, which an
-//! executing task looks at before each device request, and which one that has not started never gets
-//! past. What an executing task has already handed to the device is waited for: when a [`Drain`] is
-//! over, no effect of the aborted tasks can follow.
+//! A task enters at admission and leaves when its [`Task`] is dropped. Aborting sets a flag. An executing task checks
+//! the flag before each device request, and a task that has not started never gets past it. Requests already submitted
+//! to the device are awaited: once a [`Drain`] has completed, the aborted tasks can have no further effect.
 //!
-//! Ordering: SIMPLE tasks start at once unless an older ORDERED task is unfinished; an ORDERED task
-//! starts when all older ones have ended; HEAD OF QUEUE starts at once.
+//! Ordering: SIMPLE tasks start at once unless an older ORDERED task is unfinished. An ORDERED task starts when all
+//! older tasks have ended. HEAD OF QUEUE tasks start at once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -42,7 +40,7 @@ struct Shared {
     /// Tasks in the set by nexus.
     per_nexus: RefCell<BTreeMap<NexusId, usize>>,
     next_sequence: Cell<u64>,
-    /// Resets whose drain is not over.
+    /// Resets that are still draining.
     resets: Cell<usize>,
     ordered_tasks: Cell<usize>,
     /// Tasks that wait for older ones, and drains.
@@ -50,7 +48,7 @@ struct Shared {
 }
 
 impl TaskSet {
-    /// Enters a task, unless the set or the nexus's share of it is full, or a reset is draining it.
+    /// Admits a task, unless the set or the nexus's share of it is full, or a reset is draining it.
     pub fn admit(&self, nexus: NexusId, tag: u64, attribute: TaskAttribute) -> Result<Task, Refusal> {
         let mut tasks = self.shared.tasks.borrow_mut();
         if self.shared.resets.get() > 0 {
@@ -83,7 +81,7 @@ impl TaskSet {
         Ok(Task { state, set: self.shared.clone() })
     }
 
-    /// ABORT TASK. Gives back nothing when there is no such task.
+    /// ABORT TASK. Returns `None` if there is no such task.
     pub fn abort_task(&self, nexus: NexusId, tag: u64) -> Option<Drain> {
         let found = self.abort_where(Abort::Silent, |task| task.nexus == nexus && task.tag == tag);
         (!found.is_empty()).then_some(found)
@@ -109,8 +107,8 @@ impl TaskSet {
         drain
     }
 
-    /// CLEAR TASK SET: all tasks. Those of other nexuses than `requester` end with TASK
-    /// ABORTED, as the control mode page's TAS bit says. Also gives back these nexuses.
+    /// CLEAR TASK SET: aborts all tasks. Those of nexuses other than `requester` end with TASK ABORTED, as the control
+    /// mode page's TAS bit specifies. Also returns those nexuses.
     pub fn abort_all(&self, requester: Option<NexusId>) -> (Drain, Vec<NexusId>) {
         let drain = self.abort_where(Abort::Reported, |task| Some(task.nexus) != requester);
         let mut others: Vec<_> = drain.tasks.iter().map(|task| task.nexus).collect();
@@ -120,14 +118,14 @@ impl TaskSet {
         (drain.and(own), others)
     }
 
-    /// PREEMPT AND ABORT: all tasks of `nexuses` but `except`, which is the one that asks.
+    /// PREEMPT AND ABORT: aborts all tasks of `nexuses` but `except`, which is the requesting task.
     pub(super) fn abort_preempted(&self, nexuses: &[NexusId], except: &Task) -> Drain {
         let sequence = except.state.sequence;
         self.abort_where(Abort::Reported, |task| task.sequence != sequence && nexuses.contains(&task.nexus))
     }
 
-    /// Waits for the tasks that are touching the medium now, without aborting them; not for `except`,
-    /// which is the one that asks.
+    /// A drain for the tasks that are accessing the medium, without aborting them. It excludes `except`, the requesting
+    /// task.
     pub(super) fn drain_conflicting(&self, except: &Task) -> Drain {
         let sequence = except.state.sequence;
         let tasks = self.shared.tasks.borrow();
@@ -136,10 +134,10 @@ impl TaskSet {
         Drain { tasks, set: self.shared.clone(), is_reset: false }
     }
 
-    /// The device is detached: tasks that have had their checks for it begin no further request, and fail if they
-    /// have not succeeded by then. So do those that another node has forwarded, though they still wait for their turn: who
-    /// has the device next tells their hosts that they have no effect any more. The drain is over when those that touch the
-    /// medium have ended.
+    /// Handles the detach of the device. Tasks that passed their checks for it start no further request, and fail
+    /// unless they have already succeeded. The same applies to forwarded tasks, even queued ones, because the next
+    /// serving node will tell their hosts that they can no longer take effect. The drain completes when the tasks that
+    /// access the medium have ended.
     pub(super) fn withdraw(&self, is_forwarded: impl Fn(NexusId) -> bool) -> Drain {
         let tasks = self.shared.tasks.borrow();
         let has_term = |task: &TaskState| {
@@ -208,7 +206,7 @@ impl Shared {
 
     fn may_start(&self, task: &TaskState) -> bool {
         if task.aborted.get().is_some() {
-            return true; // it gets no further than to notice that
+            return true; // it starts only to notice the abort
         }
         match task.attribute {
             TaskAttribute::HeadOfQueue | TaskAttribute::Aca => true,
@@ -233,12 +231,12 @@ impl Shared {
 pub enum Refusal {
     /// TASK SET FULL.
     Full,
-    /// BUSY: a reset waits for what is still under way.
+    /// BUSY: a reset is waiting for tasks in flight.
     Busy,
 }
 
 impl Refusal {
-    /// What the initiator is told.
+    /// The status for the initiator.
     pub(super) fn status(self) -> Status {
         match self {
             Self::Full => Status::TaskSetFull,
@@ -262,9 +260,9 @@ struct TaskState {
     attribute: TaskAttribute,
     phase: Cell<Phase>,
     aborted: Cell<Option<Abort>>,
-    /// Whether it touches the medium, so that a change of reservations waits for it.
+    /// Whether it accesses the medium, so that a reservation change must wait for it.
     conflicts: Cell<bool>,
-    /// Whether it has passed its checks for the device that there is.
+    /// Whether it has passed its checks for the current device.
     uses_device: Cell<bool>,
     /// Whether that device was detached since.
     withdrawn: Cell<bool>,
@@ -273,11 +271,11 @@ struct TaskState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// In the set, not executing: data may still be on its way.
+    /// In the set but not executing. Its data may still be arriving.
     Admitted,
-    /// Executing: device requests may be under way.
+    /// Executing. Device requests may be in flight.
     Executing,
-    /// Gone.
+    /// Removed from the set.
     Ended,
 }
 
@@ -303,13 +301,13 @@ impl Task {
         self.state.attribute
     }
 
-    /// What tells it from other tasks of its nexus.
+    /// Identifies the task within its nexus.
     #[must_use]
     pub fn tag(&self) -> u64 {
         self.state.tag
     }
 
-    /// Whether the task has been aborted. A transport that still collects its data drops it then.
+    /// Whether the task has been aborted. A transport that is still collecting its data should then drop it.
     #[must_use]
     pub fn is_aborted(&self) -> bool {
         self.state.aborted.get().is_some()
@@ -327,7 +325,7 @@ impl Task {
         .await;
     }
 
-    /// Waits for its turn by its attribute, then marks it as executing.
+    /// Waits until the task's attribute allows it to start, then marks it as executing.
     pub(super) async fn start(&self) {
         if !self.set.may_start(&self.state) {
             poll_fn(|context| {
@@ -347,22 +345,22 @@ impl Task {
         self.state.aborted.get()
     }
 
-    /// Whether the task is to begin nothing more.
+    /// Whether the task must not start further requests.
     pub(super) fn is_stopped(&self) -> bool {
         self.is_aborted() || self.is_withdrawn()
     }
 
-    /// Whether the device that the task had its checks for was detached.
+    /// Whether the device for which the task passed its checks was detached.
     pub(super) fn is_withdrawn(&self) -> bool {
         self.state.withdrawn.get()
     }
 
-    /// Declares that the task has passed its checks for the device that there is.
+    /// Records that the task has passed its checks for the current device.
     pub(super) fn set_uses_device(&self) {
         self.state.uses_device.set(true);
     }
 
-    /// Declares that the task touches the medium from here on.
+    /// Records that the task accesses the medium from here on.
     pub(super) fn set_conflicts(&self) {
         self.state.conflicts.set(true);
     }
@@ -380,7 +378,7 @@ impl Drop for Task {
     }
 }
 
-/// The end of the tasks that an abort found executing.
+/// Waits for the end of the tasks that were executing when they were aborted.
 #[must_use = "the answer to a management function has to wait for the drain"]
 #[derive(Debug)]
 pub struct Drain {
@@ -407,7 +405,7 @@ impl Drain {
         .await;
     }
 
-    /// Both drains in one. They are of the same set.
+    /// Combines two drains of the same task set.
     pub(super) fn and(mut self, other: Self) -> Self {
         debug_assert!(Rc::ptr_eq(&self.set, &other.set));
         self.tasks.extend(std::mem::take(&mut { other }.tasks));

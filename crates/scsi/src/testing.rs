@@ -1,4 +1,4 @@
-//! Tests' helpers: an in-memory device, a runtime without threads or clock, and a logical unit on both.
+//! Test helpers: an in-memory device, a runtime without threads or a clock, and a logical unit that uses both.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -34,11 +34,11 @@ pub(super) struct MemoryDevice {
 pub(super) struct MemoryState {
     pub(super) geometry: Cell<DeviceGeometry>,
     pub(super) blocks: RefCell<BTreeMap<u64, Bytes>>,
-    /// Answered to every request while it is set.
+    /// If set, every request fails with this error.
     pub(super) failure: RefCell<Option<DeviceError>>,
     /// Requests wait while this is set.
     pub(super) held: Cell<bool>,
-    /// Requests that wait so.
+    /// Number of requests waiting for that reason.
     pub(super) waiting: Cell<usize>,
     watches: Watches,
 }
@@ -64,7 +64,7 @@ impl MemoryDevice {
     async fn enter(&self) -> Result<(), DeviceError> {
         let (held, waiting) = (&self.shared.held, &self.shared.waiting);
         waiting.set(waiting.get() + 1);
-        // It wakes itself: the pieces of a copy are polled only when they were woken.
+        // Yielding wakes the task, which matters because the pieces of a copy are polled only when woken.
         while held.get() {
             yield_now().await;
         }
@@ -176,7 +176,7 @@ pub(super) struct TestRuntime {
 }
 
 impl TestRuntime {
-    /// Polls all spawned tasks once; gives back how many are unfinished.
+    /// Polls all spawned tasks once, and returns how many are unfinished.
     pub(super) fn poll(&self) -> usize {
         let mut tasks = self.spawned.take();
         tasks.retain_mut(|task| task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
@@ -206,7 +206,7 @@ impl Runtime for TestRuntime {
 /// What a cluster does when it is asked to move the unit to a portal group.
 pub(super) type Activation = Box<dyn Fn(u16) -> Result<(), ActivationFailed>>;
 
-/// What a node's cluster says. By default there is no other node.
+/// A mock cluster. By default there is no other node.
 pub(super) struct Cluster {
     pub(super) is_movable: bool,
     pub(super) is_moved_by_hosts: Cell<bool>,
@@ -306,7 +306,7 @@ impl Bench {
         Self::build(identity(), device, Rc::new(Volatile), copies, &PersistedReservations::default())
     }
 
-    /// A node of two, that of portal group 1, which serves. Hosts may move the unit.
+    /// The serving node of a pair, with portal group 1. Hosts may move the unit.
     pub(super) fn pair() -> Self {
         Self::pair_with(Rc::new(Volatile), &PersistedReservations::default())
     }
@@ -323,7 +323,7 @@ impl Bench {
         bench
     }
 
-    /// Says the states of portal groups 1, the home of the volume, and 2.
+    /// Sets the states of portal group 1, the volume's home, and group 2.
     pub(super) fn set_states(&self, own: AccessState, other: AccessState) {
         self.unit.set_access_states(&[
             GroupAccess { portal_group: 1, state: own, preferred: true },
@@ -393,7 +393,7 @@ impl Bench {
         run(self.begin(nexus, 0, cdb, data)).expect("not aborted")
     }
 
-    /// A command under way, which goes on as it is polled.
+    /// Starts a command, which progresses as it is polled.
     pub(super) fn begin(
         &self,
         nexus: NexusId,
@@ -409,7 +409,7 @@ impl Bench {
     }
 }
 
-/// What the identity of the tests' logical unit is.
+/// The identity of the tests' logical unit.
 pub(super) fn identity() -> Identity {
     Identity {
         volume: "test".into(),
@@ -432,7 +432,7 @@ pub(super) fn nexus(number: u8) -> Nexus {
     }
 }
 
-/// Polls `future` so many times: whether it has ended.
+/// Polls `future` up to `times` times, and returns its output if it completes.
 pub(super) fn poll<T>(future: &mut LocalBoxFuture<'static, T>, times: usize) -> Option<T> {
     (0..times).find_map(|_| match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(value) => Some(value),

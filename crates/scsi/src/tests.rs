@@ -1,5 +1,4 @@
-//! Tests across command families: answers that have to agree with each other, and whatever bytes an
-//! initiator may send.
+//! Tests across command families: responses that must agree with each other, and arbitrary bytes from an initiator.
 
 use bytes::Bytes;
 use rand::{Rng, RngExt, SeedableRng};
@@ -81,7 +80,7 @@ fn no_bytes_panic() {
             let task = bench.unit.admit(bench.nexus, 0, TaskAttribute::Simple).unwrap();
             let command = Command { data_out: vec![Bytes::from(data)], ..Command::new(&cdb, 1 << 16) };
             let _ = target::answer_missing(&command);
-            // A sanitize operation that is waited for goes on beside its command.
+            // The sanitize operation runs in the background while its command waits.
             let mut execution = Box::pin(bench.unit.execute(task, command));
             for _ in 0..100_000 {
                 let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -167,7 +166,7 @@ fn capacity_says_thin_and_aligned() {
     let bench = Bench::with_identity(native, 512, 100);
     let capacity = good(&bench.send(&[0x9e, 0x10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 32, 0, 0]));
     assert_eq!(capacity[8..16], [0, 0, 2, 0, 0, 0, 0xc0, 0]);
-    // What is best for the volume is said all the same: writes and unmaps of eight blocks.
+    // The optimal granularity is still reported: eight blocks for writes and unmaps.
     let limits = good(&bench.send(&[0x12, 1, 0xb0, 0, 255, 0]));
     assert_eq!((&limits[6..8], &limits[28..32]), (&[0, 8][..], &[0, 0, 0, 8][..]));
 }

@@ -30,14 +30,14 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
     }
 
-    /// PRE-FETCH (10) and (16). GOOD, not CONDITION MET, says that the blocks do not all fit into a
-    /// cache (SBC-3 section 5.8): there is none that would be worth filling.
+    /// PRE-FETCH (10) and (16). Returning GOOD instead of CONDITION MET means that the blocks do not all fit in the
+    /// cache (SBC-3 section 5.8). There is no cache worth filling.
     pub(super) fn pre_fetch(&self, cdb: &Cdb) -> Outcome {
         self.check_extent(addressed(cdb))?;
         Ok(Reply::good())
     }
 
-    /// READ DEFECT DATA (10) and (12): the array knows of no defects that hosts could see.
+    /// READ DEFECT DATA (10) and (12). The defect list is always empty.
     pub(super) fn read_defect_data(&self, cdb: &Cdb) -> Outcome {
         if cdb.opcode() == 0x37 {
             let data = vec![0, cdb.byte(2) & 0x1f, 0, 0];

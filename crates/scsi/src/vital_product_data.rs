@@ -7,7 +7,7 @@ use super::limits;
 use super::space::threshold_exponent;
 use gemel_volume::device::DeviceGeometry;
 
-/// The page `code` as one port shows it; nothing when there is no such page.
+/// The page `code` as seen through one port; `None` if there is no such page.
 pub(super) fn page(
     code: u8,
     identity: &Identity,
@@ -73,11 +73,10 @@ fn extended_inquiry() -> Vec<u8> {
     body
 }
 
-/// Third-party copy (SPC-4 section 7.8.17): the supported commands, copies from block device to block device, and those by
-/// token.
+/// Third-party copy (SPC-4 section 7.8.17): the supported commands, block-to-block copies, and token-based copies.
 fn third_party_copy(geometry: DeviceGeometry) -> Vec<u8> {
     let mut body = Vec::with_capacity(400);
-    // Block Device ROD Limits: ranges, time-outs, and in blocks what a token may stand for and had better.
+    // Block Device ROD Limits: ranges, timeouts, and the maximum and optimal token size in blocks.
     let token_blocks = limits::TOKEN_BYTES / u64::from(geometry.logical_block_bytes);
     let [longest, usual] = [limits::LONGEST_TOKEN_TIMEOUT, limits::TOKEN_TIMEOUT].map(seconds);
     let mut token_limits = vec![0; 32];
@@ -87,8 +86,8 @@ fn third_party_copy(geometry: DeviceGeometry) -> Vec<u8> {
     token_limits[16..24].copy_from_slice(&token_blocks.to_be_bytes());
     token_limits[24..32].copy_from_slice(&token_blocks.to_be_bytes());
     descriptor(&mut body, 0x0000, &token_limits);
-    // Supported Commands: EXTENDED COPY (LID1), POPULATE TOKEN, WRITE USING TOKEN; RECEIVE COPY RESULTS copy status, operating
-    // parameters and failed segment details, RECEIVE ROD TOKEN INFORMATION.
+    // Supported Commands: EXTENDED COPY (LID1), POPULATE TOKEN, WRITE USING TOKEN; RECEIVE COPY RESULTS copy status,
+    // operating parameters and failed segment details, RECEIVE ROD TOKEN INFORMATION.
     descriptor(&mut body, 0x0001, &[11, 0x83, 3, 0x00, 0x10, 0x11, 0x84, 4, 0x00, 0x03, 0x04, 0x07]);
     // Parameter Data.
     let mut parameters = vec![0; 28];
@@ -98,7 +97,7 @@ fn third_party_copy(geometry: DeviceGeometry) -> Vec<u8> {
     descriptor(&mut body, 0x0004, &parameters);
     // Supported Descriptors: block to block, and the identification descriptor target.
     descriptor(&mut body, 0x0008, &[2, 0x02, 0xe4, 0]);
-    // ROD Token Features: no tokens of other copy managers; how long ours live, and what they may stand for.
+    // ROD Token Features: no tokens of other copy managers; the lifetime and maximum size of ours.
     let mut features = vec![0; 44 + 48];
     features[16..20].copy_from_slice(&longest);
     features[20..24].copy_from_slice(&longest);
@@ -168,7 +167,7 @@ fn logical_block_provisioning(geometry: DeviceGeometry) -> Vec<u8> {
     vec![threshold_exponent(geometry.logical_block_bytes), 0xe4, 0x02, 0]
 }
 
-/// What provisioning works in, and what writes had better be multiples of.
+/// The provisioning granularity, which is also the optimal granularity of writes.
 const GRANULARITY_BYTES: u32 = 4096;
 
 const SUPPORTED_PAGES: u8 = 0x00;

@@ -1,5 +1,6 @@
-//! What `gemeld` and `gemel-witness` both need as system services: listening sockets, the log, and systemd notifications.
+//! Shared by `gemeld` and `gemel-witness`: configuration loading, listening sockets, logging and systemd notifications.
 
+pub mod config;
 pub mod listen;
 pub mod logging;
 pub mod notify;

@@ -1,4 +1,4 @@
-//! Listening sockets, and who has a port when it is taken.
+//! Listening sockets. If a port is in use, the error names the process that holds it.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -7,41 +7,41 @@ use std::path::{Path, PathBuf};
 
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
-/// Connections that may wait to be accepted.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: i32 = 256;
 
-/// Why a port can't be listened on.
+/// Failure to listen on a TCP port.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    /// Somebody else listens there.
+    /// Another process is listening on the port.
     #[error(
         "cannot listen on {address} ({what}): the port is in use{holder}; stop that process, or change {key} in the configuration"
     )]
     InUse {
         /// The address.
         address: SocketAddr,
-        /// What for.
+        /// The service that needs the port.
         what: &'static str,
-        /// The configuration key that names it.
+        /// The configuration key that sets the address.
         key: &'static str,
-        /// Who, as far as it can be found out.
+        /// The process that holds the port, if known.
         holder: Holder,
     },
-    /// Another reason.
-    #[error("cannot listen on {address} ({what}): {source}; {key} in the configuration names the address")]
+    /// Any other failure.
+    #[error("cannot listen on {address} ({what}): {source}; check {key} in the configuration")]
     Other {
         /// The address.
         address: SocketAddr,
-        /// What for.
+        /// The service that needs the port.
         what: &'static str,
-        /// The configuration key that names it.
+        /// The configuration key that sets the address.
         key: &'static str,
         /// Cause.
         source: io::Error,
     },
 }
 
-/// A socket file, removed in the end.
+/// A Unix socket file, removed on drop.
 #[derive(Debug)]
 pub struct LocalSocket {
     path: PathBuf,
@@ -49,19 +49,19 @@ pub struct LocalSocket {
 
 impl Drop for LocalSocket {
     fn drop(&mut self) {
-        // One that is left over does no harm.
+        // A leftover socket file is harmless.
         let _ = std::fs::remove_file(&self.path);
     }
 }
 
-/// Why a socket file can't be listened on.
+/// Failure to listen on a Unix socket.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalListenError {
-    /// Somebody else does.
-    #[error("another daemon listens on {0}: stop it, or change management.socket in the configuration")]
+    /// Another process is listening on the socket.
+    #[error("another daemon is listening on {0}: stop it, or change management.socket in the configuration")]
     InUse(PathBuf),
-    /// Another reason.
-    #[error("cannot listen on {path}: {source}; management.socket in the configuration names it")]
+    /// Any other failure.
+    #[error("cannot listen on {path}: {source}; check management.socket in the configuration")]
     Other {
         /// The file.
         path: PathBuf,
@@ -70,8 +70,8 @@ pub enum LocalListenError {
     },
 }
 
-/// Listens on a socket file that its owner alone, and root, can connect to. One that a killed daemon has left is
-/// replaced. The socket does not block.
+/// Listens on a Unix socket that only its owner and root can connect to. A stale socket file from a killed daemon is
+/// replaced. The socket is non-blocking.
 pub fn listen_locally(path: &Path) -> Result<(LocalSocket, UnixListener), LocalListenError> {
     if UnixStream::connect(path).is_ok() {
         return Err(LocalListenError::InUse(path.to_owned()));
@@ -85,7 +85,7 @@ pub fn listen_locally(path: &Path) -> Result<(LocalSocket, UnixListener), LocalL
             _ => {}
         }
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-        // The file gets the mode that the socket has when it is bound (unix(7)), so there is no moment without it.
+        // The file takes the socket's mode at bind time (unix(7)), so it never has wider permissions.
         rustix::fs::fchmod(&socket, rustix::fs::Mode::from_raw_mode(0o600))?;
         socket.bind(&SockAddr::unix(path)?)?;
         socket.listen(BACKLOG)?;
@@ -109,7 +109,8 @@ impl std::fmt::Display for Holder {
     }
 }
 
-/// Listens on `address`, for `what`, which the configuration calls `key`. The socket does not block.
+/// Listens on `address`. For error messages, `what` names the service and `key` its configuration key. The socket is
+/// non-blocking.
 pub fn listen(
     address: SocketAddr,
     what: &'static str,
@@ -126,10 +127,10 @@ pub fn listen(
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    // A restarted daemon must not wait for the connections of its predecessor to be forgotten.
+    // A restarted daemon must not wait for old connections to leave TIME_WAIT.
     socket.set_reuse_address(true)?;
     if address.is_ipv6() {
-        // [::] takes IPv4 as well, whatever the system's default is.
+        // [::] also accepts IPv4, regardless of the system default.
         socket.set_only_v6(!address.ip().is_unspecified())?;
     }
     socket.bind(&address.into())?;
@@ -138,8 +139,8 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Pid and name of the process that listens on `port`, from proc(5): the socket's inode by its port,
-/// then the process that has this inode open. Processes of other users stay unknown.
+/// The pid and name of the process listening on `port`, from proc(5): finds the socket's inode by port, then the
+/// process that has the inode open. Processes of other users cannot be identified.
 fn holder_of(port: u16) -> Option<(u32, String)> {
     let inode = ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| listening_inode(table, port))?;
     let wanted = format!("socket:[{inode}]");

@@ -1,6 +1,6 @@
-//! The service's log.
+//! Logging setup.
 
-/// Logs to standard error, where the service manager takes it; `GEMEL_LOG` sets the level.
+/// Logs to standard error, which the service manager collects. `GEMEL_LOG` sets the level.
 pub fn start() {
     let filter = tracing_subscriber::EnvFilter::try_from_env("GEMEL_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));

@@ -1,47 +1,56 @@
-//! Tells the service manager how the service is (the sd_notify protocol of systemd): one datagram to
-//! the socket that it names in the environment. Without one, nothing is said.
+//! Service state notifications for systemd (the sd_notify protocol). Nothing is sent unless `NOTIFY_SOCKET` is set.
+//!
+//! The `sd-notify` crate sends them, with two exceptions that it does not support: abstract socket addresses, and
+//! watchdog pings, which must not block.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
+use sd_notify::NotifyState;
+
 /// The service has started.
 pub const READY: &str = "READY=1";
 /// The service is stopping.
 pub const STOPPING: &str = "STOPPING=1";
-/// The thread that matters goes on. To be said once in a [`watchdog_period`].
+/// Watchdog ping: the service's main thread is alive. Send it once per [`watchdog_period`].
 pub const WATCHDOG: &str = "WATCHDOG=1";
 
-/// A quarter of the time after which the service manager restarts a service that does not say [`WATCHDOG`], as a message may
-/// be lost; none where it does not wait for that.
+/// The interval between [`WATCHDOG`] pings: a quarter of the watchdog timeout, because a ping may be lost. `None` if
+/// the watchdog is disabled.
 #[must_use]
 pub fn watchdog_period() -> Option<Duration> {
+    // Not `sd_notify::watchdog_enabled`, which requires `WATCHDOG_PID`. That variable is optional in the protocol.
     let limit_us: u64 = std::env::var("WATCHDOG_USEC").ok()?.parse().ok()?;
     (limit_us > 0).then(|| Duration::from_micros(limit_us) / 4)
 }
 
-/// Says what the start is waiting for, and asks for `longer` more time.
+/// Reports what startup is waiting for, and extends the start timeout by `longer`.
 pub fn extend_start(reason: &str, longer: Duration) {
     notify(&format!("STATUS={reason}\nEXTEND_TIMEOUT_USEC={}", longer.as_micros()));
 }
 
-/// Sends `state`. A service manager that does not take it does not stop the service.
+/// Sends `state`. A failure is logged and does not stop the service.
 pub fn notify(state: &str) {
-    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")
-        && let Err(error) = send(socket.as_bytes(), state)
-    {
-        tracing::warn!(%error, state, "the service manager could not be told");
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let sent = if state == WATCHDOG || socket.as_bytes().starts_with(b"@") {
+        send_directly(socket.as_bytes(), state)
+    } else {
+        sd_notify::notify(false, &[NotifyState::Custom(state)])
+    };
+    if let Err(error) = sent {
+        tracing::warn!(%error, state, "cannot notify the service manager");
     }
 }
 
-fn send(socket: &[u8], state: &str) -> std::io::Result<()> {
+fn send_directly(socket: &[u8], state: &str) -> std::io::Result<()> {
     let address = match socket.strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
         None => SocketAddr::from_pathname(std::ffi::OsStr::from_bytes(socket))?,
     };
     let sender = UnixDatagram::unbound()?;
-    // It is said by a thread that serves hosts, which must not wait for a service manager that hangs.
+    // Pings come from the thread that serves hosts, which must not block on a hung service manager.
     sender.set_nonblocking(state == WATCHDOG)?;
     sender.send_to_addr(state.as_bytes(), &address)?;
     Ok(())
@@ -52,13 +61,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_service_manager_is_told() {
-        let place = tempfile::tempdir().unwrap();
-        let path = place.path().join("notify");
-        let manager = UnixDatagram::bind(&path).unwrap();
-        send(path.as_os_str().as_bytes(), READY).unwrap();
+    fn an_abstract_socket_is_notified() {
+        let name = format!("gemel-notify-test-{}", std::process::id());
+        let manager = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
+        send_directly(format!("@{name}").as_bytes(), READY).unwrap();
         let mut received = [0; 64];
         let length = manager.recv(&mut received).unwrap();
         assert_eq!(&received[..length], b"READY=1");
+    }
+
+    #[test]
+    fn a_watchdog_ping_does_not_block_on_a_full_queue() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
+        let manager = UnixDatagram::bind(&path).unwrap();
+        let error = (0..100_000).find_map(|_| send_directly(path.as_os_str().as_bytes(), WATCHDOG).err());
+        assert_eq!(error.unwrap().kind(), std::io::ErrorKind::WouldBlock);
+        let mut received = [0; 64];
+        let length = manager.recv(&mut received).unwrap();
+        assert_eq!(&received[..length], b"WATCHDOG=1");
     }
 }

@@ -1,4 +1,4 @@
-//! The work of a set-up, a step after the other. A step that fails says why, and may be tried again.
+//! Runs the setup steps in order. A step that fails reports the reason and can be retried.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,63 +18,63 @@ use gemel_cluster::quorum::SeatKind;
 use gemel_node::config::Config;
 use gemel_rpc::management::{AddUserRequest, GetClusterRequest, Member};
 
-/// Something that is to be done.
+/// A request from the pages to the worker.
 pub struct Order {
-    /// What.
+    /// The action.
     pub wanted: Wanted,
-    /// Is dropped when the pages show what has become of it.
+    /// Dropped once the progress reflects the request.
     pub seen: oneshot::Sender<()>,
 }
 
-/// What somebody wants done now.
+/// An action that the user requests.
 pub enum Wanted {
-    /// All of it.
+    /// Run the whole plan.
     Go(Box<Plan>),
-    /// The step that failed, once more; disks are taken although they hold something.
+    /// Retry the failed step. `with_force` formats disks that contain data.
     Again { with_force: bool },
-    /// A first user of the console, who reaches this machine as `host`.
+    /// Add the first console user, who reaches this machine as `host`.
     AddUser { name: String, host: String },
 }
 
-/// What is done, in this order.
+/// The steps, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// Keys and configuration.
+    /// Create keys and configuration.
     Configure,
-    /// Disks are taken into use.
+    /// Format the disks.
     Format,
-    /// The service is started.
+    /// Start the service.
     Start,
-    /// All members are there, with a vote each.
+    /// Wait until all members have joined and can vote.
     Gather,
-    /// Somebody may sign in.
+    /// Add the first administrator.
     AddUser,
-    /// There is nothing left.
+    /// Setup is complete.
     Over,
 }
 
-/// How far it is.
+/// The state of the setup.
 #[derive(Clone, Debug)]
 pub struct Progress {
-    /// What this machine is called.
+    /// This machine's name.
     pub name: NodeName,
-    /// What it is.
+    /// Node or witness.
     pub kind: SeatKind,
-    /// The cluster; not known before the first step of one that joins.
+    /// The cluster's name. A joining machine learns it in the first step.
     pub cluster: String,
-    /// What is being done, or has failed.
+    /// The step that is running or has failed.
     pub step: Step,
     /// Why it failed.
     pub failure: Option<String>,
-    /// For the other machines.
+    /// Join tokens for the other machines.
     pub tokens: Vec<Token>,
-    /// Who is there.
+    /// The cluster's members.
     pub members: Vec<Member>,
-    /// Why the members are not known.
+    /// Why the members cannot be listed.
     pub silence: String,
-    /// Whether this machine began the cluster.
+    /// Whether this machine created the cluster.
     pub is_first: bool,
-    /// Where the first user sets a password.
+    /// The link at which the first user sets a password.
     pub link: Option<String>,
 }
 
@@ -97,24 +97,24 @@ impl Progress {
         }
     }
 
-    /// Whether nothing is left to be done here.
+    /// Whether setup is complete on this machine.
     pub fn is_over(&self) -> bool {
         self.step == Step::Over && self.failure.is_none()
     }
 
-    /// Whether something goes on by itself.
+    /// Whether a step is running that needs no user input.
     pub fn is_working(&self) -> bool {
         self.failure.is_none() && self.step < Step::AddUser
     }
 }
 
-/// Does what is ordered, for ever.
+/// Processes requests until the channel closes.
 pub async fn work(setup: &Setup, mut orders: mpsc::Receiver<Order>, start: Option<&str>) {
     let mut current: Option<(Box<Plan>, Progress)> = None;
     while let Some(Order { wanted, seen }) = orders.recv().await {
         let mut with_force = false;
         match (wanted, &mut current) {
-            // What has begun is not begun again.
+            // A plan that has started is not started again.
             (Wanted::Go(plan), None) => {
                 let progress = Progress::new(&plan);
                 current = Some((plan, progress));
@@ -140,7 +140,7 @@ pub async fn work(setup: &Setup, mut orders: mpsc::Receiver<Order>, start: Optio
         drop(seen);
         if let Err(error) = go_on(setup, plan, progress, (start, with_force)).await {
             progress.failure = Some(error.to_string());
-            // What was never made can be wished for anew.
+            // Nothing was created, so the user can submit a new plan.
             if progress.step == Step::Configure {
                 let progress = progress.clone();
                 current = None;
@@ -171,7 +171,7 @@ async fn go_on(
                 let mut format = Command::new(program("gemeld"));
                 format.arg("--config").arg(configuration).arg("format");
                 if with_force {
-                    // Whose disks these are was typed for it.
+                    // The user has confirmed this by typing the machine's name.
                     let Config { cluster, node, .. } =
                         Config::load(configuration).map_err(|error| CliError::Local(error.to_string()))?;
                     format.args(["--force", "--confirm", &format!("{cluster}/{node}")]);
@@ -205,7 +205,7 @@ async fn configure(plan: &Plan, progress: &mut Progress) -> Result<(), CliError>
     Ok(())
 }
 
-/// Waits until the service answers and every member is there with its vote.
+/// Waits until the service responds and every member is reachable and can vote.
 async fn gather(setup: &Setup, socket: &Path, progress: &mut Progress) {
     let endpoint = [format!("unix:{}", socket.display())];
     loop {
@@ -229,13 +229,13 @@ async fn gather(setup: &Setup, socket: &Path, progress: &mut Progress) {
     }
 }
 
-/// The page at which the user sets a password.
+/// Adds the user, and returns the link for setting a password.
 async fn add_user(plan: &Plan, name: String, host: &str) -> Result<String, CliError> {
     let places = Places::new(plan.kind(), plan.local())?;
     let mut client = client::connect(&[format!("unix:{}", places.socket.display())], None).await?;
     let request = AddUserRequest { name, role: "administrator".to_owned(), password: String::new() };
     let access = client.add_user(request).await?.into_inner();
-    // By the address that has led here, as names may not be known where the browser is.
+    // Use the address that the browser used, because it may not be able to resolve host names.
     let site = match plan.local().console {
         Some(console) if console.ip().is_unspecified() => format!("https://{host}:{}", console.port()),
         Some(console) => format!("https://{console}"),
@@ -257,11 +257,11 @@ async fn succeed(mut command: Command, what: &str) -> Result<(), CliError> {
     }
 }
 
-/// The program beside this one, as they are installed together; else by its name.
+/// The path of a program installed next to this one, or else its bare name.
 fn program(name: &str) -> PathBuf {
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name(name));
     beside.filter(|path| path.exists()).unwrap_or_else(|| PathBuf::from(name))
 }
 
-/// Time between two looks at who is there.
+/// The interval at which the members are polled.
 const LOOK: Duration = Duration::from_secs(1);

@@ -1,12 +1,14 @@
-//! `gemel setup`: the first set-up of a machine in a browser, step by step: a new cluster or a place in one, the disks, keys and
-//! configuration, the service, and the first user of the console.
+//! `gemel setup`: a browser wizard for the initial setup of a machine. It creates or joins a cluster, writes keys and
+//! configuration, formats the disks, starts the service and adds the first console user.
 //!
-//! It does what `gemel cluster init|join`, `gemeld format` and `systemctl` do, in this order, and nothing else; what was done before an
-//! interruption stays, and the commands go on from there. Guarantees: only who has the link that is printed here sees or does
-//! anything, over TLS; nothing is written to a disk before its machine's name has been typed back, and a disk that holds anything is
-//! taken only when that is confirmed once more.
+//! It runs the equivalent of `gemel cluster init|join`, `gemeld format` and `systemctl`, in this order, and nothing else.
+//! After an interruption the completed steps remain, and those commands can finish the setup.
+//!
+//! Guarantees: access requires TLS and the link that the command prints. Nothing is written to a disk until the user has
+//! typed the machine's name, and a disk that contains data needs a second confirmation.
 
 mod carry_out;
+mod locale;
 mod pages;
 mod plan;
 
@@ -22,6 +24,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
+use cookie::{Cookie, SameSite};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_rustls::TlsAcceptor;
@@ -36,10 +39,13 @@ use gemel_console::listener::{ConsoleListener, Peer};
 use gemel_console::visitor::{Fields, answer, cookie, is_foreign, language_of};
 use gemel_console::{Language, STYLE, protected};
 use gemel_control::accounts::key::{Key, is_same_text};
+use gemel_message::message;
 
-/// What the pages and the work share.
+gemel_message::catalog!("setup");
+
+/// State shared by the pages and the worker.
 struct Setup {
-    /// Proof that somebody has the link.
+    /// The secret in the setup link.
     code: String,
     local: LocalArguments,
     // Locks because pages are made by tasks that may move between threads; held for copies only.
@@ -49,7 +55,7 @@ struct Setup {
     is_over: Notify,
 }
 
-/// Runs the command line of this process, `gemel setup` included, and gives its exit code.
+/// Runs the command line of this process, including `gemel setup`, and returns its exit code.
 #[must_use]
 pub fn run_command_line() -> ExitCode {
     gemel_cli::run(|arguments| Box::pin(run(arguments)))
@@ -62,11 +68,11 @@ pub fn run_command_line() -> ExitCode {
 async fn run(arguments: SetupArguments) -> Result<(), CliError> {
     let local = |error: &dyn std::error::Error| CliError::Local(error.to_string());
     let key = Key::random()
-        .map_err(|error| CliError::Local(format!("the system gives no random bytes: {error}")))?;
+        .map_err(|error| CliError::Local(format!("cannot get random bytes from the system: {error}")))?;
     let code = key.to_string();
     let listener = TcpListener::bind(arguments.listen).await.map_err(|error| {
         CliError::Local(format!(
-            "cannot listen on {}: {error}; name another address with --listen",
+            "cannot listen on {}: {error}; choose another address with --listen",
             arguments.listen
         ))
     })?;
@@ -79,11 +85,11 @@ async fn run(arguments: SetupArguments) -> Result<(), CliError> {
         false => address.to_string(),
     };
     let invitation = format!(
-        "Open this in a browser, on any machine that reaches this one. The link is as secret as a key:\n\n    \
-         https://{shown}/?code={code}\n\nThe browser will warn of a certificate that it does not know. Its SHA-256 fingerprint is\n{fingerprint}\n\n\
-         Ctrl-C ends this; what is done by then stays.\n"
+        "Open this link in a browser on any machine that can reach this one. Keep the link secret:\n\n    \
+         https://{shown}/?code={code}\n\nThe browser will warn about a self-signed certificate. Its SHA-256 fingerprint is\n{fingerprint}\n\n\
+         Press Ctrl-C to stop. Completed steps are kept.\n"
     );
-    // A terminal that is gone has ended this already, or is not to.
+    // If the terminal is gone, its hangup has either ended this process or is meant to be ignored.
     let _ = std::io::stderr().write_all(invitation.as_bytes());
     let (orders, queue) = mpsc::channel(4);
     let setup = Arc::new(Setup {
@@ -115,31 +121,32 @@ fn router(setup: Arc<Setup>) -> Router {
         .with_state(setup)
 }
 
-/// Lets in who has the link. Its code becomes a cookie, so that it is in no address that the browser keeps.
+/// Admits only clients that have the link. Its code moves into a cookie, so that it stays out of the browser's history.
 async fn guard(State(setup): State<Arc<Setup>>, request: Request, next: Next) -> Response {
     let peer = request.extensions().get::<ConnectInfo<Peer>>().map(|ConnectInfo(peer)| *peer);
     if !peer.is_some_and(|peer| peer.is_tls) {
-        return (StatusCode::FORBIDDEN, "use https").into_response();
+        return (StatusCode::FORBIDDEN, "HTTPS is required").into_response();
     }
     if !request.method().is_safe() && is_foreign(request.headers()) {
-        return (StatusCode::FORBIDDEN, "this was sent by another site").into_response();
+        return (StatusCode::FORBIDDEN, "cross-site request rejected").into_response();
     }
     let wish = Fields::parse(request.uri().query().unwrap_or_default().as_bytes());
     if is_same_text(wish.get("code"), &setup.code) {
-        let cookie = format!("{COOKIE}={}; Path=/; HttpOnly; Secure; SameSite=Strict", setup.code);
+        let cookie = Cookie::build((COOKIE, setup.code.as_str())).path("/").same_site(SameSite::Strict);
+        let cookie = cookie.http_only(true).secure(true).to_string();
         return protected(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response());
     }
     if !cookie(request.headers(), COOKIE).is_some_and(|code| is_same_text(code, &setup.code)) {
-        let text = "open the link that `gemel setup` has printed";
+        let text = "open the link that `gemel setup` printed";
         return protected((StatusCode::FORBIDDEN, text).into_response());
     }
     answer(request, next).await
 }
 
-/// The language of who looks.
+/// The client of a request.
 struct Reader {
     language: Language,
-    /// The address by which he reaches this machine, without the port.
+    /// The address at which the client reaches this machine, without the port.
     host: String,
 }
 
@@ -181,7 +188,7 @@ async fn go(State(setup): State<Arc<Setup>>, headers: HeaderMap, body: Bytes) ->
         Err(reason) => return refused(pages::ask(&reader, &setup, &wish, Some(&reason))),
     };
     if wish.get("confirm") != plan.name().as_str() {
-        return refused(pages::ask(&reader, &setup, &wish, Some(pages::mismatch(&reader))));
+        return refused(pages::ask(&reader, &setup, &wish, Some(&message!("setup-name-mismatch"))));
     }
     setup.order(Wanted::Go(Box::new(plan))).await
 }
@@ -190,7 +197,7 @@ async fn again(State(setup): State<Arc<Setup>>, body: Bytes) -> Response {
     let wish = Fields::parse(&body);
     let name = setup.progress().map(|progress| progress.name.to_string());
     let with_force = !wish.get("force").is_empty();
-    // What is on the disks is lost by that, so the name is typed once more.
+    // Forcing destroys the data on the disks, so the name must be typed again.
     if with_force && name.as_deref() != Some(wish.get("confirm")) {
         return Redirect::to("/?mismatch=1").into_response();
     }
@@ -216,28 +223,28 @@ impl Setup {
         *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = Some(progress.clone());
     }
 
-    /// What could not even begin may be wished for anew.
+    /// Clears a failure of the first step, so that the user can submit a new plan.
     fn forget_failure(&self) {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
         progress.take_if(|progress| progress.step == Step::Configure && progress.failure.is_some());
     }
 
-    /// Has something done, and shows how far it is. Orders that come while something is done wait; more than a few of them are a
-    /// person who clicks too often.
+    /// Queues a request and redirects to the progress page. If the short queue is full, the request is dropped as a
+    /// repeated click.
     async fn order(&self, wanted: Wanted) -> Response {
         let (seen, shown) = oneshot::channel();
         if self.orders.try_send(Order { wanted, seen }).is_ok() {
-            // Either way the page says how it is.
+            // The page shows the current state even after a timeout.
             let _ = tokio::time::timeout(PATIENCE, shown).await;
         }
         Redirect::to("/").into_response()
     }
 }
 
-/// Most bytes of a form.
+/// Maximum size of a form, in bytes.
 const LARGEST_BODY: usize = 64 << 10;
 const COOKIE: &str = "gemel-setup";
-/// How long an order may take to be taken up.
+/// How long to wait for the worker to accept a request.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Time for the last page to arrive.
 const LAST_MOMENT: Duration = Duration::from_secs(3);

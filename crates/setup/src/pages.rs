@@ -1,4 +1,4 @@
-//! The pages of a set-up, in English and French, without scripts.
+//! The setup pages. They work without JavaScript, and their text is in `locales/*/setup.ftl`.
 
 use maud::{DOCTYPE, Markup, html};
 
@@ -10,6 +10,7 @@ use gemel_cli::cluster::init::Token;
 use gemel_cluster::quorum::SeatKind;
 use gemel_console::html::{head, hidden, text, typed_back};
 use gemel_console::visitor::Fields;
+use gemel_message::Message;
 
 fn page(reader: &Reader, is_working: bool, main: &Markup) -> Markup {
     let language = reader.language;
@@ -18,7 +19,7 @@ fn page(reader: &Reader, is_working: bool, main: &Markup) -> Markup {
     html! {
         (DOCTYPE)
         html lang=(language.words().code) {
-            (head(language.say("Set-up", "Installation"), anew))
+            (head(reader.label("setup-title"), anew))
             body {
                 header { strong { "gemel" } a href={ "/?lang=" (other) } lang=(other) { (name) } }
                 main #content tabindex="-1" { (main) }
@@ -27,9 +28,8 @@ fn page(reader: &Reader, is_working: bool, main: &Markup) -> Markup {
     }
 }
 
-/// What is this machine to be?
-pub fn ask(reader: &Reader, setup: &Setup, wish: &Fields, refusal: Option<&str>) -> Markup {
-    let say = |english, french| reader.language.say(english, french);
+/// The first page: choose this machine's role and settings.
+pub fn ask(reader: &Reader, setup: &Setup, wish: &Fields, refusal: Option<&Message>) -> Markup {
     let is_first = wish.get("kind").is_empty();
     let value = |name: &str, proposal: &str| match wish.get(name) {
         "" if is_first => proposal.to_owned(),
@@ -37,50 +37,47 @@ pub fn ask(reader: &Reader, setup: &Setup, wish: &Fields, refusal: Option<&str>)
     };
     let line = |name: &str, label: &str, proposal: &str| text(name, label, &value(name, proposal), true);
     let room = |name: &str, label: &str| text(name, label, wish.get(name), false);
-    let button = say("Go on", "Continuer");
+    let button = reader.label("setup-continue");
     let is_kind = |kind: &str| wish.get("kind") == kind;
     let main = html! {
-        h1 { (say("Set this machine up", "Installer cette machine")) }
-        @if let Some(refusal) = refusal { p.notice.bad role="alert" { (refusal) } }
-        p { (say(
-            "Nothing is changed before you have seen all of it and confirmed it.",
-            "Rien n’est modifié avant que vous ayez tout vu et confirmé.",
-        )) }
+        h1 { (reader.label("setup-heading")) }
+        @if let Some(refusal) = refusal { p.notice.bad role="alert" { (reader.translate(refusal)) } }
+        p { (reader.label("setup-no-changes-yet")) }
         details open[is_first || is_kind("pair")] {
-            summary { (say("The first of two servers: a new cluster", "Le premier de deux serveurs : une nouvelle grappe")) }
+            summary { (reader.label("setup-create-cluster")) }
             form.act method="post" action="/plan" {
                 (hidden("kind", "pair"))
-                (line("cluster", say("Name of the cluster; it cannot be changed later", "Nom de la grappe ; il ne pourra pas changer"), "main"))
-                (line("name", say("Name of this server", "Nom de ce serveur"), "a"))
-                (line("address", say("IP address of this server; a second one where there are two links", "Adresse IP de ce serveur ; une seconde s’il y a deux liens"), &reader.host))
-                (room("room", say("Its room, such as Building A, 1st floor; may be left out", "Sa salle, comme Bâtiment A, 1er étage ; facultatif")))
-                (line("peer_name", say("Name of the other server", "Nom de l’autre serveur"), "b"))
-                (line("peer_address", say("Its IP address, or two", "Son adresse IP, ou deux"), ""))
-                (room("peer_room", say("Its room", "Sa salle")))
-                (line("witness_name", say("Name of the witness, a small machine in a third place", "Nom du témoin, une petite machine dans un troisième lieu"), "w"))
-                (line("witness_address", say("Its IP address", "Son adresse IP"), ""))
-                (room("witness_room", say("Its room", "Sa salle")))
+                (line("cluster", reader.label("setup-cluster-name-field"), "main"))
+                (line("name", reader.label("setup-node-name"), "a"))
+                (line("address", reader.label("setup-node-addresses-field"), &reader.host))
+                (room("room", reader.label("setup-node-room")))
+                (line("peer_name", reader.label("setup-peer-name"), "b"))
+                (line("peer_address", reader.label("setup-peer-addresses"), ""))
+                (room("peer_room", reader.label("setup-peer-room")))
+                (line("witness_name", reader.label("setup-witness-name"), "w"))
+                (line("witness_address", reader.label("setup-witness-address"), ""))
+                (room("witness_room", reader.label("setup-witness-room")))
                 (on_this_machine(reader, setup, wish))
                 button { (button) }
             }
         }
         details open[is_kind("join")] {
-            summary { (say("The second server, or the witness: I have a token", "Le second serveur, ou le témoin : j’ai un jeton")) }
+            summary { (reader.label("setup-join-cluster")) }
             form.act method="post" action="/plan" {
                 (hidden("kind", "join"))
-                (text("token", say("Token that the first server has shown", "Jeton que le premier serveur a montré"), wish.get("token"), true))
-                p { (say("A witness needs no disks: leave them out.", "Un témoin n’a pas besoin de disques : n’en choisissez pas.")) }
+                (text("token", reader.label("setup-join-token-field"), wish.get("token"), true))
+                p { (reader.label("setup-witness-needs-no-disks")) }
                 (on_this_machine(reader, setup, wish))
                 button { (button) }
             }
         }
         details open[is_kind("single")] {
-            summary { (say("One server by itself, without a mirror", "Un seul serveur, sans miroir")) }
+            summary { (reader.label("setup-single-node")) }
             form.act method="post" action="/plan" {
                 (hidden("kind", "single"))
-                p { (say("It cannot become one of two later.", "Il ne pourra pas devenir l’un de deux plus tard.")) }
-                (line("cluster", say("Name of the cluster; it cannot be changed later", "Nom de la grappe ; il ne pourra pas changer"), "main"))
-                (line("name", say("Name of this server", "Nom de ce serveur"), "a"))
+                p { (reader.label("setup-single-node-note")) }
+                (line("cluster", reader.label("setup-cluster-name-field"), "main"))
+                (line("name", reader.label("setup-node-name"), "a"))
                 (on_this_machine(reader, setup, wish))
                 button { (button) }
             }
@@ -90,12 +87,11 @@ pub fn ask(reader: &Reader, setup: &Setup, wish: &Fields, refusal: Option<&str>)
 }
 
 fn on_this_machine(reader: &Reader, setup: &Setup, wish: &Fields) -> Markup {
-    let say = |english, french| reader.language.say(english, french);
     let is_first = wish.get("kind").is_empty();
     let is_chosen = |disk: &str| wish.all("disk").any(|chosen| chosen == disk);
     html! {
         fieldset {
-            legend { (say("Disks of the pool, three or more; all of the same size is best", "Disques de la réserve, trois ou plus ; de même taille de préférence")) }
+            legend { (reader.label("setup-pool-disks")) }
             @for (path, size) in offered(&setup.local.disk) {
                 label.check {
                     input type="checkbox" name="disk" value=(path) checked[is_chosen(&path)];
@@ -103,40 +99,35 @@ fn on_this_machine(reader: &Reader, setup: &Setup, wish: &Fields) -> Markup {
                 }
             }
         }
-        (text("more_disks", say("Others, by path", "D’autres, par leur chemin"), wish.get("more_disks"), false))
+        (text("more_disks", reader.label("setup-other-disks"), wish.get("more_disks"), false))
         @if setup.local.console.is_none() {
             label.check {
                 input type="checkbox" name="console" value="on" checked[is_first || !wish.get("console").is_empty()];
-                (say("The console may be reached from other machines", "La console est accessible depuis d’autres machines"))
+                (reader.label("setup-remote-console"))
             }
         }
     }
 }
 
-/// What will be done.
+/// The summary to confirm.
 pub fn review(reader: &Reader, wish: &Fields, plan: &Plan) -> Markup {
-    let say = |english, french| reader.language.say(english, french);
     let name = plan.name().as_str();
     let what = match (plan, plan.kind()) {
-        (Plan::Make(init), _) if init.single => {
-            say("a server by itself, of a new cluster", "un serveur seul, d’une nouvelle grappe")
-        }
-        (Plan::Make(_), _) => {
-            say("the first server of a new cluster", "le premier serveur d’une nouvelle grappe")
-        }
-        (Plan::Join(..), SeatKind::Node) => say("the second server", "le second serveur"),
-        (Plan::Join(..), SeatKind::Witness) => say("the witness", "le témoin"),
+        (Plan::Make(init), _) if init.single => reader.label("setup-role-single"),
+        (Plan::Make(_), _) => reader.label("setup-role-first"),
+        (Plan::Join(..), SeatKind::Node) => reader.label("setup-role-second"),
+        (Plan::Join(..), SeatKind::Witness) => reader.label("setup-role-witness"),
     };
     let disks = &plan.local().disk;
     let main = html! {
-        h1 { (say("This will be done", "Voici ce qui sera fait")) }
+        h1 { (reader.label("setup-review")) }
         dl {
-            dt { (say("This machine becomes", "Cette machine devient")) } dd { strong { (name) } ": " (what) }
+            dt { (reader.label("setup-this-machine")) } dd { strong { (name) } ": " (what) }
             @if let Plan::Make(init) = plan {
-                dt { (say("Cluster", "Grappe")) } dd { (init.cluster_name) }
+                dt { (reader.label("setup-cluster")) } dd { (init.cluster_name) }
                 @for (label, seat) in [
-                    (say("The other server", "L’autre serveur"), &init.peer),
-                    (say("Witness", "Témoin"), &init.witness),
+                    (reader.label("setup-peer"), &init.peer),
+                    (reader.label("setup-witness"), &init.witness),
                 ] {
                     @if let Some(seat) = seat {
                         dt { (label) }
@@ -144,56 +135,42 @@ pub fn review(reader: &Reader, wish: &Fields, plan: &Plan) -> Markup {
                     }
                 }
                 @if !init.address.is_empty() {
-                    dt { (say("Addresses of this server", "Adresses de ce serveur")) }
+                    dt { (reader.label("setup-node-addresses")) }
                     dd { @for address in &init.address { (address.0) " " } }
                 }
                 @if !init.room.is_empty() {
-                    dt { (say("Rooms", "Salles")) }
+                    dt { (reader.label("setup-rooms")) }
                     dd { @for at in &init.room { (at.member) ": " (at.room) br; } }
                 }
             }
             @if !disks.is_empty() {
-                dt { (say("Disks that are taken into use", "Disques qui sont pris")) }
+                dt { (reader.label("setup-disks-to-format")) }
                 dd { @for disk in disks { (disk.display()) br; } }
             }
         }
         @if disks.len() == 1 {
-            p.notice { (say(
-                "With a single disk, its loss is the loss of what this server has.",
-                "Avec un seul disque, sa perte est la perte de ce que ce serveur contient.",
-            )) }
+            p.notice { (reader.label("setup-single-disk-warning")) }
         }
-        p { (say(
-            "Disks that hold anything are refused, and you are asked again.",
-            "Un disque qui contient quelque chose est refusé, et la question vous est posée à nouveau.",
-        )) }
+        p { (reader.label("setup-used-disks-note")) }
         form.act method="post" action="/go" {
             @for (field, value) in wish.request() { (hidden(field, value)) }
-            (typed_back(say("Type the name of this machine to begin:", "Pour commencer, saisir le nom de cette machine :"), name, true))
-            button { (say("Begin", "Commencer")) }
+            (typed_back(reader.label("setup-type-name"), name, true))
+            button { (reader.label("setup-start")) }
         }
-        p { a href="/" { (say("Back to the beginning", "Retour au début")) } }
+        p { a href="/" { (reader.label("setup-start-over")) } }
     };
     page(reader, false, &main)
 }
 
-/// That a name was not the one that had to be typed back.
-pub fn mismatch(reader: &Reader) -> &'static str {
-    reader
-        .language
-        .say("The name does not match: nothing was done.", "Le nom ne correspond pas : rien n’a été fait.")
-}
-
-/// How far it is, and what comes next.
+/// The progress page, with the next action.
 pub fn progress(reader: &Reader, progress: &Progress, is_mismatch: bool) -> Markup {
-    let say = |english, french| reader.language.say(english, french);
     let is_node = progress.kind == SeatKind::Node;
     let steps = [
-        (Step::Configure, true, say("Keys and configuration", "Clés et configuration")),
-        (Step::Format, is_node, say("Disks taken into use", "Disques pris en service")),
-        (Step::Start, true, say("Service started", "Service démarré")),
-        (Step::Gather, is_node, say("All machines are there", "Toutes les machines sont là")),
-        (Step::AddUser, progress.is_first, say("Somebody may sign in", "Quelqu’un peut se connecter")),
+        (Step::Configure, true, reader.label("setup-step-configure")),
+        (Step::Format, is_node, reader.label("setup-step-format")),
+        (Step::Start, true, reader.label("setup-step-start")),
+        (Step::Gather, is_node, reader.label("setup-step-members")),
+        (Step::AddUser, progress.is_first, reader.label("setup-step-administrator")),
     ];
     let main = html! {
         h1 { (progress.name) @if !progress.cluster.is_empty() { " · " (progress.cluster) } }
@@ -207,50 +184,46 @@ pub fn progress(reader: &Reader, progress: &Progress, is_mismatch: bool) -> Mark
                 }
             }
         }
-        @if is_mismatch { p.notice.bad role="alert" { (mismatch(reader)) } }
+        @if is_mismatch { p.notice.bad role="alert" { (reader.label("setup-name-mismatch")) } }
         @if let Some(failure) = &progress.failure { (failed(reader, progress, failure)) }
         @if progress.step == Step::Gather {
             @if !progress.tokens.is_empty() { (others(reader, progress)) }
             (members(reader, progress))
         }
         @if progress.step == Step::AddUser {
-            h2 { (say("The first user of the console", "Le premier utilisateur de la console")) }
+            h2 { (reader.label("setup-first-user")) }
             form.act method="post" action="/user" {
-                (text("user", say("Name of an administrator", "Nom d’un administrateur"), "", true))
-                button { (say("Go on", "Continuer")) }
+                (text("user", reader.label("setup-administrator-name"), "", true))
+                button { (reader.label("setup-continue")) }
             }
         }
         @if progress.is_over() {
-            p.notice.good role="status" { (say("This machine is set up.", "Cette machine est installée.")) }
+            p.notice.good role="status" { (reader.label("setup-complete")) }
             @if let Some(link) = &progress.link {
-                p { a #console href=(link) { (say("Set a password and open the console", "Choisir un mot de passe et ouvrir la console")) } }
+                p { a #console href=(link) { (reader.label("setup-open-console")) } }
             }
-            p { (say("This page is closed now.", "Cette page est maintenant fermée.")) }
+            p { (reader.label("setup-closed")) }
         }
     };
     page(reader, progress.is_working(), &main)
 }
 
 fn failed(reader: &Reader, progress: &Progress, failure: &str) -> Markup {
-    let say = |english, french| reader.language.say(english, french);
     html! {
-        p.notice.bad role="alert" { (failure) }
+        p.notice.bad role="alert" lang="en" { (failure) }
         @match progress.step {
             Step::Configure => {
-                p { (say("Nothing was set up.", "Rien n’a été installé.")) " " a href="/?new=1" { (say("Begin anew", "Recommencer")) } }
+                p { (reader.label("setup-nothing-set-up")) " " a href="/?new=1" { (reader.label("setup-start-over")) } }
             }
             Step::AddUser | Step::Over => {}
             step => {
-                form.act method="post" action="/again" { button { (say("Try this step again", "Réessayer cette étape")) } }
+                form.act method="post" action="/again" { button { (reader.label("setup-retry")) } }
                 @if step == Step::Format {
                     form.act method="post" action="/again" {
                         (hidden("force", "on"))
-                        p.danger { (say(
-                            "Take the disks although they hold something: everything on them is lost, for good.",
-                            "Prendre les disques bien qu’ils contiennent quelque chose : tout leur contenu est perdu, définitivement.",
-                        )) }
-                        (typed_back(say("Type this to go on:", "Pour continuer, saisir :"), progress.name.as_str(), true))
-                        button.danger { (say("Lose what is on the disks", "Perdre le contenu des disques")) }
+                        p.danger { (reader.label("setup-erase-warning")) }
+                        (typed_back(reader.label("setup-type-to-confirm"), progress.name.as_str(), true))
+                        button.danger { (reader.label("setup-erase")) }
                     }
                 }
             }
@@ -258,18 +231,14 @@ fn failed(reader: &Reader, progress: &Progress, failure: &str) -> Markup {
     }
 }
 
-/// What is to be done on the other machines.
+/// Instructions and join tokens for the other machines.
 fn others(reader: &Reader, progress: &Progress) -> Markup {
-    let say = |english, french| reader.language.say(english, french);
     html! {
-        h2 { (say("Now the other machines", "Maintenant, les autres machines")) }
-        p { (say(
-            "On each of them: install the package, run gemel setup as root, and give it its token. A token works once, for a day, and is as secret as a key.",
-            "Sur chacune : installer le paquet, lancer gemel setup en root, et lui donner son jeton. Un jeton sert une fois, pendant un jour, et est aussi secret qu’une clé.",
-        )) }
+        h2 { (reader.label("setup-other-machines")) }
+        p { (reader.label("setup-other-machines-help")) }
         dl {
             @for Token { name, kind, token } in &progress.tokens {
-                dt { (name) " (" (if kind == "witness" { say("witness", "témoin") } else { say("server", "serveur") }) ")" }
+                dt { (name) " (" (if kind == "witness" { reader.label("setup-role-witness") } else { reader.label("setup-role-node") }) ")" }
                 dd { code.token id={ "token-" (name) } { (token) } }
             }
         }
@@ -277,18 +246,17 @@ fn others(reader: &Reader, progress: &Progress) -> Markup {
 }
 
 fn members(reader: &Reader, progress: &Progress) -> Markup {
-    let say = |english, french| reader.language.say(english, french);
     html! {
-        h2 { (say("Who is there", "Qui est là")) }
-        @if !progress.silence.is_empty() { p { (progress.silence) } }
+        h2 { (reader.label("setup-members")) }
+        @if !progress.silence.is_empty() { p lang="en" { (progress.silence) } }
         ul {
             @for member in &progress.members {
                 li {
                     (member.name) ": "
                     (match (member.reachable, member.votes) {
-                        (true, true) => say("there", "là"),
-                        (true, false) => say("there, not accepted yet", "là, pas encore admise"),
-                        _ => say("not there yet", "pas encore là"),
+                        (true, true) => reader.label("setup-member-joined"),
+                        (true, false) => reader.label("setup-member-not-voting"),
+                        _ => reader.label("setup-member-absent"),
                     })
                 }
             }

@@ -1,5 +1,6 @@
-//! What somebody wants of this machine, as he has filled it in, and what that means.
+//! Parses and validates the setup form into the arguments of `gemel cluster init` or `gemel cluster join`.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -10,25 +11,26 @@ use gemel_cli::cluster::disks;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_console::visitor::Fields;
+use gemel_message::{Message, message};
 use gemel_peer::joining::token::JoinToken;
 
-/// What is to be done.
+/// What the setup will do.
 #[derive(Debug)]
 pub enum Plan {
     /// A new cluster, with this machine as its first node.
     Make(Box<InitArguments>),
-    /// A place in one.
+    /// Join an existing cluster.
     Join(Box<JoinArguments>, NodeName, SeatKind),
 }
 
 impl Plan {
-    /// What a form means, or what is wrong with it.
+    /// Parses the form.
     ///
     /// # Errors
-    /// What is wrong, for who has filled it in.
-    pub fn of(wish: &Fields, given: &LocalArguments) -> Result<Self, String> {
+    /// A message for the user that names the invalid field.
+    pub fn of(wish: &Fields, given: &LocalArguments) -> Result<Self, Message> {
         if wish.get("kind") == "join" {
-            let token: JoinToken = parsed(wish, "token", "Token")?;
+            let token: JoinToken = parsed(wish, "token", &message!("setup-join-token"))?;
             let (name, kind, text) = (token.name.clone(), token.kind, token.to_string());
             let is_witness = kind == SeatKind::Witness;
             let local = if is_witness {
@@ -40,34 +42,36 @@ impl Plan {
             return Ok(Self::Join(Box::new(join), name, kind));
         }
         let is_single = wish.get("kind") == "single";
-        let seat = |which: &str, label: &str| -> Result<Option<SeatArgument>, String> {
+        let seat = |which: &str, field: Message| -> Result<Option<SeatArgument>, Message> {
             if is_single {
                 return Ok(None);
             }
             let name = wish.get(&format!("{which}_name")).trim();
             let addresses = words(wish.get(&format!("{which}_address"))).collect::<Vec<_>>().join(",");
-            let seat = format!("{name}={addresses}").parse().map_err(|error| format!("{label}: {error}"))?;
-            Ok(Some(seat))
+            let seat = format!("{name}={addresses}").parse::<SeatArgument>();
+            Ok(Some(seat.map_err(|error| invalid(&field, error))?))
         };
         let addresses = words(wish.get("address")).filter(|_| !is_single);
         let address = addresses
             .map(|text| {
-                text.parse::<MemberAddress>().map_err(|error| format!("Addresses of this server: {error}"))
+                text.parse::<MemberAddress>()
+                    .map_err(|error| invalid(&message!("setup-node-addresses"), error))
             })
             .collect::<Result<Vec<_>, _>>()?;
         let rooms = [("name", "room"), ("peer_name", "peer_room"), ("witness_name", "witness_room")];
         let rooms = rooms.into_iter().filter(|(_, room)| !wish.get(room).trim().is_empty());
         let room = rooms
             .map(|(name, room)| {
-                Ok(RoomArgument { member: parsed(wish, name, "Room")?, room: parsed(wish, room, "Room")? })
+                let field = message!("setup-room");
+                Ok(RoomArgument { member: parsed(wish, name, &field)?, room: parsed(wish, room, &field)? })
             })
-            .collect::<Result<Vec<_>, String>>()?;
+            .collect::<Result<Vec<_>, Message>>()?;
         let init = InitArguments {
-            cluster_name: parsed(wish, "cluster", "Name of the cluster")?,
-            name: parsed(wish, "name", "Name of this server")?,
+            cluster_name: parsed(wish, "cluster", &message!("setup-cluster-name"))?,
+            name: parsed(wish, "name", &message!("setup-node-name"))?,
             address,
-            peer: seat("peer", "The other server")?,
-            witness: seat("witness", "The witness")?,
+            peer: seat("peer", message!("setup-peer"))?,
+            witness: seat("witness", message!("setup-witness"))?,
             room,
             single: is_single,
             local: node_on_this_machine(wish, given)?,
@@ -75,7 +79,7 @@ impl Plan {
         Ok(Self::Make(Box::new(init)))
     }
 
-    /// What this machine will be called.
+    /// This machine's name.
     pub fn name(&self) -> &NodeName {
         match self {
             Self::Make(init) => &init.name,
@@ -83,7 +87,7 @@ impl Plan {
         }
     }
 
-    /// What it will be.
+    /// Whether this machine becomes a node or the witness.
     pub fn kind(&self) -> SeatKind {
         match self {
             Self::Make(_) => SeatKind::Node,
@@ -91,7 +95,7 @@ impl Plan {
         }
     }
 
-    /// What is its own.
+    /// The settings that apply only to this machine.
     pub fn local(&self) -> &LocalArguments {
         match self {
             Self::Make(init) => &init.local,
@@ -100,19 +104,23 @@ impl Plan {
     }
 }
 
-fn node_on_this_machine(wish: &Fields, given: &LocalArguments) -> Result<LocalArguments, String> {
+fn node_on_this_machine(wish: &Fields, given: &LocalArguments) -> Result<LocalArguments, Message> {
     let disk: Vec<PathBuf> =
         wish.all("disk").chain(words(wish.get("more_disks"))).map(PathBuf::from).collect();
     if disk.is_empty() {
-        return Err("Disks: choose those of the pool".to_owned());
+        return Err(message!("setup-no-disks"));
     }
-    disks::check(&disk).map_err(|error| format!("Disks: {error}"))?;
+    disks::check(&disk).map_err(|error| invalid(&message!("setup-disks"), error))?;
     let console = given.console.or((!wish.get("console").is_empty()).then_some(CONSOLE));
     Ok(LocalArguments { disk, console, ..given.clone() })
 }
 
-fn parsed<T: FromStr<Err: std::fmt::Display>>(wish: &Fields, name: &str, label: &str) -> Result<T, String> {
-    wish.get(name).trim().parse().map_err(|error| format!("{label}: {error}"))
+fn parsed<T: FromStr<Err: Display>>(wish: &Fields, name: &str, field: &Message) -> Result<T, Message> {
+    wish.get(name).trim().parse().map_err(|error| invalid(field, error))
+}
+
+fn invalid(field: &Message, error: impl Display) -> Message {
+    message!("setup-invalid-field", field, error = Message::plain(error))
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
@@ -120,7 +128,7 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
         .filter(|word| !word.is_empty())
 }
 
-/// The console for all who reach this machine: they sign in.
+/// The console's address when it listens on all interfaces. Users still have to sign in.
 const CONSOLE: std::net::SocketAddr =
     std::net::SocketAddr::V4(std::net::SocketAddrV4::new(std::net::Ipv4Addr::UNSPECIFIED, 3262));
 
@@ -128,7 +136,7 @@ const CONSOLE: std::net::SocketAddr =
 mod tests {
     use super::*;
 
-    fn plan(text: &str) -> Result<Plan, String> {
+    fn plan(text: &str) -> Result<Plan, Message> {
         Plan::of(&Fields::parse(text.as_bytes()), &LocalArguments::default())
     }
 
@@ -154,16 +162,13 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named() {
         for (text, what) in [
-            ("kind=single&cluster=main&name=a", "Disks: choose"),
+            ("kind=single&cluster=main&name=a", "Disks: select"),
             ("kind=single&cluster=main&name=a&disk=/none", "Disks: cannot find the disk /none"),
-            ("kind=single&cluster=Main&name=a&disk=/none", "Name of the cluster"),
-            (
-                "kind=pair&cluster=main&name=a&address=host",
-                "Addresses of this server: \"host\" is not an IP address",
-            ),
-            ("kind=pair&cluster=main&name=a&address=192.0.2.1&peer_name=b", "The other server"),
-            ("kind=join&token=gemel", "Token"),
-            ("", "Name of the cluster"),
+            ("kind=single&cluster=Main&name=a&disk=/none", "Cluster name"),
+            ("kind=pair&cluster=main&name=a&address=host", "Node addresses: \"host\" is not an IP address"),
+            ("kind=pair&cluster=main&name=a&address=192.0.2.1&peer_name=b", "Second node"),
+            ("kind=join&token=gemel", "Join token"),
+            ("", "Cluster name"),
         ] {
             let reason = plan(text).unwrap_err();
             assert!(reason.starts_with(what), "{text}: {reason}");

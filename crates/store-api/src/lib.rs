@@ -1,18 +1,18 @@
-//! What volumes ask of a store of versioned blocks. The local store implements it; so can a mirrored
-//! one, which is why volumes name only this.
+//! The interface between volumes and a store of versioned blocks. Both the local store and the mirrored store implement
+//! it, so volumes depend only on this crate.
 //!
-//! Guarantees: an append completes when it, and every append before it, is on stable media; a read
-//! returns the newest settled version of each block, never one that an append has not completed for;
-//! appends settle by version, whatever order they complete in.
+//! Guarantees: an append completes when it and all earlier appends are on stable media. It is then *settled*. A read
+//! returns the newest settled version of each block, never the data of an incomplete append. Appends are applied in
+//! version order, regardless of the order in which they complete.
 //!
-//! A snapshot is a statement of the volume's history like a write, with a version of its own. The *view at* a
-//! version shows of each block the newest entry that is not newer than it. The view at a snapshot stays as it
-//! is until the snapshot is dropped, whatever is written meanwhile ([`SnapshotStore`]).
+//! A snapshot is a log record in the volume's history and has its own version, like a write. The *view at* a version
+//! shows, for each block, the newest entry that is not newer than that version. The view at a snapshot does not change
+//! until the snapshot is dropped ([`SnapshotStore`]).
 //!
-//! A *rollback* is a snapshot R whose record names an older one, T ([`rollback_record`]). While both are there, the volume
-//! as it is now shows of each block whose newest entry is newer than T, and not newer than R, what the view at T shows:
-//! [`BlockStore::read`] and [`BlockStore::allocation`] do. Nothing else knows of it: entries, views and what has changed are
-//! what they are. Who rolls a volume back appends what those blocks show, as ordinary writes, and then drops R.
+//! A *rollback* is a snapshot R whose record names an older snapshot T ([`rollback_record`]). While both exist,
+//! [`BlockStore::read`] and [`BlockStore::allocation`] return the view at T for every block whose newest entry is newer
+//! than T and not newer than R. Entries, views and change lists are not affected. The caller rewrites those blocks with
+//! ordinary writes and then drops R.
 
 pub mod pool;
 pub mod space;
@@ -26,35 +26,37 @@ use bytes::Bytes;
 
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_message::{Message, ToMessage, message};
+
+gemel_message::catalog!("store-api");
 
 /// A store of versioned 4 KiB blocks.
 #[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
 pub trait BlockStore {
-    /// Appends `writes` under `version`, which is not older than what was appended to the volume before;
-    /// equal to it only in a copy of what that version left in these blocks. The position in the log is taken
-    /// when this is called, not when the future is first polled; a dropped future does not take the append
-    /// back.
+    /// Appends `writes` under `version`, which must not be older than the volume's previous append. It may be equal
+    /// only for a copy of the data that this version wrote to these blocks. The position in the log is assigned by the
+    /// call, not by the first poll. Dropping the future does not cancel the append.
     ///
-    /// The taking and the dropping of a snapshot are writes in this respect: each is alone in its append and
-    /// has the volume's next version, which names the snapshot from then on.
+    /// Taking and dropping a snapshot count as writes: each is the only change in its append and uses the volume's next
+    /// version. A snapshot is identified by the version under which it was taken.
     ///
     /// # Errors
-    /// At once when the store does not take it; then nothing of it is written. What was taken fails
-    /// only with the whole store ([`StoreError::Offline`]).
+    /// Fails immediately if the store rejects the append, in which case nothing is written. An accepted append fails
+    /// only if the whole store fails ([`StoreError::Offline`]).
     fn start_append(
         &self,
         volume: VolumeId,
         version: Version,
         writes: Vec<BlockWrite>,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError>;
-    /// To be awaited before an append of `writes`, while nobody else changes these blocks: finds out which of them have
-    /// space already, where the store would have to refuse the append because it does not know. Has nothing to do
-    /// while there is space. Finds also what [`BlockWrite::Shared`] names. What it gives back is held until the append was
-    /// taken.
+    /// Await this before appending `writes`, while nothing else changes these blocks. When space is short, it looks up
+    /// which blocks are already allocated, so that the store need not reject overwrites. It also resolves the source of
+    /// a [`BlockWrite::Shared`]. Keep the result until the append has been accepted.
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared;
-    /// What other blocks of the store, or of both stores of a mirror, have to be told to share those of `source`: for
-    /// [`BlockWrite::Shared`] in an append that is taken while what is given back is held. None when they have to be
-    /// copied. Nothing may be written to these blocks of `source` from before this call until the append has settled.
+    /// Describes blocks of `source` so that other blocks can share their data, in this store or in both stores of a
+    /// mirror. Use the description in a [`BlockWrite::Shared`], and keep the [`Prepared`] until that append has been
+    /// accepted. Returns `None` if the blocks must be copied instead. The source blocks must not be written from before
+    /// this call until the append has settled.
     ///
     /// # Errors
     /// As for a read.
@@ -67,15 +69,15 @@ pub trait BlockStore {
         let _ = (source, from, count);
         Ok(None)
     }
-    /// On which stores appends to the served volume are.
+    /// Which stores receive the appends to the served volume.
     fn reach(&self) -> Reach {
         Reach::Here
     }
-    /// Whether another node may have what can't be read here.
+    /// Whether another node may have a copy of data that is unreadable here.
     fn may_be_elsewhere(&self) -> bool {
         false
     }
-    /// [`BlockStore::start_append`] for callers who need not tell when it failed.
+    /// [`BlockStore::start_append`] for callers that need not distinguish a rejection from a later failure.
     fn append(
         &self,
         volume: VolumeId,
@@ -85,14 +87,14 @@ pub trait BlockStore {
         let started = self.start_append(volume, version, writes);
         async move { started?.await }
     }
-    /// Reads `count` blocks from `address` on; holes are zeros. Every block has passed its checksum.
+    /// Reads `count` blocks starting at `address`. Holes read as zeros. Every block is verified against its checksum.
     async fn read(
         &self,
         volume: VolumeId,
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError>;
-    /// Runs of mapped and unmapped blocks from `address` on, at most `count` blocks and `limit` runs.
+    /// Runs of mapped and unmapped blocks starting at `address`: at most `count` blocks and `limit` runs.
     async fn allocation(
         &self,
         volume: VolumeId,
@@ -100,18 +102,16 @@ pub trait BlockStore {
         count: u64,
         limit: usize,
     ) -> Result<Vec<BlockRun>, StoreError>;
-    /// Waits until every append that was called before this is on stable media.
+    /// Waits until all earlier appends are on stable media.
     async fn flush(&self) -> Result<(), StoreError>;
 }
 
-/// A store that tells what has changed since a version: what a replica that was away is brought up to
-/// date from.
+/// A store that can list the changes since a version. An outdated replica is resynced from this list.
 #[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
 pub trait ChangeLog {
-    /// Runs of blocks, in address order from `from` on, whose newest settled version `since` does not
-    /// cover ([`Version::is_covered_by`]); at most `limit` of them. Holes are among them as long as the
-    /// store remembers them. Looks at a bounded part of the volume at a time. Of a clone only what was written to
-    /// itself: what it was made of does not change.
+    /// Up to `limit` runs of blocks, in address order starting at `from`, whose newest settled version is not covered
+    /// by `since` ([`Version::is_covered_by`]). Holes are included while the store still tracks them. Each call scans a
+    /// bounded part of the volume. For a clone, only its own writes are listed, because its origin does not change.
     ///
     /// # Errors
     /// When the store is offline or has no such volume.
@@ -122,9 +122,9 @@ pub trait ChangeLog {
         from: BlockAddress,
         limit: usize,
     ) -> Result<Changes, StoreError>;
-    /// What `count` blocks from `from` on, at least one, have been: of each the settled entries that are kept, by version,
-    /// from the first one on that `since` does not cover; each as a run of one block. Also the block behind the last one that
-    /// was looked at, as these are fewer where a look at all would take long.
+    /// The history of up to `count` blocks (at least one) starting at `from`. For each block, lists the retained,
+    /// settled entries in version order, starting with the first that `since` does not cover, each as a run of one
+    /// block. Also returns the address after the last block scanned, because a long scan stops early.
     ///
     /// # Errors
     /// As [`ChangeLog::changed_since`].
@@ -137,7 +137,7 @@ pub trait ChangeLog {
     ) -> Result<(Vec<ChangedRun>, BlockAddress), StoreError>;
 }
 
-/// A store that keeps what a volume was.
+/// A store that supports snapshots.
 #[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
 pub trait SnapshotStore: BlockStore {
     /// The settled snapshots of a volume, ascending.
@@ -145,17 +145,18 @@ pub trait SnapshotStore: BlockStore {
     /// # Errors
     /// When there is no such volume.
     fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError>;
-    /// The versions of [`SnapshotStore::snapshots`]. Cheap to compare with what it gave before, however many there are.
+    /// The versions of [`SnapshotStore::snapshots`]. Comparing the result with an earlier one is cheap, even with many
+    /// snapshots.
     ///
     /// # Errors
-    /// As there.
+    /// As [`SnapshotStore::snapshots`].
     fn snapshot_versions(&self, volume: VolumeId) -> Result<Rc<Vec<Version>>, StoreError> {
         Ok(Rc::new(self.snapshots(volume)?.iter().map(|entry| entry.version).collect()))
     }
     /// [`BlockStore::read`] in the view at the snapshot `at`.
     ///
     /// # Errors
-    /// [`StoreError::NoSuchSnapshot`] when there is none, or none any more.
+    /// [`StoreError::NoSuchSnapshot`] if the snapshot does not exist.
     async fn read_at(
         &self,
         volume: VolumeId,
@@ -175,10 +176,10 @@ pub trait SnapshotStore: BlockStore {
         count: u64,
         limit: usize,
     ) -> Result<Vec<BlockRun>, StoreError>;
-    /// [`ChangeLog::changed_since`] in the view at the snapshot `at`: runs of blocks whose entry in that view
-    /// `since` does not cover, with the versions that the view shows, holes among them as long as they are
-    /// remembered. With the version of an older snapshot as `since`, it is what changed between the two. With
-    /// [`Version::GREATEST`] as `at`, the volume is looked at as it is now.
+    /// [`ChangeLog::changed_since`] in the view at the snapshot `at`: runs of blocks whose entry in that view is not
+    /// covered by `since`, with the versions in that view. Holes are included while the store still tracks them. If
+    /// `since` is an older snapshot, the result is the difference between the two. If `at` is [`Version::GREATEST`],
+    /// the current state of the volume is used.
     ///
     /// # Errors
     /// As [`SnapshotStore::read_at`].
@@ -190,8 +191,8 @@ pub trait SnapshotStore: BlockStore {
         from: BlockAddress,
         limit: usize,
     ) -> Result<Changes, StoreError>;
-    /// `Crc32::of` each block of a range, at a snapshot or now. Holes may be left out. A store that keeps checksums reads no
-    /// data for this.
+    /// `Crc32::of` each block in a range, at a snapshot or in the current state. Holes may be omitted. A store that
+    /// keeps checksums does not read the data.
     ///
     /// # Errors
     /// As [`SnapshotStore::read_at`].
@@ -214,11 +215,11 @@ pub trait SnapshotStore: BlockStore {
         }
         Ok(all)
     }
-    /// `Crc32::of` what a block holds, in the view at a snapshot or now, though the disks may not give it back; none for a
-    /// hole, and where that is not known any more.
+    /// `Crc32::of` a block's data, at a snapshot or in the current state, even if the data itself is unreadable. `None`
+    /// for a hole, or if the checksum is no longer known.
     ///
     /// # Errors
-    /// As [`SnapshotStore::read_at`], but for the block itself.
+    /// As [`SnapshotStore::read_at`], except that an unreadable block is not an error.
     async fn checksum(
         &self,
         volume: VolumeId,
@@ -228,13 +229,13 @@ pub trait SnapshotStore: BlockStore {
         let _ = (volume, at, address);
         Ok(None)
     }
-    /// Puts back the data that the view at a snapshot shows of a block, where the disks have lost it: under the version that it
-    /// has, so that every view that shows that has it again, and nothing else changes. What is not that data by its
-    /// checksum is refused; where that is not known any more, it has to be what another store shows there that has the
-    /// same. Whether it is back, on stable media.
+    /// Repairs a lost block in the view at a snapshot. The data keeps its version, so every view that includes this
+    /// version is repaired and nothing else changes. Data that does not match the block's checksum is rejected. If the
+    /// checksum is no longer known, the caller must supply the data of an identical replica. Returns whether the block
+    /// was repaired and is on stable media.
     ///
     /// # Errors
-    /// As [`SnapshotStore::read_at`], but for the block itself.
+    /// As [`SnapshotStore::read_at`], except that an unreadable block is not an error.
     async fn restore(
         &self,
         volume: VolumeId,
@@ -245,24 +246,25 @@ pub trait SnapshotStore: BlockStore {
         let _ = (volume, at, address, data);
         Ok(false)
     }
-    /// Snapshots that are *set aside* ([`set_aside_record`]), ascending. They can be read like others, and are in no other list.
+    /// Snapshots that are *set aside* ([`set_aside_record`]), ascending. They are readable, but appear in no other
+    /// list.
     fn set_aside(&self, _volume: VolumeId) -> Vec<SnapshotEntry> {
         Vec::new()
     }
-    /// Whether a snapshot may be made that is older than something that its volume has had. Who is told no asks again after a
-    /// while: the store is being prepared for it.
+    /// Whether the store accepts a snapshot that is older than the volume's newest version. If not, the store is
+    /// preparing for it, and the caller retries later.
     fn takes_late_snapshots(&self, _volume: VolumeId) -> bool {
         true
     }
-    /// [`BlockStore::start_append`] for history: `version` may be older than what was appended before. Data and
-    /// holes take their place by version: the view at `version`, and later ones up to the block's next entry,
-    /// show them, newer entries stay as they are. An entry that no view of a snapshot and not the newest view
-    /// shows is not kept, so a snapshot is taken (here, at exactly its version) before what it is to show.
+    /// [`BlockStore::start_append`] for history: `version` may be older than earlier appends. Data and holes are
+    /// inserted in version order. They appear in the view at `version` and in later views up to the block's next entry.
+    /// Newer entries do not change. An entry is discarded unless a snapshot or the current view shows it, so take a
+    /// snapshot (with this method, at its exact version) before appending its data.
     ///
-    /// A hole over a block in which nothing was ever written leaves no trace, and one that everybody has passed
-    /// and that shadows nothing is forgotten. So data that is older than such a hole would come to light: who
-    /// appends history of blocks goes from snapshot to snapshot, oldest first, says what they are in each, and in
-    /// the end, under the newest version, what they are now.
+    /// A hole over a block that was never written is not recorded. A hole is also forgotten once all replicas have it
+    /// and it hides no older entry. Older data appended later would then become visible. So append the history of
+    /// blocks snapshot by snapshot, oldest first, with their contents in each snapshot, and finish with their current
+    /// contents under the newest version.
     ///
     /// # Errors
     /// As [`BlockStore::start_append`].
@@ -277,13 +279,13 @@ pub trait SnapshotStore: BlockStore {
 /// A snapshot of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotEntry {
-    /// The version under which it was taken; names it in its volume.
+    /// The version under which it was taken. Identifies the snapshot within its volume.
     pub version: Version,
-    /// What whoever took it wrote down about it.
+    /// The metadata that was stored with it.
     pub record: Bytes,
 }
 
-/// The record of a rollback to the snapshot `to`, with whatever else is to be written down about it.
+/// The record of a rollback to the snapshot `to`, followed by the metadata `about`.
 #[must_use]
 pub fn rollback_record(to: Version, about: &[u8]) -> Vec<u8> {
     let mut record = vec![ROLLBACK];
@@ -293,8 +295,7 @@ pub fn rollback_record(to: Version, about: &[u8]) -> Vec<u8> {
     record
 }
 
-/// The snapshot to which a record says that the volume is rolled back, and what else it says; none when it is that of an
-/// ordinary snapshot.
+/// The target snapshot and the metadata of a rollback record. `None` for any other record.
 #[must_use]
 pub fn rollback_of(record: &[u8]) -> Option<(Version, &[u8])> {
     let (head, about) = record.split_first_chunk::<13>()?;
@@ -306,14 +307,14 @@ pub fn rollback_of(record: &[u8]) -> Option<(Version, &[u8])> {
 /// First byte of the record of a rollback.
 const ROLLBACK: u8 = 2;
 
-/// The record of a snapshot that is *set aside*: its volume has it no more, and this store alone keeps it all the same. So nobody
-/// clones it, rolls back to it, or gives it to a replica.
+/// The record of a snapshot that is *set aside*: it no longer belongs to its volume, but this store still keeps it. It
+/// cannot be cloned, used for a rollback or sent to a replica.
 #[must_use]
 pub fn set_aside_record(about: &[u8]) -> Vec<u8> {
     [&[SET_ASIDE], about].concat()
 }
 
-/// What the record of a snapshot that is set aside says about it; none when it is that of another one.
+/// The metadata of a snapshot that is set aside. `None` for any other record.
 #[must_use]
 pub fn set_aside_of(record: &[u8]) -> Option<&[u8]> {
     record.strip_prefix(&[SET_ASIDE])
@@ -322,8 +323,8 @@ pub fn set_aside_of(record: &[u8]) -> Option<&[u8]> {
 /// First byte of the record of a snapshot that is set aside.
 const SET_ASIDE: u8 = 4;
 
-/// The record of a *moment*: a snapshot that is taken by itself, every second or so, and is thrown away when nobody has asked
-/// for it in time. It says when that was, and nothing else.
+/// The record of a *recovery point*: an automatic snapshot, taken about once a second and dropped when it expires. The
+/// record holds only timestamps.
 #[must_use]
 pub fn moment_record(times: MomentTimes) -> Vec<u8> {
     let mut record = vec![MOMENT];
@@ -332,7 +333,7 @@ pub fn moment_record(times: MomentTimes) -> Vec<u8> {
     record
 }
 
-/// The times of the moment of which this is the record; none when it is that of another snapshot.
+/// The timestamps in a recovery point's record. `None` for any other record.
 #[must_use]
 pub fn moment_of(record: &[u8]) -> Option<MomentTimes> {
     let (head, rest) = record.split_first_chunk::<9>()?;
@@ -341,26 +342,26 @@ pub fn moment_of(record: &[u8]) -> Option<MomentTimes> {
     Some(MomentTimes { taken_unix_ms: u64::from_le_bytes(taken), kept_since_unix_ms: kept_since })
 }
 
-/// What a moment says, in milliseconds since 1970.
+/// The timestamps of a recovery point, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MomentTimes {
     /// When it was taken.
     pub taken_unix_ms: u64,
-    /// Since when all moments were kept, when it was taken. Older ones may be there, for clones that were made of them, and tell
-    /// nothing of the time behind them. Later than [`Self::taken_unix_ms`] in one that begins a gap.
+    /// The start of the retention window when this point was taken. Older points may exist as origins of clones, but
+    /// they say nothing about the time after them. Later than [`Self::taken_unix_ms`] in a point that begins a gap.
     pub kept_since_unix_ms: u64,
 }
 
 impl MomentTimes {
-    /// Whether nothing is kept of the time from this moment to the next one.
+    /// Whether the time from this recovery point to the next one is not recoverable.
     #[must_use]
     pub fn begins_gap(&self) -> bool {
         self.kept_since_unix_ms > self.taken_unix_ms
     }
 }
 
-/// Since when all moments are kept, in milliseconds since 1970, of those that there are, in the order of their versions. What
-/// the newest one says may have been dropped since.
+/// The start of the retention window in Unix milliseconds, given the existing recovery points in version order. The
+/// start that the newest point records may have been dropped since.
 #[must_use]
 pub fn kept_since(moments: impl DoubleEndedIterator<Item = MomentTimes> + Clone) -> Option<u64> {
     let newest = moments.clone().rev().find(|times| !times.begins_gap())?;
@@ -368,46 +369,46 @@ pub fn kept_since(moments: impl DoubleEndedIterator<Item = MomentTimes> + Clone)
     moments.map(|times| times.taken_unix_ms).find(is_kept)
 }
 
-/// What there is of a volume's snapshots, for who looks often.
+/// A summary of a volume's snapshots, for callers that poll often.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotSummary {
-    /// Records of those that are no moments, in the order of their versions.
+    /// The records of all snapshots other than recovery points, in version order.
     pub records: Vec<Bytes>,
-    /// Number of moments.
+    /// Number of recovery points.
     pub moment_count: usize,
-    /// As [`kept_since`] tells.
+    /// The result of [`kept_since`].
     pub kept_since_unix_ms: Option<u64>,
 }
 
-/// First byte of the record of a moment.
+/// First byte of the record of a recovery point.
 const MOMENT: u8 = 3;
 
-/// Most bytes of a snapshot's record.
+/// Maximum size of a snapshot's record.
 pub const MAX_SNAPSHOT_RECORD_BYTES: usize = BLOCK_SIZE;
 
-/// Most volumes behind a clone: the one that it was made of, what that one was made of, and so on.
+/// Maximum number of ancestors of a clone: its origin, the origin's origin, and so on.
 pub const MAX_ANCESTORS: usize = 8;
 
-/// Most snapshots of a volume, moments apart.
+/// Maximum number of snapshots per volume, excluding recovery points.
 pub const MAX_SNAPSHOTS: usize = 4096;
 
-/// Most moments of a volume ([`moment_record`]).
+/// Maximum number of recovery points per volume ([`moment_record`]).
 pub const MAX_MOMENTS: usize = 1 << 15;
 
-/// Whether an entry of a block is shown by the view at some snapshot: from its own version on, and before the
-/// block's next entry. `snapshots` ascend.
+/// Whether any snapshot shows a block's entry, that is, lies in `entry..next`, where `next` is the version of the
+/// block's next entry. `snapshots` must be in ascending order.
 #[must_use]
 pub fn is_shown(snapshots: &[Version], entry: Version, next: Version) -> bool {
     let first = snapshots.partition_point(|snapshot| *snapshot < entry);
     snapshots.get(first).is_some_and(|snapshot| *snapshot < next)
 }
 
-/// A part of what has changed.
+/// One page of a change list.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Changes {
     /// The changed blocks, ascending.
     pub runs: Vec<ChangedRun>,
-    /// Where to go on; `None` when there is nothing behind the runs.
+    /// Where the next page starts; `None` at the end of the list.
     pub next: Option<BlockAddress>,
 }
 
@@ -425,7 +426,8 @@ pub struct ChangedRun {
 }
 
 impl ChangedRun {
-    /// Of the entries of a block, by version and whether they hold data, those that [`ChangeLog::history_since`] tells.
+    /// Selects the entries of a block that [`ChangeLog::history_since`] returns. Each entry is a version and whether it
+    /// holds data.
     pub fn history_since(
         since: Version,
         address: BlockAddress,
@@ -435,7 +437,7 @@ impl ChangedRun {
         entries.map(move |(version, is_mapped)| Self { address, count: 1, version, is_mapped })
     }
 
-    /// The block behind the last one.
+    /// The address after the last block.
     #[must_use]
     pub fn end(&self) -> BlockAddress {
         self.address.offset(self.count)
@@ -443,8 +445,8 @@ impl ChangedRun {
 }
 
 impl Changes {
-    /// Adds a block, to the last run where it continues it. False when that would be more runs than
-    /// `limit`; then this is where to go on.
+    /// Adds a block, extending the last run if possible. Returns false if that would exceed `limit` runs; the next page
+    /// then starts at this block.
     pub fn push(&mut self, address: BlockAddress, version: Version, is_mapped: bool, limit: usize) -> bool {
         if let Some(last) = self.runs.last_mut()
             && (last.end(), last.version, last.is_mapped) == (address, version, is_mapped)
@@ -461,51 +463,51 @@ impl Changes {
     }
 }
 
-/// What a store has found out for an append, held until the append was taken.
-#[must_use = "what was found out is forgotten with it"]
+/// The lookup results for an append. Keep it until the append has been accepted.
+#[must_use = "dropping it discards the lookup results"]
 #[derive(Default)]
 pub struct Prepared {
     _found: Option<Rc<dyn Any>>,
 }
 
 impl Prepared {
-    /// Nothing had to be found out.
+    /// No lookup was needed.
     pub const NOTHING: Self = Self { _found: None };
 
-    /// Holds this.
+    /// Keeps `found` alive.
     pub fn holding(found: Rc<dyn Any>) -> Self {
         Self { _found: Some(found) }
     }
 }
 
-/// On which stores the appends to a volume are.
+/// Which stores receive the appends to a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// On this one alone.
+    /// Only this store.
     Here,
-    /// On both of a pair, which have the same.
+    /// Both stores of a pair, which are in sync.
     Both,
-    /// Not all who get or may come to read them have everything, or know [`BlockWrite::Shared`] and
-    /// [`BlockWrite::Unreadable`]: these two are not to be written.
+    /// A store that receives or may later read the appends is out of sync, or does not support [`BlockWrite::Shared`]
+    /// and [`BlockWrite::Unreadable`]. Those two must not be written.
     Unequal,
 }
 
-/// Blocks of a volume that others are to share.
+/// A range of blocks whose data other blocks will share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SharedBlocks {
-    /// The volume; may be the one that gets them.
+    /// The source volume. May be the same as the destination.
     pub source: VolumeId,
-    /// The first of them.
+    /// The first block.
     pub from: BlockAddress,
     /// How many, from 1 to [`MAX_SHARED_BLOCKS`].
     pub count: u64,
-    /// The volume's newest version: none of them is newer.
+    /// The source volume's newest version. None of the blocks is newer.
     pub through: Version,
-    /// Checksum of their checksums, each 4 bytes, little-endian; that of zeros where there is nothing.
+    /// Checksum over the blocks' checksums (4 bytes each, little-endian). A hole counts as a block of zeros.
     pub digest: Crc32,
 }
 
-/// Most blocks that are shared by one [`BlockWrite::Shared`]: 16 MiB.
+/// Maximum number of blocks in one [`BlockWrite::Shared`]: 16 MiB.
 pub const MAX_SHARED_BLOCKS: u64 = 4096;
 
 /// One change of an append.
@@ -513,7 +515,7 @@ pub const MAX_SHARED_BLOCKS: u64 = 4096;
 pub enum BlockWrite {
     /// New contents of one block.
     Data {
-        /// Where.
+        /// The block.
         address: BlockAddress,
         /// 4096 bytes, block-aligned in memory (else the store copies them).
         data: Bytes,
@@ -527,27 +529,27 @@ pub enum BlockWrite {
         /// Number of blocks.
         count: u64,
     },
-    /// The blocks from `address` on are what other ones are, without being copied. [`BlockStore::prepare`] comes before
-    /// it, or [`BlockStore::share`].
+    /// The blocks starting at `address` share the data of other blocks, without a copy. Call [`BlockStore::prepare`] or
+    /// [`BlockStore::share`] first.
     Shared {
         /// First block.
         address: BlockAddress,
-        /// The others.
+        /// The source blocks.
         blocks: SharedBlocks,
     },
-    /// What the block is the disks of whoever says this can't tell: reading it is a medium error until it is written again.
+    /// The sender could not read this block from its disks. Reading it is a medium error until it is rewritten.
     Unreadable {
-        /// Where.
+        /// The block.
         address: BlockAddress,
-        /// `Crc32::of` its data, if that is known: who has that keeps it. Stores don't look at it.
+        /// `Crc32::of` its data, if known: a replica that has matching data keeps it. Stores ignore this field.
         checksum: Option<Crc32>,
     },
-    /// From now on the view at the append's version is kept.
+    /// Takes a snapshot: the view at the append's version is retained.
     Snapshot {
         /// At most [`MAX_SNAPSHOT_RECORD_BYTES`], opaque to the store: a name, a time.
         record: Bytes,
     },
-    /// The snapshot of this version is not needed any more. Without effect when there is none.
+    /// Drops a snapshot. Has no effect if the snapshot does not exist.
     SnapshotDropped {
         /// Its version.
         snapshot: Version,
@@ -555,8 +557,8 @@ pub enum BlockWrite {
 }
 
 impl BlockWrite {
-    /// The blocks that the volume shows otherwise from this on: all of them when it is rolled back, none when a snapshot
-    /// is taken or dropped.
+    /// The blocks whose visible contents this changes: all blocks for a rollback, none for taking or dropping a
+    /// snapshot.
     #[must_use]
     pub fn blocks(&self) -> Range<u64> {
         let (first, count) = match self {
@@ -569,7 +571,7 @@ impl BlockWrite {
         first..first.saturating_add(count)
     }
 
-    /// Whether one of these is among them.
+    /// Whether this changes any of `blocks`.
     #[must_use]
     pub fn touches(&self, blocks: &Range<u64>) -> bool {
         let changed = self.blocks();
@@ -588,49 +590,67 @@ pub struct BlockRun {
     pub mapped: bool,
 }
 
-/// Why a store could not do what it was asked.
+/// Why a store operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum StoreError {
     /// No space for new blocks; nothing of the append was written.
-    #[error("the pool is out of space")]
     OutOfSpace,
-    /// The block at this address can be read from no disk and rebuilt from no parity.
-    #[error("volume {} block {} is unrecoverable", volume.0, address.0)]
+    /// The block can neither be read from disk nor reconstructed from parity.
     Medium {
         /// Volume of the block.
         volume: VolumeId,
         /// Address of the block.
         address: BlockAddress,
     },
-    /// Too many disks are gone, or the pool was taken offline.
-    #[error("the pool is offline")]
+    /// Too many disks are missing, or the pool was taken offline.
     Offline,
     /// There is no such volume in the store.
-    #[error("volume {} is not in the pool", .0.0)]
     NoSuchVolume(VolumeId),
-    /// The volume has no such snapshot, or has it no more.
-    #[error("volume {} has no snapshot {}.{}", volume.0, snapshot.epoch, snapshot.sequence)]
+    /// The volume has no such snapshot.
     NoSuchSnapshot {
         /// The volume.
         volume: VolumeId,
-        /// The version that names no snapshot.
+        /// The requested version.
         snapshot: Version,
     },
-    /// The volume has as many snapshots, or moments, as a volume may have; nothing of the append was written.
-    #[error("volume {} has {MAX_SNAPSHOTS} snapshots, which is the most that a volume may have", .0.0)]
+    /// The volume has reached its limit of snapshots or recovery points; nothing of the append was written.
     TooManySnapshots(VolumeId),
-    /// The volume, or its snapshot, is what a clone is made of; nothing of it was dropped.
-    #[error("volume {} is a clone of volume {}, which needs it", clone.0, volume.0)]
+    /// The volume or its snapshot is the origin of a clone; nothing was dropped.
     HasClones {
         /// The volume.
         volume: VolumeId,
         /// A clone of it.
         clone: VolumeId,
     },
-    /// Blocks that were to be shared are not what they were, or can't be shared; nothing of the append was written.
-    #[error("blocks of volume {} that are to be shared are not the same here", .0.0)]
+    /// The source blocks have changed or cannot be shared; nothing of the append was written.
     NotShared(VolumeId),
-    /// Clones of clones go so far and no further.
-    #[error("volume {} has {MAX_ANCESTORS} volumes behind it, which is the most that there may be", .0.0)]
+    /// A chain of clones has reached its maximum depth.
     LineageTooLong(VolumeId),
+}
+
+impl ToMessage for StoreError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::OutOfSpace => message!("store-out-of-space"),
+            Self::Medium { volume, address } => {
+                message!("store-block-unrecoverable", volume = volume.0, block = address.0)
+            }
+            Self::Offline => message!("store-offline"),
+            Self::NoSuchVolume(volume) => message!("store-no-such-volume", volume = volume.0),
+            Self::NoSuchSnapshot { volume, snapshot: Version { epoch, sequence } } => {
+                message!("store-no-such-snapshot", volume = volume.0, epoch, sequence)
+            }
+            Self::TooManySnapshots(volume) => {
+                message!("store-too-many-snapshots", volume = volume.0, max = MAX_SNAPSHOTS)
+            }
+            Self::HasClones { volume, clone } => {
+                message!("store-volume-has-clones", volume = volume.0, clone = clone.0)
+            }
+            Self::NotShared(volume) => message!("store-blocks-not-shared", volume = volume.0),
+            Self::LineageTooLong(volume) => {
+                message!("store-clone-chain-too-long", volume = volume.0, max = MAX_ANCESTORS)
+            }
+        }
+    }
 }

@@ -1,25 +1,25 @@
-//! Settings and states of a pool that configuration and management name, without depending on the store.
+//! Pool settings and states that configuration and management can use without depending on the store.
 
-/// How much of the disks' time rebuilding takes.
+/// The share of disk time that a rebuild may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum RebuildPriority {
-    /// A fifth.
+    /// One fifth.
     Low,
-    /// Two thirds: redundancy first, and hosts are served well enough.
+    /// Two thirds: restores redundancy quickly and still serves hosts adequately.
     #[default]
     Normal,
-    /// All.
+    /// No limit.
     High,
 }
 
-/// What is wrong with a map on disk that parity can't mend.
+/// Damage to the on-disk map that parity cannot repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MapDamage {
-    /// The scrub has found something.
+    /// The scrub has found damage.
     Found,
-    /// Merges can't go on over it, so the map can't be kept in order any more.
+    /// The damage blocks merges, so the map can no longer be compacted.
     StopsMerges,
 }
 
-/// Memory for the map where nothing else is said.
+/// Default memory limit of the map.
 pub const DEFAULT_MAP_MEMORY_BYTES: u64 = 512 << 20;

@@ -1,42 +1,42 @@
-//! Bounds on the space that volumes take: quotas, reservations, and the free space of both pools.
+//! Limits on the space that volumes use: quotas, reservations, and the free space of both pools.
 
-/// What is said of a volume's space; zero stands for no rule.
+/// A volume's quota and reservation. Zero means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpaceRule {
-    /// Most that it takes, with its snapshots, before parity.
+    /// Maximum space, including snapshots and excluding parity.
     pub quota_bytes: u64,
-    /// Space that is kept for it.
+    /// Space reserved for the volume.
     pub reserved_bytes: u64,
 }
 
-/// Something that bounds what volumes take: how much it allows, and how much of that is left; before parity.
+/// The capacity and free space of a pool or quota, excluding parity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Room {
-    /// In all, in bytes.
+    /// Total, in bytes.
     pub capacity_bytes: u64,
-    /// What is left, in bytes.
+    /// Free, in bytes.
     pub free_bytes: u64,
 }
 
-/// All that bounds what one volume takes.
+/// All limits on the space of one volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rooms {
     /// The pool.
     pub pool: Room,
-    /// The pool of the other node, where the volume is on both.
+    /// The other node's pool, if the volume is on both nodes.
     pub peer: Option<Room>,
-    /// Its quota.
+    /// The volume's quota.
     pub quota: Option<Room>,
 }
 
 impl Room {
-    /// What a node leaves free in the pool of the other one: what is taken there is heard of a moment later.
+    /// The margin that a node leaves free in the other node's pool, because that pool's usage is reported with a delay.
     #[must_use]
     pub fn margin_bytes(self) -> u64 {
         (self.capacity_bytes / 64).min(MOST_MARGIN_BYTES)
     }
 
-    /// Whether so little is left that hosts are refused for it, or soon will be.
+    /// Whether free space is so low that host writes are rejected, or soon will be.
     #[must_use]
     pub fn is_nearly_full(self) -> bool {
         self.free_bytes <= self.margin_bytes() / 2 * 3
@@ -44,11 +44,11 @@ impl Room {
 }
 
 impl Rooms {
-    /// Each of them.
+    /// All limits that apply.
     pub fn all(&self) -> impl Iterator<Item = Room> + use<> {
         [Some(self.pool), self.peer, self.quota].into_iter().flatten()
     }
 }
 
-/// More than both nodes write in the time that a report takes.
+/// More than both nodes can write while a space report is in transit.
 const MOST_MARGIN_BYTES: u64 = 1 << 30;

@@ -1,4 +1,4 @@
-//! Hosts: they write, read and unmap as they like, and hold every answer against the oracle.
+//! Simulated hosts. They write, read and unmap at random, and check every result against the oracle.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -15,22 +15,22 @@ use gemel_store::Store;
 use gemel_store_api::{BlockStore, BlockWrite, StoreError};
 use gemel_testkit::random::Random;
 
-/// What the clients of a run share.
+/// The state that the clients of a run share.
 pub(super) struct Site {
     pub(super) theme: Theme,
-    /// Blocks of each lasting volume.
+    /// The size of each permanent volume, in blocks.
     pub(super) blocks: u64,
-    /// Distance of the oracle's consecutive blocks in the volume.
+    /// The distance in the volume between consecutive blocks of the oracle.
     stride: u64,
     pub(super) oracle: RefCell<Oracle>,
-    /// The first thing that went wrong.
+    /// The first failure.
     pub(super) problem: RefCell<Option<String>>,
-    /// Blocks of writes that have no answer yet.
+    /// Blocks of writes in flight.
     pub(super) pending_blocks: Cell<u64>,
-    /// Whether the file system under the disks is, or was in this life, full.
+    /// Whether the file system under the disks has been full during this incarnation.
     pub(super) starved: Cell<bool>,
-    /// Members that lack something acknowledged, or that the pool was opened without: they must never
-    /// be used again.
+    /// Disks that lack an acknowledged write, or that were missing when the pool was opened. They must never be used
+    /// again.
     pub(super) expelled: Cell<MemberSet>,
     pub(super) refusals: Cell<u64>,
     pub(super) medium_errors: Cell<u64>,
@@ -80,17 +80,17 @@ impl Site {
         Rc::new(site)
     }
 
-    /// Where a block of the oracle lies in its volume.
+    /// The volume address of one of the oracle's blocks.
     pub(super) fn block_address(&self, address: u64) -> BlockAddress {
         BlockAddress(address * self.stride)
     }
 
-    /// Whether the oracle's consecutive blocks are the volume's.
+    /// Whether the oracle's blocks are contiguous in the volume.
     pub(super) fn is_dense(&self) -> bool {
         self.stride == 1
     }
 
-    /// Whether hosts may meet this error in this run.
+    /// Whether hosts may see this error in this run.
     pub(super) fn tolerates(&self, error: &StoreError) -> bool {
         match error {
             StoreError::Offline => {
@@ -114,13 +114,13 @@ pub(super) struct Client {
 
 /// Why a client stops early.
 pub(super) enum End {
-    /// The pool does not serve any more, as it may in this run.
+    /// The pool went offline, which this run allows.
     Offline,
     Problem(String),
 }
 
 impl Client {
-    /// Does a random share of work on the lasting volumes.
+    /// Runs a random number of operations on the permanent volumes.
     pub(super) async fn work(self) {
         let share = 20 + self.random.below(if self.site.theme == Theme::FullPool { 800 } else { 400 });
         for _ in 0..share {
@@ -137,7 +137,7 @@ impl Client {
         }
     }
 
-    /// Creates volumes, uses them, and drops them.
+    /// Creates, uses and drops temporary volumes (tenants).
     pub(super) async fn keep_tenants(self) {
         if self.rolls_back {
             let done = self.go_on_with_rollbacks().await;
@@ -189,7 +189,7 @@ impl Client {
         Ok(())
     }
 
-    /// Has blocks of a lasting volume, or others of the tenant, share what some of the tenant's are.
+    /// Copies a range of the tenant by sharing its blocks, into a permanent volume or elsewhere into the tenant.
     async fn share(&self, tenant: u32, blocks: u64) -> Result<(), End> {
         let from = self.extent(tenant, blocks);
         let (volume, size) = match self.random.coin() {
@@ -206,10 +206,10 @@ impl Client {
         let (shared, _prepared) = match self.store.share(VolumeId(tenant), first, span).await {
             Ok(Some(found)) => found,
             Ok(None) => return Ok(()),
-            Err(error) => return self.expect(Err(error), "a look at what is to be shared"),
+            Err(error) => return self.expect(Err(error), "lookup of the blocks to share"),
         };
         for _ in 0..self.random.below(4) {
-            // Segments may be given back meanwhile, but not these. There may be no room for it.
+            // Segments may be freed meanwhile, but not the pinned ones. The checkpoint may fail for lack of space.
             let _ = self.store.renew_checkpoint().await;
         }
         let write = BlockWrite::Shared { address: self.site.block_address(extent.address), blocks: shared };
@@ -230,7 +230,7 @@ impl Client {
         self.expect(done, "sharing")
     }
 
-    /// Whether the client is to stop; a problem is noted.
+    /// Whether the client must stop. Records a failure.
     pub(super) fn ends(&self, done: Result<(), End>) -> bool {
         if let Err(End::Problem(problem)) = &done {
             self.site.problem.borrow_mut().get_or_insert_with(|| problem.clone());
@@ -272,7 +272,7 @@ impl Client {
         let used = usage.used_bytes / BLOCK_SIZE as u64 + pending + extent.count;
         let is_full = used > usage.capacity_bytes / BLOCK_SIZE as u64;
         let excuse = is_full || self.site.starved.get();
-        // Of blocks whose part of the map can't be read nobody knows.
+        // If a block's part of the map is unreadable, the store cannot know whether the block is mapped.
         let is_unknown = self.site.theme == Theme::TwoFaults && self.store.map_usage().is_some();
         if takes_no_space && !is_unknown || !excuse {
             let problem = format!(
@@ -305,7 +305,7 @@ impl Client {
         let done = self.store.append(VolumeId(extent.volume), version, writes).await;
         pending.set(pending.get() - extent.count);
         if done.is_ok() {
-            // Those that had left before the write was submitted lack it.
+            // Disks that had left the pool before the write was submitted lack it.
             self.site.expelled.set(left.iter().fold(self.site.expelled.get(), MemberSet::with));
             self.site.oracle.borrow_mut().acknowledge(extent, sequence);
         }

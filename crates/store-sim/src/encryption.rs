@@ -1,6 +1,6 @@
-//! Runs whose disks are encrypted: how they are opened, and what is on them for oracles that look at the media.
+//! Runs on encrypted disks: opens the disks, and decrypts the media for oracles that inspect them.
 //!
-//! Everything else is the same as with disks in the clear: crashes, torn writes and rot must do no more harm.
+//! Everything else is the same as on unencrypted disks. Crashes, torn writes and bit rot must do no additional harm.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -39,20 +39,21 @@ impl PoolUnderTest {
             let key = found.record.unwrap(&pool_key()).expect("all disks are under one key");
             return Rc::new(EncryptedDisk::existing(disk, found, key, buffers));
         }
-        // A power cut in the first write of a record may have left it unreadable: there is nothing else on the disk.
+        // A power cut during the first write of the record may have left it unreadable. The disk holds nothing else
+        // then.
         let mut key = DataKey::default();
         key[..8].copy_from_slice(&self.endings.next().to_le_bytes());
         let fresh = Fresh { generation: 1, key, nonce: [0; 12], was_blank: true };
         Rc::new(EncryptedDisk::fresh(disk, &pool_key(), &fresh, buffers))
     }
 
-    /// Byte of a medium at which what the pool sees begins.
+    /// The byte offset on a medium at which the pool's data begins.
     pub(super) fn first_byte(&self) -> u64 {
         if self.plan.encrypts { DATA_START } else { 0 }
     }
 }
 
-/// What a pool sees of a medium; none behind its end.
+/// Reads a range of a medium as the pool sees it. Returns `None` beyond the end.
 pub(super) fn look_at(medium: &SimulatedMedium, range: Range<u64>) -> Option<Vec<u8>> {
     let copies = RECORD_OFFSETS.map(|offset| medium.peek(offset..offset + RECORD_BYTES as u64));
     let cipher = Record::newest(copies.iter().map(|copy| &copy[..])).ok().and_then(cipher_of);
@@ -67,7 +68,7 @@ pub(super) fn look_at(medium: &SimulatedMedium, range: Range<u64>) -> Option<Vec
     Some(bytes)
 }
 
-/// The cipher of a disk. Media are looked at block by block: the last ones are kept.
+/// A disk's cipher. Recent ciphers are cached, because media are inspected block by block.
 fn cipher_of(record: Record) -> Option<Rc<Cipher>> {
     thread_local! {
         static KNOWN: RefCell<Vec<(Record, Rc<Cipher>)>> = const { RefCell::new(Vec::new()) };

@@ -1,6 +1,5 @@
-//! A hostile host: it knows the format, the pool and where the log is written, and writes blocks that
-//! are batch headers in every respect but the pool's secret key. They may come to lie where a
-//! recovery looks for headers, and must not count.
+//! A hostile host that knows the format, the pool and the position of the log. It writes blocks that are valid batch
+//! headers except for the pool's secret key. They may land where recovery looks for headers, and must be ignored.
 
 use std::rc::Rc;
 
@@ -17,10 +16,10 @@ use gemel_store::segments::SegmentState;
 use gemel_store_api::{BlockStore, BlockWrite};
 use gemel_testkit::random::Random;
 
-/// The volume that the forger writes to. No oracle follows its contents.
+/// The volume that the forger writes to. No oracle tracks its contents.
 pub(super) const VOLUME: u32 = super::VOLUMES as u32;
 
-/// Behind the blocks that the oracle follows.
+/// Beyond the blocks that the oracle tracks.
 const FIRST_BLOCK: u64 = 1 << 30;
 
 /// Writes until it is refused.

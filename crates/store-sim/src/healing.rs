@@ -1,9 +1,8 @@
-//! Disks that die and are replaced, rebuilding, spares and scrubbing, with the power failing in the middle of any
-//! of it.
+//! Disk failures, replacements, rebuilds, spares and scrubs, with power cuts at any point.
 //!
-//! Faults keep to what RAID 5 promises: no second disk goes wrong while one is gone or incomplete, but for
-//! one that vanishes for a while: then the pool stops, and goes on where it was when all are back. So no host ever sees
-//! an error but that, and in the end every row has its parity on every disk, the new ones too (`scrub`).
+//! Faults stay within the RAID 5 guarantee: no second disk fails while one is missing or rebuilding. The exception is a
+//! disk that disappears temporarily; the pool then goes offline and resumes when all disks are back. Hosts must see no
+//! other error, and at the end every row must have correct parity on all disks, including new ones (`scrub`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -23,21 +22,21 @@ use gemel_testkit::fault::{Effect, Fault};
 use gemel_testkit::medium::SimulatedMedium;
 use gemel_testkit::random::Random;
 
-/// Disks beyond those in the pool's places, and what is known of all of them.
+/// The disks outside the pool's slots, and bookkeeping for all disks.
 #[derive(Default)]
 pub(super) struct Workshop {
-    /// Disks that are connected and in no place: spares, and those that were replaced.
+    /// Connected disks without a slot: spares and replaced disks.
     shelf: RefCell<Vec<Rc<SimulatedMedium>>>,
-    /// Names of disks that were left behind: they must never be used as if they were whole.
+    /// The names of stale disks, which must never be used as if they were current.
     stale: RefCell<BTreeSet<String>>,
-    /// One disk has rotten blocks that no scrub has come by yet: none may be taken out.
+    /// One disk has corrupt blocks that no scrub has repaired yet, so no disk may be removed.
     is_rotten: Cell<bool>,
     made: Cell<u64>,
     identities: Cell<u128>,
 }
 
 impl Workshop {
-    /// One that no disk has had.
+    /// A new, unique disk UUID.
     fn identity(&self) -> Uuid {
         self.identities.set(self.identities.get() + 1);
         Uuid((self.identities.get() | 1 << 127).to_be_bytes())
@@ -45,31 +44,31 @@ impl Workshop {
 }
 
 impl PoolUnderTest {
-    /// All disks that are connected, in no order.
+    /// All connected disks, in no particular order.
     pub(super) fn connected(&self) -> Vec<Rc<SimulatedMedium>> {
         let mut all = self.media();
         all.extend(self.workshop.shelf.borrow().iter().cloned());
         all
     }
 
-    /// Finds out which disk is in which place, and that none is in two, or in one that it must not be in.
+    /// Finds the disk in each slot, and checks that no disk is in two slots or in a slot that it must not have.
     pub(super) fn find_places(&self, store: &Store) -> Result<(), String> {
         let status = store.array().status();
         let mut seen = BTreeSet::new();
         for (place, status) in status.iter().enumerate() {
             let Some(path) = &status.path else { continue };
             if !seen.insert(path.clone()) {
-                return Err(format!("{path} is in two places: {status:?}"));
+                return Err(format!("{path} is in two slots: {status:?}"));
             }
             let is_used = matches!(status.state, DiskState::Ok | DiskState::Rebuilding);
             if is_used && self.workshop.stale.borrow().contains(path) {
-                return Err(format!("{path} is in use and had been left behind"));
+                return Err(format!("{path} is in use although it is stale"));
             }
             let before = self.media()[place].clone();
             if before.name() != path {
                 let mut shelf = self.workshop.shelf.borrow_mut();
                 let Some(at) = shelf.iter().position(|medium| medium.name() == path) else {
-                    return Err(format!("{path} came to place {place}, where {} was", before.name()));
+                    return Err(format!("{path} appeared in slot {place}, which held {}", before.name()));
                 };
                 let found = shelf.remove(at);
                 shelf.push(before.clone());
@@ -80,7 +79,7 @@ impl PoolUnderTest {
         Ok(())
     }
 
-    /// What befalls disks in this life, and what an administrator does about it.
+    /// Injects this incarnation's disk faults and performs the administrator's repairs.
     pub(super) async fn heal(
         &self,
         executor: &Executor,
@@ -96,7 +95,7 @@ impl PoolUnderTest {
         store.set_rebuild_priority(priorities[random.index(3)]);
         if random.below(4) == 0 {
             let spare = self.open_on(&self.new_medium(random), world).await;
-            // It may have been a member by name, or the pool stops meanwhile.
+            // This may fail: the disk's name may be that of a member, or the pool may go offline.
             let _ = store.array().add_spare(spare, self.workshop.identity(), false).await;
         }
         for _ in 0..random.below(5) {
@@ -122,7 +121,7 @@ impl PoolUnderTest {
         }
         let victim = slot(random.index(self.plan.disks));
         let medium = self.media()[victim.index()].clone();
-        // One that is broken, though nobody has written to it since, is the one fault that there may be.
+        // A faulty disk counts as the one allowed fault, even if no write has hit it yet.
         let is_broken = self.media().iter().any(|medium| medium.has_faults());
         match array.rebuild() {
             None if random.below(3) == 0 => {
@@ -135,15 +134,15 @@ impl PoolUnderTest {
             }
             None if random.coin() => {
                 if self.plan.retires && !array.spares().is_empty() {
-                    let retired = store.retire_disk(victim, "it is not trusted").await;
+                    let retired = store.retire_disk(victim, "disk is unhealthy").await;
                     self.note(|report| report.retirements += u64::from(retired.is_ok()));
                 } else {
-                    let _ = array.fail(victim, "somebody wanted it").await;
+                    let _ = array.fail(victim, "failed by the test").await;
                 }
                 Ok(())
             }
             None if random.coin() => {
-                // A cable is pulled. The commit has the pool notice that.
+                // A cable is pulled. The commit makes the pool notice.
                 medium.disappear(random.coin());
                 let _ = array.commit(array.root()).await;
                 Ok(())
@@ -152,7 +151,7 @@ impl PoolUnderTest {
                 medium.inject(Fault::always(Operation::Write, EIO));
                 Ok(())
             }
-            // The new disk dies too: nothing is worse than before.
+            // The new disk fails too, which leaves the pool no worse off.
             Some(rebuild) if random.below(3) == 0 => {
                 self.note(|report| report.new_disks_lost += 1);
                 let new = self.media()[rebuild.slot.index()].clone();
@@ -172,7 +171,7 @@ impl PoolUnderTest {
         for _ in 0..1 + random.below(40) {
             let first = self.first_byte() + Geometry::RESERVED_BYTES;
             let at = first + random.below((medium.size_bytes() - first) / 512) * 512;
-            tell(|| format!("byte {at} of {} rots", medium.name()));
+            tell(|| format!("byte {at} of {} is corrupted", medium.name()));
             if random.coin() { medium.rot(at..at + 512) } else { medium.make_unreadable(at..at + 512) }
         }
     }
@@ -186,7 +185,7 @@ impl PoolUnderTest {
         medium
     }
 
-    /// Puts a new disk, or the very one that left, into a place.
+    /// Puts a new disk, or the disk that left, into a slot.
     async fn replace(
         &self,
         random: &Random,
@@ -214,20 +213,23 @@ impl PoolUnderTest {
         };
         self.note(|report| report.replacements += 1);
         let uuid = self.workshop.identity();
-        // It is refused when a spare came first, and fails with the pool.
+        // This is refused if a spare took the slot first, and fails if the pool goes offline.
         let disk = self.open_on(&medium, world).await;
         let _ = store.array().replace(place, disk, uuid, false).await;
         self.find_places(store)
     }
 
     async fn scrub_all(&self, store: &Store) -> Result<(), String> {
-        // What was on its way when something rotted is settled, so that it is looked at.
+        // Flush the writes that were in flight during the corruption, so that the scrub covers them.
         if store.flush().await.is_err() {
             return Ok(());
         }
         let Some(report) = scrub_store(store).await else { return Ok(()) };
         if !report.unrecoverable.is_empty() {
-            return Err(format!("scrub gave up {:?}, and one disk alone was rotten", report.unrecoverable));
+            return Err(format!(
+                "scrub could not recover {:?}, although only one disk was corrupt",
+                report.unrecoverable
+            ));
         }
         tell(|| format!("scrubbed: {report:?}"));
         self.note(|totals| totals.scrub_repairs += report.repaired);
@@ -255,7 +257,7 @@ impl PoolUnderTest {
         }
     }
 
-    /// Lets everything heal, and holds the pool against what is promised then.
+    /// Completes all repairs, and checks that the pool is fully redundant.
     pub(super) async fn heal_completely(
         &self,
         executor: &Executor,

@@ -1,4 +1,4 @@
-//! Someone who takes snapshots, reads them, puts history into them late, clones them, and drops them.
+//! The snapshot workload: takes, reads, backfills (late writes), clones and drops snapshots.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
 
 impl Client {
-    /// Does a random share of this on the lasting volumes.
+    /// Runs a random number of snapshot operations on the permanent volumes.
     pub(super) async fn keep_snapshots(self) {
         for _ in 0..10 + self.random.below(60) {
             let volume = self.random.below(super::VOLUMES) as u32;
@@ -79,12 +79,12 @@ impl Client {
             }
             _ if self.store.is_offline() => Err(End::Offline),
             other => Err(End::Problem(format!(
-                "{snapshot:?} of volume {volume} has a clone, and a drop said {other:?}"
+                "{snapshot:?} of volume {volume} has a clone, but a drop returned {other:?}"
             ))),
         }
     }
 
-    /// Makes a volume of a snapshot of a lasting one, if there is one that may be cloned.
+    /// Clones a snapshot of a permanent volume. Returns false if there is no suitable snapshot.
     pub(super) async fn create_clone(&self, clone: u32, blocks: u64) -> Result<bool, End> {
         let volume = self.random.below(super::VOLUMES) as u32;
         let existing = self.site.oracle.borrow().past(volume).existing();
@@ -119,8 +119,7 @@ impl Client {
         }
     }
 
-    /// Puts something into the past of a block that certainly holds newer data: as a replica gets what it
-    /// missed.
+    /// Backfills an older version of a block that is known to hold newer data, as a resync does on a replica.
     async fn write_late(&self, volume: u32, snapshot: Version) -> Result<(), End> {
         let address = self.random.below(self.site.blocks);
         let may_be = self.site.oracle.borrow().may_write_late(volume, address, snapshot);
@@ -159,8 +158,8 @@ impl Client {
 }
 
 impl super::client::Site {
-    /// Reads blocks of a snapshot and holds them against the oracle: their stamps. Else the store's error, or
-    /// what is wrong.
+    /// Reads blocks of a snapshot and checks them against the oracle. Returns their stamps. The error is either the
+    /// store's (`Ok`) or an oracle violation (`Err`).
     pub(super) async fn read_snapshot(
         &self,
         store: &gemel_store::Store,
@@ -186,5 +185,5 @@ impl super::client::Site {
     }
 }
 
-/// Most snapshots of a volume at a time.
+/// The maximum number of snapshots per volume.
 const MOST_SNAPSHOTS: usize = 5;

@@ -1,10 +1,10 @@
-//! A node's store in the simulator: clients that write, read and unmap, crashes, disks that
-//! misbehave, restarts; and an oracle that knows what every block may be.
+//! A deterministic simulation of one node's store. Clients write, read and unmap during crashes, disk faults and
+//! restarts, and an oracle knows the allowed contents of every block.
 //!
-//! One run is a few *lives* of one pool, under one [`Theme`]. Each life ends in a power cut or a
-//! clean stop; the next one opens the pool again and checks every block and the store's books. Where
-//! faults stay within the promise of RAID 5 (they strike one disk), no client ever sees an error;
-//! beyond it, errors are allowed and wrong data never is. docs/simulator.md lists the oracles.
+//! A run consists of several *incarnations* of one pool, under one [`Theme`]. Each ends in a power cut or a clean stop.
+//! The next one reopens the pool and checks every block and the store's space accounting. While faults stay within the
+//! RAID 5 guarantee (only one disk is affected), no client may see an error. Beyond it, errors are allowed but wrong
+//! data is not. docs/simulator.md lists the oracles.
 
 mod client;
 mod encryption;
@@ -49,15 +49,15 @@ use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::medium::{MediumCopy, SimulatedMedium};
 use gemel_testkit::random::Random;
 
-/// As in `gemeld`: simulated worlds allocate all the time.
+/// The allocator of `gemeld`. Simulations allocate heavily.
 #[cfg(test)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs one seed under the theme that it draws.
+/// Runs one seed under the theme that the seed selects.
 ///
 /// # Errors
-/// What went wrong, with the seed.
+/// A description of the failure, with the seed.
 pub fn run(seed: u64) -> Result<Report, String> {
     run_theme(seed, Theme::of(seed))
 }
@@ -65,7 +65,7 @@ pub fn run(seed: u64) -> Result<Report, String> {
 /// Runs one seed under `theme`.
 ///
 /// # Errors
-/// What went wrong, with the seed.
+/// A description of the failure, with the seed.
 pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
     let executor = Executor::new(seed);
     let random = Random::new(seed ^ 0x5eed);
@@ -73,7 +73,7 @@ pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
     plan.rolls_back = plan.snapshots && plan.has_room_for_tenants && seed.is_multiple_of(4);
     plan.tenants |= plan.rolls_back;
     plan.retires = !seed.is_multiple_of(2);
-    // Putting together what lies scattered reads it.
+    // Defragmentation reads from the disks.
     plan.defragments = theme != Theme::WritesOnly && seed % 3 == 1;
     plan.encrypts = seed & ENCRYPTED_SEEDS != 0;
     if seed & TREE_SEEDS != 0 {
@@ -96,7 +96,7 @@ pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
     Ok(report)
 }
 
-/// The media of a pool, and the oracle: what survives crashes.
+/// The state that survives crashes: the pool's media and the oracle.
 struct PoolUnderTest {
     plan: Plan,
     /// By slot.
@@ -106,14 +106,14 @@ struct PoolUnderTest {
     report: Cell<Report>,
     /// What the run is doing, for the message when it hangs.
     phase: Cell<&'static str>,
-    /// Decides how lives end.
+    /// Decides how each incarnation ends.
     endings: Random,
 }
 
-/// A life's end, as far as the next one is concerned.
+/// The result of opening the pool.
 enum Opened {
     Store(Store, Rc<World>),
-    /// The pool can't be opened any more, as may happen in this run.
+    /// The pool can no longer be opened, which this run allows.
     Refused,
 }
 
@@ -155,7 +155,7 @@ impl PoolUnderTest {
             }
             self.scrub_until_clean(&store).await?;
             if life == self.plan.lives {
-                self.phase.set("healing completely");
+                self.phase.set("completing repairs");
                 self.heal_completely(executor, random, &world, &store).await?;
                 self.merge_map(&store).await?;
                 self.phase.set("closing the pool");
@@ -167,7 +167,7 @@ impl PoolUnderTest {
         Ok(self.report.get())
     }
 
-    /// Formats the pool, at times with the power failing meanwhile.
+    /// Formats the pool, sometimes interrupted by power cuts.
     async fn format(&self, executor: &Executor, random: &Random) -> Result<(), String> {
         for attempt in 1u8.. {
             let world = executor.world("format");
@@ -190,13 +190,13 @@ impl PoolUnderTest {
         Ok(())
     }
 
-    /// Opens the pool, at times with the power failing meanwhile, and puts the volumes there.
+    /// Opens the pool and creates the volumes, sometimes interrupted by power cuts.
     async fn open(&self, executor: &Executor, random: &Random, life: u32) -> Result<Opened, String> {
         self.connected().iter().for_each(|medium| medium.clear_faults());
         let withheld = self.choose_withheld(random);
         tell(|| {
             format!(
-                "life {life}: {} disks, victims {:?}, withheld {withheld:?}",
+                "incarnation {life}: {} disks, victims {:?}, withheld {withheld:?}",
                 self.plan.disks, self.plan.victims
             )
         });
@@ -234,7 +234,7 @@ impl PoolUnderTest {
         Ok(Opened::Refused)
     }
 
-    /// At times the disk that faults strike is copied between two lives, and put back between two later ones.
+    /// Sometimes copies the faulty disk between two incarnations, and restores that copy before a later one.
     fn copy_or_put_back(&self, older: &mut Option<MediumCopy>) {
         let may_be = self.plan.theme == Theme::OneFault && self.plan.disks > 1;
         let Some(victim) = self.plan.victims.first().filter(|_| may_be && self.endings.below(4) == 0) else {
@@ -251,11 +251,11 @@ impl PoolUnderTest {
         }
     }
 
-    /// At times the disk that faults strike is not there at a start.
+    /// Sometimes leaves the faulty disk out when the pool is opened.
     fn choose_withheld(&self, random: &Random) -> Option<usize> {
         let victim = *self.plan.victims.first()?;
         let one_fault = self.plan.theme == Theme::OneFault;
-        // Half a pool of two may not go on alone, unless it knows that it is the better half.
+        // One disk of a two-disk pool may be used alone only if it is known to be the newer one.
         let may_miss = self.plan.disks > 2 || self.site.expelled.get().contains(plan::slot(victim));
         let withheld = (one_fault && may_miss && random.below(8) == 0).then_some(victim);
         self.note(|report| report.disks_withheld += u64::from(withheld.is_some()));
@@ -270,7 +270,9 @@ impl PoolUnderTest {
     ) -> Result<Store, Refusal> {
         let (site, clock) = (self.site.clone(), world.clone());
         let sink = Rc::new(move |event: Event| {
-            tell(|| format!("{:>9} life {life} {} {}", clock.now().0 / 1000, event.kind, event.message));
+            tell(|| {
+                format!("{:>9} incarnation {life} {} {}", clock.now().0 / 1000, event.kind, event.message)
+            });
             if event.kind == "pool-stuck" {
                 site.problem.borrow_mut().get_or_insert(event.message);
             }
@@ -316,7 +318,7 @@ impl PoolUnderTest {
         self.plan.theme == Theme::TwoFaults && !matches!(refused, Refusal::Oracle(_))
     }
 
-    /// A disk that the pool went on without is not used again; without faults all disks are used.
+    /// Checks that a disk dropped from the pool is not used again, and that all disks are used if there were no faults.
     fn check_members(&self, store: &Store, missing: MemberSet) -> Result<(), String> {
         let live = store.array().live();
         let all = store.array().geometry().all_slots();
@@ -326,7 +328,7 @@ impl PoolUnderTest {
         if live.intersection(self.site.expelled.get().iter().fold(missing, MemberSet::with))
             != MemberSet::EMPTY
         {
-            return Err(format!("{live:?} are in use, {:?} had been left behind", self.site.expelled.get()));
+            return Err(format!("{live:?} are in use, but {:?} are stale", self.site.expelled.get()));
         }
         if !self.plan.theme.has_faults() && live != all {
             return Err(format!("no disk failed, and only {live:?} of {all:?} are in use"));
@@ -336,12 +338,12 @@ impl PoolUnderTest {
         {
             return Err(format!("only {live:?} of {all:?} are in use, and only {blamed:?} had faults"));
         }
-        // Opening has committed a generation without those that are not in use.
+        // Opening has committed a generation without the unused disks.
         self.site.expelled.set(all.difference(live));
         Ok(())
     }
 
-    /// Every block is what the oracle says, and the books are right.
+    /// Checks every block against the oracle, and the space accounting.
     async fn check_everything(&self, store: &Store, life: u32) -> Result<(), String> {
         let found: Vec<u32> = store.volumes().iter().map(|(volume, _, _)| volume.0).collect();
         let existing = self.site.oracle.borrow_mut().settle_volumes(&found)?;
@@ -357,23 +359,25 @@ impl PoolUnderTest {
                         is_whole = false;
                         continue;
                     }
-                    Err(error) => return Err(format!("life {life}, check of {volume}/{address}: {error}")),
+                    Err(error) => {
+                        return Err(format!("incarnation {life}, check of {volume}/{address}: {error}"));
+                    }
                 };
                 let mut oracle = self.site.oracle.borrow_mut();
                 let checked = oracle.check(volume, address, floor, &data);
-                checked.map_err(|problem| format!("life {life}: {problem}"))?;
+                checked.map_err(|problem| format!("incarnation {life}: {problem}"))?;
                 oracle.settle_for_good(volume, address);
             }
             let checked = self.check_snapshots(store, volume, blocks, is_whole).await;
-            checked.map_err(|problem| format!("life {life}, volume {volume}: {problem}"))?;
-            // All at one moment: a merge may find out meanwhile which versions are older ones.
+            checked.map_err(|problem| format!("incarnation {life}, volume {volume}: {problem}"))?;
+            // Read both at the same instant, because a merge may find superseded versions at any time.
             let (mapped, used) =
                 (self.site.oracle.borrow().mapped_blocks(volume), store.volume_used_bytes(VolumeId(volume)));
             let is_followed = !self.plan.forges || volume != forger::VOLUME;
             let is_followed = is_followed && self.site.oracle.borrow().is_followed(volume);
             let is_off = match self.plan.tree {
                 None => mapped * BLOCK_SIZE as u64 != used,
-                // What was overwritten may count until it is merged.
+                // Overwritten blocks may be counted until they are merged.
                 Some(_) => {
                     let all = mapped + self.site.oracle.borrow().held_blocks(volume);
                     all * BLOCK_SIZE as u64 > used + store.volume_snapshot_bytes(VolumeId(volume))
@@ -381,18 +385,18 @@ impl PoolUnderTest {
             };
             if is_whole && is_followed && is_off {
                 return Err(format!(
-                    "life {life}: volume {volume} has {mapped} blocks and uses {used} bytes"
+                    "incarnation {life}: volume {volume} has {mapped} blocks and uses {used} bytes"
                 ));
             }
         }
         let usage = store.usage();
         if usage.used_bytes > usage.capacity_bytes && self.plan.tree.is_none() {
-            return Err(format!("life {life}: more is used than there is: {usage:?}"));
+            return Err(format!("incarnation {life}: usage exceeds capacity: {usage:?}"));
         }
-        store.audit().await.map_err(|problem| format!("life {life}: audit: {problem}"))
+        store.audit().await.map_err(|problem| format!("incarnation {life}: audit: {problem}"))
     }
 
-    /// Clients at work for a while, faults included.
+    /// Runs the clients for a while, with faults.
     async fn serve(
         &self,
         executor: &Executor,
@@ -433,30 +437,30 @@ impl PoolUnderTest {
                 Either::Right(_) => Ok(()),
             });
         let (ended, (), healed) = futures::future::join3(is_short, trouble, healing).await;
-        healed.map_err(|problem| format!("life {life}: {problem}"))?;
+        healed.map_err(|problem| format!("incarnation {life}: {problem}"))?;
         let is_idle = matches!(ended, Either::Left(_));
         if let Some(problem) = self.site.problem.borrow_mut().take() {
-            return Err(format!("life {life}: {problem}"));
+            return Err(format!("incarnation {life}: {problem}"));
         }
         self.check_failures(executor, store, &errors_before).await?;
         let reads_by_itself = self.plan.tree.is_some() || store.statistics().read_segments.get() > 0;
         if self.plan.theme == Theme::WritesOnly && !reads_by_itself {
             let reads = self.disk_reads() - reads_before;
             if reads > 0 {
-                return Err(format!("life {life}: {reads} disk reads by writes"));
+                return Err(format!("incarnation {life}: writes caused {reads} disk reads"));
             }
             self.note(|report| report.lives_without_reads += 1);
         }
         if is_idle && random.coin() && !store.is_offline() {
             self.phase.set("closing the pool");
             store.close().await;
-            store.audit().await.map_err(|problem| format!("life {life}: audit: {problem}"))?;
+            store.audit().await.map_err(|problem| format!("incarnation {life}: audit: {problem}"))?;
             self.note(|report| report.clean_stops += 1);
         }
         Ok(())
     }
 
-    /// Once all of the map is merged, what it counts is exact.
+    /// Merges the whole map, after which its counters must be exact.
     async fn merge_map(&self, store: &Store) -> Result<(), String> {
         self.phase.set("merging the map");
         match store.merge_map().await {
@@ -467,7 +471,7 @@ impl PoolUnderTest {
         }
     }
 
-    /// A disk that failed a write or a flush is out of use from its first error on.
+    /// Checks that a disk is taken out of use at its first failed write or flush.
     async fn check_failures(&self, executor: &Executor, store: &Store, before: &[u64]) -> Result<(), String> {
         if !self.plan.theme.has_faults() {
             return Ok(());
@@ -487,7 +491,7 @@ impl PoolUnderTest {
         counters.map(|counters| counters.write_errors + counters.flush_errors).collect()
     }
 
-    /// What befalls all disks together in this life.
+    /// Injects the faults that affect all disks at once in this incarnation.
     async fn trouble(&self, executor: &Executor, random: &Random, lifetime: Duration) {
         let moment = |share: u64| lifetime.mul_f64(share as f64 / 100.0);
         match self.plan.theme {
@@ -509,7 +513,7 @@ impl PoolUnderTest {
                 self.site.starved.set(true);
                 executor_sleep(executor, moment(random.below(150))).await;
                 self.media().iter().for_each(|medium| medium.limit_space(None));
-                // Those who wait look again every half second.
+                // Waiting writers retry every half second.
                 executor_sleep(executor, Duration::from_secs(2)).await;
             }
             _ => {}
@@ -558,7 +562,7 @@ impl PoolUnderTest {
         Box::pin(async move { drop(join_all(done).await) })
     }
 
-    /// The end of a life: the power goes, whatever was going on.
+    /// Ends an incarnation: collects its statistics and cuts the power, whatever is in progress.
     fn die(&self, world: &Rc<World>, store: &Store) -> Result<(), String> {
         let statistics = store.statistics();
         let (all, live) = (store.array().geometry().all_slots(), store.array().live());
@@ -596,7 +600,7 @@ impl PoolUnderTest {
         self.site.problem.borrow_mut().take().map_or(Ok(()), Err)
     }
 
-    /// The power fails, or the process is killed and the disks go on with what their caches hold.
+    /// Cuts the power, or kills the process and lets the disks keep their caches.
     fn cut_power(&self, world: &Rc<World>) {
         world.crash();
         let ending = self.endings.below(4);
@@ -605,7 +609,7 @@ impl PoolUnderTest {
         for (disk, medium) in media.iter().enumerate() {
             match ending {
                 0 => medium.lose_user(),
-                // Parity has to give back what one disk alone lost.
+                // Only one disk loses data, which parity must recover.
                 1 => medium.crash_keeping(if disk == unlucky { 300_000 } else { 1_000_000 }),
                 _ => medium.crash(),
             }
@@ -666,7 +670,7 @@ impl Refusal {
     }
 }
 
-/// What a future gave, unless the power cut came first.
+/// The future's result, or `None` if the power cut came first.
 fn outcome<T, F>(ended: Either<(T, LocalBoxFuture<'static, ()>), ((), F)>) -> Option<T> {
     match ended {
         Either::Left((result, _)) => Some(result),
@@ -679,19 +683,19 @@ fn executor_sleep(executor: &Executor, duration: Duration) -> LocalBoxFuture<'st
     executor.world("clock").sleep(duration)
 }
 
-/// Seeds with this bit are of pools that keep their maps on their disks.
+/// Seeds with this bit use pools that keep their map on disk.
 pub const TREE_SEEDS: u64 = 1 << 32;
-/// Seeds with this bit are of pools whose disks are encrypted.
+/// Seeds with this bit use encrypted disks.
 pub const ENCRYPTED_SEEDS: u64 = 1 << 33;
 /// Virtual time after which a run counts as hanging.
 const LONGEST_RUN: Duration = Duration::from_secs(900);
 const LOG_KEY: LogKey = LogKey([0x5e; 16]);
 const SEGMENT_ROWS: u64 = 16;
 const SEGMENT_BYTES: u64 = SEGMENT_ROWS * BLOCK_SIZE as u64;
-/// Lasting volumes.
+/// The number of permanent volumes.
 const VOLUMES: u64 = 2;
 
-/// Tells whoever looks into a seed what happens, with `LIVE=1`.
+/// Prints a trace line if `LIVE=1` is set.
 fn tell(what: impl FnOnce() -> String) {
     thread_local! {
         static IS_TOLD: bool = std::env::var("LIVE").is_ok();

@@ -1,5 +1,5 @@
-//! Destroys an acknowledged batch beyond what parity can give back: the pool must say so, and never
-//! open as if the batch had not been.
+//! Destroys an acknowledged batch beyond repair by parity. The pool must report this, and must never open as if the
+//! batch had not existed.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,15 +16,15 @@ use gemel_store::root::Root;
 use gemel_testkit::executor::{Executor, World};
 
 impl PoolUnderTest {
-    /// Waits until nothing is written any more, cuts the power, and destroys one of the newest batches
-    /// that say anything: it was acknowledged. Returns whether that could be done.
+    /// Waits until all writes have ended, cuts the power, and destroys one of the newest non-empty batches, which was
+    /// acknowledged. Returns whether there was such a batch.
     pub(super) async fn destroy_a_batch(
         &self,
         executor: &Executor,
         world: &Rc<World>,
         store: &Store,
     ) -> Result<bool, String> {
-        self.phase.set("waiting for silence");
+        self.phase.set("waiting for writes to end");
         let written = || self.media().iter().map(|medium| medium.counters().writes).sum::<u64>();
         let mut before = None;
         while before.replace(written()) != Some(written()) {
@@ -34,8 +34,8 @@ impl PoolUnderTest {
         self.die(world, store)?;
         let Some(target) = self.new_batch(&geometry) else { return Ok(false) };
         let offset = self.first_byte() + geometry.offset(target.place.segment, target.first_row);
-        // Without the header and the parity nothing gives the header back. (Without a column of
-        // padding, which is zeros, parity still does.)
+        // With both the header and its parity destroyed, the header is unrecoverable. (Parity could still recover it
+        // after the loss of a padding column, which is all zeros.)
         let damaged = [Some(target.layout().data_slot(0)), target.layout().parity_slot()];
         for slot in damaged.into_iter().flatten() {
             self.media()[slot.index()].make_unreadable(offset..offset + BLOCK_SIZE as u64);
@@ -45,7 +45,9 @@ impl PoolUnderTest {
         let opened = self.open_once(self.disks(&world).await, &world, u32::MAX).await;
         let outcome = match opened {
             Err(refused) if refused.is_lost_batch() => Ok(true),
-            Err(other) => Err(format!("batch {} was destroyed, and the pool said: {other}", target.number)),
+            Err(other) => {
+                Err(format!("batch {} was destroyed, but the pool reported: {other}", target.number))
+            }
             Ok(_) => Err(format!(
                 "batch {} of incarnation {} over {:?} was acknowledged, destroyed and silently dropped",
                 target.number, target.incarnation, target.members
@@ -56,7 +58,7 @@ impl PoolUnderTest {
         outcome
     }
 
-    /// One of the newest batches with statements in them that replay needs.
+    /// One of the newest batches with log records that replay needs.
     fn new_batch(&self, geometry: &Geometry) -> Option<BatchHeader> {
         let root = self.newest_root()?;
         let latest = root.joints.last().or(root.replay.as_ref())?;

@@ -1,7 +1,7 @@
-//! Proof that the simulator finds bugs: each seeded bug of the store has to be found by some seed.
+//! Mutation testing of the simulator: some seed must detect each seeded bug in the store.
 //!
-//! `MUTANT=Name` takes one of them, `SEEDS=n` says how many seeds each may take, `FIRST=n` from which on. The unit tests of
-//! `gemel-store` find [`FOUND_BY_UNIT_TESTS`].
+//! `MUTANT=Name` selects one mutant, `SEEDS=n` sets the maximum number of seeds for each, and `FIRST=n` the first seed.
+//! The unit tests of `gemel-store` find [`FOUND_BY_UNIT_TESTS`].
 
 use super::{TREE_SEEDS, Theme, run_theme};
 use gemel_array::mutant::{FOUND_BY_SCENARIOS, FOUND_BY_UNIT_TESTS, Mutant, with};
@@ -24,7 +24,7 @@ fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
     Found::by_seed(first..=first + seeds - 1, |seed| with(mutant, || run(seed)), run)
 }
 
-/// The search keeps to the theme that meets a mistake soonest.
+/// The theme that detects a mutant soonest.
 fn theme_for(mutant: Mutant) -> Theme {
     match mutant {
         Mutant::ReadBeforeWrite => Theme::WritesOnly,
@@ -53,7 +53,7 @@ fn theme_for(mutant: Mutant) -> Theme {
     }
 }
 
-/// Those of maps that are kept on the disks.
+/// The mutants that need an on-disk map.
 const OF_TREES: [Mutant; 10] = [
     Mutant::SharersNotMoved,
     Mutant::SharersLostInCheckpoint,

@@ -1,12 +1,12 @@
-//! What every block may be: the last settled write, or one that is in flight, and never again what
-//! it was before; and which volumes there are.
+//! Tracks which volumes exist and what each block may contain: the last settled write or a write in flight, but never
+//! older data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::past::{Past, Shown};
 use gemel_base::units::{BLOCK_SIZE, Version};
 
-/// The history of all blocks, as far as it still matters.
+/// The relevant history of all blocks.
 #[derive(Default)]
 pub(super) struct Oracle {
     volumes: BTreeMap<u32, Volume>,
@@ -17,11 +17,11 @@ struct Volume {
     state: VolumeState,
     blocks: Vec<Block>,
     past: Past,
-    /// Of a clone: volume and snapshot that it was made of.
+    /// For a clone: its origin volume and snapshot.
     origin: Option<(u32, Version)>,
-    /// The latest rollback, if it may be under way: the mark, and what it goes back to.
+    /// The marker and target of the latest rollback, if that may still be in progress.
     rollback: Option<(Version, Version)>,
-    /// It was rolled back at some time: which entries its blocks have is not followed any more.
+    /// The volume has been rolled back, so its map entries are no longer tracked.
     was_rolled_back: bool,
 }
 
@@ -32,7 +32,7 @@ pub(super) enum VolumeState {
     Creating,
     /// It exists.
     Exists,
-    /// Its end was asked for and not acknowledged.
+    /// Its deletion was requested but not acknowledged.
     Dropping,
     /// It is gone.
     Dropped,
@@ -46,17 +46,17 @@ struct Block {
     candidates: BTreeMap<u64, bool>,
     /// Holes that a newer write has replaced: a read that began before it may still see them.
     past_holes: BTreeSet<u64>,
-    /// After a restart it could not be read: which of the candidates it is stays open.
+    /// The block was unreadable after a restart, so it may hold any of the candidates.
     is_doubtful: bool,
-    /// What a clone shows before the first write: the stamp of the origin's block. 0 for zeros.
+    /// For a clone: the stamp of the origin's block, which shows until the first write. 0 for zeros.
     origin: u64,
-    /// Of those candidates that are a rollback, or what one has put back: the stamp that they show.
+    /// The stamp that a candidate shows, for candidates that are a rollback or a block that a rollback has rewritten.
     returned: BTreeMap<u64, u64>,
     /// Data of other blocks that was copied here, and the sequence number of the first such copy.
     copied: BTreeMap<Written, u64>,
 }
 
-/// What the data of a block says of where it was written first.
+/// The stamp in a block's data, which says where the data was first written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Written {
     volume: u32,
@@ -82,7 +82,8 @@ impl Oracle {
         self.volumes.insert(volume, Volume { state, blocks, past, origin, rollback, was_rolled_back });
     }
 
-    /// A volume of `blocks` blocks is about to be made of a snapshot. Not when it is in doubt what that shows.
+    /// Registers a clone of `blocks` blocks before it is created. Returns false if the snapshot's contents are in
+    /// doubt.
     pub(super) fn create_clone(&mut self, clone: u32, blocks: u64, origin: (u32, Version)) -> bool {
         let past = self.past(origin.0);
         let stamps = (0..blocks).map(|address| past.certain(origin.1, address)).collect::<Option<Vec<u64>>>();
@@ -96,12 +97,12 @@ impl Oracle {
         true
     }
 
-    /// What a block was when the volume was made.
+    /// The stamp that a block had when the volume was created.
     pub(super) fn origin(&self, volume: u32, address: u64) -> u64 {
         self.volumes[&volume].blocks[address as usize].origin
     }
 
-    /// The states of the clones that were made of a snapshot, or of a later one, and that are not gone.
+    /// The states of the undropped clones of this snapshot or a later one.
     pub(super) fn clones_from(&self, volume: u32, snapshot: Version) -> Vec<(Version, VolumeState)> {
         let clone = |clone: &Volume| {
             let (of, at) = clone.origin?;
@@ -117,13 +118,13 @@ impl Oracle {
         }
     }
 
-    /// A number that no volume has had.
+    /// A volume number that has never been used.
     pub(super) fn unused_volume(&self) -> u32 {
         self.volumes.last_key_value().map_or(0, |(last, _)| last + 1)
     }
 
-    /// After a restart: compares with the volumes that are there; what is there now stays, what is
-    /// not never comes back. Returns those that exist with their sizes.
+    /// After a restart, checks the volumes that were found and settles those in doubt permanently. Returns the existing
+    /// volumes with their sizes.
     pub(super) fn settle_volumes(&mut self, found: &[u32]) -> Result<Vec<(u32, u64)>, String> {
         let mut existing = Vec::new();
         for (number, volume) in &mut self.volumes {
@@ -144,7 +145,7 @@ impl Oracle {
         }
     }
 
-    /// Fills a block so that every sector of it tells volume, address, sequence number and position.
+    /// Fills a block so that every sector holds the volume, address, sequence number and its own position.
     pub(super) fn stamp(data: &mut [u8], volume: u32, address: u64, sequence: u64) {
         for (sector, bytes) in data.chunks_mut(512).enumerate() {
             let fields = [STAMP, u64::from(volume), address, sequence, sector as u64];
@@ -155,7 +156,7 @@ impl Oracle {
         }
     }
 
-    /// A write begins: its sequence number.
+    /// Registers a write before it is submitted. Returns its sequence number.
     pub(super) fn submit(&mut self, extent: Extent, is_hole: bool) -> u64 {
         let sequence = self.next_sequence();
         for block in self.blocks(extent) {
@@ -164,13 +165,13 @@ impl Oracle {
         sequence
     }
 
-    /// A number that nothing has had.
+    /// A new, unique sequence number.
     pub(super) fn next_sequence(&mut self) -> u64 {
         self.last_sequence += 1;
         self.last_sequence
     }
 
-    /// A snapshot is about to be taken: its version.
+    /// Registers a snapshot before it is taken. Returns its version.
     pub(super) fn take(&mut self, volume: u32, epoch: u32) -> Version {
         let version = Version { epoch, sequence: self.next_sequence() };
         let Some(volume) = self.volumes.get_mut(&volume) else { return version };
@@ -178,13 +179,13 @@ impl Oracle {
         version
     }
 
-    /// A rollback is about to begin: its mark.
+    /// Registers a rollback before it begins. Returns the version of its marker.
     pub(super) fn roll_back(&mut self, number: u32, epoch: u32, to: Version) -> Version {
         let mark = Version { epoch, sequence: self.next_sequence() };
         let volume = self.volume_mut(number);
         let view: Vec<Shown> = volume.blocks.iter().map(Block::shown).collect();
         for (address, block) in (0..).zip(&mut volume.blocks) {
-            // What was not written since shows that already.
+            // A block that was not written since the snapshot already has the right contents.
             let is_newer = block.candidates.last_key_value().is_some_and(|(newest, _)| *newest > to.sequence);
             if let Some(stamp) = volume.past.certain(to, address).filter(|_| is_newer) {
                 block.candidates.insert(mark.sequence, stamp == 0);
@@ -196,14 +197,14 @@ impl Oracle {
         mark
     }
 
-    /// The mark was acknowledged.
+    /// Records that the rollback marker was acknowledged.
     pub(super) fn rolled_back(&mut self, number: u32, mark: Version) {
         let is_concerned = |block: &&mut Block| block.returned.contains_key(&mark.sequence);
         let blocks = self.volume_mut(number).blocks.iter_mut().filter(is_concerned);
         blocks.for_each(|block| block.raise(mark.sequence));
     }
 
-    /// What a block shows is about to be written again.
+    /// Registers a rewrite of a block with its current contents. Returns the sequence number.
     pub(super) fn put_back(&mut self, extent: Extent, stamp: u64) -> u64 {
         let sequence = self.submit(extent, stamp == 0);
         for block in self.blocks(extent) {
@@ -212,19 +213,19 @@ impl Oracle {
         sequence
     }
 
-    /// The rollback of a volume that is under way for certain: mark, and snapshot.
+    /// The marker and target snapshot of a rollback that is known to be in progress.
     pub(super) fn rollback(&self, number: u32) -> Option<(Version, Version)> {
         let volume = self.volumes.get(&number).filter(|volume| volume.state == VolumeState::Exists)?;
         volume.rollback.filter(|(mark, _)| volume.past.exists(*mark))
     }
 
-    /// The volumes of which that is so, and how many blocks they have.
+    /// The volumes with such a rollback, and their sizes in blocks.
     pub(super) fn rollbacks(&self) -> Vec<(u32, u64)> {
         let volumes = self.volumes.iter().filter(|(number, _)| self.rollback(**number).is_some());
         volumes.map(|(number, volume)| (*number, volume.blocks.len() as u64)).collect()
     }
 
-    /// Whether the entries of a volume's blocks are followed.
+    /// Whether a volume's map entries are tracked.
     pub(super) fn is_followed(&self, number: u32) -> bool {
         !self.volumes[&number].was_rolled_back
     }
@@ -242,15 +243,15 @@ impl Oracle {
         &mut self.volumes.get_mut(&volume).expect("clients use volumes that were created").past
     }
 
-    /// Whether a block certainly holds data that is newer than a snapshot, and nothing else is being put into its
-    /// past. A hole may be forgotten, and then shadows nothing that comes late.
+    /// Whether a block is known to hold data newer than the snapshot, and has no other late write in progress. A hole
+    /// does not qualify: the store may forget it, and then it would not hide the late write.
     pub(super) fn may_write_late(&self, number: u32, address: u64, snapshot: Version) -> bool {
         let volume = &self.volumes[&number];
         let block = &volume.blocks[address as usize];
         let holds_data = block.candidates.values().all(|is_hole| !is_hole);
         let is_newer = block.floor > snapshot.sequence;
         let may_be = holds_data && is_newer && !block.is_doubtful;
-        // A clone shows what its snapshot shows.
+        // A late write would also change the clones of the snapshot.
         let is_cloned = !self.clones_from(number, snapshot).is_empty();
         may_be && !is_cloned && volume.past.may_write_late(snapshot, address)
     }
@@ -260,15 +261,15 @@ impl Oracle {
         self.blocks(extent).iter_mut().for_each(|block| block.raise(sequence));
     }
 
-    /// A write was refused, and with it all of its blocks.
+    /// A write was refused, for all of its blocks.
     pub(super) fn refuse(&mut self, extent: Extent, sequence: u64) {
         for block in self.blocks(extent) {
             block.candidates.remove(&sequence);
         }
     }
 
-    /// Whether every block of the extent certainly holds data that no snapshot shows, so that overwriting takes
-    /// no space.
+    /// Whether every block of the extent is known to hold data that no snapshot references, so that overwriting it
+    /// needs no space.
     pub(super) fn is_mapped(&mut self, extent: Extent) -> bool {
         let newest = self.past(extent.volume).newest();
         self.blocks(extent).iter().all(|block| {
@@ -277,25 +278,25 @@ impl Oracle {
         })
     }
 
-    /// Blocks that hold data for certain, when nothing is in doubt.
+    /// The number of blocks that hold data. Valid only when nothing is in doubt.
     pub(super) fn mapped_blocks(&self, volume: u32) -> u64 {
         let mapped = |block: &&Block| block.candidates.get(&block.floor) == Some(&false);
         self.volumes[&volume].blocks.iter().filter(mapped).count() as u64
     }
 
-    /// Blocks that hold data which only snapshots show, when nothing is in doubt.
+    /// The number of blocks that only snapshots reference. Valid only when nothing is in doubt.
     pub(super) fn held_blocks(&self, volume: u32) -> u64 {
         let volume = &self.volumes[&volume];
         let held = |(address, block): (u64, &Block)| volume.past.held(address, block.floor);
         (0..).zip(&volume.blocks).map(held).sum()
     }
 
-    /// What a read that begins now must at least see.
+    /// The oldest sequence number that a read starting now may see.
     pub(super) fn floor(&self, volume: u32, address: u64) -> u64 {
         self.volumes[&volume].blocks[address as usize].floor
     }
 
-    /// The number by which a block's data is known: that of the write, or of the copy that brought it there first; 0 for zeros.
+    /// Identifies a block's data by the number of its write, or of the first copy that brought it there. 0 for zeros.
     pub(super) fn seen(&self, volume: u32, address: u64, data: &[u8]) -> Result<u64, String> {
         if data == [0; BLOCK_SIZE] {
             return Ok(0);
@@ -306,7 +307,7 @@ impl Oracle {
         Self::stamp(&mut expected, written.volume, written.address, written.sequence);
         let number = self.number(volume, address, written).filter(|_| expected == data);
         number.ok_or_else(|| {
-            format!("block {volume}/{address} holds what was never written there: {:?}", &data[..48])
+            format!("block {volume}/{address} holds data that was never written there: {:?}", &data[..48])
         })
     }
 
@@ -320,7 +321,7 @@ impl Oracle {
         own.then_some(written.sequence).or(copied).or_else(|| self.number(origin?, address, written))
     }
 
-    /// What was written where, of data that is known by a number.
+    /// The original stamp of the data that has this number.
     fn written(&self, volume: u32, address: u64, number: u64) -> Written {
         let known = &self.volumes[&volume];
         let block = &known.blocks[address as usize];
@@ -331,8 +332,8 @@ impl Oracle {
         }
     }
 
-    /// Blocks are about to be what others are, which nobody changes meanwhile: the sequence number. None when it is in doubt what
-    /// those are.
+    /// Registers a copy by sharing, from source blocks that do not change meanwhile. Returns its sequence number, or
+    /// `None` if the source is in doubt.
     pub(super) fn share(&mut self, extent: Extent, source: u32, from: u64) -> Option<u64> {
         let certain = |address: u64| {
             let block = &self.volumes[&source].blocks[address as usize];
@@ -341,7 +342,7 @@ impl Oracle {
             is_certain.then(|| (stamp != 0).then(|| self.written(source, address, stamp)))
         };
         let all: Vec<Option<Written>> = (from..from + extent.count).map(certain).collect::<Option<_>>()?;
-        // What a clone was made of has numbers of its own.
+        // A clone's origin has its own numbering.
         if self.volumes[&extent.volume].origin.is_some() {
             return None;
         }
@@ -361,12 +362,12 @@ impl Oracle {
         Some(sequence)
     }
 
-    /// After a restart: a block can't be read.
+    /// Records that a block is unreadable after a restart.
     pub(super) fn doubt(&mut self, volume: u32, address: u64) {
         self.blocks(Extent { volume, address, count: 1 })[0].is_doubtful = true;
     }
 
-    /// Checks what a read that began at `floor` has seen.
+    /// Checks the result of a read that began at `floor`.
     pub(super) fn check(&mut self, volume: u32, address: u64, floor: u64, data: &[u8]) -> Result<(), String> {
         let seen = self.seen(volume, address, data)?;
         let block = &mut self.blocks(Extent { volume, address, count: 1 })[0];
@@ -377,12 +378,12 @@ impl Oracle {
             sequence
         } else if seen == block.origin && seen != 0 {
             if floor > 0 {
-                return Err(format!("{at} is what its origin was, but {floor} was settled"));
+                return Err(format!("{at} has its origin's data, but {floor} was settled"));
             }
             0
         } else if seen == 0 {
-            // Any hole that may be the newest: the oldest of them promises least. Before the first write a block
-            // is zeros only where the origin was.
+            // Of the holes that may be current, choose the oldest, which assumes the least. Before its first write, a
+            // block is zeros only if its origin was.
             let floor = floor.max(u64::from(block.origin != 0));
             let past = block.past_holes.range(floor..).next();
             let hole = block.candidates.range(floor..).find(|(_, is_hole)| **is_hole).map(|(hole, _)| hole);
@@ -393,7 +394,7 @@ impl Oracle {
                 return Err(format!("{at} went back to {sequence}, but {floor} was settled"));
             }
             if block.candidates.get(&sequence) != Some(&false) && sequence >= block.floor {
-                return Err(format!("{at} is {sequence}, which is no candidate: {:?}", block.candidates));
+                return Err(format!("{at} is {sequence}, which is not a candidate: {:?}", block.candidates));
             }
             sequence
         };
@@ -401,8 +402,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// After a restart, once a block was read: what it is now it stays, and writes of the earlier
-    /// life that it does not show never appear.
+    /// Settles a block that was read after a restart. It keeps its contents, and writes of the earlier incarnation that
+    /// it does not show must never appear.
     pub(super) fn settle_for_good(&mut self, volume: u32, address: u64) {
         let block = &mut self.blocks(Extent { volume, address, count: 1 })[0];
         block.past_holes.clear();
@@ -411,7 +412,7 @@ impl Oracle {
         if settled_hole && block.floor == 0 && block.origin != 0 {
             block.candidates.retain(|sequence, _| *sequence == 0);
         } else if settled_hole {
-            // Which of the holes it is cannot be seen; a data write behind a hole is gone for good.
+            // The holes are indistinguishable, but a data write after the settled hole is permanently lost.
             block.candidates.retain(|_, is_hole| *is_hole);
         } else {
             let floor = block.floor;
@@ -426,7 +427,7 @@ impl Oracle {
 }
 
 impl Block {
-    /// What a snapshot that is taken now shows of it.
+    /// What a snapshot taken now would show for this block.
     fn shown(&self) -> Shown {
         let (sequence, is_hole) = self.candidates.last_key_value().map_or((0, true), |(s, h)| (*s, *h));
         let stamp = match (is_hole, sequence) {
@@ -437,7 +438,7 @@ impl Block {
         Shown { version: sequence, stamp, is_doubtful: self.is_doubtful, ..Shown::default() }
     }
 
-    /// The oldest candidate, `floor` or newer, by which a rollback shows this stamp.
+    /// The oldest candidate, `floor` or newer, through which a rollback shows this stamp.
     fn returned_as(&self, stamp: u64, floor: u64) -> Option<u64> {
         let of_stamp = |(sequence, returned): &(&u64, &u64)| {
             **returned == stamp && stamp != 0 && self.candidates.contains_key(*sequence)
@@ -445,7 +446,7 @@ impl Block {
         self.returned.range(floor..).find(of_stamp).map(|(sequence, _)| *sequence)
     }
 
-    /// `sequence` is settled: what is older is gone.
+    /// Settles `sequence` and removes the older candidates.
     fn raise(&mut self, sequence: u64) {
         if sequence > self.floor {
             self.floor = sequence;

@@ -1,8 +1,8 @@
-//! What the snapshots of a volume must show: of each block exactly one write, or one of two while history is
-//! being put there late.
+//! The expected contents of a volume's snapshots: exactly one write per block, or one of two while a late write is in
+//! progress.
 //!
-//! A snapshot that is there after a crash has everything before it in the log, so what it shows is known when
-//! it is appended: the newest write of each block that was appended before.
+//! A snapshot that survives a crash is preceded in the log by everything appended before it. Its contents are therefore
+//! known when it is appended: the newest earlier write of each block.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) enum SnapshotState {
     Taking,
     /// It exists.
     Exists,
-    /// Its end was asked for and not acknowledged.
+    /// Its deletion was requested but not acknowledged.
     Dropping,
 }
 
@@ -40,19 +40,19 @@ pub(super) struct Shown {
     pub(super) version: u64,
     /// Number that is stamped on it; 0 for zeros.
     pub(super) stamp: u64,
-    /// Nobody could find out what the block was when the snapshot was taken.
+    /// The block's contents were unknown when the snapshot was taken.
     pub(super) is_doubtful: bool,
-    /// What is being put there late: version and stamp.
+    /// The version and stamp of a late write in progress.
     pub(super) late: Option<(u64, u64)>,
     /// Stamps that it had before.
     pub(super) replaced: Vec<u64>,
 }
 
-/// What became of snapshots over a restart.
+/// What happened to the snapshots across a restart.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Settled {
     pub(super) survived: u64,
-    /// Those whose end was in doubt and that are there.
+    /// Snapshots that still exist although their deletion was in doubt.
     pub(super) drops_undone: u64,
     pub(super) takes_lost: u64,
 }
@@ -63,7 +63,7 @@ impl Past {
         self.take_as(version, view, record(version));
     }
 
-    /// The same, with a record of its own.
+    /// The same, with the given record.
     pub(super) fn take_as(&mut self, version: Version, view: Vec<Shown>, record: Vec<u8>) {
         let state = SnapshotState::Taking;
         self.snapshots.insert(version.sequence, Snapshot { version, record, state, view });
@@ -83,7 +83,7 @@ impl Past {
         self.snapshots.get(&snapshot.sequence).is_some_and(|known| known.state == SnapshotState::Exists)
     }
 
-    /// Those that exist for certain, ascending.
+    /// The snapshots that are known to exist, in ascending order.
     pub(super) fn existing(&self) -> Vec<Version> {
         let exists = |snapshot: &&Snapshot| snapshot.state == SnapshotState::Exists;
         self.snapshots.values().filter(exists).map(|snapshot| snapshot.version).collect()
@@ -93,13 +93,13 @@ impl Past {
         self.snapshots.len()
     }
 
-    /// The newest that may be there.
+    /// The sequence number of the newest snapshot that may exist.
     pub(super) fn newest(&self) -> u64 {
         self.snapshots.last_key_value().map_or(0, |(newest, _)| *newest)
     }
 
-    /// Whether something may be put into a block of a snapshot: nothing else is, and no later snapshot shows a
-    /// hole that may have been forgotten, so that it would come to light there.
+    /// Whether a late write to a block of a snapshot is allowed. No other may be in progress, and no later snapshot may
+    /// show a hole there: the store may have forgotten the hole, which would expose the late write.
     pub(super) fn may_write_late(&self, snapshot: Version, block: u64) -> bool {
         let is_changing = |(_, known): (&u64, &Snapshot)| known.view[block as usize].late.is_some();
         let is_newer_hole = |(_, known): (&u64, &Snapshot)| {
@@ -110,12 +110,12 @@ impl Past {
             && !self.snapshots.range(snapshot.sequence..).any(is_newer_hole)
     }
 
-    /// Whether something is being put into the past of any block.
+    /// Whether any late write is in progress.
     pub(super) fn is_changing(&self) -> bool {
         self.snapshots.values().any(|known| known.view.iter().any(|shown| shown.late.is_some()))
     }
 
-    /// A block is being put into the view of `snapshot`, and so of those behind it that show nothing newer.
+    /// Registers a late write to `snapshot`. It also affects later snapshots that show nothing newer.
     pub(super) fn begin_late(&mut self, snapshot: Version, block: u64, stamp: u64) {
         for (_, later) in self.snapshots.range_mut(snapshot.sequence..) {
             let shown = &mut later.view[block as usize];
@@ -125,7 +125,7 @@ impl Past {
         }
     }
 
-    /// It is there, or was refused.
+    /// Records that a late write has completed or was refused.
     pub(super) fn end_late(&mut self, block: u64, stamp: u64, is_there: bool) {
         for snapshot in self.snapshots.values_mut() {
             let shown = &mut snapshot.view[block as usize];
@@ -155,7 +155,7 @@ impl Past {
         Err(format!("snapshot {} shows {seen} for block {block}, which was {shown:?}", snapshot.sequence))
     }
 
-    /// After a restart: compares with the snapshots that are there.
+    /// After a restart, checks the snapshots that were found.
     pub(super) fn settle(&mut self, found: &[SnapshotEntry]) -> Result<Settled, String> {
         let mut settled = Settled::default();
         let there: BTreeSet<u64> = found.iter().map(|entry| entry.version.sequence).collect();
@@ -164,7 +164,7 @@ impl Past {
                 return Err(format!("{entry:?} came back, or was never taken"));
             };
             if known.version != entry.version || entry.record != known.record {
-                return Err(format!("{entry:?} is not what was taken as {:?}", known.version));
+                return Err(format!("{entry:?} differs from the snapshot taken as {:?}", known.version));
             }
             settled.survived += 1;
             settled.drops_undone += u64::from(known.state == SnapshotState::Dropping);
@@ -181,7 +181,7 @@ impl Past {
         Ok(settled)
     }
 
-    /// After a restart, once a block of a snapshot was read: it stays so.
+    /// Settles a snapshot's block that was read after a restart.
     pub(super) fn settle_block(&mut self, snapshot: Version, block: u64, seen: u64) {
         let Some(known) = self.snapshots.get_mut(&snapshot.sequence) else { return };
         let shown = &mut known.view[block as usize];
@@ -192,14 +192,14 @@ impl Past {
         }
     }
 
-    /// What a snapshot shows of a block: the stamp, when that is certain.
+    /// The stamp of a block in a snapshot, if it is certain.
     pub(super) fn certain(&self, snapshot: Version, block: u64) -> Option<u64> {
         let shown = &self.snapshots.get(&snapshot.sequence)?.view[block as usize];
         (shown.late.is_none() && !shown.is_doubtful).then_some(shown.stamp)
     }
 
-    /// How many versions of a block hold data that only snapshots show, where `newest` is the present one; what
-    /// a clone has from its origin is not among them.
+    /// The number of versions of a block whose data only snapshots reference, where `newest` is the current version.
+    /// Data that a clone inherits from its origin is not counted.
     pub(super) fn held(&self, block: u64, newest: u64) -> u64 {
         let shown = self.snapshots.values().map(|snapshot| &snapshot.view[block as usize]);
         let held = shown.filter(|shown| shown.stamp != 0 && ![0, newest].contains(&shown.version));
@@ -207,7 +207,7 @@ impl Past {
     }
 }
 
-/// What is written down about a snapshot.
+/// The record stored with a snapshot.
 pub(super) fn record(snapshot: Version) -> Vec<u8> {
     format!("snapshot {} of life {}", snapshot.sequence, snapshot.epoch).into_bytes()
 }

@@ -1,4 +1,4 @@
-//! What a run is about: drawn from its seed.
+//! The parameters of a run, drawn from its seed.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,26 +10,26 @@ use gemel_testkit::fault::{Effect, Fault, Frequency};
 use gemel_testkit::medium::SimulatedMedium;
 use gemel_testkit::random::Random;
 
-/// What a run puts the pool through.
+/// The kind of faults and load in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Theme {
-    /// Everything that may happen to one disk, and crashes: no host ever sees an error.
+    /// Any fault on one disk, and crashes. No host may see an error.
     OneFault,
     /// Crashes only; parity is checked on the media at the end.
     NoFault,
-    /// Hosts that want more than there is: only writes that need new space may fail.
+    /// Hosts write more than fits. Only writes that need new space may fail.
     FullPool,
-    /// Hosts that only write, and little: no disk is read.
+    /// Hosts only write, and not much. No disk may be read.
     WritesOnly,
-    /// The file system under the disks is full for a while: no disk is broken by that.
+    /// The file system under the disks is full for a while. No disk may be marked as failed.
     NoSpaceUnderDisks,
     /// All disks vanish at once and come back: no disk is marked as failed.
     AllDisksGone,
-    /// Two disks go wrong: errors are allowed, wrong data never is.
+    /// Two disks have faults. Errors are allowed, but wrong data is not.
     TwoFaults,
     /// An acknowledged batch is destroyed beyond parity: the pool must refuse to open.
     LostBatch,
-    /// Disks die and are replaced, by people and by spares; they are rebuilt, and all are scrubbed.
+    /// Disks fail, are replaced manually or by spares, and are rebuilt. All disks are scrubbed.
     Healing,
 }
 
@@ -47,7 +47,7 @@ impl Theme {
         Self::Healing,
     ];
 
-    /// The theme of a seed's run: most runs are of one fault.
+    /// The theme of a seed. Most runs use [`Self::OneFault`].
     #[must_use]
     pub fn of(seed: u64) -> Self {
         match seed % 16 {
@@ -63,7 +63,7 @@ impl Theme {
         }
     }
 
-    /// Whether disks may go wrong.
+    /// Whether disk faults are injected.
     pub(super) fn has_faults(self) -> bool {
         matches!(self, Self::OneFault | Self::TwoFaults)
     }
@@ -75,14 +75,14 @@ pub(super) struct Plan {
     pub(super) theme: Theme,
     pub(super) disks: usize,
     pub(super) segments: u64,
-    /// Blocks of each of the [`super::VOLUMES`] lasting volumes.
+    /// The size in blocks of each of the [`super::VOLUMES`] permanent volumes.
     pub(super) blocks: u64,
-    /// Distance of these blocks: sparse volumes have a map that is large for their data.
+    /// The distance between these blocks. Sparse volumes have a large map for their amount of data.
     pub(super) stride: u64,
     pub(super) lives: u32,
-    /// Longest life.
+    /// The maximum duration of an incarnation.
     pub(super) lifetime: Duration,
-    /// The disks that faults strike.
+    /// The disks that get faults.
     pub(super) victims: Vec<usize>,
     /// Cut the power now and then while formatting and opening.
     pub(super) interrupts: bool,
@@ -92,23 +92,23 @@ pub(super) struct Plan {
     pub(super) tenants: bool,
     /// A host writes blocks that look like batch headers.
     pub(super) forges: bool,
-    /// Tell the disks which segments are free: they forget them at once.
+    /// Discard free segments. The disks lose their contents at once.
     pub(super) discards: bool,
-    /// What lies scattered is put together when little is written.
+    /// Defragment when the write load is low.
     pub(super) defragments: bool,
-    /// There is room for what tenants write.
+    /// The pool has space for the temporary volumes.
     pub(super) has_room_for_tenants: bool,
     /// Take, use and drop snapshots.
     pub(super) snapshots: bool,
     /// Roll volumes back to them.
     pub(super) rolls_back: bool,
-    /// Take disks that still work out of service for a spare, and read them meanwhile.
+    /// Retire working disks in favour of a spare, and keep reading them during the rebuild.
     pub(super) retires: bool,
-    /// The map keeps its tables on the disks: small ones, so that many are merged.
+    /// The map keeps its tables on disk. They are small, so that merges are frequent.
     pub(super) tree: Option<TreeOptions>,
     /// The disks are encrypted.
     pub(super) encrypts: bool,
-    /// Some reads take long enough for the cleaner to come round.
+    /// Some reads are slow enough for the cleaner to reach their segment.
     pub(super) slow_reads: bool,
 }
 
@@ -128,11 +128,11 @@ impl Plan {
             Theme::FullPool => 11 + random.below(6),
             Theme::WritesOnly => 1,
             Theme::OneFault | Theme::Healing => 1 + random.below(10),
-            // What tenants write comes on top.
+            // The temporary volumes need space too.
             _ => 1 + random.below(8),
         };
         let aims = random.below(4) == 0;
-        // Many short lives: more recoveries than the superblock has room for.
+        // Many short incarnations: more recoveries than the superblock can record.
         let stutters = random.below(12) == 0;
         let victim = random.index(disks);
         let mut victims = match (theme, disks) {
@@ -169,7 +169,7 @@ impl Plan {
     }
 }
 
-/// Gives the pool a tree, and segments for it.
+/// Gives the pool an on-disk map (an LSM tree) and extra segments for it.
 pub(super) fn with_tree(plan: &mut Plan, random: &Random) {
     plan.segments = (plan.segments - 14) * 84 / 78 + 14 + 49;
     plan.tree = Some(small_tree(random));
@@ -180,7 +180,7 @@ fn small_tree(random: &Random) -> TreeOptions {
     TreeOptions {
         memtable_statements: 16 + random.index(400),
         block_rows: [64, 2048][random.index(2)],
-        // At times a merge takes several turns.
+        // Sometimes a merge takes several steps.
         table_blocks: [12, 1 << 16][random.index(2)],
         tier_runs: 2 + random.index(2),
         tiers: 1 + random.below(2) as u8,
@@ -192,7 +192,7 @@ fn small_tree(random: &Random) -> TreeOptions {
     }
 }
 
-/// The store of a node of a pair in the life with this seed: from [`super::TREE_SEEDS`] on its map is on its disks.
+/// The store options for a node in a simulated pair. Seeds with the [`super::TREE_SEEDS`] bit keep the map on disk.
 #[must_use]
 pub fn options_in_a_pair(seed: u64, random: &Random) -> gemel_store::StoreOptions {
     let mut options = gemel_store::StoreOptions {
@@ -206,8 +206,8 @@ pub fn options_in_a_pair(seed: u64, random: &Random) -> gemel_store::StoreOption
     options
 }
 
-/// Lets something go wrong with one disk, for the life that begins. `beyond` is for disks that are
-/// not the only ones: what no store could notice is left out.
+/// Injects a random fault into one disk for the coming incarnation. `beyond` means that other disks have faults too;
+/// faults that no store could detect then are left out.
 pub(super) fn inject_fault(medium: &SimulatedMedium, beyond: bool, random: &Random) {
     medium.clear_faults();
     let chance = Frequency::Chance { per_million: 3000 };
@@ -232,14 +232,14 @@ pub(super) fn inject_fault(medium: &SimulatedMedium, beyond: bool, random: &Rand
     }
 }
 
-/// Some reads of a disk take until the cleaner has been round; that is no fault.
+/// Delays some reads of a disk until the cleaner has had time to run. This does not count as a fault.
 pub(super) fn slow_reads_down(medium: &SimulatedMedium, random: &Random) {
     let stall = Duration::from_millis(20 + random.below(300));
     let frequency = Frequency::Chance { per_million: 15_000 };
     medium.inject(Fault { operation: Operation::Read, range: None, frequency, effect: Effect::Stall(stall) });
 }
 
-/// Rot at equal places of several disks: parity can't give back what was there.
+/// Corrupts the same offsets on several disks, so that parity cannot recover the data.
 pub(super) fn rot_rows(media: &[&Rc<SimulatedMedium>], random: &Random) {
     for _ in 0..32 {
         let at = random.below(media[0].size_bytes() / 4096) * 4096;

@@ -1,8 +1,8 @@
-//! What the lives of a store did.
+//! The counters of a run.
 
-/// What a run did, for totals and for proof that rare paths were met.
+/// What happened in a run. Used for totals, and to prove that rare paths were reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)] // the names say it
+#[allow(missing_docs)] // the names are self-explanatory
 pub struct Report {
     pub writes: u64,
     pub reads: u64,
@@ -37,7 +37,7 @@ pub struct Report {
     pub drops_refused: u64,
     /// Rollbacks that were acknowledged.
     pub rollbacks: u64,
-    /// Those that came to their ends.
+    /// Rollbacks that completed.
     pub rollbacks_ended: u64,
     pub shared_blocks: u64,
     pub held_blocks: u64,
@@ -59,7 +59,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Every count with its name, the trace's hash apart.
+    /// Every counter with its name, except the trace hash.
     #[must_use]
     pub fn counts(&self) -> [(&'static str, u64); 49] {
         [
@@ -72,7 +72,7 @@ impl Report {
             ("crashes aimed at a commit", self.aimed_cuts),
             ("discards", self.discards),
             ("interrupted formats", self.interrupted_formats),
-            ("interrupted openings", self.interrupted_openings),
+            ("interrupted opens", self.interrupted_openings),
             ("disks lost", self.disks_lost),
             ("disks withheld", self.disks_withheld),
             ("stale disks refused", self.stale_disks_refused),
@@ -82,34 +82,34 @@ impl Report {
             ("checkpoints", self.checkpoints),
             ("unproven batches kept", self.kept_unproven),
             ("batches discarded", self.discarded_batches),
-            ("segments wide for want of space", self.degraded_wide_segments),
-            ("writes refused for want of space", self.refused_for_space),
+            ("degraded full-width segments (pool too full)", self.degraded_wide_segments),
+            ("writes refused for lack of space", self.refused_for_space),
             ("volumes dropped", self.dropped_volumes),
             ("snapshots", self.snapshots),
             ("snapshots dropped", self.snapshots_dropped),
             ("snapshots checked after a restart", self.snapshots_survived),
-            ("snapshots lost on their way", self.snapshot_takes_lost),
-            ("drops of snapshots cut short", self.snapshot_drops_undone),
+            ("unacknowledged snapshots lost", self.snapshot_takes_lost),
+            ("interrupted snapshot drops", self.snapshot_drops_undone),
             ("reads of snapshots", self.snapshot_reads),
-            ("writes into the past", self.late_writes),
+            ("late writes", self.late_writes),
             ("clones", self.clones),
             ("drops refused for clones", self.drops_refused),
             ("rollbacks", self.rollbacks),
-            ("rollbacks ended", self.rollbacks_ended),
+            ("rollbacks completed", self.rollbacks_ended),
             ("blocks shared", self.shared_blocks),
             ("blocks held for snapshots at restarts", self.held_blocks),
             ("older blocks moved", self.moved_older_blocks),
             ("rows scrubbed", self.scrubbed_rows),
-            ("lives without a read", self.lives_without_reads),
+            ("incarnations without a disk read", self.lives_without_reads),
             ("lost batches refused", self.lost_batches_refused),
-            ("medium errors beyond the promise", self.medium_errors),
-            ("openings refused beyond the promise", self.refused_openings),
+            ("medium errors with two faults", self.medium_errors),
+            ("opens refused with two faults", self.refused_openings),
             ("replaced disks", self.replacements),
             ("segments rebuilt onto new disks", self.rebuilt_segments),
             ("disks retired", self.retirements),
-            ("disks that came back and took what they had missed", self.readmissions),
+            ("disks readmitted and caught up", self.readmissions),
             ("disks replaced by an older copy of themselves", self.older_copies),
-            ("new disks that died too", self.new_disks_lost),
+            ("new disks that failed too", self.new_disks_lost),
             ("disks that vanished while another was rebuilt", self.losses_while_rebuilding),
             ("blocks that scrubbing repaired", self.scrub_repairs),
         ]

@@ -1,5 +1,5 @@
-//! Someone who rolls a volume back that nobody else uses, uses it meanwhile, and puts back what the rollback shows; and who
-//! goes on with that in the next life.
+//! The rollback workload. A client rolls back a volume that only it uses, keeps using it, and rewrites the rolled-back
+//! blocks. It resumes unfinished rollbacks in the next incarnation.
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
 
 impl Client {
-    /// Rolls a volume back to one of its snapshots, and goes on with that for a while, or to its end.
+    /// Rolls a volume back to one of its snapshots, uses the volume, and sometimes completes the rollback.
     pub(super) async fn roll_back(&self, volume: u32, blocks: u64) -> Result<(), End> {
         let existing = self.site.oracle.borrow().past(volume).existing();
         if existing.is_empty() || self.site.oracle.borrow().rollback(volume).is_some() {
@@ -37,7 +37,7 @@ impl Client {
         if self.random.chance(600_000) { self.end_rollback(volume, blocks).await } else { Ok(()) }
     }
 
-    /// Ends rollbacks that an earlier life has begun.
+    /// Resumes rollbacks that an earlier incarnation began.
     pub(super) async fn go_on_with_rollbacks(&self) -> Result<(), End> {
         let rollbacks = self.site.oracle.borrow().rollbacks();
         for (volume, blocks) in rollbacks {
@@ -63,7 +63,7 @@ impl Client {
         Ok(())
     }
 
-    /// Puts back what the two views differ in, and drops the mark.
+    /// Rewrites the blocks that differ between the two views, and drops the rollback marker.
     async fn end_rollback(&self, volume: u32, blocks: u64) -> Result<(), End> {
         let Some((mark, to)) = self.site.oracle.borrow().rollback(volume) else { return Ok(()) };
         for address in 0..blocks {
@@ -71,19 +71,21 @@ impl Client {
             let changes = self.store.changed_between(VolumeId(volume), to, mark, block, 1).await;
             let changes = match changes {
                 Ok(changes) => changes,
-                Err(error) => return self.expect(Err(error), "what a rollback has to put back"),
+                Err(error) => return self.expect(Err(error), "listing the blocks to roll back"),
             };
             if changes.runs.first().is_some_and(|run| run.address == block) {
                 self.put_back(volume, address).await?;
             }
-            // In the end that is so of all of them.
+            // The marker must exist until all blocks are rewritten.
             let is_there = self.site.oracle.borrow().past(volume).exists(mark);
             if !is_there {
-                return Err(End::Problem(format!("the mark {mark:?} of volume {volume} has gone")));
+                return Err(End::Problem(format!(
+                    "the rollback marker {mark:?} of volume {volume} is missing"
+                )));
             }
         }
         if self.site.put_backs_refused.get() > 0 {
-            return Ok(()); // the pool is full: it stays
+            return Ok(()); // the pool is full, so the marker stays
         }
         let version = {
             let mut oracle = self.site.oracle.borrow_mut();
@@ -100,7 +102,7 @@ impl Client {
         self.look_at_allocation(volume, blocks).await
     }
 
-    /// Writes a block as it shows itself.
+    /// Rewrites a block with its current contents.
     async fn put_back(&self, volume: u32, address: u64) -> Result<(), End> {
         let (id, block) = (VolumeId(volume), self.site.block_address(address));
         let data = match self.store.read(id, block, 1).await {
@@ -109,7 +111,7 @@ impl Client {
                 self.site.put_backs_refused.set(self.site.put_backs_refused.get() + 1);
                 return Ok(());
             }
-            Err(error) => return self.expect(Err(error), "a read of what is put back"),
+            Err(error) => return self.expect(Err(error), "read of a block to roll back"),
         };
         let extent = Extent { volume, address, count: 1 };
         let stamp = self.site.oracle.borrow().seen(volume, address, &data).map_err(End::Problem)?;
@@ -129,10 +131,10 @@ impl Client {
             self.site.put_backs_refused.set(self.site.put_backs_refused.get() + 1);
             return Ok(());
         }
-        self.expect(done, "what is put back")
+        self.expect(done, "rewrite of a rolled-back block")
     }
 
-    /// What is allocated is what holds data.
+    /// Checks that exactly the blocks with data are allocated.
     async fn look_at_allocation(&self, volume: u32, blocks: u64) -> Result<(), End> {
         for address in 0..blocks {
             let (id, block) = (VolumeId(volume), self.site.block_address(address));

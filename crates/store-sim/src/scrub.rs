@@ -1,5 +1,5 @@
-//! The media of a pool that was closed cleanly, held against the format: in every written row the
-//! XOR over the stripe's members is zero, and every block passes the checksum of its header.
+//! Checks the media of a cleanly closed pool against the on-disk format. In every written row the XOR over the stripe's
+//! members is zero, and every block matches the checksum in its header.
 
 use super::PoolUnderTest;
 use super::encryption::look_at;
@@ -12,8 +12,8 @@ use gemel_store::segments::{Segment, SegmentState};
 use gemel_testkit::medium::SimulatedMedium;
 
 impl PoolUnderTest {
-    /// Scrubs all segments that hold live blocks. Only where no disk went wrong does every row have
-    /// to be right; elsewhere one member of it may be anything.
+    /// Checks all segments that hold live blocks. Skipped in runs with disk faults, where one member of a row may hold
+    /// anything.
     pub(super) fn scrub(&self, store: &Store) -> Result<(), String> {
         if self.plan.theme.has_faults() {
             return Ok(());
@@ -38,7 +38,7 @@ impl PoolUnderTest {
                 header.place.segment == index
                     && header.place.generation == segment.generation
                     && header.first_row == row
-                    // Behind the last batch may lie one that a recovery discarded.
+                    // A batch that recovery discarded may follow the last batch.
                     && header.number <= segment.last_batch
             };
             let found = segment

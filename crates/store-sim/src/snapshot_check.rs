@@ -1,5 +1,4 @@
-//! After a restart: the snapshots that are there, what each shows, what it says of what changed, and what they
-//! take.
+//! Checks snapshots after a restart: which exist, their contents, their lists of changed blocks, and their space usage.
 
 use super::PoolUnderTest;
 use super::oracle::Extent;
@@ -8,8 +7,8 @@ use gemel_store::Store;
 use gemel_store_api::SnapshotStore;
 
 impl PoolUnderTest {
-    /// Checks the snapshots of a volume, whose present blocks have been settled; all of them were read when
-    /// `is_whole`.
+    /// Checks the snapshots of a volume whose current blocks have been settled. `is_whole` says that all of those
+    /// blocks were readable.
     pub(super) async fn check_snapshots(
         &self,
         store: &Store,
@@ -41,7 +40,7 @@ impl PoolUnderTest {
             store.volume_snapshot_bytes(VolumeId(volume)) / BLOCK_SIZE as u64,
         );
         self.note(|report| report.held_blocks += held);
-        // A tree counts the two together, and some too many.
+        // An on-disk map counts live and snapshot blocks together, and may overcount.
         let is_exact = self.plan.tree.is_none();
         if is_exact && held != used && self.site.oracle.borrow().is_followed(volume) {
             Err(format!("{held} blocks are held for snapshots, and {used} are used"))
@@ -78,7 +77,7 @@ impl PoolUnderTest {
         Ok(is_whole)
     }
 
-    /// What is said to have changed between two snapshots is what did, and what is allocated holds data.
+    /// Checks the reported changes between two snapshots, and that exactly the blocks with data are allocated.
     async fn check_changes(
         &self,
         store: &Store,
@@ -118,7 +117,7 @@ impl PoolUnderTest {
             };
             if !is_right {
                 return Err(format!(
-                    "block {address} was {before:?} at {since:?} and is {now} at {at:?}, and is told as {run:?}"
+                    "block {address} was {before:?} at {since:?} and is {now} at {at:?}, but is reported as {run:?}"
                 ));
             }
             let runs = store.allocation_at(VolumeId(volume), at, block, 1, 1).await;

@@ -1,4 +1,4 @@
-//! A check of the store's own books: the map against the segment table, for tests and diagnosis.
+//! A consistency check of the map against the segment table, for tests and diagnosis.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -13,10 +13,10 @@ use super::shared::Contents;
 use gemel_store_api::{StoreError, is_shown};
 
 impl Store {
-    /// Compares what the segment table counts with what the map refers to.
+    /// Compares the segment table's live block counts with the map's references.
     ///
     /// # Errors
-    /// The first contradiction, in words.
+    /// A description of the first inconsistency.
     pub async fn audit(&self) -> Result<(), String> {
         let is_tree = {
             let contents = self.shared().contents.borrow();
@@ -35,8 +35,7 @@ impl Store {
         if is_tree { self.audit_tree(false).await } else { Ok(()) }
     }
 
-    /// [`Store::audit`], where the map keeps its tables on disk and has just merged all of them: then what it counts
-    /// is exact.
+    /// Like [`Store::audit`], but requires exact counts from an on-disk map. Call it right after a full compaction.
     ///
     /// # Errors
     /// As [`Store::audit`].
@@ -45,11 +44,11 @@ impl Store {
         if self.shared().has_tree { self.audit_tree(true).await } else { Ok(()) }
     }
 
-    /// What the tree shows lies in segments in use, each place once, and no segment counts less than lies in it. Nobody may
-    /// write meanwhile; the cleaner may move.
+    /// Checks that the tree's entries point into segments in use, that no location is used twice, and that no segment's
+    /// live count is too low. No writes may run concurrently, but the cleaner may.
     async fn audit_tree(&self, is_exact: bool) -> Result<(), String> {
-        // Blocks count as moved before they are, segments as cleaned after: so what was on its way at the start is seen too.
-        // In between their batches settle.
+        // Blocks are counted as moved before the move, and segments as cleaned after it. Their batches settle in
+        // between. A move that was already in flight at the start is therefore detected too.
         let (statistics, log) = (&self.shared().statistics, &self.shared().log);
         let moved =
             || (statistics.moved_blocks.get(), log.borrow().durable, statistics.cleaned_segments.get());
@@ -63,7 +62,7 @@ impl Store {
             };
             let (entries, rest) = match part.await {
                 Ok(part) => part,
-                // What can't be read can't be audited.
+                // An unreadable map cannot be audited.
                 Err(StoreError::Offline | StoreError::Medium { .. }) => return Ok(()),
                 Err(error) => return Err(error.to_string()),
             };
@@ -78,7 +77,7 @@ impl Store {
                     continue;
                 }
                 let Some(place) = map.place_of(&entry) else {
-                    return Err(format!("{volume:?} {address:?} lies in a use that is over"));
+                    return Err(format!("{volume:?} {address:?} is in a past generation of its segment"));
                 };
                 let may_lie_there = places.take(&contents, (volume, address), &entry, place);
                 if !may_lie_there && moved() == moved_before {
@@ -107,12 +106,12 @@ impl Store {
         let used = contents.used_blocks();
         let shown = places.entries + lost;
         if used < shown || is_exact && used > shown {
-            return Err(format!("{used} blocks are counted, {shown} are there"));
+            return Err(format!("{used} blocks are counted, but {shown} exist"));
         }
         Ok(())
     }
 
-    /// Every segment as the store knows it now.
+    /// The current state of every segment.
     #[must_use]
     pub fn segments(&self) -> Vec<(SegmentIndex, Segment)> {
         let contents = self.shared().contents.borrow();
@@ -120,7 +119,7 @@ impl Store {
     }
 }
 
-/// What lies where, by the entries so far.
+/// The data at each location, according to the entries seen so far.
 #[derive(Default)]
 struct Places {
     data: HashMap<Place, Crc32>,
@@ -128,7 +127,8 @@ struct Places {
 }
 
 impl Places {
-    /// Whether an entry may have this place: blocks that share one have the same data, and the segment has sharers.
+    /// Records an entry's location, and returns whether it is valid: blocks that share a location must have the same
+    /// data, and the segment must list shared ranges.
     fn take(
         &mut self,
         contents: &Contents,
@@ -180,7 +180,7 @@ fn audit_map(contents: &Contents, map: &MemoryMap) -> Result<(), String> {
     Ok(())
 }
 
-/// What is counted by volume is what is counted in all.
+/// Checks that the per-volume counts add up to the totals.
 fn audit_sums(contents: &Contents) -> Result<(), String> {
     let mapped: u64 = contents.volumes.keys().map(|volume| contents.map.mapped_blocks(*volume)).sum();
     let held: u64 = contents.volumes.keys().map(|volume| contents.map.held_blocks(*volume)).sum();

@@ -1,15 +1,15 @@
 //! The batch: one full stripe of the log, described by its header.
 //!
-//! A header says what each block of the batch is, and carries the chain: incarnation, batch number,
-//! the checksum of the header before, the segment's generation, and *acknowledged-through*, the only
-//! proof that a batch was acknowledged. It names the segments that each head of the log fills now and
-//! next, so that replay always knows where a following batch can be.
+//! A header describes each block of the batch and links the batch into the log. It holds the incarnation, the batch
+//! number, the checksum of the previous header, the segment's generation, and *acknowledged-through*, the only proof
+//! that a batch was acknowledged. It also names the current and next segment of each log head, so replay always knows
+//! where the next batch can be.
 //!
-//! A header counts only when it carries the pool's secret key: hosts choose what their blocks hold, and
-//! a block may come to lie where a header is looked for.
+//! A header is valid only if it contains the pool's secret key. Hosts control the contents of their blocks, and such a
+//! block may lie where a header is expected.
 //!
-//! On disk the header fills whole blocks at the top of the stripe's first data column, payload blocks
-//! follow, column by column. Layout in docs/on-disk-format.md.
+//! On disk, the header fills whole blocks at the top of the stripe's first data column. The payload blocks follow,
+//! column by column. docs/on-disk-format.md has the layout.
 
 use gemel_array::geometry::{MAX_ROWS, StripeLayout};
 use gemel_array::superblock::{FORMAT_VERSION, LEAST_FORMAT, LogKey, Uuid};
@@ -18,35 +18,35 @@ use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
 
-/// Heads of the log: open segments that are filled side by side.
+/// Number of log heads: open segments that are filled concurrently.
 pub const HEADS: usize = 2;
 
-/// Most entries of one batch.
+/// Maximum number of entries in a batch.
 pub const MAX_ENTRIES: usize = 4096;
 
-/// A segment in one of its uses: reuse gives it a new generation.
+/// One use of a segment. Each reuse gives the segment a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SegmentUse {
-    /// Which segment.
+    /// The segment.
     pub segment: SegmentIndex,
-    /// Which use of it.
+    /// The generation of this use.
     pub generation: u64,
 }
 
 impl SegmentUse {
-    /// Whether a pool of this geometry has the segment, and can count on from the generation.
+    /// Whether the segment exists in this geometry, and the generation can be incremented without overflow.
     #[must_use]
     pub fn is_within(&self, geometry: &Geometry) -> bool {
         self.segment.0 < geometry.segment_count && self.generation < COUNTER_END
     }
 }
 
-/// Where a head of the log writes now and will write next.
+/// The current and next segment of a log head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct HeadRecord {
     /// Segment being filled.
     pub current: Option<SegmentUse>,
-    /// Segment to follow.
+    /// Segment to be filled next.
     pub next: Option<SegmentUse>,
 }
 
@@ -66,13 +66,13 @@ pub struct BatchHeader {
     pub kind: BatchKind,
     /// The pool.
     pub pool: Uuid,
-    /// The pool's secret, which shows that the store wrote this, and not a host as data.
+    /// The pool's secret, which proves that this is a header and not host data.
     pub key: LogKey,
-    /// Which run of the log wrote it: every recovery begins a new one.
+    /// The incarnation of the log that wrote it. Every recovery starts a new one.
     pub incarnation: u64,
     /// Position in the chain; also rotates the parity column.
     pub number: u64,
-    /// Where it lies, so that a misdirected header is noticed.
+    /// The segment that it was written to, so that a misdirected header is detected.
     pub place: SegmentUse,
     /// First row in the segment.
     pub first_row: u32,
@@ -80,30 +80,30 @@ pub struct BatchHeader {
     pub height: u32,
     /// Disks of the stripe.
     pub members: MemberSet,
-    /// Checksum of the header before.
+    /// Checksum of the previous header.
     pub previous: Crc32,
     /// All batches up to this number had been acknowledged when this one was written.
     pub acknowledged_through: u64,
     /// The log's heads after this batch.
     pub heads: [HeadRecord; HEADS],
-    /// What the batch says, in order. Entries with a payload take one block each.
+    /// The batch's log records, in order. Each entry with a payload takes one block.
     pub entries: Vec<Entry>,
 }
 
-/// One statement of a batch.
+/// One log record in a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Volume concerned.
+    /// The volume that it applies to.
     pub volume: VolumeId,
-    /// First block concerned.
+    /// The first block that it applies to.
     pub address: BlockAddress,
-    /// Version of the statement.
+    /// The version of the change.
     pub version: Version,
-    /// What is stated.
+    /// The change.
     pub content: Content,
 }
 
-/// What an [`Entry`] states.
+/// The change that an [`Entry`] records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
     /// New contents of a block.
@@ -111,7 +111,7 @@ pub enum Content {
         /// Checksum of the uncompressed block, bound to its identity.
         checksum: Crc32,
     },
-    /// The same version of a block at a new place, moved by cleaning.
+    /// The same version of a block at a new location, moved by the cleaner.
     Moved {
         /// As in `Data`.
         checksum: Crc32,
@@ -121,9 +121,9 @@ pub enum Content {
         /// Number of blocks.
         count: u64,
     },
-    /// The block of this version can't be read any more; found by cleaning.
+    /// The cleaner found this version of the block unrecoverable.
     Lost,
-    /// A new version of a block that nobody can read, as [`gemel_store_api::BlockWrite::Unreadable`].
+    /// A new version of a block that is unreadable, as in [`gemel_store_api::BlockWrite::Unreadable`].
     Unreadable,
     /// The volume's record: `length` bytes in a block of its own.
     Volume {
@@ -132,30 +132,29 @@ pub enum Content {
         /// Checksum of the whole block.
         checksum: Crc32,
     },
-    /// The volume and all its blocks are gone.
+    /// The volume and all its blocks are deleted.
     VolumeDropped,
-    /// From this version on the volume's blocks, as this version shows them, are kept; with a record of
-    /// `length` bytes in a block of its own.
+    /// A snapshot: the volume's blocks as of this version are retained. Its record takes `length` bytes in a block of
+    /// its own.
     Snapshot {
         /// Bytes of the record.
         length: u16,
         /// Checksum of the whole block.
         checksum: Crc32,
     },
-    /// The volume begins as a snapshot of another one shows it; with a record of `length` bytes in a block of its
-    /// own.
+    /// The volume is a clone of another volume's snapshot. Its record takes `length` bytes in a block of its own.
     Clone {
         /// Bytes of the record.
         length: u16,
         /// Checksum of the whole block.
         checksum: Crc32,
-        /// The other volume.
+        /// The origin volume.
         origin: VolumeId,
-        /// Its snapshot.
+        /// The origin's snapshot.
         snapshot: Version,
     },
-    /// `blocks` blocks are what lies at other places of the log, which a record of `length` bytes in a block of its
-    /// own names ([`super::sharing`]).
+    /// `blocks` blocks share data that is elsewhere in the log ([`super::sharing`]). A record of `length` bytes in a
+    /// block of its own lists the locations.
     Shared {
         /// Number of blocks.
         blocks: u16,
@@ -164,9 +163,9 @@ pub enum Content {
         /// Checksum of the whole block.
         checksum: Crc32,
     },
-    /// The snapshot of that version is needed no more.
+    /// A snapshot is deleted.
     SnapshotDropped {
-        /// Which.
+        /// The snapshot's version.
         snapshot: Version,
     },
     /// A block of a checkpoint.
@@ -177,7 +176,7 @@ pub enum Content {
 }
 
 impl Content {
-    /// The format that a release has to know to read this.
+    /// The format version that a release must support to read this.
     #[must_use]
     pub fn format(&self) -> u32 {
         if matches!(self, Self::Shared { .. } | Self::Unreadable) { FORMAT_VERSION } else { LEAST_FORMAT }
@@ -203,13 +202,13 @@ impl Entry {
         )
     }
 
-    /// Whether a block of payload belongs to it.
+    /// Whether it has a payload block.
     #[must_use]
     pub fn has_payload(&self) -> bool {
         self.stored_checksum().is_some()
     }
 
-    /// What `Crc32::of` the payload must be.
+    /// The expected `Crc32::of` the payload.
     #[must_use]
     pub fn payload_checksum(&self) -> Option<Crc32> {
         let stored = self.stored_checksum()?;
@@ -237,14 +236,14 @@ impl Entry {
     }
 }
 
-/// Why bytes are not a usable header.
+/// Why a header could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
-    /// Not a header at all, or a damaged one.
+    /// Not a header, or a corrupt one.
     #[error("not a batch header")]
     NotAHeader,
-    /// A header that says something this release can't know.
-    #[error("the batch uses a feature that this release does not have")]
+    /// The header uses a feature that this release does not support.
+    #[error("the batch uses a feature that this release does not support")]
     UnknownFeature,
 }
 
@@ -254,8 +253,8 @@ pub fn header_blocks(entries: usize) -> usize {
     (FIXED_BYTES + entries * ENTRY_BYTES).div_ceil(BLOCK_SIZE)
 }
 
-/// Rows of a batch with so many entries and payload blocks over `data_columns` columns: the header
-/// stays within the first column.
+/// The number of rows of a batch with `entries` entries and `payload` blocks over `data_columns` columns. The header
+/// always fits in the first column.
 #[must_use]
 pub fn height(entries: usize, payload: usize, data_columns: usize) -> usize {
     let header = header_blocks(entries);
@@ -263,7 +262,7 @@ pub fn height(entries: usize, payload: usize, data_columns: usize) -> usize {
 }
 
 impl BatchHeader {
-    /// The header's bytes, whole blocks, and its checksum for the chain.
+    /// Encodes the header as whole blocks. Also returns its checksum, which the next header refers to.
     #[must_use]
     pub fn encode(&self) -> (Vec<u8>, Crc32) {
         assert!(self.entries.len() <= MAX_ENTRIES);
@@ -295,7 +294,7 @@ impl BatchHeader {
         (bytes, checksum)
     }
 
-    /// How many blocks the header that begins with `first_block` takes, if it is one.
+    /// The length in blocks of the header that begins with `first_block`, if it is a header.
     #[must_use]
     pub fn peek_blocks(first_block: &[u8]) -> Option<usize> {
         let mut reader = Reader::new(first_block);
@@ -382,13 +381,13 @@ impl BatchHeader {
         header_blocks(self.entries.len())
     }
 
-    /// Where the block with position `index` of the stripe (header blocks first) lies.
+    /// The location of block `index` of the stripe, counting the header blocks first.
     #[must_use]
     pub fn block_place(&self, index: usize) -> Place {
         block_place(self.layout(), self.place.segment, self.first_row, self.height, index)
     }
 
-    /// Every entry with its payload's place, if it has one.
+    /// Every entry with the location of its payload, if it has one.
     pub fn entries_with_places(&self) -> impl Iterator<Item = (&Entry, Option<Place>)> {
         let mut position = self.header_blocks();
         self.entries.iter().map(move |entry| {
@@ -398,7 +397,7 @@ impl BatchHeader {
         })
     }
 
-    /// Whether all that it names exists in a pool of this geometry.
+    /// Whether all disks, rows and segments that it names exist in this geometry.
     #[must_use]
     pub fn is_within(&self, geometry: &Geometry) -> bool {
         let named = self.heads.iter().flat_map(|head| [head.current, head.next]).flatten();
@@ -417,7 +416,7 @@ impl BatchHeader {
     }
 }
 
-/// Where block `index` of a stripe lies: column by column, `height` rows each.
+/// The location of block `index` of a stripe. Blocks are laid out column by column, `height` rows each.
 #[must_use]
 pub fn block_place(
     layout: StripeLayout,
@@ -430,7 +429,7 @@ pub fn block_place(
     Place::of_row(segment, slot, first_row + (index % height as usize) as u32)
 }
 
-/// Puts the checksum of all header blocks into them.
+/// Computes and stores the checksum of the header blocks.
 pub(super) fn sign(bytes: &mut [u8]) -> Crc32 {
     bytes[CHECKSUM_AT..CHECKSUM_AT + 4].fill(0);
     let checksum = Crc32::of(bytes);
@@ -446,7 +445,7 @@ fn kind_of(magic: &[u8; 8]) -> Option<BatchKind> {
     }
 }
 
-/// Appends a segment's use; generation 0 stands for none.
+/// Appends a segment and its generation. Generation 0 encodes `None`.
 pub(super) fn put_segment_use(bytes: &mut Vec<u8>, value: Option<SegmentUse>) {
     bytes.put_u32(value.map_or(0, |value| value.segment.0));
     bytes.put_u64(value.map_or(0, |value| value.generation));
@@ -485,8 +484,8 @@ fn put_entry(bytes: &mut Vec<u8>, entry: &Entry) {
     bytes.put_u64(entry.version.sequence);
     bytes.put_u64(entry.address.0);
     bytes.put_u64(count);
-    // The origin identity that the checksum is bound to: the block's own, until blocks are shared; of a
-    // snapshot that is dropped or cloned, its own version, and the cloned volume.
+    // The origin identity, to which the checksum is bound. Normally it is the block's own. For a deleted or cloned
+    // snapshot it holds the snapshot's version and volume.
     let (origin, version) = match entry.content {
         Content::SnapshotDropped { snapshot } => (entry.volume, snapshot),
         Content::Clone { origin, snapshot, .. } => (origin, snapshot),
@@ -535,17 +534,17 @@ fn read_entry(reader: &mut Reader<'_>) -> Result<Result<Entry, HeaderError>, Cut
         TAG_PAGE => Content::Page { checksum },
         _ => return Ok(Err(HeaderError::UnknownFeature)),
     };
-    // What concerns one block says 1, but nothing here depends on that.
+    // Single-block entries have a count of 1, but this check does not rely on that.
     if address.0.checked_add(count.max(1)).is_none_or(|end| end > MAX_ADDRESS) {
         return Ok(Err(HeaderError::NotAHeader));
     }
     Ok(Ok(Entry { volume, address, version, content }))
 }
 
-/// Numbers of batches, incarnations and generations stay below, so that counting on never overflows.
+/// Exclusive limit on batch numbers, incarnations and generations, so that incrementing them never overflows.
 pub(super) const COUNTER_END: u64 = 1 << 63;
 
-/// Highest block address: volumes of 2^60 bytes are far away.
+/// The highest block address. It allows volumes of 2^60 bytes.
 pub(super) const MAX_ADDRESS: u64 = 1 << 48;
 
 const LOG_MAGIC: &[u8; 8] = b"gemelLG1";
@@ -553,7 +552,7 @@ const CHECKPOINT_MAGIC: &[u8; 8] = b"gemelCP1";
 const CHECKSUM_AT: usize = 8;
 const FIXED_BYTES: usize = 192;
 const ENTRY_BYTES: usize = 64;
-/// The block as hosts wrote it.
+/// The block is stored as the host wrote it.
 pub(super) const ENCODING_PLAIN: u8 = 0;
 const TAG_DATA: u8 = 1;
 const TAG_MOVED: u8 = 2;

@@ -1,7 +1,7 @@
-//! What has changed since a version, read off the map; and how long holes are remembered for it.
+//! Lists the changes since a version from the map, and controls how long holes (tombstones) are kept for that.
 //!
-//! A hole that was forgotten can't be told to a replica that was away, so whoever has a peer says through
-//! which version that peer has everything ([`Store::keep_holes_after`]); nothing newer is forgotten.
+//! A purged hole cannot be sent to a replica that was offline. A node with a peer therefore reports the version through
+//! which that peer is in sync ([`Store::keep_holes_after`]), and no newer hole is purged.
 
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
@@ -41,8 +41,8 @@ impl ChangeLog for Store {
 }
 
 impl Store {
-    /// Holes of the volume that `through` does not cover are kept from now on, until this is called again:
-    /// `through` is what every replica of the volume has. Not kept over a restart; see
+    /// Keeps the volume's holes that `through` does not cover, until the next call. `through` is the version that every
+    /// replica of the volume has. The setting does not survive a restart; see
     /// [`super::StoreOptions::forget_holes_through`].
     pub fn keep_holes_after(&self, volume: VolumeId, through: Version) {
         self.shared().hole_floors.borrow_mut().insert(volume, through);

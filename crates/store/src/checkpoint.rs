@@ -1,13 +1,15 @@
-//! Checkpoints: the segment table, the volumes and the map, written to segments of their own.
+//! Checkpoints: the segment table, the volumes and the map, written to dedicated segments.
 //!
-//! A checkpoint says that replay begins behind batch P. A map that keeps tables on disk first writes what was settled
-//! to one; then the table is as of one moment with its manifest. Of a map in memory the pages are taken
-//! while the log goes on, so some are newer, which replay from P puts right since applying statements
-//! again changes nothing; the volumes and their snapshots are taken last. So a version that a page has for a
-//! snapshot has that snapshot behind it, unless it was dropped meanwhile: then nothing of it is left when
-//! replay is done. It counts when the superblock generation that names it is durable; only
-//! then are the segments free that were empty at P and end before it, and those of the checkpoint
-//! before.
+//! A checkpoint lets replay start after batch P. An on-disk map first flushes all settled records to an SSTable; the
+//! segment table and the manifest are then captured at the same instant. The pages of an in-memory map are captured
+//! while the log advances, so some are newer than P. Replay from P corrects that, because applying log records is
+//! idempotent.
+//!
+//! The volumes and their snapshots are captured last. If a page keeps a version for a snapshot, that snapshot therefore
+//! follows in the stream, unless it was deleted in the meantime. In that case nothing of it remains after replay.
+//!
+//! A checkpoint takes effect when the superblock generation that names it is durable. Only then are segments freed:
+//! those that were empty at P and end before it, and those of the previous checkpoint.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -35,7 +37,7 @@ use super::shared::{Contents, Shared, VolumeState, add};
 use super::tables::PoolTables;
 use gemel_store_api::StoreError;
 
-/// Writes a checkpoint of what is settled, and frees what only the earlier one needed.
+/// Writes a checkpoint of all settled batches, and frees the segments that only the previous checkpoint needed.
 pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
     let _one_at_a_time = shared.checkpointing.lock().await;
     let position = shared.log.borrow().position();
@@ -101,8 +103,8 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Segments that nothing refers to and whose last batch is behind the start of replay, and those of
-/// the checkpoint that is being replaced.
+/// The segments that have no references and end before the start of replay, and those of the checkpoint that is being
+/// replaced.
 fn releasable_segments(contents: &Contents, replay_from: u64) -> Vec<SegmentIndex> {
     let releasable = |segment: &super::segments::Segment| match segment.state {
         SegmentState::Sealed => segment.is_empty() && segment.last_batch <= replay_from,
@@ -112,7 +114,7 @@ fn releasable_segments(contents: &Contents, replay_from: u64) -> Vec<SegmentInde
     contents.segments.iter().filter(|(_, segment)| releasable(segment)).map(|(index, _)| index).collect()
 }
 
-/// What was settled up to now goes to tables of the map, where it has any.
+/// Flushes the frozen memtables of an on-disk map to SSTables.
 async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
     loop {
         let flushing = match shared.contents.borrow().tree() {
@@ -124,8 +126,8 @@ async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
     }
 }
 
-/// What of the stream has to be as of one moment: the segments with what is counted in them, and the tables of the
-/// map. Also how many tables the map had given up by then.
+/// Encodes the part of the stream that must be captured atomically: the segments with their live counts, and the map's
+/// SSTables. Also returns how many SSTables the map had retired by then.
 fn encode_head(shared: &Shared, releasable: &[SegmentIndex], early: Option<Vec<u8>>) -> (Head, usize) {
     let mut contents = shared.contents.borrow_mut();
     let mut bytes = early.unwrap_or_else(|| encode_table(&contents, releasable));
@@ -138,7 +140,7 @@ fn encode_head(shared: &Shared, releasable: &[SegmentIndex], early: Option<Vec<u
     (Head { bytes, next }, retired)
 }
 
-/// The beginning of a stream, and where the map goes on.
+/// The beginning of a stream, and the position at which saving the map continues.
 struct Head {
     bytes: Vec<u8>,
     next: Option<SavePosition>,
@@ -152,7 +154,7 @@ fn save_piece(
 ) -> Option<SavePosition> {
     let Contents { map, volumes, .. } = contents;
     let may_forget = |id: VolumeId, hole: Version| {
-        // What the checkpoint before had: replay reaches no older version of these blocks.
+        // Only holes that the previous checkpoint covered: replay then reaches no older version of these blocks.
         volumes.get(&id).is_some_and(|volume| volume.is_passed(hole)) && shared.may_forget_hole(id, hole)
     };
     map.save(from, may_forget, piece)
@@ -178,14 +180,14 @@ async fn write_contents(
     writer.finish().await
 }
 
-/// Gives segments back, of which the disks are told first where they want to know: nobody waits for that but who needs
-/// these very segments.
+/// Frees segments, discarding them first if that is enabled. Only a writer that needs these very segments waits for the
+/// discards.
 fn release(shared: &Rc<Shared>, mut releasable: Vec<SegmentIndex>, used: &[SegmentUse]) {
     {
         let mut contents = shared.contents.borrow_mut();
         releasable.retain(|segment| {
             let is_new = used.iter().any(|used| used.segment == *segment);
-            // A read may be in it: the next checkpoint frees it.
+            // If a read has it pinned, the next checkpoint frees it.
             let is_free = contents.segments.get(*segment).readers == 0 && !is_new;
             if is_free {
                 contents.segments.end_use(*segment);
@@ -194,7 +196,7 @@ fn release(shared: &Rc<Shared>, mut releasable: Vec<SegmentIndex>, used: &[Segme
             is_free
         });
     }
-    // Disks that are behind with it are told of these another time.
+    // While earlier discards are still running, skip discarding these segments.
     if shared.options.discard && shared.discarding.get() == 0 {
         shared.discarding.set(shared.discarding.get() + releasable.len());
         shared.runtime.spawn(Box::pin(discard(shared.clone(), releasable)));
@@ -210,8 +212,8 @@ fn make_available(shared: &Shared, segments: &[SegmentIndex]) {
     shared.work.notify();
 }
 
-/// Tells the disks that segments are free, one after the other, and lets each be taken when that is done: a late discard
-/// would destroy what is written there. When it takes too long the rest is taken without.
+/// Discards segments one by one. Each becomes available only when its discard is complete, because a late discard would
+/// destroy new data. After a timeout, the remaining segments become available without being discarded.
 async fn discard(shared: Rc<Shared>, segments: Vec<SegmentIndex>) {
     let mut patience = shared.runtime.sleep(DISCARD_PATIENCE);
     let done = |segments: &[SegmentIndex]| {
@@ -234,10 +236,10 @@ async fn discard(shared: Rc<Shared>, segments: Vec<SegmentIndex>) {
     shared.progress.notify();
 }
 
-/// How long the discards behind one checkpoint may take.
+/// Time limit for the discards after one checkpoint.
 const DISCARD_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Cuts the byte stream of a checkpoint into batches.
+/// Splits the byte stream of a checkpoint into batches.
 struct CheckpointWriter {
     shared: Rc<Shared>,
     identity: u64,
@@ -290,7 +292,7 @@ impl CheckpointWriter {
         Ok(CheckpointReference { identity: self.identity, first, batches: self.number })
     }
 
-    /// Frees what was taken, when the checkpoint could not be completed.
+    /// Frees the segments of a checkpoint that could not be completed.
     fn give_back(&mut self) {
         let mut contents = self.shared.contents.borrow_mut();
         self.used.drain(..).for_each(|used| contents.segments.release(used.segment));
@@ -337,10 +339,10 @@ impl CheckpointWriter {
         Ok(())
     }
 
-    /// A segment with room for at least a block.
+    /// Finds a segment with space for at least one block.
     fn room(&mut self, rows: u32) -> Result<(SegmentUse, MemberSet, u32), StoreError> {
         if self.shared.array.is_offline() {
-            return Err(StoreError::Offline); // there may be no disk left to lay a stripe over
+            return Err(StoreError::Offline); // there may be no disks left to stripe across
         }
         if let Some(current) = self
             .current
@@ -386,13 +388,13 @@ impl CheckpointWriter {
 /// Why a checkpoint could not be read back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum LoadError {
-    #[error("batch {batch} of the checkpoint is damaged beyond what parity can give back")]
+    #[error("batch {batch} of the checkpoint is damaged and cannot be reconstructed from parity")]
     Damaged { batch: u64 },
     #[error("the array is offline")]
     Offline,
 }
 
-/// Reads a checkpoint, and marks the segments that it lies in.
+/// Reads a checkpoint, and marks the segments that it occupies.
 pub(super) async fn load(
     array: &Array,
     reference: &CheckpointReference,
@@ -414,7 +416,7 @@ pub(super) async fn load(
                 && header.place == place
         };
         let batches = image.batches(&memberships(array), accept);
-        // The table is older than what the checkpoint itself lies in.
+        // The segment table in the checkpoint predates the checkpoint's own segments.
         let members = batches.first().map_or(array.geometry().all_slots(), |header| header.members);
         used.push((place, members));
         for header in batches {

@@ -1,8 +1,8 @@
-//! The byte stream of a checkpoint: segment table, places of the map's tables, the map's records, volumes with their snapshots, an end mark.
+//! The byte stream of a checkpoint: the segment table, the locations of the map's SSTables, the map's records, the
+//! volumes with their snapshots, and an end marker.
 //!
-//! The volumes stand behind the map because no snapshot may be missing that a version in the map's records is
-//! kept for: earlier releases, which go through the map for each snapshot that replay drops, would take the version for one
-//! that nobody needs.
+//! The volumes follow the map so that every snapshot for which the map's records keep a version is included. Earlier
+//! releases scan the map for each snapshot that replay deletes, and would otherwise drop that version as unreferenced.
 
 use std::collections::BTreeMap;
 
@@ -23,12 +23,12 @@ use super::sharing::SharedRange;
 use super::tables::{PoolTables, TAG_TABLE_PLACE};
 use gemel_store_api::MAX_SNAPSHOT_RECORD_BYTES;
 
-/// Bytes of a segment in the stream, at most.
+/// Maximum size of a segment's entry in the stream.
 pub(super) const SEGMENT_BYTES: usize = 1 + 4 + 8 + 8 + 4;
 
-/// Version 1 says of a block neither encoding nor origin; version 2 knows no snapshots, and its volumes stand
-/// before the map. Version 3 has a map in memory. Version 4 says where tables of the map lie, and has the tree's records;
-/// the live blocks of a segment are counted in it. A map in memory is written as version 3.
+/// Version 1 stores neither encoding nor origin for a block. Version 2 has no snapshots, and its volumes precede the
+/// map. Version 3 holds an in-memory map. Version 4 holds the locations of the SSTables, the LSM tree's records, and
+/// each segment's live block count. An in-memory map is written as version 3.
 const STREAM_VERSION: u32 = 4;
 const STREAM_VERSION_IN_MEMORY: u32 = 3;
 const TAG_TABLE: u8 = 1;
@@ -36,26 +36,27 @@ const TAG_VOLUME: u8 = 2;
 const TAG_END: u8 = 4;
 const TAG_SNAPSHOT: u8 = 5;
 const TAG_PARENT: u8 = 6;
-/// Unknown to releases that share no blocks; they refuse such a checkpoint.
+/// Releases without block sharing do not know this tag, and reject such a checkpoint.
 const TAG_SHARER: u8 = 9;
 /// Bytes of a range of shared blocks in the stream.
 pub(super) const SHARER_BYTES: usize = 1 + 4 + 4 + 8 + 12 + 2;
 
-/// The head of the stream: the segments, those in `released`, which ascend, as free.
+/// Encodes the segment table, which starts the stream. The segments in `released`, which must be sorted, are written as
+/// free.
 pub(super) fn encode_table(contents: &Contents, released: &[SegmentIndex]) -> Vec<u8> {
     let mut bytes = Vec::new();
     bytes.put_u8(TAG_TABLE);
     let tree = contents.tree();
     bytes.put_u32(if tree.is_some() { STREAM_VERSION } else { STREAM_VERSION_IN_MEMORY });
     bytes.put_u64(contents.segments.next_generation());
-    // Replay finds what is in no table yet.
+    // Blocks that only memtables reference are left out, because replay counts them again.
     let count = contents.segments.count();
     let mut in_memory = vec![0u32; count];
     tree.iter()
         .flat_map(|map| map.places_in_memory())
         .for_each(|(place, rows)| in_memory[place.segment().index()] += rows);
     bytes.put_u32(count as u32);
-    // With what follows it in a checkpoint's head.
+    // Also reserves space for the rest of the checkpoint's head.
     bytes.reserve(count * (SEGMENT_BYTES + 1));
     let mut released = released.iter().peekable();
     for ((index, segment), replayed) in contents.segments.iter().zip(in_memory) {
@@ -70,14 +71,14 @@ pub(super) fn encode_table(contents: &Contents, released: &[SegmentIndex]) -> Ve
             bytes.put_u32(live_blocks);
         }
     }
-    assert!(released.next().is_none(), "what is released ascends");
+    assert!(released.next().is_none(), "released segments are sorted");
     if mutant::is(Mutant::SnapshotsBeforeMapInCheckpoint) {
         put_volumes(&mut bytes, contents);
     }
     bytes
 }
 
-/// The volumes, and the snapshots of each behind it: when the map has been encoded.
+/// Encodes the volumes, each followed by its snapshots. Call it after the map has been encoded.
 pub(super) fn encode_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
     if !mutant::is(Mutant::SnapshotsBeforeMapInCheckpoint) {
         put_volumes(bytes, contents);
@@ -108,7 +109,7 @@ fn put_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
     }
 }
 
-/// Who shares blocks: those that lie in a segment that is given back with this checkpoint are none.
+/// Encodes the shared ranges. Those in a segment that this checkpoint frees are ignored on loading.
 pub(super) fn encode_sharers(bytes: &mut Vec<u8>, contents: &Contents) {
     if mutant::is(Mutant::SharersLostInCheckpoint) {
         return;
@@ -133,7 +134,7 @@ fn put_version(bytes: &mut Vec<u8>, version: Version) {
     bytes.put_u64(version.sequence);
 }
 
-/// The stream contradicts itself.
+/// The stream is inconsistent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the checkpoint is not in this release's format")]
 pub struct Malformed;
@@ -146,7 +147,7 @@ pub(super) struct Decoder {
     segments: Option<SegmentTable>,
     volumes: BTreeMap<VolumeId, VolumeState>,
     map: StoreMap,
-    /// What a tree is made of, if it turns out to be one.
+    /// The storage and options for the LSM tree, in case the stream holds one.
     tree: Option<(PoolTables, TreeOptions)>,
     ended: bool,
 }
@@ -183,7 +184,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// The contents, if the stream was whole. Live blocks are not counted yet.
+    /// The contents, if the stream was complete. Live blocks are not counted yet.
     pub(super) fn finish(self) -> Option<Contents> {
         let segments = self.segments.filter(|_| self.ended)?;
         let mut contents = Contents { map: self.map, segments, volumes: self.volumes };
@@ -306,5 +307,5 @@ fn read_version(reader: &mut Reader<'_>) -> Result<Version, CutShort> {
     Ok(Version { epoch: reader.u32()?, sequence: reader.u64()? })
 }
 
-/// More than any record takes: the table of the largest number of segments.
+/// Larger than any record. The largest is the segment table with the maximum number of segments.
 const MAX_RECORD_BYTES: usize = 1 << 28;

@@ -1,12 +1,12 @@
-//! Cleaning: what still counts in segments of which little is left moves together, so that whole segments come
-//! free; and checkpoints, which make them so.
+//! The cleaner (garbage collector): moves the live blocks out of mostly dead segments, and writes the checkpoints that
+//! free those segments.
 //!
-//! Moves keep version and checksum; the checksum is verified on the way, never made anew from
-//! unverified data. A block that nothing can give back moves as *lost*, so that it stays an error
-//! and never becomes silence. Moves are sorted by address, which puts neighbours together again.
+//! A move keeps the block's version and checksum. The checksum is verified during the move, and is never recomputed
+//! from unverified data. An unrecoverable block is moved as *lost*, so that reading it stays an error and never
+//! silently returns other data. Moves are sorted by address, which makes adjacent blocks contiguous again.
 //!
-//! What a disk that is there does not give is no loss yet: the segment is put off, and looked at again some seconds later, and
-//! so on for as long as disks give nothing at all ([`PutOff`]).
+//! A read error on a disk that is present does not yet mean loss. The segment is deferred and retried some seconds
+//! later, and again for as long as the disks are completely unreadable ([`PutOff`]).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,6 +23,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, Severity};
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, VolumeId};
+use gemel_message::message;
 
 use super::batch::{BatchHeader, BatchKind, Content, Entry, height};
 use super::checkpoint;
@@ -39,7 +40,7 @@ use super::shared::{CLEANER_SEGMENTS, Contents, Shared, add};
 use super::sharing;
 use gemel_store_api::StoreError;
 
-/// After a checkpoint has failed.
+/// Delay before retrying a failed checkpoint.
 const CHECKPOINT_RETRY: Duration = Duration::from_millis(100);
 
 /// Starts the task.
@@ -62,7 +63,7 @@ async fn run(shared: Rc<Shared>) {
         };
         if !did_something {
             if is_checkpoint {
-                // Writes that wait for room would have it tried again at once, without end.
+                // Otherwise writes that wait for space would cause an endless series of immediate retries.
                 shared.runtime.sleep(CHECKPOINT_RETRY).await;
             }
             report_if_stuck(&shared, FOREGROUND);
@@ -72,8 +73,8 @@ async fn run(shared: Rc<Shared>) {
     }
 }
 
-/// While too little is free, [`next_task`] looks at all segments. When that was in vain, a large pool does not have it done
-/// again for each batch. Writes have a sixty-fourth of the pool before they would wait for that.
+/// While free space is low, [`next_task`] scans all segments. After a fruitless scan, this pause keeps a large pool
+/// from scanning again for every batch. Writes can use a sixty-fourth of the pool before the pause would delay them.
 async fn rest(shared: &Shared) {
     let (free, total) = {
         let segments = &shared.contents.borrow().segments;
@@ -85,10 +86,10 @@ async fn rest(shared: &Shared) {
     }
 }
 
-/// By the space accounting (see `USABLE_PERCENT`) there is always something to gain while writes wait, if not
-/// now, then when the reads have ended that are in emptied segments: no new ones begin there, and each is
-/// bounded by what a disk may take; or when the disks know which segments are free. Should it be wrong, nobody must wait in silence.
-/// `head` is the one that lacks room: the cleaner's where its moves wait.
+/// Reports that writes are stuck, so that they never block silently. The space accounting (see `USABLE_PERCENT`) should
+/// make that impossible: while writes wait, cleaning can always reclaim something. It may first have to wait for
+/// discards, or for reads in emptied segments; no new reads start there, and the disk timeout bounds each. `head` is
+/// the log head that lacks space: the cleaner's if its moves are waiting.
 fn report_if_stuck(shared: &Shared, head: usize) {
     let is_in_need = shared.stalled[FOREGROUND].get() && !shared.log.borrow().is_idle();
     if !is_in_need || shared.want_full_merge(&shared.contents.borrow()) {
@@ -108,11 +109,7 @@ fn report_if_stuck(shared: &Shared, head: usize) {
         (shared.events)(Event {
             severity: Severity::Critical,
             kind: "pool-stuck",
-            message: "writes wait for space that cleaning cannot gain, though the pool counts as not full. Nothing \
-                      acknowledged is lost, and reads go on. If disks give read errors mend those first: without them \
-                      this node can't open its pool again. Otherwise restart this node; if that does not help, \
-                      move volumes away"
-                .to_owned(),
+            message: message!("store-writes-stuck").into(),
         });
     }
 }
@@ -128,7 +125,7 @@ enum Task {
 }
 
 impl Task {
-    /// Does it, and says whether anything changed.
+    /// Runs the task, and returns whether anything changed.
     async fn run(self, shared: &Rc<Shared>) -> bool {
         match self {
             Self::Checkpoint => checkpoint::write(shared).await.is_ok(),
@@ -137,13 +134,14 @@ impl Task {
     }
 }
 
-/// Whether a checkpoint is due, however much is free.
+/// Whether a checkpoint is due regardless of free space.
 fn is_checkpoint_due(shared: &Shared) -> bool {
     let contents = shared.contents.borrow();
     let is_due_for = |map: &TreeMap| {
-        // Merges wait for what they have given up to come free.
+        // Compaction is waiting for its retired SSTables to be freed.
         let is_short = contents.segments.table_count() * 4 > shared.table_segments() * 3;
-        // Copies fill a memtable with hardly any log, and each checkpoint lists all segments: megabytes in a large pool.
+        // Copies fill a memtable with very little log, and each checkpoint lists all segments, which takes megabytes in
+        // a large pool.
         let list_bytes = (contents.segments.count() * checkpoint::SEGMENT_BYTES) as u64;
         let is_worth_it = shared.log_bytes.get() >= LOG_FOR_A_LIST * list_bytes;
         let memtables = if is_worth_it { 1 } else { TreeOptions::PRESSING_MEMTABLES };
@@ -152,7 +150,7 @@ fn is_checkpoint_due(shared: &Shared) -> bool {
     shared.log_bytes.get() >= shared.options.checkpoint_log_bytes || contents.tree().is_some_and(is_due_for)
 }
 
-/// What should be done next for space, if anything; and where hosts are to be held to its pace, the blocks that it gains.
+/// The next task that reclaims space, if any. If hosts must be throttled to its rate, also the blocks that it reclaims.
 fn next_task(shared: &Shared) -> Option<(Task, Option<u64>)> {
     if is_checkpoint_due(shared) {
         return Some((Task::Checkpoint, None));
@@ -168,7 +166,7 @@ fn next_task(shared: &Shared) -> Option<(Task, Option<u64>)> {
         return on_one_disk(shared, &contents).map(|segment| (Task::Clean(vec![segment]), None));
     }
     let durable = shared.log.borrow().durable;
-    // What a checkpoint now would free.
+    // The segments that a checkpoint would free now.
     let empty =
         |segment: &Segment| segment.is_empty() && segment.last_batch <= durable && segment.readers == 0;
     let is_free =
@@ -176,15 +174,16 @@ fn next_task(shared: &Shared) -> Option<(Task, Option<u64>)> {
     let cleaned = contents.segments.iter().filter(is_free).count();
     let releasable = cleaned + retired;
     let is_behind = free + cleaned < keep_free + pacing::segments_in_hand(total);
-    // A checkpoint gives back what is empty and costs the whole map: it has to be worth it, or nothing
-    // else is left to do. (crates/store-sim/tests/store/amplification.rs shows what these shares cost.)
+    // A checkpoint frees the empty segments but writes the whole map. It must free enough to be worthwhile, unless
+    // nothing else is left to do. crates/store-sim/tests/store/amplification.rs shows what these thresholds cost.
     let worthwhile = (total / 32).max(2 * shared.checkpoint_segments());
-    // What tables give back is kept for tables: it is of no use to hosts.
+    // Segments freed from SSTables stay reserved for SSTables, so they do not help hosts.
     let of_use = if has_room(shared, CLEANING) { cleaned } else { releasable };
     if releasable >= worthwhile || (of_use > 0 && free <= keep_free) {
         return Some((Task::Checkpoint, is_behind.then_some(0)));
     }
-    // For order alone only what is soon done: else it would move all the pool has, again and again.
+    // If only defragmentation needs the space, clean only cheap segments. Otherwise the whole pool would be moved
+    // repeatedly.
     let (least_gain, least_releasable) = match free >= needed {
         true => (GAIN_FOR_ORDER, wanted - free),
         false => (LEAST_GAIN, 1),
@@ -195,7 +194,8 @@ fn next_task(shared: &Shared) -> Option<(Task, Option<u64>)> {
     Some((Task::Clean(victims), is_behind.then_some(gain)))
 }
 
-/// A segment that an earlier release wrote over the one disk that was left of two. What is moved is on both again.
+/// Finds a segment that an earlier release wrote to the one surviving disk of a two-disk pool. Moving its blocks puts
+/// them on both disks again.
 fn on_one_disk(shared: &Shared, contents: &Contents) -> Option<SegmentIndex> {
     let is_none = &shared.healing.is_none_on_one_disk;
     if is_none.get() || shared.members_for_writing().width() < 2 || shared.array.live().width() < 2 {
@@ -217,13 +217,13 @@ fn on_one_disk(shared: &Shared, contents: &Contents) -> Option<SegmentIndex> {
     found.find(may_move).map(|(index, _)| index)
 }
 
-/// Free segments below which cleaning begins.
+/// Cleaning starts when fewer segments than this are free.
 pub(super) fn least_free(shared: &Shared) -> usize {
     shared.keep_free()[FOREGROUND] + CLEANER_SEGMENTS + shared.contents.borrow().segments.count() / 64
 }
 
-/// The segments that are worth most to clean, as many as fill one with what lives in them, and the blocks that this gains; none when that is no
-/// more than `least_gain` percent of one.
+/// Chooses the best victims, as many as fit their live blocks into one segment. Also returns the blocks reclaimed.
+/// `None` if that is at most `least_gain` percent of a segment.
 fn choose_victims(
     segments: &SegmentTable,
     durable: u64,
@@ -231,17 +231,16 @@ fn choose_victims(
     least_gain: u64,
 ) -> Option<(Vec<SegmentIndex>, u64)> {
     let (geometry, now) = (shared.array.geometry(), shared.runtime.now());
-    // What is moved goes to segments over these disks, which may be more than those that work.
+    // Moved blocks are striped across these disks, which may include a failed one.
     let members = match mutant::is(Mutant::CleanForWorkingDisks) {
         true => shared.array.live(),
         false => shared.members_for_writing(),
     };
     let output = geometry.data_blocks(members) * 95 / 100;
-    // By what has to be moved, not by the share of it: every victim gives back one segment, and what
-    // is moved takes the same room whatever the width of the segment that it came from. Where that gains more than half
-    // of one, age counts too: what has lived long will go on to, and what is new is waited for, as it may die soon.
-    // Also while writes wait: were the emptiest taken then, twice as many would, where some blocks are written
-    // far more often than others.
+    // Rank by the number of live blocks, not by utilization: every victim frees one segment, and its live blocks take
+    // the same space whatever its width. If cleaning gains more than half a segment, age counts too (cost-benefit): old
+    // blocks tend to stay live, whereas new ones may soon die. This also applies while writes wait: under a skewed
+    // workload, choosing the emptiest segments would make twice as many wait.
     let cost = |segment: &Segment| {
         let live = u64::from(segment.live_blocks);
         let (gain, age) = (output.saturating_sub(live), durable - segment.last_batch + 1);
@@ -265,21 +264,22 @@ fn choose_victims(
         victims.push(segment);
     }
     let gain = (victims.len() as u64 * output).saturating_sub(live_sum);
-    // Where headers and padding take what is gained, the same blocks would go round for ever on disks that nobody writes to.
+    // If headers and padding use up the gain, the same blocks would be moved forever on an idle pool.
     let is_sure =
         rows_to_move(live_sum as usize, data_columns(members)) < victims.len() * geometry.rows as usize;
     let is_worth_it = gain * 100 > output * least_gain && (is_sure || shared.stalled[FOREGROUND].get());
     is_worth_it.then_some((victims, gain))
 }
 
-/// Most rows that moves of so many blocks take while hosts write nothing: their batches, one header more where a segment ends,
-/// and a seal.
+/// The maximum number of rows that moving `blocks` blocks takes while hosts are idle: the batches, one extra header at
+/// the end of a segment, and a seal.
 fn rows_to_move(blocks: usize, columns: usize) -> usize {
     let rows = |blocks| height(blocks, blocks, columns);
     blocks / MAX_BATCH_BLOCKS * rows(MAX_BATCH_BLOCKS) + rows(blocks % MAX_BATCH_BLOCKS) + 2
 }
 
-/// The `count` least of those that are fit, in ascending order: of hundreds of thousands, of which few are asked or kept.
+/// The `count` smallest items that satisfy `is_fit`, in ascending order. Of hundreds of thousands of items, few are
+/// tested or kept.
 fn least<T: Ord>(items: impl Iterator<Item = T>, count: usize, is_fit: impl Fn(&T) -> bool) -> Vec<T> {
     let mut least: Vec<T> = Vec::new();
     for item in items {
@@ -291,16 +291,16 @@ fn least<T: Ord>(items: impl Iterator<Item = T>, count: usize, is_fit: impl Fn(&
     least
 }
 
-/// Moves what lives in `victims`. Returns whether anything changed.
+/// Moves the live blocks of `victims`. Returns whether anything changed.
 pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bool {
     shared.sharing.begin_cleaning(&victims);
     let _under_way = UnderWay::begin(shared, &victims);
-    // What is empty may come free meanwhile, and be taken anew: then what is said here is not about it.
+    // An empty victim may be freed and reused in the meantime. Its generation tells the new use from this one.
     let mut uses: Vec<(SegmentIndex, u64)> = {
         let contents = shared.contents.borrow();
         victims.iter().map(|victim| (*victim, contents.segments.get(*victim).generation)).collect()
     };
-    // What is read and what the map says of it have to be of one use, however long the disks take.
+    // Pin the victims: the data read and the map lookups must refer to the same generation, however slow the disks are.
     let held: Vec<Held> = victims.iter().map(|victim| Held::segment(shared, *victim)).collect();
     let (mut moves, mut put_off): (Vec<Item>, Vec<SegmentIndex>) = Default::default();
     add(&shared.statistics.read_segments, uses.len() as u64);
@@ -318,7 +318,7 @@ pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bo
             }
             Err(StoreError::Offline) => return false,
             Err(_) if puts_off(shared, (*segment, *generation)).await => put_off.push(*segment),
-            // A part of the map can't be read: what it says of stays where it is.
+            // Part of the map is unreadable, so the blocks that it describes stay where they are.
             Err(_) => {
                 shared.contents.borrow_mut().segments.get_mut(*segment).is_unknown = true;
                 return true;
@@ -337,10 +337,10 @@ pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bo
     let (tracker, done) = Tracker::new();
     shared.log.borrow_mut().enqueue(CLEANING, Pending { items: moves.into(), tracker });
     shared.work.notify();
-    // The map will give up what was there, when it comes to it.
+    // The map drops the old locations later, during compaction.
     let empty = || {
         let mut contents = shared.contents.borrow_mut();
-        // One that others began to share meanwhile is cleaned again.
+        // A victim whose blocks were shared in the meantime must be cleaned again.
         for (victim, generation) in &uses {
             let segment = contents.segments.get_mut(*victim);
             let is_same = segment.generation == *generation;
@@ -351,7 +351,7 @@ pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bo
         empty();
     }
     let moved = until_moved(shared, done).await;
-    // Who puts them back need not wait for this any more.
+    // Only now: a repair of these blocks no longer has to wait for the moves.
     note_damaged(shared, given_up);
     if moved {
         empty();
@@ -360,7 +360,8 @@ pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bo
     moved
 }
 
-/// Gives moves memory of their own: as parts of a segment's image they keep all of that while the next one is read.
+/// Copies the payloads of moves. As slices, they would keep the whole segment image in memory while the next one is
+/// read.
 async fn detach(shared: &Shared, moves: &mut [Item]) {
     for some in moves.chunks_mut(BLOCKS_A_TURN) {
         for payload in some.iter_mut().filter_map(|item| item.payload.as_mut()) {
@@ -370,7 +371,7 @@ async fn detach(shared: &Shared, moves: &mut [Item]) {
     }
 }
 
-/// Segments that are being cleaned, as long as this lives.
+/// Marks segments as being cleaned until it is dropped.
 struct UnderWay<'a>(&'a Shared);
 
 impl<'a> UnderWay<'a> {
@@ -386,13 +387,13 @@ impl Drop for UnderWay<'_> {
     }
 }
 
-/// Waits until moves are durable, and says whether they are. They need room too: where there is none, what
-/// comes free meanwhile is given back here, as nobody else does that.
+/// Waits for the moves, and returns whether they are durable. Moves need space too. If there is none, this writes the
+/// checkpoint that frees it, because no other task would.
 async fn until_moved(shared: &Rc<Shared>, mut done: oneshot::Receiver<Result<(), StoreError>>) -> bool {
     loop {
         let progress = shared.progress.wait();
         if shared.stalled[CLEANING].get() {
-            // A checkpoint that is under way gives back what it has taken.
+            // A checkpoint in progress frees segments when it completes.
             drop(shared.checkpointing.lock().await);
             let is_due = || matches!(next_task(shared), Some((Task::Checkpoint, _)));
             if has_room(shared, CLEANING) {
@@ -408,7 +409,8 @@ async fn until_moved(shared: &Rc<Shared>, mut done: oneshot::Receiver<Result<(),
     }
 }
 
-/// Whether a segment is to be looked at again later, of which a disk that is there did not give what nothing else gives back.
+/// Decides whether to defer a segment that has unrecoverable read errors on a disk that is present. If so, schedules
+/// the retry.
 async fn puts_off(shared: &Shared, (segment, generation): (SegmentIndex, u64)) -> bool {
     let is_silent = shared.array.is_silent().await;
     let found = shared.healing.put_off.note((segment, generation), is_silent, shared.runtime.now());
@@ -421,11 +423,11 @@ async fn puts_off(shared: &Shared, (segment, generation): (SegmentIndex, u64)) -
     true
 }
 
-/// What lives in a segment.
+/// The live blocks of a segment.
 struct Collected {
-    /// Verified, as moves.
+    /// The verified blocks, as moves.
     moves: Vec<Item>,
-    /// Some is lost, and a disk that is there did not give all that it has.
+    /// Some blocks are lost, but a disk that is present had read errors, so a retry may recover them.
     may_be_more: bool,
 }
 
@@ -437,7 +439,7 @@ async fn collect(shared: &Rc<Shared>, segment: SegmentIndex) -> Result<Collected
     };
     let image = SegmentImage::read(&shared.array, segment).await.map_err(|_| StoreError::Offline)?;
     let memberships: [MemberSet; 2] = [members, shared.array.live()];
-    // Behind the last batch may lie one that a recovery discarded.
+    // A batch that recovery discarded may follow the last one.
     let accept = |header: &BatchHeader| {
         header.kind == BatchKind::Log && header.place.generation == generation && header.number <= last_batch
     };
@@ -460,13 +462,13 @@ async fn collect(shared: &Rc<Shared>, segment: SegmentIndex) -> Result<Collected
         }
     }
     let is_all = match shared.has_tree {
-        // What is counted there may be less than what is live, never more than what the batches hold.
+        // The live count is not exact here, so check that all batches were found.
         true => batches.last().is_some_and(|last| last.number >= last_batch),
         // Some may have been overwritten since they were found.
         false => moves.len() as u64 >= u64::from(shared.contents.borrow().segments.get(segment).live_blocks),
     };
     if !is_all {
-        // A header is damaged beyond parity: the map still knows what lies in the segment.
+        // A header is unrecoverable, but the map still knows the contents of the segment.
         let inside = shared.contents.borrow().map.entries_in(segment);
         let inside = beside_checkpoints(shared, inside).await?.into_iter();
         moves =
@@ -476,7 +478,8 @@ async fn collect(shared: &Rc<Shared>, segment: SegmentIndex) -> Result<Collected
     Ok(Collected { moves, may_be_more: is_any_lost && image.is_partial() })
 }
 
-/// Does what may take many minutes, and meanwhile writes the checkpoints that come due: nobody else does, and writes would wait.
+/// Runs `work`, which may take many minutes, and meanwhile writes any checkpoints that become due. No other task writes
+/// them, and writes would block.
 async fn beside_checkpoints<T>(shared: &Rc<Shared>, work: impl Future<Output = T>) -> T {
     let is_done = Cell::new(false);
     let working = async {
@@ -496,7 +499,7 @@ async fn beside_checkpoints<T>(shared: &Rc<Shared>, work: impl Future<Output = T
     join(working, writing).await.0
 }
 
-/// What the map has of a block in this place, and whether it is not the newest of its address.
+/// The map's entry for a block if it is live at `place`, and whether a newer version exists.
 async fn live_at(
     shared: &Shared,
     entry: &Entry,
@@ -514,7 +517,7 @@ async fn live_at(
     Ok(Some((live, next.await?.is_some())))
 }
 
-/// The statement that moves a live block, or that gives it up when nothing can give it back.
+/// The log record that moves a live block, or marks it as lost if it is unrecoverable.
 fn move_of(
     image: &SegmentImage,
     members: MemberSet,
@@ -538,7 +541,7 @@ fn move_of(
     Item { entry, payload, new_blocks: 0 }
 }
 
-/// Segments that are cleaned later, as disks did not give all of them.
+/// Segments whose cleaning is deferred because of read errors.
 #[derive(Default)]
 pub(super) struct PutOff {
     segments: RefCell<BTreeMap<SegmentIndex, Tries>>,
@@ -547,7 +550,7 @@ pub(super) struct PutOff {
 #[derive(Clone, Copy)]
 struct Tries {
     generation: u64,
-    /// Those in which the disks gave other things.
+    /// Failed attempts during which the disks were otherwise readable.
     count: u32,
     first: Instant,
     last: Instant,
@@ -560,7 +563,7 @@ impl Tries {
 }
 
 impl PutOff {
-    /// Notes that a use of a segment could not be read, and says for how long it is put off; none when that is for good.
+    /// Records a failed read of a segment generation. Returns how long to defer it; `None` if the failure is permanent.
     fn note(
         &self,
         (segment, generation): (SegmentIndex, u64),
@@ -580,35 +583,35 @@ impl PutOff {
         self.segments.borrow_mut().remove(&segment);
     }
 
-    /// Whether this use of a segment is not to be looked at yet.
+    /// Whether this generation of a segment is still deferred.
     fn has(&self, (segment, generation): (SegmentIndex, u64), now: Instant) -> bool {
         let segments = self.segments.borrow();
         let known = segments.get(&segment).filter(|tries| tries.generation == generation);
         known.is_some_and(|tries| now.since(tries.last) < tries.pause())
     }
 
-    /// Whether one was put off for the first time lately.
+    /// Whether any segment was recently deferred for the first time.
     fn is_any_new(&self, now: Instant) -> bool {
         self.segments.borrow().values().any(|tries| now.since(tries.first) < LONGEST_PAUSE)
     }
 }
 
-/// What disks do not give, though they give other things, is lost when it was tried so often.
+/// After this many failed attempts on otherwise readable disks, the data counts as lost.
 const MOST_TRIES: u32 = 3;
 const LEAST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// A list of all segments is worth writing for a full memtable when the log has grown by so many times as much.
+/// A full memtable justifies writing the segment table once the log has grown by this multiple of the table's size.
 const LOG_FOR_A_LIST: u64 = 16;
-/// What cleaning has to gain, in percent of a segment.
+/// Minimum gain from cleaning, in percent of a segment.
 const LEAST_GAIN: u64 = 2;
-/// The same, while only blocks are to be put in order.
+/// Minimum gain if only defragmentation needs the space.
 const GAIN_FOR_ORDER: u64 = 50;
-/// Most segments that are cleaned together.
+/// Maximum number of segments cleaned together.
 const VICTIM_SEGMENTS: usize = 6;
-/// Blocks that are looked up together, or copied, before other tasks have their turn.
+/// Blocks looked up or copied before yielding to other tasks.
 const BLOCKS_A_TURN: usize = 64;
-/// Segments for which the cleaner rests a millisecond: some thirty times as long as it takes to look at them.
+/// The cleaner pauses one millisecond per this many segments, about thirty times as long as scanning them takes.
 const SEGMENTS_A_MILLISECOND: usize = 2048;
 
 #[cfg(test)]

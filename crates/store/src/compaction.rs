@@ -1,7 +1,7 @@
-//! Merges of the map's tables, where it keeps them on disk: turn after turn, paced while they keep up.
+//! Background compaction of an on-disk map: merges its SSTables step by step, throttled as long as it keeps up.
 //!
-//! A merge needs no room but for one table; the tables that it takes the place of come free with the next checkpoint.
-//! Left to others: what is merged with what, and when (`map::lsm::merge`); memtables become tables in checkpoints.
+//! A merge needs space for only one SSTable. The next checkpoint frees the SSTables that it replaces. `map::lsm::merge`
+//! decides what is merged and when, and checkpoints flush the memtables.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_base::event::{Event, Severity};
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_message::message;
 use gemel_store_api::pool::MapDamage;
 
 use super::checkpoint;
@@ -22,31 +23,31 @@ use super::segments::SegmentState;
 use super::shared::{Contents, Shared};
 use gemel_store_api::StoreError;
 
-/// What is known of the merges.
+/// The state of compaction.
 #[derive(Default)]
 pub(super) struct Merges {
-    /// All is to be merged, so that what is counted is exact.
+    /// A full compaction is requested, to make the counts exact.
     is_full_wanted: Cell<bool>,
-    /// That was begun since the pool was opened.
+    /// A full compaction has been started since the pool was opened.
     has_merged_all: Cell<bool>,
-    /// When it was last begun though no write had been refused.
+    /// When a full compaction was last started without a write having been refused.
     began_early: Cell<Option<Instant>>,
-    /// Number of checkpoints when there was no room for one before a merge of all. What that lacked is merged once there is
-    /// another.
+    /// The checkpoint count at the time when there was no space for the checkpoint before a full compaction. The
+    /// records that it missed are compacted after the next checkpoint.
     lacks_checkpoint: Cell<Option<u64>>,
-    /// The last turn failed: a block of the map can't be read.
+    /// The last step failed because a block of the map is unreadable.
     pub(super) has_failed: Cell<bool>,
     was_reported: Cell<bool>,
-    /// Segments of tables in which the scrub has found something beyond parity.
+    /// SSTable segments in which a scrub found unrecoverable blocks.
     pub(super) beyond_parity: RefCell<BTreeSet<SegmentIndex>>,
-    /// What was said of volumes before all was last merged for snapshots that come late; and whether that is under way.
+    /// Each volume's change count before the last full compaction for late snapshots, and whether one is in progress.
     merged_for_late: RefCell<BTreeMap<VolumeId, u64>>,
     is_merging_for_late: Cell<bool>,
-    /// That was said, and has not succeeded since.
+    /// That compaction was reported as an event, and has not succeeded since.
     was_late_told: Cell<bool>,
 }
 
-/// Starts the task, if there is anything for it to do.
+/// Starts the task if the map is on disk.
 pub(super) fn start(shared: &Rc<Shared>) {
     if shared.has_tree {
         shared.runtime.spawn(Box::pin(run(shared.clone())));
@@ -54,7 +55,7 @@ pub(super) fn start(shared: &Rc<Shared>) {
 }
 
 impl Store {
-    /// What is wrong with the map for good, as far as is known.
+    /// Known permanent damage to the map, if any.
     #[must_use]
     pub fn map_damage(&self) -> Option<MapDamage> {
         let (merges, contents) = (&self.shared().merges, self.shared().contents.borrow());
@@ -67,10 +68,11 @@ impl Store {
 }
 
 impl Shared {
-    /// There seems to be no space: has all of the map merged, unless that would tell nothing new. Whether it will be.
+    /// Requests a full compaction because space seems exhausted, unless it would not change the counts. Returns whether
+    /// one will run or is running.
     pub(super) fn want_full_merge(&self, contents: &Contents) -> bool {
         let Some(map) = contents.tree().filter(|_| !self.merges.has_failed.get()) else { return false };
-        // What was dropped before the pool was opened is not known.
+        // Deletions from before the pool was opened are not tracked.
         let is_wanted = !self.merges.has_merged_all.get() || !map.tree().is_nearly_exact();
         let is_wanted = is_wanted && self.may_merge_all();
         if is_wanted && !self.merges.is_full_wanted.replace(true) {
@@ -79,13 +81,13 @@ impl Shared {
         is_wanted || map.tree().is_merging_oldest()
     }
 
-    /// Whether a merge of all would have all that was said so far.
+    /// Whether a full compaction would include all records so far.
     fn may_merge_all(&self) -> bool {
         self.merges.lacks_checkpoint.get() != Some(self.statistics.checkpoints.get())
     }
 
-    /// Whether all of the map is to be merged before a write is refused: space is short, and much was given up that else
-    /// counts until merges reach it.
+    /// Whether to run a full compaction before any write is refused: space is low, and much was deleted that counts as
+    /// used until compaction reaches it.
     fn is_full_merge_due(&self, contents: &Contents) -> bool {
         let now = self.runtime.now();
         let is_long_ago =
@@ -110,7 +112,7 @@ async fn run(shared: Rc<Shared>) {
         if !has_failed {
             failing_since = None;
         } else if began.since(*failing_since.get_or_insert(began)) < PASSING {
-            // Disks may give it a little later.
+            // The read error may be transient.
             shared.runtime.sleep(RETRY).await;
             continue;
         }
@@ -147,29 +149,22 @@ fn report(shared: &Shared, error: &StoreError) {
     (shared.events)(Event {
         severity: Severity::Critical,
         kind: "map-damaged",
-        message: "a part of the pool's map can't be read from its disk nor rebuilt from the others. Reading or cleaning \
-                  what it is about is an error; everything else is served, and nothing wrong is. The map can't be kept in \
-                  order over it. A node of a pair makes its pool anew by itself as soon as the other one has everything; on a \
-                  single node, copy the volumes away"
-            .to_owned(),
+        message: message!("store-map-damaged").into(),
     });
 }
 
-/// Writes would wait for merges that can't be: better that somebody else serves.
+/// Stops the pool. Writes would wait forever for compaction, so it is better that the other node serves.
 pub(super) fn give_up(shared: &Shared) {
     (shared.events)(Event {
         severity: Severity::Critical,
         kind: "pool-map-lost",
-        message: "the pool serves no longer: a part of its map is damaged, and it has no more room for what comes in addition. Nothing \
-                  acknowledged is gone from the other node, if there is one: this one makes its pool anew by itself, and is \
-                  filled from there. Without one, restart this node and copy the volumes away"
-            .to_owned(),
+        message: message!("store-map-lost").into(),
     });
     shared.stopped.set(true);
     shared.array.changed().notify();
 }
 
-/// Makes one table. False when there is nothing to do, or no room.
+/// Runs one compaction step, which writes one SSTable. Returns false if there is nothing to do or no space.
 async fn turn(shared: &Rc<Shared>) -> Result<bool, StoreError> {
     if !shared.has_room_to_merge() {
         return Ok(false);
@@ -187,7 +182,7 @@ async fn turn(shared: &Rc<Shared>) -> Result<bool, StoreError> {
     Ok(true)
 }
 
-/// Begins to merge all of the map, if that is wanted and no merge is under way.
+/// Starts a full compaction if one is needed and no merge is in progress.
 pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
     let given_up = {
         let contents = shared.contents.borrow();
@@ -201,7 +196,7 @@ pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
         }
         map.tree().expect_full_merge()
     };
-    // Merges know nothing of what is only in memory. Without room for a checkpoint they do what they can.
+    // Compaction does not see the memtables. Without space for a checkpoint, it runs on the existing SSTables only.
     let is_written = checkpoint::write(shared).await.is_ok();
     let contents = shared.contents.borrow();
     if !is_written {
@@ -214,13 +209,13 @@ pub(super) async fn begin_full_merge(shared: &Rc<Shared>) {
     }
 }
 
-/// Merges all of the map into one run, and has a checkpoint set free what that replaced: afterwards all is counted
-/// exactly.
+/// Compacts the whole map into one run, and writes a checkpoint to free the replaced SSTables. All counts are exact
+/// afterwards.
 pub(super) async fn merge_all(shared: &Rc<Shared>) -> Result<(), StoreError> {
     if !shared.has_tree {
         return Ok(());
     }
-    // A merge that is being begun may lack what settles now: only behind that another one is asked for.
+    // A compaction that is just starting may miss the latest records. Request another only after this checkpoint.
     checkpoint::write(shared).await?;
     shared.merges.is_full_wanted.set(true);
     shared.progress.notify();
@@ -239,9 +234,9 @@ pub(super) async fn merge_all(shared: &Rc<Shared>) -> Result<(), StoreError> {
     checkpoint::write(shared).await
 }
 
-/// Whether a snapshot may be made that is *late*: older than something that its volume has had. What no snapshot shows may
-/// stay in tables for long, though what it refers to is cleaned away; a late snapshot would show it. So all of the map is
-/// merged first, which is begun here: who is told no asks again.
+/// Whether a *late* snapshot may be created: one that is older than some change to its volume. Versions that no
+/// snapshot shows can stay in SSTables long after their blocks were cleaned away, and a late snapshot would expose
+/// them. A full compaction must therefore run first. This starts it and returns false; the caller retries.
 pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> bool {
     let changes = match shared.contents.borrow().tree() {
         Some(map) => map.tree().changes(),
@@ -258,10 +253,7 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
         (shared.events)(Event {
             severity: Severity::Info,
             kind: "map-merging",
-            message: "a snapshot has to be made again that this node had dropped while it was on its own. Before that, \
-                      the whole map of its pool is put in order, which takes minutes, in a large pool up to an hour. \
-                      The volume is brought up to date by itself then"
-                .to_owned(),
+            message: message!("store-map-compacting").into(),
         });
     }
     let merging = shared.clone();
@@ -275,11 +267,11 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
     false
 }
 
-/// All of the map is merged no more often than this while no write is refused.
+/// Minimum interval between full compactions while no write is refused.
 const BETWEEN_EARLY_MERGES: Duration = Duration::from_secs(3600);
-/// What is unmapped counts as given up when it is more than this part of the pool.
+/// Unmapped blocks justify a full compaction when they exceed the pool's capacity divided by this.
 const UNMAPPED_PART: u64 = 64;
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
-/// Read errors of the map that go on for so long do not pass.
+/// Read errors in the map that last this long count as permanent.
 const PASSING: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);

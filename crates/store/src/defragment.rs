@@ -1,10 +1,11 @@
-//! Defragmentation: what was overwritten at random lies scattered over the log, so a sequential read takes a disk read for
-//! each of its blocks. When hosts write little for a while, this puts neighbours together again, in address order.
+//! Defragmentation. Random overwrites scatter a volume's blocks across the log, so a sequential read needs one disk
+//! read per block. When hosts have written little for a while, this task makes adjacent blocks contiguous again, in
+//! address order.
 //!
-//! It moves blocks as the cleaner does, and as safely: a move keeps version and checksum, the checksum is verified on the way, and
-//! the move takes effect only where the block is still what it was. It looks once at what was written since it did so before, and
-//! moves only what will lie much better than it does; at half the speed that the disks have, and not while hosts write or free
-//! segments run short.
+//! It moves blocks in the same safe way as the cleaner: a move keeps the version and checksum, verifies the checksum,
+//! and takes effect only if the block is unchanged. Each pass examines only the data written since the previous one,
+//! and moves only blocks whose layout will improve a lot. It runs at half the speed of the disks, and not while hosts
+//! write or free segments are scarce.
 
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
@@ -25,19 +26,19 @@ use super::read::read;
 use super::shared::{Shared, add};
 use gemel_store_api::StoreError;
 
-/// When hosts count as writing little.
+/// The thresholds at which hosts count as idle.
 #[derive(Clone, Copy, Debug)]
 pub struct Quiet {
-    /// How often it is looked at.
+    /// The sampling interval.
     pub look: Duration,
-    /// Looks in a row that have to find little.
+    /// The number of consecutive idle samples required.
     pub looks: u32,
-    /// Most blocks that were written between two looks then.
+    /// Maximum blocks written in an interval that counts as idle.
     pub most_blocks: u64,
 }
 
 impl Default for Quiet {
-    /// Ten seconds with at most 4 MiB in each.
+    /// Ten seconds with at most 4 MiB written in each.
     fn default() -> Self {
         Self { look: Duration::from_secs(1), looks: 10, most_blocks: 1024 }
     }
@@ -53,16 +54,16 @@ pub(super) fn start(shared: &Rc<Shared>) {
 async fn run(mut watch: Watch, runtime: RuntimeHandle) {
     let mut order = Order::default();
     loop {
-        // The store is not held meanwhile: else its disks would stay open behind it.
+        // Hold no reference to the store while sleeping, or its disks would stay open after it is closed.
         runtime.sleep(watch.quiet.look).await;
         let Some(shared) = watch.shared.upgrade().filter(|shared| !shared.stopped.get()) else { return };
         let is_due = watch.look(&shared) && order.is_doubtful(&shared, watch.written);
-        // Once the log has gone round, the cleaner frees no more than it is asked for.
+        // Once the log has wrapped around, the cleaner frees only as much as is requested.
         shared.segments_for_order.set(if is_due { window_segments(&shared) } else { 0 });
         if is_due && !has_room(&shared) {
             shared.progress.notify();
         } else if is_due {
-            // What can't be read is not looked for again until something new is there.
+            // After a read error, do not retry until new data has been written.
             if pass(&shared, &watch, &mut order).await != Ok(false) {
                 order.written = Some(watch.written);
             }
@@ -70,26 +71,26 @@ async fn run(mut watch: Watch, runtime: RuntimeHandle) {
     }
 }
 
-/// What is known to lie together.
+/// The progress of defragmentation.
 #[derive(Default)]
 struct Order {
-    /// What had been written when all had been looked at.
+    /// The count of written blocks at the last complete pass.
     written: Option<u64>,
-    /// By volume: what this covers has been looked at.
+    /// Per volume: the version through which it has been examined.
     through: BTreeMap<VolumeId, Version>,
-    /// Where that was broken off: before this block it has been done, through this version.
+    /// Where a pass was interrupted: the blocks before this address are done through this version.
     stopped_at: BTreeMap<VolumeId, (BlockAddress, Version)>,
 }
 
 impl Order {
-    /// Whether enough was written since to look again: the whole map is read for that.
+    /// Whether enough has been written to justify another pass, which reads the whole map.
     fn is_doubtful(&self, shared: &Shared, written: u64) -> bool {
         let little = shared.contents.borrow().used_blocks() / LITTLE_PART;
         self.written.is_none_or(|then| written - then > little)
     }
 }
 
-/// What hosts write.
+/// Samples the hosts' write rate.
 struct Watch {
     shared: Weak<Shared>,
     quiet: Quiet,
@@ -98,7 +99,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// Whether hosts write little.
+    /// Takes a sample, and returns whether hosts are idle.
     fn look(&mut self, shared: &Shared) -> bool {
         let written = shared.statistics.written_blocks.get();
         let is_little = written - std::mem::replace(&mut self.written, written) <= self.quiet.most_blocks;
@@ -112,7 +113,7 @@ impl Watch {
     }
 }
 
-/// Goes through what is new in all volumes. Whether it came to the end.
+/// Examines the new data of all volumes. Returns whether the pass completed.
 async fn pass(shared: &Rc<Shared>, watch: &Watch, order: &mut Order) -> Result<bool, StoreError> {
     let volumes: BTreeMap<VolumeId, Version> = {
         let contents = shared.contents.borrow();
@@ -155,7 +156,7 @@ async fn pass(shared: &Rc<Shared>, watch: &Watch, order: &mut Order) -> Result<b
     Ok(true)
 }
 
-/// Whether as much is free as writing needs, and will be when a window has been moved.
+/// Whether enough segments are free for host writes, even after moving a window.
 fn has_room(shared: &Shared) -> bool {
     shared.contents.borrow().segments.free_count() >= least_free(shared) + window_segments(shared)
 }
@@ -166,18 +167,18 @@ fn window_segments(shared: &Shared) -> usize {
     WINDOW_BLOCKS.div_ceil(blocks.max(1)) as usize
 }
 
-/// In how many runs so many blocks lie when they have been moved: each batch puts one on each of its disks.
+/// The number of contiguous runs that `blocks` blocks form after a move: each batch puts one run on each data disk.
 fn runs_when_moved(blocks: usize, rows: usize, columns: usize) -> usize {
     let batch = MAX_BATCH_BLOCKS.min(rows * columns).max(1);
     blocks / batch * columns + (blocks % batch).min(columns)
 }
 
-/// Segments that hosts leave free while a window is moved.
+/// Reserves free segments against host writes while a window is moved.
 struct Room<'a>(&'a Shared);
 
 impl<'a> Room<'a> {
     fn keep(shared: &'a Shared) -> Option<Self> {
-        // With headers, a last segment that is not full, and the one behind it.
+        // Allows for headers, a partly filled last segment, and the next segment.
         let window = window_segments(shared);
         let needed = window + window / 8 + 2;
         let free = shared.contents.borrow().segments.free_count();
@@ -198,15 +199,15 @@ impl Drop for Room<'_> {
     }
 }
 
-/// What became of a window.
+/// The result of processing a window.
 enum Outcome {
     AsItWas,
     Moved,
-    /// Hosts took the room meanwhile.
+    /// Hosts used up the free space in the meantime.
     NoRoom,
 }
 
-/// Moves the blocks of a window next to each other if they are scattered.
+/// Makes the blocks of a window contiguous if they are scattered.
 async fn put_together(
     shared: &Rc<Shared>,
     volume: VolumeId,
@@ -234,7 +235,7 @@ async fn put_together(
     }
     let pieces = match read(shared, volume, None, from, WINDOW_BLOCKS).await {
         Ok(pieces) => pieces,
-        // What can't be read stays where it is, and what is around it.
+        // A window with an unreadable block stays where it is.
         Err(StoreError::Medium { .. }) => return Ok(Outcome::AsItWas),
         Err(error) => return Err(error),
     };
@@ -254,11 +255,12 @@ async fn put_together(
     if items.is_empty() {
         return Ok(Outcome::AsItWas);
     }
-    // From here on nothing that is enqueued would ever be written.
+    // Once the store has stopped, nothing that is enqueued is ever written.
     if shared.stopped.get() {
         return Err(StoreError::Offline);
     }
-    // Else hosts could take what the blocks still need, these what only the cleaner may take, and nothing would come free again.
+    // Without a reservation, hosts could take the segments that these moves need. The moves would then take the
+    // cleaner's reserve, and no segment could be freed again.
     let Some(_room) = Room::keep(shared) else { return Ok(Outcome::NoRoom) };
     add(&shared.statistics.moved_blocks, items.len() as u64);
     let (tracker, done) = Tracker::new();
@@ -270,13 +272,13 @@ async fn put_together(
     Ok(Outcome::Moved)
 }
 
-/// Blocks that are looked at, and moved, together: 4 MiB.
+/// Blocks that are examined and moved together: 4 MiB.
 const WINDOW_BLOCKS: u64 = 1024;
-/// Blocks are scattered when fewer than these lie together, on average.
+/// Blocks are scattered if their average run is shorter than this.
 const SHORT_RUN_BLOCKS: usize = 16;
-/// They are moved when they will lie in so many times fewer runs.
+/// Blocks are moved only if that reduces the number of runs by this factor.
 const CLEARLY_BETTER: usize = 4;
-/// Less than this part of what the pool holds is not worth another look.
+/// Another pass requires more new blocks than the pool's used blocks divided by this.
 const LITTLE_PART: u64 = 1024;
 
 #[cfg(test)]

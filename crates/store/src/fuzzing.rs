@@ -1,9 +1,9 @@
-//! Entry points for fuzzing what the store reads from disks, as library functions so that stable
-//! tests replay the corpora.
+//! Fuzzing entry points for the data that the store reads from disks. They are library functions so that tests on
+//! stable Rust can replay the corpora.
 //!
-//! Each takes arbitrary bytes, must not panic, and asserts that what decodes encodes to what decodes to
-//! the same, and that what recovery then does with it stays within the pool. Checksums would keep a
-//! fuzzer out, so the first byte chooses whether they are put right before decoding.
+//! Each takes arbitrary bytes and must not panic. It asserts that decoded values survive a round trip, and that
+//! recovery's use of them stays within the pool. Checksums would block a fuzzer, so the first byte selects whether they
+//! are corrected before decoding.
 
 use bytes::Bytes;
 
@@ -17,8 +17,8 @@ use gemel_array::{Geometry, Place};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 
-/// A superblock and the root in it. The first byte chooses whether its checksum is put right, and
-/// whether the rest is the root alone.
+/// Fuzzes a superblock and its root. The first byte selects whether the checksum is corrected, and whether the rest is
+/// only the root.
 pub fn superblock(data: &[u8]) {
     let Some((choice, rest)) = data.split_first() else { return };
     if choice & ROOT_ALONE != 0 {
@@ -28,8 +28,8 @@ pub fn superblock(data: &[u8]) {
     }
 }
 
-/// The header of a batch, zeros behind it up to whole blocks; what it says is replayed twice. The first
-/// byte chooses whether its checksum is put right.
+/// Fuzzes a batch header, padded with zeros to whole blocks, and replays its entries twice. The first byte selects
+/// whether the checksum is corrected.
 pub fn batch_header(data: &[u8]) {
     let Some((choice, rest)) = data.split_first() else { return };
     let Some((header, _)) = header(rest, choice & REPAIR != 0) else { return };
@@ -51,7 +51,7 @@ pub fn batch_header(data: &[u8]) {
     assert_counts(&contents);
 }
 
-/// The byte stream of a checkpoint, read in pieces whose size the first byte chooses.
+/// Fuzzes the byte stream of a checkpoint. The first byte selects the size of the pieces in which it is read.
 pub fn checkpoint(data: &[u8]) {
     let Some((choice, stream)) = data.split_first() else { return };
     let mut in_pieces = contents(stream, 1 + usize::from(*choice) * 16);
@@ -75,7 +75,7 @@ pub fn checkpoint(data: &[u8]) {
 fn root(bytes: &[u8], geometry: &Geometry) -> Option<Root> {
     let root = Root::decode(bytes)?;
     assert_eq!(Root::decode(&root.encode()).as_ref(), Some(&root));
-    // What recovery looks up first.
+    // These are the segments that recovery looks up first.
     if root.is_within(geometry) {
         let positions = root.replay.iter().chain(&root.joints);
         for head in positions.flat_map(|position| &position.heads) {
@@ -103,7 +103,7 @@ fn header(data: &[u8], repair: bool) -> Option<(BatchHeader, Crc32)> {
     Some((header, checksum))
 }
 
-/// Where in its stripe a place lies: column, then row.
+/// The column and row of a location within its stripe.
 fn position(header: &BatchHeader, place: Place) -> (usize, u32) {
     let layout = header.layout();
     let column = (0..layout.data_columns()).find(|column| layout.data_slot(*column) == place.slot());
@@ -147,7 +147,7 @@ fn references(map: &StoreMap) -> Vec<Place> {
     map.memory().into_iter().flat_map(MemoryMap::places).collect()
 }
 
-/// What is counted beside the map is what the map holds.
+/// Asserts that the segments' live counts match the map.
 fn assert_counts(contents: &Contents) {
     let live: u64 = contents.segments.iter().map(|(_, segment)| u64::from(segment.live_blocks)).sum();
     assert_eq!(live, references(&contents.map).len() as u64);

@@ -1,6 +1,6 @@
-//! A segment read as a whole, for those who walk its batches: recovery, the cleaner, checkpoints.
+//! A whole segment in memory, for code that walks its batches: recovery, the cleaner and checkpoint loading.
 //!
-//! Blocks that a disk does not give, or that fail their checksum, are rebuilt from the row's parity.
+//! Blocks that are unreadable or fail their checksum are reconstructed from the row's parity.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use super::batch::BatchHeader;
 /// The columns of one segment.
 pub(super) struct SegmentImage {
     segment: SegmentIndex,
-    /// The pool, and the key of its headers: nothing else passes for one.
+    /// The pool's identity and log key, which every valid header contains.
     identity: (Uuid, LogKey),
     geometry: Geometry,
     columns: Vec<Option<Column>>,
@@ -27,19 +27,19 @@ pub(super) struct SegmentImage {
 
 #[derive(Default)]
 struct Column {
-    /// Of [`PIECE_ROWS`] each, but for the last.
+    /// Each has [`PIECE_ROWS`] rows, except the last.
     pieces: Vec<Bytes>,
     /// Rows that could not be read.
     unreadable: BTreeSet<u32>,
 }
 
 impl SegmentImage {
-    /// Reads all columns that disks give.
+    /// Reads all available columns.
     pub(super) async fn read(array: &Array, segment: SegmentIndex) -> Result<Self, ArrayError> {
         let geometry = array.geometry();
         let read = geometry.all_slots().iter().map(|slot| read_column(array, segment, slot, geometry.rows));
         let mut columns = join_all(read).await;
-        // A disk may have had its part rebuilt meanwhile, and another one have left.
+        // In the meantime, this column may have been rebuilt and another disk may have failed.
         for (slot, column) in geometry.all_slots().iter().zip(&mut columns) {
             if column.is_none() && !array.lacks_column(slot, segment) {
                 *column = read_column(array, segment, slot, geometry.rows).await;
@@ -52,12 +52,12 @@ impl SegmentImage {
         Ok(Self { segment, identity, geometry, columns })
     }
 
-    /// Whether a disk that is there did not give all of its rows. Another time it may.
+    /// Whether a disk that is present had read errors. A retry may succeed.
     pub(super) fn is_partial(&self) -> bool {
         self.columns.iter().flatten().any(|column| !column.unreadable.is_empty())
     }
 
-    /// `count` rows of a column as the disk gave them.
+    /// `count` rows of a column as read from the disk.
     pub(super) fn raw(&self, slot: Slot, row: u32, count: u32) -> Option<Bytes> {
         let column = self.columns.get(slot.index())?.as_ref()?;
         if row + count > self.geometry.rows || column.unreadable.range(row..row + count).next().is_some() {
@@ -73,7 +73,7 @@ impl SegmentImage {
         })
     }
 
-    /// `count` rows of a column as the other members give them.
+    /// `count` rows of a column, reconstructed from the other members.
     fn rebuilt(&self, members: MemberSet, slot: Slot, row: u32, count: u32) -> Option<Bytes> {
         let mut sum: Option<AlignedBuf> = None;
         if !members.contains(slot) {
@@ -98,7 +98,7 @@ impl SegmentImage {
         })
     }
 
-    /// A block whose checksum is `checksum`: as read, else rebuilt.
+    /// A block that matches `checksum`: as read, or else reconstructed.
     pub(super) fn verified(
         &self,
         members: MemberSet,
@@ -111,8 +111,8 @@ impl SegmentImage {
         raw.or_else(|| self.rebuilt(members, slot, row, 1).filter(matches))
     }
 
-    /// The batch header that begins in `row`, if there is one that `accept` accepts; looked for on
-    /// every disk, and behind parity over any of `memberships`.
+    /// The batch header that begins in `row`, if `accept` accepts one. Tries every disk, and then reconstruction with
+    /// each of `memberships`.
     pub(super) fn header_at(
         &self,
         row: u32,
@@ -149,7 +149,7 @@ impl SegmentImage {
         (header.pool, key) == self.identity
     }
 
-    /// Every readable header in the segment, wherever it begins, chained or not.
+    /// Every readable header in the segment, in any row, whether or not it is part of the chain.
     pub(super) fn stray_headers(&self) -> impl Iterator<Item = BatchHeader> {
         (0..self.geometry.rows).flat_map(move |row| {
             let slots = (0..self.columns.len() as u8).map(Slot);
@@ -160,7 +160,7 @@ impl SegmentImage {
         })
     }
 
-    /// The batches from the segment's start on, as far as `accept` accepts their headers.
+    /// The consecutive batches from the start of the segment whose headers `accept` accepts.
     pub(super) fn batches(
         &self,
         memberships: &[MemberSet],
@@ -176,8 +176,8 @@ impl SegmentImage {
     }
 }
 
-/// What the disks of a segment may be of which nobody can tell: all of them, or all but the one that was not there when it
-/// was opened. That one may be back since, and another one be missing now.
+/// The possible member sets of a segment whose members are unknown: all disks, or all but one that was missing when the
+/// segment was opened. That disk may have returned since, and another may be missing now.
 pub(super) fn memberships(array: &Array) -> Vec<MemberSet> {
     let all = array.geometry().all_slots();
     let mut found = vec![all, array.live()];
@@ -207,7 +207,7 @@ pub(super) async fn first_header(
     if array.is_offline() { Err(ArrayError::Offline) } else { Ok(None) }
 }
 
-/// Reads a header through `rows`: its first block says how many blocks it takes.
+/// Decodes a header that `rows` reads. Its first block gives its length.
 fn decode(row: u32, rows: impl Fn(u32, u32) -> Option<Bytes>) -> Option<(BatchHeader, Crc32)> {
     let first = rows(row, 1)?;
     let blocks = BatchHeader::peek_blocks(&first)?;
@@ -215,7 +215,7 @@ fn decode(row: u32, rows: impl Fn(u32, u32) -> Option<Bytes>) -> Option<(BatchHe
     BatchHeader::decode(&whole).ok()
 }
 
-/// Reads one column: piece by piece, and row by row where that fails.
+/// Reads one column in pieces, and row by row where a piece fails.
 async fn read_column(array: &Array, segment: SegmentIndex, slot: Slot, rows: u32) -> Option<Column> {
     let mut column = Column::default();
     for first in (0..rows).step_by(PIECE_ROWS as usize) {
@@ -239,5 +239,5 @@ async fn read_column(array: &Array, segment: SegmentIndex, slot: Slot, rows: u32
     Some(column)
 }
 
-/// Rows that a disk is asked for at a time: hosts wait behind no more than 512 KiB.
+/// Rows per disk read, so that host I/O waits behind at most 512 KiB.
 const PIECE_ROWS: u32 = 128;

@@ -1,11 +1,12 @@
-//! The store: a log of full stripes with a map from (volume, address, version) to place.
+//! The store: a log of full stripes, and a map from (volume, address, version) to a location in the log.
 //!
-//! Invariants: an append is acknowledged when its batch and all batches before it are on stable
-//! media; recovery gives back every acknowledged append, or refuses to open the pool; every block
-//! that is read has passed a checksum bound to (volume, address, version); a segment is reused only
-//! when a durable checkpoint refers to nothing in it.
+//! Invariants:
+//! - An append is acknowledged when its batch and all earlier batches are durable.
+//! - Recovery restores every acknowledged append, or refuses to open the pool.
+//! - Every block that is read has passed a checksum bound to (volume, address, version).
+//! - A segment is reused only when a durable checkpoint references nothing in it.
 //!
-//! Left to others: versions and locks (`volume`), redundancy and disks (`array`).
+//! Versions and locks belong to `volume`, and redundancy and disks to `array`.
 
 pub mod batch;
 pub mod fuzzing;
@@ -47,10 +48,12 @@ pub use recovery::{RecoveryError, RecoveryReport};
 pub use scrub::ScrubReport;
 pub use shared::{Statistics, StoreOptions};
 
+gemel_message::catalog!("store");
+
 #[cfg(test)]
 mod tests;
 
-/// As in `gemeld`: simulated worlds allocate all the time.
+/// The same allocator as in `gemeld`: simulations allocate heavily.
 #[cfg(test)]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,9 +1,10 @@
-//! The log's state: what waits, what is on its way, and how the next batch is built.
+//! The state of the log: queued appends, batches in flight, and how the next batch is built.
 //!
-//! Everything here is bookkeeping without input or output; `writer` moves the bytes. Batches are
-//! numbered without gaps and acknowledged in that order. Foreground writes and the cleaner's moves
-//! go to different heads (so that hot and cold data part), yet form one chain. Only where a batch
-//! of the foreground would be filled up with zeros, moves that wait take their place.
+//! This module does no I/O; `writer` does. A batch is *settled* once it is durable and its records have been applied to
+//! the map. Batches are numbered without gaps, and are settled and acknowledged in that order.
+//!
+//! Foreground writes and the cleaner's moves go to different heads, to separate hot and cold data, but they form one
+//! chain. The one exception: queued moves may fill the space that a foreground batch would pad with zeros.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -32,30 +33,30 @@ pub(super) const FOREGROUND: usize = 0;
 /// The head that the cleaner's moves go to.
 pub(super) const CLEANING: usize = 1;
 
-/// Most payload blocks of a batch: 1 MiB bounds how long a small write waits behind a large one.
+/// Maximum payload blocks in a batch. 1 MiB bounds how long a small write waits behind a large one.
 pub(super) const MAX_BATCH_BLOCKS: usize = 256;
 
 /// The log.
 pub(super) struct Log {
-    /// The pool, and the key of its headers.
+    /// The pool's identity and log key.
     identity: (Uuid, LogKey),
     pub(super) incarnation: u64,
     pub(super) next_number: u64,
     previous: Crc32,
-    /// Every batch up to here is on stable media, and settled.
+    /// Every batch through this one is durable and settled.
     pub(super) durable: u64,
     /// Acknowledged-through of the newest batch built.
     proven: u64,
-    /// Highest batch number with an acknowledged statement in it.
+    /// The highest number of a batch that holds an acknowledged record.
     acknowledged: u64,
-    /// The last batch of the foreground.
+    /// The last foreground batch.
     last_of_hosts: u64,
     heads: [Head; HEADS],
     queues: [VecDeque<Pending>; HEADS],
     pub(super) in_flight: VecDeque<InFlight>,
 }
 
-/// An open end of the log.
+/// A log head: a position at which batches are appended.
 #[derive(Clone, Copy, Default)]
 struct Head {
     current: Option<OpenSegment>,
@@ -71,44 +72,44 @@ struct OpenSegment {
     row: u32,
 }
 
-/// Statements that wait for a batch, all acknowledged together.
+/// Queued log records that are acknowledged together.
 pub(super) struct Pending {
     pub(super) items: VecDeque<Item>,
     pub(super) tracker: Rc<Tracker>,
 }
 
-/// One statement on its way.
+/// One queued log record.
 pub(super) struct Item {
     pub(super) entry: Entry,
     /// The payload block, if the entry has one: [`BLOCK_SIZE`] bytes, block-aligned.
     pub(super) payload: Option<Bytes>,
-    /// Blocks for which space was reserved, as they had none.
+    /// The number of blocks for which new space was reserved.
     pub(super) new_blocks: u32,
 }
 
-/// Follows an append until all batches that hold parts of it are durable.
+/// Tracks an append until all batches that hold parts of it are durable.
 pub(super) struct Tracker {
-    /// Parts that are in a batch or still wait.
+    /// Parts that are queued or in flight.
     parts: Cell<usize>,
-    /// Of blocks that are shared: what keeps their places from being reused until the append has settled.
+    /// Pins the locations of shared blocks against reuse until the append has settled.
     shared: RefCell<Vec<Rc<Found>>>,
     done: RefCell<Option<oneshot::Sender<Result<(), StoreError>>>>,
 }
 
 impl Tracker {
-    /// A tracker and what completes with it.
+    /// A tracker, and the receiver of the append's result.
     pub(super) fn new() -> (Rc<Self>, oneshot::Receiver<Result<(), StoreError>>) {
         let (sender, receiver) = oneshot::channel();
         let (parts, shared) = (Cell::new(1), RefCell::default());
         (Rc::new(Self { parts, shared, done: RefCell::new(Some(sender)) }), receiver)
     }
 
-    /// Holds this until the append has settled.
+    /// Keeps `shared` pinned until the append has settled.
     pub(super) fn hold(&self, shared: Vec<Rc<Found>>) {
         *self.shared.borrow_mut() = shared;
     }
 
-    /// One part is settled; the last one completes the append.
+    /// Records that one part has settled. The last part completes the append.
     pub(super) fn part_settled(&self) {
         self.parts.set(self.parts.get() - 1);
         if self.parts.get() == 0 {
@@ -119,13 +120,13 @@ impl Tracker {
     /// Completes the append with `result`, unless it was completed before.
     pub(super) fn complete(&self, result: Result<(), StoreError>) {
         if let Some(sender) = self.done.borrow_mut().take() {
-            // Nobody waits any more when the caller dropped its future: the append stands all the same.
+            // The caller may have dropped its future. The append takes effect regardless.
             let _ = sender.send(result);
         }
     }
 }
 
-/// A batch between its building and its settling.
+/// A batch that has been built but has not settled.
 pub(super) struct InFlight {
     pub(super) number: u64,
     pub(super) written: bool,
@@ -134,18 +135,18 @@ pub(super) struct InFlight {
     head: usize,
 }
 
-/// A statement that takes effect when its batch is durable.
+/// A log record that takes effect when its batch is durable.
 pub(super) struct Settling {
     pub(super) entry: Entry,
     pub(super) place: Option<Place>,
-    /// A record; the payload of blocks is not needed any more.
+    /// The payload of a metadata record. Data payloads are no longer needed.
     pub(super) payload: Option<Bytes>,
     pub(super) new_blocks: u32,
 }
 
 /// A batch to be written.
 pub(super) struct Batch {
-    /// What a release has to know to read it.
+    /// The format version that a release must support to read it.
     pub(super) format: u32,
     pub(super) number: u64,
     pub(super) segment: SegmentIndex,
@@ -161,22 +162,23 @@ impl Batch {
     }
 }
 
-/// What building a batch may take from the pool.
+/// The pool's resources and limits for building a batch.
 pub(super) struct Supply<'a> {
     pub(super) segments: &'a mut SegmentTable,
     pub(super) rows: u32,
-    /// Disks for segments that are opened now.
+    /// The disks for newly opened segments.
     pub(super) members: MemberSet,
-    /// Disks that work now; a segment over others is sealed.
+    /// The working disks. A segment that is striped across others is sealed.
     pub(super) live: MemberSet,
-    /// Segments that are to be sealed as soon as the next one is named: a disk joined that lacks what is in them.
+    /// Selects the segments to seal as soon as their successor is named, because a newly joined disk lacks their
+    /// contents.
     pub(super) is_left: &'a dyn Fn(SegmentIndex) -> bool,
     /// Free segments that each head has to leave for others.
     pub(super) keep_free: [usize; HEADS],
 }
 
 impl Log {
-    /// A log that goes on at `position`.
+    /// A log that continues at `position`.
     pub(super) fn new(identity: (Uuid, LogKey), position: &LogPosition, segments: &SegmentTable) -> Self {
         let head = |head: &HeadPosition| {
             let current = head.current.map(|segment_use| OpenSegment {
@@ -201,7 +203,7 @@ impl Log {
         }
     }
 
-    /// Where the log stands behind the last batch built.
+    /// The position after the last batch built.
     pub(super) fn position(&self) -> LogPosition {
         let head = |head: &Head| HeadPosition {
             current: head.current.map(|open| open.segment_use),
@@ -216,23 +218,23 @@ impl Log {
         }
     }
 
-    /// Puts an append behind those that wait.
+    /// Queues an append.
     pub(super) fn enqueue(&mut self, head: usize, pending: Pending) {
         self.queues[head].push_back(pending);
     }
 
-    /// Whether nothing waits and nothing is on its way.
+    /// Whether nothing is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty() && self.queues.iter().all(VecDeque::is_empty)
     }
 
-    /// Whether an acknowledged batch is not yet proven to be one by a later batch.
+    /// Whether an acknowledged batch still needs a later batch to prove that it was acknowledged.
     pub(super) fn needs_seal(&self) -> bool {
         self.proven < self.acknowledged
     }
 
-    /// Whether the next batch of `head` should start now: at once when nothing is being written, else
-    /// when enough waits to be worth an overlap.
+    /// Whether the next batch of `head` should start now: immediately if nothing is being written, otherwise once
+    /// enough is queued to justify overlapping.
     pub(super) fn should_start(&self, head: usize, max_in_flight: usize) -> bool {
         if self.queues[head].is_empty() {
             return false;
@@ -256,21 +258,22 @@ impl Log {
         blocks
     }
 
-    /// Fails all that waits or is on its way.
+    /// Fails all appends that are queued or in flight.
     pub(super) fn fail_everything(&mut self, error: &StoreError) {
         let waiting = self.queues.iter_mut().flat_map(|queue| queue.drain(..)).map(|pending| pending.tracker);
         let flying = self.in_flight.drain(..).flat_map(|batch| batch.trackers);
         waiting.chain(flying).for_each(|tracker| tracker.complete(Err(error.clone())));
     }
 
-    /// The statements of the oldest batch on its way, when its number is at most `through`: they take
-    /// effect now, and [`Log::finish_settling`] ends that.
+    /// Takes the records of the oldest batch in flight, if its number is at most `through`. The caller applies them and
+    /// then calls [`Log::finish_settling`].
     pub(super) fn begin_settling(&mut self, through: u64) -> Option<Vec<Settling>> {
         let oldest = self.in_flight.front_mut().filter(|batch| batch.number <= through)?;
         Some(std::mem::take(&mut oldest.items))
     }
 
-    /// Takes the oldest batch off, as durable: who is to be told. Nobody, when all has failed meanwhile.
+    /// Marks the oldest batch as durable, and returns the trackers to notify. There are none if all appends have failed
+    /// in the meantime.
     pub(super) fn finish_settling(&mut self) -> Vec<Rc<Tracker>> {
         let Some(batch) = self.in_flight.pop_front() else { return Vec::new() };
         assert_eq!(batch.number, self.durable + 1, "batches settle in order");
@@ -281,7 +284,7 @@ impl Log {
         batch.trackers
     }
 
-    /// Last batch of the unbroken run of written ones.
+    /// The last batch through which all batches have been written.
     pub(super) fn written_through(&self) -> u64 {
         let mut unbroken = self.in_flight.iter().take_while(|batch| batch.written);
         if mutant::is(Mutant::AcknowledgeOutOfOrder) {
@@ -291,8 +294,8 @@ impl Log {
         unbroken.by_ref().last().map_or(self.durable, |batch| batch.number)
     }
 
-    /// Builds the next batch of `head` from what waits; with nothing waiting, an empty one that only
-    /// proves what came before. `None` when there is no segment to put it in.
+    /// Builds the next batch of `head` from its queue. If the queue is empty, builds an empty batch, which only proves
+    /// that earlier ones were acknowledged. `None` if no segment is available.
     pub(super) fn build(&mut self, head: usize, supply: &mut Supply<'_>) -> Option<Batch> {
         let (open, rows) = self.room(head, supply)?;
         let columns = data_columns(open.members);
@@ -345,8 +348,8 @@ impl Log {
         Some(Batch { format, number, segment, first_row: open.row, layout, columns })
     }
 
-    /// The segment that `head` writes to next and how many rows a batch may take in it. A segment
-    /// that has too little room, or a disk that left, is sealed and the next one opened.
+    /// The segment that `head` writes to next, and the rows available for a batch. If the current segment is full or
+    /// includes a failed disk, seals it and opens the next.
     fn room(&mut self, head: usize, supply: &mut Supply<'_>) -> Option<(OpenSegment, u32)> {
         loop {
             self.name_next(head, supply);
@@ -354,7 +357,7 @@ impl Log {
             if let Some(open) = self.heads[head].current {
                 let lost = open.members.difference(supply.live);
                 let wanted = supply.members == open.members || !self.heads[head].next_is_recorded;
-                // It was opened when one disk was left of two.
+                // It was opened while only one of two disks was working.
                 let is_on_one_disk = open.members.width() == 1 && supply.members.width() > 1;
                 let is_left = self.heads[head].next_is_recorded
                     && (is_on_one_disk || (supply.is_left)(open.segment_use.segment));
@@ -378,7 +381,7 @@ impl Log {
         }
     }
 
-    /// Takes a free segment as the next of `head`, where there is none yet.
+    /// Allocates the next segment of `head` if it has none yet.
     fn name_next(&mut self, head: usize, supply: &mut Supply<'_>) {
         if self.heads[head].next.is_none() && supply.segments.free_count() > supply.keep_free[head] {
             self.heads[head].next = supply.segments.take(SegmentState::Open, supply.members);
@@ -395,7 +398,7 @@ impl Log {
     }
 }
 
-/// What goes into a batch.
+/// The contents of a batch that is being built.
 #[derive(Default)]
 struct Load {
     items: Vec<Item>,
@@ -405,8 +408,8 @@ struct Load {
 }
 
 impl Load {
-    /// Takes statements that wait, as far as the batch has at most `rows` rows then, and the first of those that are left of an
-    /// append `may_go`.
+    /// Takes queued records while the batch fits in `rows` rows, and while `may_go` accepts the remaining records of
+    /// the first append.
     fn take(
         &mut self,
         queue: &mut VecDeque<Pending>,
@@ -440,7 +443,8 @@ impl Load {
     }
 }
 
-/// Whether the first of these moves is not the last, and not followed by its neighbour: neighbours stay together.
+/// Whether the first move is neither the last one nor followed by the adjacent block. Adjacent blocks must stay
+/// together.
 fn lies_alone(moves: &VecDeque<Item>) -> bool {
     let name = |index: usize| moves.get(index).map(|item| (item.entry.volume, item.entry.address));
     matches!((name(0), name(1)), (Some((volume, address)), Some(next)) if next != (volume, address.offset(1)))
@@ -458,7 +462,7 @@ fn split_items(items: Vec<Item>) -> (Vec<Entry>, Vec<Option<Bytes>>, Vec<u32>) {
     (entries, payloads, new_blocks)
 }
 
-/// Distributes header and payload over the data columns, filled up with zeros.
+/// Distributes the header and payload across the data columns, padded with zeros.
 pub(super) fn lay_out(
     header: &[u8],
     payloads: Vec<Option<Bytes>>,
@@ -473,7 +477,7 @@ pub(super) fn lay_out(
     (0..columns).map(|_| blocks.by_ref().take(height).collect()).collect()
 }
 
-/// The payloads that settling needs: those of records, by entry position.
+/// The payloads of metadata records, by entry position. They are needed to apply the batch.
 fn record_payloads(entries: &[Entry], payloads: &[Option<Bytes>]) -> Vec<(usize, Bytes)> {
     let records = entries.iter().zip(payloads).enumerate().filter(|(_, (entry, _))| entry.has_record());
     records.filter_map(|(position, (_, payload))| Some((position, payload.clone()?))).collect()
@@ -502,11 +506,12 @@ pub(super) fn zero_block() -> Bytes {
 #[repr(align(4096))]
 struct ZeroBlock([u8; BLOCK_SIZE]);
 
-/// Blocks that make a batch worth starting while another one is being written.
+/// The number of queued blocks that justifies starting a batch while another is being written.
 const OVERLAP_BLOCKS: usize = 64;
-/// Blocks of a batch of moves while hosts write, header included: batches settle in order, so theirs wait behind it.
+/// Maximum blocks, including the header, in a batch of moves while hosts write. Batches settle in order, so host
+/// batches wait behind it.
 const BESIDE_HOSTS_BLOCKS: usize = 96;
-/// Hosts count as writing when one of the last so many batches was theirs.
+/// Hosts count as writing if one of this many latest batches was a foreground batch.
 const LATELY_BATCHES: u64 = 4;
 
 #[cfg(test)]
@@ -539,7 +544,7 @@ mod tests {
         }
     }
 
-    /// A rebuild sends one, to have the cleaner's head leave its segment.
+    /// A rebuild sends an empty append to make the cleaner's head leave its segment.
     #[test]
     fn an_empty_append_waits_for_a_batch_of_its_own_head() {
         let (mut load, (mut moves, _done)) = (Load::default(), waiting(&[]));

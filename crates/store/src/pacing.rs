@@ -1,11 +1,12 @@
-//! Hosts that write faster than the cleaner makes room are held to its pace, a little before they would have taken all.
+//! Backpressure: throttles hosts that write faster than the cleaner frees space, shortly before they would exhaust it.
 //!
-//! What is cleaned comes free by a checkpoint, which costs the same for one segment as for a thousand: all of a map in memory, or
-//! a table and the list of all segments. Were hosts to take what there is, ever fewer would be cleaned between two, and in the end
-//! more would be written for checkpoints than for anything else. So some segments are kept in hand ([`segments_in_hand`]); while
-//! there are fewer, hosts get a part of what each round of cleaning gains.
+//! Cleaned segments are freed by a checkpoint, which costs the same for one segment as for a thousand: it writes the
+//! whole in-memory map, or an SSTable and the segment table. If hosts took every free segment, fewer and fewer would be
+//! cleaned between checkpoints, until checkpoints dominated all writes. Some segments are therefore kept in reserve
+//! ([`segments_in_hand`]). While the reserve is short, hosts may write only part of what each round of cleaning gains.
 //!
-//! Guarantees: nobody is held but while a round or its checkpoint is under way, and by none of these for longer than [`LONGEST_HOLD`].
+//! Guarantees: hosts are throttled only during a cleaning round or its checkpoint, and by each for at most
+//! [`LONGEST_HOLD`].
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -16,21 +17,21 @@ use futures::future::{Either, select};
 use super::shared::Shared;
 use gemel_array::mutant::{self, Mutant};
 
-/// What hosts may write.
+/// The hosts' write budget.
 #[derive(Default)]
 pub(super) struct Pacing {
     is_on: Cell<bool>,
-    /// Blocks, headers and padding included. The batch that takes the last of them may take more.
+    /// In blocks, including headers and padding. The last batch may overdraw it.
     credit: Cell<i64>,
 }
 
 impl Pacing {
-    /// Whether the next batch of the foreground has to wait.
+    /// Whether the next foreground batch has to wait.
     pub(super) fn holds(&self) -> bool {
         self.is_on.get() && self.credit.get() <= 0 && !mutant::is(Mutant::HostsNotPaced)
     }
 
-    /// A batch of the foreground takes so many blocks.
+    /// Charges a foreground batch of `blocks` blocks.
     pub(super) fn spend(&self, blocks: u64) {
         if self.is_on.get() {
             self.credit.set(self.credit.get() - blocks as i64);
@@ -38,12 +39,12 @@ impl Pacing {
     }
 }
 
-/// Of so many segments, how many are to be free or cleaned beyond those at which hosts have to stop.
+/// For a pool of `segments` segments, how many should be free or cleaned beyond the level at which hosts must stop.
 pub(super) fn segments_in_hand(segments: usize) -> usize {
     1 + segments / 128
 }
 
-/// Does a task of the cleaner that gains so many blocks, while hosts write less than that.
+/// Runs a cleaner task that reclaims `gain` blocks, and limits hosts to writing less than that in the meantime.
 pub(super) async fn paced<T>(shared: &Shared, gain: u64, round: impl Future<Output = T>) -> T {
     let (pacing, geometry) = (&shared.pacing, shared.array.geometry());
     let most = geometry.data_blocks(geometry.all_slots()) as i64;
@@ -59,5 +60,5 @@ pub(super) async fn paced<T>(shared: &Shared, gain: u64, round: impl Future<Outp
     }
 }
 
-/// A round that takes longer waits for something else than the disks' pace.
+/// A round that takes longer than this is limited by something other than disk throughput.
 const LONGEST_HOLD: Duration = Duration::from_millis(500);

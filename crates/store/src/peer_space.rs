@@ -1,12 +1,13 @@
-//! Room in the pool of the other node of a pair, for volumes that are on both.
+//! Free space in the peer's pool, which limits mirrored volumes.
 //!
-//! The tighter of the two pools governs what new space such a volume gets: a replica that had to refuse a write would be left
-//! behind, and redundancy with it. So whoever serves the volume refuses first. The other node says again and again how much is
-//! free there ([`Store::set_peer_room`]).
+//! The fuller of the two pools determines how much new space a mirrored volume gets. A replica that had to refuse a
+//! write would fall out of sync, and redundancy would be lost. The primary therefore refuses first. The peer regularly
+//! reports its free space ([`Store::set_peer_room`]).
 //!
-//! What it says may be older than the last writes. So what was taken here since the report before it counts as taken there,
-//! beside what is said: that is the least that is free. An append that fits only what was said waits for newer reports
-//! ([`Store::know_peer_room`]): nobody is refused by an old figure. While nothing is said the peer's pool bounds nothing.
+//! A report may predate the latest writes. Subtracting everything allocated here since the report before it gives a
+//! lower bound on the peer's free space. An append that fits the reported figure but not that bound waits for newer
+//! reports ([`Store::know_peer_room`]), so no write is refused on an outdated figure. Without a report, the peer's pool
+//! imposes no limit.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -22,22 +23,22 @@ use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_store_api::BlockWrite;
 use gemel_store_api::space::Room;
 
-/// What is known of the other node's pool.
+/// The known state of the peer's pool.
 #[derive(Default)]
 pub(super) struct PeerSpace {
     told: Cell<Option<Room>>,
-    /// Blocks that were taken here, on both, since that came, and between the report before it and that.
+    /// Blocks allocated here for mirrored volumes: since the last report, and between the two last reports.
     taken: [Cell<u64>; 2],
-    /// The volumes that are on both.
+    /// The volumes that are in sync on both nodes.
     volumes: RefCell<BTreeSet<VolumeId>>,
-    /// Something was said.
+    /// Notified when a report arrives.
     news: Signal,
-    /// When the map was last to be merged for the other node's sake.
+    /// When a full compaction was last requested for the peer's benefit.
     merged_at: Cell<Option<Instant>>,
 }
 
 impl Store {
-    /// What the other node says of its pool; none while it says nothing.
+    /// Records the peer's report of its free space; `None` while it sends no reports.
     pub fn set_peer_room(&self, room: Option<Room>) {
         let peer = &self.shared().space.peer;
         peer.told.set(room);
@@ -45,14 +46,14 @@ impl Store {
         peer.news.notify();
     }
 
-    /// Whether the other node has everything of a volume, and takes what is written to it.
+    /// Sets whether the peer's replica of a volume is in sync and receives its writes.
     pub fn set_on_both(&self, volume: VolumeId, is_on_both: bool) {
         let mut volumes = self.shared().space.peer.volumes.borrow_mut();
         let _ = if is_on_both { volumes.insert(volume) } else { volumes.remove(&volume) };
     }
 
-    /// What the other node is to be told of this pool; none while the disks take nothing: then it does not help to refuse
-    /// what needs new space.
+    /// The free space to report to the peer. `None` while the disks accept no writes, because refusing only allocating
+    /// writes would not help then.
     #[must_use]
     pub fn room(&self) -> Option<Room> {
         let shared = self.shared();
@@ -66,15 +67,15 @@ impl Store {
         };
         let (now, merged_at) = (shared.runtime.now(), &shared.space.peer.merged_at);
         if room.is_nearly_full() && merged_at.get().is_none_or(|at| now.since(at) >= BETWEEN_MERGES) {
-            // The other node refuses hosts for it, though what was overwritten may count still.
+            // The peer refuses host writes based on this figure, which may still include overwritten blocks.
             merged_at.set(Some(now));
             shared.want_full_merge(&contents);
         }
         Some(room)
     }
 
-    /// Waits, for a bounded time, while only newer reports of the other node can tell whether it has room for these writes. What
-    /// is appended in the same turn finds what is known then.
+    /// Waits, for a bounded time, while only newer reports can tell whether the peer has space for these writes. An
+    /// append that follows without yielding sees the same state.
     pub(super) async fn know_peer_room(&self, volume: VolumeId, writes: &[BlockWrite]) {
         let shared = self.shared();
         let began = shared.runtime.now();
@@ -87,7 +88,7 @@ impl Store {
         }
     }
 
-    /// Whether there is room for what of these writes needs new space.
+    /// Whether there is enough space for those of the writes that allocate.
     fn takes_new(&self, volume: VolumeId, writes: &[BlockWrite]) -> Takes {
         let new: u64 =
             self.unknown_space(volume, writes).iter().map(|blocks| blocks.end - blocks.start).sum();
@@ -97,7 +98,7 @@ impl Store {
 }
 
 impl PeerSpace {
-    /// What was said, where it concerns a volume.
+    /// The peer's last report, if it applies to `volume`.
     pub(super) fn room_for(&self, volume: VolumeId) -> Option<Room> {
         self.told.get().filter(|_| self.volumes.borrow().contains(&volume))
     }
@@ -106,14 +107,14 @@ impl PeerSpace {
         self.room_for(volume).is_some()
     }
 
-    /// Blocks that are free there for a volume, at least and at most; none when nothing there bounds it.
+    /// Lower and upper bounds on the peer's free blocks for a volume; `None` if the peer does not limit it.
     pub(super) fn free_blocks(&self, volume: VolumeId) -> Option<(u64, u64)> {
         let most = self.room_for(volume)?.free_bytes / BLOCK_SIZE as u64;
         let taken = self.taken[0].get() + self.taken[1].get();
         Some((most.saturating_sub(taken), most))
     }
 
-    /// A volume takes so many new blocks.
+    /// Records that a volume allocates `blocks` new blocks.
     pub(super) fn take(&self, volume: VolumeId, blocks: u64) {
         if blocks > 0 && self.is_known(volume) {
             self.taken[0].set(self.taken[0].get() + blocks);
@@ -121,9 +122,9 @@ impl PeerSpace {
     }
 }
 
-/// The map is merged for the other node's sake no more often than this.
+/// Minimum interval between full compactions for the peer's benefit.
 const BETWEEN_MERGES: Duration = Duration::from_secs(600);
-/// Longest that an append waits for reports: several come in that time.
+/// Maximum time that an append waits for reports. Several arrive in that time.
 const LONGEST_DOUBT: Duration = Duration::from_secs(2);
-/// After so long without a report it is looked again all the same.
+/// After this long without a report, the check is repeated anyway.
 const LONGEST_SILENCE: Duration = Duration::from_secs(1);

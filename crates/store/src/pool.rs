@@ -1,4 +1,4 @@
-//! The open store: a pool of blocks on an array, as volumes and the daemon see it.
+//! The open store: a pool of blocks on an array, and its interface to volumes and the daemon.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -17,6 +17,7 @@ use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
+use gemel_message::{Message, ToMessage};
 
 use super::batch::{Content, Entry};
 use super::compaction::Merges;
@@ -34,7 +35,7 @@ use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, Prepared, SharedBlocks, StoreError,
 };
 
-/// An open pool. Cheap to clone; all clones are one pool.
+/// An open pool. Cheap to clone; all clones refer to the same pool.
 #[derive(Clone)]
 pub struct Store {
     shared: Rc<Shared>,
@@ -43,24 +44,33 @@ pub struct Store {
 /// Why a pool can't be opened.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PoolError {
-    /// The disks.
+    /// The array could not be assembled.
     #[error(transparent)]
     Array(#[from] OpenError),
-    /// What is on them.
+    /// Recovery failed.
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
+}
+
+impl ToMessage for PoolError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Array(error) => error.to_message(),
+            Self::Recovery(error) => error.to_message(),
+        }
+    }
 }
 
 /// Space in the pool, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoolUsage {
-    /// What volumes may fill.
+    /// The space that volumes may use.
     pub capacity_bytes: u64,
-    /// What they and their snapshots fill.
+    /// The space used by volumes and their snapshots.
     pub used_bytes: u64,
-    /// What of this is kept for snapshots alone.
+    /// The part of the used space that only snapshots reference.
     pub snapshot_bytes: u64,
-    /// Free segments, and segments in all.
+    /// Free segments.
     pub free_segments: u64,
     /// All segments.
     pub segments: u64,
@@ -101,7 +111,7 @@ impl Store {
             log: RefCell::new(log),
             root: RefCell::new(root.clone()),
             reserved_blocks: Cell::new(0),
-            // The next opening would replay it again.
+            // Counts the replayed log, because the next recovery would replay it again.
             log_bytes: Cell::new(replayed_blocks * BLOCK_SIZE as u64),
             work: Default::default(),
             written: Default::default(),
@@ -128,7 +138,7 @@ impl Store {
         }
         rebuild::resume(&shared);
         if must_checkpoint {
-            // The new checkpoint begins at the new incarnation, so it replaces all joints.
+            // The new checkpoint starts at the new incarnation, so it replaces all recovery boundaries.
             checkpoint::write(&shared).await.map_err(|_| RecoveryError::Offline)?;
         } else {
             shared.array.commit(root.encode()).await.map_err(|_| RecoveryError::Offline)?;
@@ -143,13 +153,14 @@ impl Store {
         Ok((Self { shared }, report))
     }
 
-    /// Whether checkpoints to come may have the map in a third of the room, so that earlier releases can't open the pool.
+    /// Sets whether future checkpoints may pack the map into a third of the space. Earlier releases cannot open such a
+    /// pool.
     pub fn allow_packing(&self, is_allowed: bool) {
         self.shared.contents.borrow_mut().map.allow_packing(is_allowed);
     }
 
-    /// Stops cleanly: waits for what is on its way, writes a checkpoint, so that the next opening has
-    /// nothing to replay, and ends the tasks. Nothing may be appended meanwhile.
+    /// Shuts down cleanly: waits for writes in flight, writes a checkpoint so that the next open has nothing to replay,
+    /// and stops the tasks. Nothing may be appended in the meantime.
     pub async fn close(&self) {
         // An error means that the array went offline: nothing more can be done, and nothing is lost.
         let _ = self.flush().await;
@@ -163,19 +174,19 @@ impl Store {
         if !self.shared.array.is_offline() {
             let _ = checkpoint::write(&self.shared).await;
         }
-        // A discard that came late would destroy what the next opening writes.
+        // A late discard would destroy data written after the pool is reopened.
         let is_quiet = || self.shared.discarding.get() == 0;
         self.shared.progress.until(is_quiet).await;
     }
 
-    /// The volumes in the pool: their records, and the newest version of anything in each.
+    /// The volumes in the pool, each with its record and its newest version.
     #[must_use]
     pub fn volumes(&self) -> Vec<(VolumeId, Bytes, Version)> {
         let contents = self.shared.contents.borrow();
         contents.volumes.iter().map(|(id, state)| (*id, state.record.clone(), state.newest)).collect()
     }
 
-    /// The newest version of anything in a volume; none when there is no such volume.
+    /// The version of the newest change to a volume; `None` if there is no such volume.
     #[must_use]
     pub fn newest(&self, volume: VolumeId) -> Option<Version> {
         self.shared.contents.borrow().volumes.get(&volume).map(|state| state.newest)
@@ -200,7 +211,7 @@ impl Store {
         self.put_record(volume, version, record, content).await
     }
 
-    /// Appends a statement with a record.
+    /// Appends a log entry whose payload is `record`.
     pub(super) async fn put_record(
         &self,
         volume: VolumeId,
@@ -214,10 +225,10 @@ impl Store {
         self.submit(vec![Item { entry, payload: Some(block), new_blocks: 0 }]).await
     }
 
-    /// Drops a volume with all its blocks and snapshots. Its number is not to be used again.
+    /// Deletes a volume with all its blocks and snapshots. Its id must not be reused.
     ///
     /// # Errors
-    /// When it has clones.
+    /// If it has clones.
     pub async fn drop_volume(&self, volume: VolumeId) -> Result<(), StoreError> {
         {
             let mut contents = self.shared.contents.borrow_mut();
@@ -237,13 +248,13 @@ impl Store {
         self.submit(vec![Item { entry, payload: None, new_blocks: 0 }]).await
     }
 
-    /// Allocated bytes of a volume as it is now; of a clone, what was written to itself.
+    /// The currently allocated bytes of a volume. For a clone, only the data written to the clone itself.
     #[must_use]
     pub fn volume_used_bytes(&self, volume: VolumeId) -> u64 {
         self.shared.contents.borrow().map.mapped_blocks(volume) * BLOCK_SIZE as u64
     }
 
-    /// Bytes that are kept for a volume's snapshots alone.
+    /// Bytes that only a volume's snapshots reference.
     #[must_use]
     pub fn volume_snapshot_bytes(&self, volume: VolumeId) -> u64 {
         self.shared.contents.borrow().map.held_blocks(volume) * BLOCK_SIZE as u64
@@ -262,16 +273,15 @@ impl Store {
         }
     }
 
-    /// Where the map keeps its tables on disk: merges all of them into one run, after which all that is counted is
-    /// exact. Costs the reading and writing of the whole map.
+    /// Compacts an on-disk map into one run, after which all counts are exact. This reads and writes the whole map.
     ///
     /// # Errors
-    /// When the pool is offline, or has no room for it.
+    /// If the pool is offline or has too little space.
     pub async fn merge_map(&self) -> Result<(), StoreError> {
         compaction::merge_all(&self.shared).await
     }
 
-    /// What the map takes in memory and on disk, where it keeps its tables on disk.
+    /// The memory and disk usage of an on-disk map.
     #[must_use]
     pub fn map_usage(&self) -> Option<TreeUsage> {
         self.shared.contents.borrow().tree().map(|map| map.tree().usage())
@@ -283,7 +293,7 @@ impl Store {
         &self.shared.statistics
     }
 
-    /// The disks below.
+    /// The underlying array.
     #[must_use]
     pub fn array(&self) -> &Array {
         &self.shared.array
@@ -303,12 +313,12 @@ impl Store {
         &self.shared
     }
 
-    /// Appends statements.
+    /// Appends log records.
     pub(super) fn submit(&self, items: Vec<Item>) -> impl Future<Output = Result<(), StoreError>> + use<> {
         self.submit_holding(items, Vec::new())
     }
 
-    /// Appends statements, and holds what they refer to until they have settled.
+    /// Appends log records, and keeps the shared blocks that they reference pinned until they have settled.
     fn submit_holding(
         &self,
         items: Vec<Item>,
@@ -325,7 +335,7 @@ impl Store {
         async move { done.await.unwrap_or(Err(StoreError::Offline)) }
     }
 
-    /// Takes an append.
+    /// Admits and queues an append.
     pub(super) fn start(
         &self,
         volume: VolumeId,
@@ -336,9 +346,9 @@ impl Store {
         Ok(self.submit_holding(items, shared))
     }
 
-    /// Has the map find out which blocks have space, if that may decide whether there is enough.
+    /// Looks up which blocks are already allocated, if that may decide whether there is enough space.
     async fn learn_space(&self, volume: VolumeId, writes: &[BlockWrite]) {
-        // While one part is learned another one may be forgotten.
+        // Loading one region may evict another.
         for _ in 0..LEARNED_AT_MOST {
             let unknown = self.unknown_space(volume, writes);
             if unknown.is_empty() {
@@ -349,12 +359,12 @@ impl Store {
                 let map = contents.tree()?.tree();
                 Some(map.learn_space(volume, BlockAddress(blocks.start), blocks.end - blocks.start))
             };
-            // What can't be found out counts as new.
+            // A block whose lookup fails counts as new.
             let _ = join_all(unknown.into_iter().filter_map(learn)).await;
         }
     }
 
-    /// The blocks that may need space, if there is not enough for all of them.
+    /// The blocks that may need new space, if there is not enough for all of them.
     pub(super) fn unknown_space(&self, volume: VolumeId, writes: &[BlockWrite]) -> Vec<Range<u64>> {
         let mut unknown: Vec<Range<u64>> = Vec::new();
         let contents = self.shared.contents.borrow();
@@ -384,7 +394,7 @@ impl Store {
         if blocks == 0 || self.shared.takes(&contents, volume, blocks) { Vec::new() } else { unknown }
     }
 
-    /// Turns writes into statements, and reserves space for blocks that have none yet.
+    /// Turns writes into log records, and reserves space for unallocated blocks.
     fn admit(
         &self,
         volume: VolumeId,
@@ -401,14 +411,14 @@ impl Store {
         }
         let state = contents.volumes.get_mut(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
         let newest = state.snapshots.newest();
-        // History counts as new: what is there stays.
+        // A write into history always needs new space, because the existing data stays.
         let is_history = newest.is_some_and(|newest| version <= newest);
         let (mut items, mut shared) = (Vec::with_capacity(writes.len()), Vec::new());
         let (mut new_blocks, mut promised) = (0, 0);
-        // Whether space has to be found for data in a block, and whether it is promised to it.
+        // Whether a block's data needs new space, and whether space must be reserved for it.
         let needs = |state: &VolumeState, address: BlockAddress, has_space: bool| {
             let needs_space = mutant::is(Mutant::OverwriteNeedsSpace) || is_history || !has_space;
-            // Until the hole settles the block's space counts as used; then it is to be this write's.
+            // The block's space counts as used until the hole settles, and must then pass to this write.
             (needs_space, needs_space || state.is_becoming_hole(address))
         };
         for write in writes {
@@ -448,7 +458,7 @@ impl Store {
                             });
                         }
                         promised += u64::from(of_entry);
-                        // Recovery reads each record by itself.
+                        // Recovery needs a separate read for each record.
                         add(&self.shared.log_bytes, if entry.has_record() { RECORD_COST_BYTES } else { 0 });
                         items.push(Item { entry, payload, new_blocks: of_entry });
                     }
@@ -474,7 +484,7 @@ impl Store {
             items.push(Item { entry, payload, new_blocks: u32::from(is_promised) });
         }
         if new_blocks > 0 && !self.shared.takes(contents, volume, new_blocks) {
-            // What was overwritten may count still.
+            // Overwritten blocks may still be counted as used.
             self.shared.want_full_merge(contents);
             return Err(StoreError::OutOfSpace);
         }
@@ -500,14 +510,14 @@ impl BlockStore for Store {
         if self.shared.has_tree {
             self.learn_space(volume, writes).await;
         }
-        // Each is alone in its append.
+        // A shared write is always alone in its append.
         let prepared = match writes {
             [BlockWrite::Shared { blocks, .. }] if self.shared.sharing.found(blocks).is_none() => {
                 self.find_again(blocks).await
             }
             _ => Prepared::NOTHING,
         };
-        // Last, as others take of the same room.
+        // This comes last, because other appends draw on the same free space.
         self.know_peer_room(volume, writes).await;
         prepared
     }
@@ -569,20 +579,20 @@ fn blocks_between(
     segments.iter().filter(|(_, segment)| segment.last_batch > start.last_number).map(written).sum()
 }
 
-/// A block that begins with a record.
+/// A record, padded to a block.
 pub(super) fn record_block(record: &[u8]) -> Bytes {
     let mut block = AlignedBuf::zeroed(BLOCK_SIZE);
     block[..record.len()].copy_from_slice(record);
     block.freeze()
 }
 
-/// The block as direct output needs it: a copy when it lies across pages.
+/// The block, aligned for direct I/O. It is copied if it is not page-aligned.
 pub(super) fn aligned(shared: &Shared, data: Bytes) -> Bytes {
     assert_eq!(data.len(), BLOCK_SIZE, "blocks are written whole");
     if is_block_aligned(&data) { data } else { shared.array.buffers().copy_of(&data).freeze() }
 }
 
-/// What a record costs a recovery, in bytes of the log.
+/// The recovery cost of one record, as an equivalent in log bytes.
 const RECORD_COST_BYTES: u64 = 64 << 10;
-/// How often the map is asked at most which blocks of an append have space.
+/// Maximum rounds of lookups to find out which blocks of an append are allocated.
 const LEARNED_AT_MOST: usize = 3;

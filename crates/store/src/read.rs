@@ -1,4 +1,4 @@
-//! Reads: lookup, few disk reads for many blocks, verification, and repair of what is wrong.
+//! The read path: map lookup, coalesced disk reads, checksum verification and repair.
 
 use std::rc::Rc;
 
@@ -10,13 +10,14 @@ use gemel_array::{Array, MemberSet, Place, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_message::message;
 
 use super::log::zero_block;
 use super::runs::{Run, Source};
 use super::shared::{Shared, add};
 use gemel_store_api::StoreError;
 
-/// Reads `count` blocks of a volume, as it is or in the view at a snapshot.
+/// Reads `count` blocks of a volume, either current or as of a snapshot.
 pub(super) async fn read(
     shared: &Rc<Shared>,
     volume: VolumeId,
@@ -28,7 +29,7 @@ pub(super) async fn read(
         return Err(StoreError::Offline);
     }
     let runs = plan(shared, volume, at, address, count).await?;
-    // The segments are held from the lookup on, without a gap: none is reused under the read.
+    // Pin the segments right after the lookup, without yielding, so that none is reused during the read.
     let held: Vec<Held> = runs.iter().filter_map(|run| Held::of(shared, run)).collect();
     add(&shared.statistics.read_blocks, count);
     let pieces = match runs.as_slice() {
@@ -43,7 +44,7 @@ pub(super) async fn read(
     Ok(data)
 }
 
-/// What the map says of a block's data: `Crc32::of` it.
+/// The `Crc32::of` a block's data, according to the map.
 pub(super) async fn checksum(
     shared: &Shared,
     volume: VolumeId,
@@ -57,7 +58,7 @@ pub(super) async fn checksum(
     }))
 }
 
-/// The same for the blocks of a range that hold data.
+/// The checksums of those blocks in a range that hold data.
 pub(super) async fn checksums(
     shared: &Shared,
     volume: VolumeId,
@@ -76,7 +77,7 @@ pub(super) async fn checksums(
     Ok(all)
 }
 
-/// Looks the blocks up and joins neighbours.
+/// Looks up the blocks and coalesces adjacent ones.
 async fn plan(
     shared: &Shared,
     volume: VolumeId,
@@ -108,7 +109,7 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
     {
         return Ok(vec![rows.freeze()]);
     }
-    // Something is wrong with some of the blocks: take them one by one.
+    // Some blocks are unreadable or corrupt, so read them one by one.
     let mut blocks = Vec::with_capacity(checksums.len());
     for (offset, checksum) in (0u32..).zip(checksums) {
         let place = place.down(offset);
@@ -132,20 +133,14 @@ fn report_lost(shared: &Shared, volume: VolumeId, address: BlockAddress, place: 
     (shared.events)(Event {
         severity: Severity::Critical,
         kind: "block-lost",
-        message: format!(
-            "block {} of volume {} can't be read from disk {} nor rebuilt from the others. Only this block is \
-             affected. The other node of a pair is asked for it; where there is none that has it, reading it is an error \
-             until it is written again: restore it from a backup",
-            address.0,
-            volume.0,
-            place.slot().0
-        ),
+        message: message!("store-block-lost", block = address.0, volume = volume.0, slot = place.slot().0)
+            .into(),
     });
     StoreError::Medium { volume, address }
 }
 
-/// One block that has the given checksum of its plain data: as the disk gives it, else rebuilt from
-/// the row and written back.
+/// Reads one block and verifies it against the checksum of its plain data. If that fails, reconstructs it from its row
+/// and writes it back.
 pub(super) async fn read_verified(
     array: &Array,
     members: MemberSet,
@@ -161,7 +156,7 @@ pub(super) async fn read_verified(
     }
     let rebuilt = match array.reconstruct_rows(segment, members, slot, row, 1).await {
         Ok(rebuilt) => rebuilt,
-        // Another disk may have left after this one's column was rebuilt, both since it was looked at.
+        // Since the first read, this column may have been rebuilt and another disk may have failed.
         Err(_) => {
             let block = array.read_rows(segment, slot, row, 1).await.ok()?;
             return (Crc32::of(&block) == checksum).then(|| block.freeze());
@@ -175,7 +170,7 @@ pub(super) async fn read_verified(
     Some(block)
 }
 
-/// Keeps a segment from being reused while it is read.
+/// Pins a segment, so that it is not reused while it is read.
 pub(super) struct Held {
     shared: Rc<Shared>,
     segment: SegmentIndex,
@@ -187,7 +182,7 @@ impl Held {
         (!mutant::is(Mutant::ReleaseUnderReaders)).then(|| Self::segment(shared, place.segment()))
     }
 
-    /// Holds a segment of which the caller knows what it is used for.
+    /// Pins a segment. The caller must know that it is in use.
     pub(super) fn segment(shared: &Rc<Shared>, segment: SegmentIndex) -> Self {
         shared.contents.borrow_mut().segments.get_mut(segment).readers += 1;
         Self { shared: shared.clone(), segment }
@@ -205,5 +200,5 @@ impl Drop for Held {
     }
 }
 
-/// So many lost blocks are told one by one; then each time that there are twice as many.
+/// This many lost blocks are reported individually. After that, only each doubling of the count is reported.
 const LOST_TOLD_SINGLY: u64 = 16;

@@ -1,24 +1,24 @@
-//! Rebuilding: what a disk that took the place of another one lacks is reconstructed from the others, segment by
-//! segment, while the pool serves.
+//! Rebuild: reconstructs the contents of a replacement disk from the other disks, segment by segment, while the pool is
+//! online.
 //!
-//! Only segments in use whose stripes run over the disk are copied. Nothing changes in a segment meanwhile: it is
-//! sealed and settled, or it is a checkpoint that is complete; an open one is left by its head first. A segment
-//! counts as proven in memory when its column is written, and durably when that was flushed and the cursor in the
-//! superblock has passed it; so a restart does a few segments again and never trusts one that is not there.
+//! Only segments that are in use and striped across the disk are rebuilt. A segment does not change during its rebuild:
+//! it is sealed and settled, or part of a complete checkpoint. An open segment is first closed by its head. A segment
+//! is proven in memory once its column is written, and durably once that is flushed and the cursor in the superblock
+//! has passed it. A restart therefore repeats a few segments, but never trusts one that was not rebuilt.
 //!
-//! What the batch headers tell of a segment is held against their checksums. A block that is wrong on another disk
-//! can't be told from parity's part in it: its row is written as the others give it, so that parity is right again, and
-//! the block is reported; reading it stays an error, never wrong data.
+//! The blocks that the batch headers list are verified against their checksums. A corrupt block on another disk cannot
+//! be told apart from corrupt parity. Its row is written as reconstructed, which makes parity consistent again, and the
+//! block is reported. Reading it stays an error and never returns wrong data.
 //!
-//! What another disk does not give at first may only be so for a moment: the segment is tried again behind the others, and
-//! for as long as disks give nothing at all.
+//! A read error on another disk may be transient. The segment is retried after the others, and again for as long as the
+//! disks are completely unreadable.
 //!
-//! Of a disk that was retired the old one is still read: what others have wrong is repaired with its help first.
+//! A retired disk is still read, and is used first to repair corrupt blocks on the other disks.
 //!
-//! What a restart needs, the checkpoint and the log behind it, does not wait for its turn: it is all in memory, too. So
-//! a checkpoint is written when a disk has left, and when one has joined, and before the rebuild counts as complete.
+//! Recovery needs the checkpoint and the log after it. Their contents are also in memory, so they need not wait for the
+//! rebuild: a checkpoint is written when a disk fails, when one joins, and before the rebuild counts as complete.
 //!
-//! Left to others: that the disk joined and what is read of it meanwhile (`array::replacement`).
+//! `array::replacement` handles joining the disk, and reads from it during the rebuild.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -36,6 +36,7 @@ use gemel_base::event::{Event, Severity};
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_disk::Disk;
+use gemel_message::message;
 use gemel_store_api::pool::RebuildPriority;
 
 use super::batch::{BatchHeader, Content, Entry, HEADS};
@@ -51,36 +52,36 @@ use super::segments::{Segment, SegmentState};
 use super::shared::{Shared, add};
 use super::sharing;
 
-/// How far rebuilding is.
+/// The progress of a rebuild.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebuildProgress {
     /// The disk.
     pub slot: Slot,
-    /// Segments to be done in this run, and of them done.
+    /// The total segments of this run, and how many of them are done.
     pub segments: (u64, u64),
-    /// Bytes written to the disk a second.
+    /// Bytes written to the disk per second.
     pub bytes_per_second: u64,
-    /// Time that the rest takes at that rate; none while nothing can be said.
+    /// Estimated time remaining at that rate; `None` until there is an estimate.
     pub remaining: Option<Duration>,
 }
 
-/// What the store keeps of rebuilding, and of blocks that are known to be damaged.
+/// The state of the rebuild, and the blocks that are known to be damaged.
 #[derive(Default)]
 pub(super) struct Healing {
     priority: Cell<RebuildPriority>,
     run: Cell<Option<Run>>,
-    /// Blocks that parity could not give back when somebody looked, for the peer to be asked.
+    /// Blocks found to be unrecoverable from parity, to be fetched from the peer.
     pub(super) damaged: RefCell<BTreeSet<(VolumeId, BlockAddress)>>,
-    /// What the cleaner comes back to.
+    /// Segments that the cleaner has deferred.
     pub(super) put_off: PutOff,
-    /// What it is moving.
+    /// Segments that the cleaner is cleaning.
     pub(super) cleaned: RefCell<Vec<SegmentIndex>>,
-    /// No segment lies over one disk of several: the cleaner has looked.
+    /// The cleaner has verified that no segment of a multi-disk pool is on a single disk.
     pub(super) is_none_on_one_disk: Cell<bool>,
 }
 
 impl Healing {
-    /// Whether the cleaner is moving what lives in a segment, and may give up what it can't read.
+    /// Whether the cleaner is moving a segment's live blocks, and so may mark unreadable ones as lost.
     pub(super) fn is_cleaned(&self, segment: SegmentIndex) -> bool {
         self.cleaned.borrow().contains(&segment)
     }
@@ -93,32 +94,31 @@ struct Run {
     since: Instant,
 }
 
-/// What became of an attempt at one segment.
+/// The result of an attempt to rebuild one segment.
 enum Outcome {
     Done,
     /// It is still being written to.
     NotYet,
-    /// Another disk did not give all that is needed for it.
+    /// Another disk had read errors in it.
     Unread,
-    /// The disk or the array is gone, or the store was stopped.
+    /// The disk failed, the array went offline, or the store was stopped.
     Ended,
 }
 
 impl Store {
-    /// Takes a disk out of service that still works, for a spare to take its place: what it has is read until that one
-    /// has it too.
+    /// Takes a working disk out of service so that a spare replaces it. The disk is still read until the spare is
+    /// rebuilt.
     ///
     /// # Errors
-    /// When the pool can't do without the disk, or no spare waits. Nothing has changed then.
+    /// If the pool cannot run without the disk, or there is no spare. Nothing has changed in either case.
     pub async fn retire_disk(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
         let shared = self.shared();
-        // Of a segment that is being filled nothing is read from the disk once it is retired: what others have wrong
-        // there is repaired before.
+        // Open segments are not read from a retired disk, so repair any corruption in them first.
         let heads = shared.log.borrow().position().heads;
         for open in heads.iter().filter_map(|head| head.current) {
             scrub_segment(shared, open.segment).await.map_err(|_| ArrayError::Offline)?;
         }
-        // No checkpoint is half written, and nothing is given back.
+        // With this lock, no checkpoint is half written and no segment is freed.
         let _no_release = shared.checkpointing.lock().await;
         let durable = shared.log.borrow().durable;
         let has: Vec<bool> = {
@@ -134,17 +134,18 @@ impl Store {
         shared.array.retire(slot, reason, |segment| has[segment.index()]).await
     }
 
-    /// Takes back a disk that was only absent or timed out, and rebuilds what it missed. False for any other disk.
+    /// Readmits a disk that was only disconnected or timed out, and rebuilds what it missed. Returns false for any
+    /// other disk.
     ///
     /// # Errors
-    /// When the disk can't be read, or fails while it joins.
+    /// If the disk cannot be read, or fails while it joins.
     pub async fn readmit_disk(&self, disk: Rc<dyn Disk>) -> Result<bool, ReplaceError> {
         // A root is committed only when the log before its replay position is on every member.
         let replay = |root: &[u8]| Root::decode(root).and_then(|root| root.replay);
         self.array().readmit(disk, |root| replay(root).map_or(0, |position| position.last_number)).await
     }
 
-    /// How far rebuilding is, while there is any.
+    /// The progress of the current rebuild, if any.
     #[must_use]
     pub fn rebuild_progress(&self) -> Option<RebuildProgress> {
         let shared = self.shared();
@@ -167,12 +168,12 @@ impl Store {
         Some(RebuildProgress { slot: rebuild.slot, segments: (run.total, done), bytes_per_second, remaining })
     }
 
-    /// Sets how much of the disks' time rebuilding takes.
+    /// Sets the share of the disks' time that a rebuild takes.
     pub fn set_rebuild_priority(&self, priority: RebuildPriority) {
         self.shared().healing.priority.set(priority);
     }
 
-    /// Blocks that somebody found damaged beyond parity since this was asked last.
+    /// Takes the blocks that were found unrecoverable from parity since the last call.
     #[must_use]
     pub fn take_damaged(&self) -> Vec<(VolumeId, BlockAddress)> {
         std::mem::take(&mut *self.shared().healing.damaged.borrow_mut()).into_iter().collect()
@@ -184,8 +185,8 @@ pub(super) fn start(shared: &Rc<Shared>) {
     shared.runtime.spawn(Box::pin(run(shared.clone())));
 }
 
-/// A recovery reads what it can verify, wherever it lies. Behind it, only what is proven counts: to be called before
-/// anything is served.
+/// Marks the unproven segments. Recovery may read any block that it can verify, but afterwards only proven columns may
+/// be read. Call this before serving I/O.
 pub(super) fn resume(shared: &Shared) {
     if let Some(rebuild) = shared.array.rebuild() {
         mark_unproven(shared, &rebuild);
@@ -213,19 +214,19 @@ async fn run(shared: Rc<Shared>) {
     }
 }
 
-/// Writes a checkpoint when a restart would need something that has no redundancy: a sector that can't be read would
-/// keep the pool from opening. Where there is no room for it, all goes on: the cleaner writes one when it has made some.
+/// Writes a checkpoint if recovery would depend on data without redundancy, where one unreadable sector would keep the
+/// pool from opening. If there is no space for it, the cleaner writes one after it has freed some.
 async fn protect_restart(shared: &Rc<Shared>) {
     if is_restart_at_risk(shared) {
         let _ = checkpoint::write(shared).await;
     }
 }
 
-/// Whether the checkpoint, or the log behind it, lies partly on a disk that left or is not rebuilt, and a new checkpoint
-/// would not.
+/// Whether the checkpoint or the log after it is partly on a failed or not yet rebuilt disk, and a new checkpoint would
+/// not be.
 fn is_restart_at_risk(shared: &Shared) -> bool {
     let (array, live) = (&shared.array, shared.array.live());
-    // Before it is settled that a disk left it may come back, with all others that vanished, as if nothing had been.
+    // Until its exclusion is durable, a disk may return unchanged, together with all others that vanished.
     if array.is_whole()
         || !array.is_settled()
         || shared.members_for_writing().difference(live) != MemberSet::EMPTY
@@ -249,7 +250,7 @@ fn is_restart_at_risk(shared: &Shared) -> bool {
 
 fn mark_unproven(shared: &Shared, rebuild: &RebuildRecord) {
     let contents = shared.contents.borrow();
-    // What a head will open next is still empty: it will be written to all disks.
+    // A head's next segment is still empty, and will be written to all disks.
     let next = shared.log.borrow().position().heads.map(|head| head.next.map(|next| next.segment));
     let before = if mutant::is(Mutant::RebuildForgetsGeneration) && rebuild.before_generation != u64::MAX {
         0
@@ -269,13 +270,13 @@ fn mark_unproven(shared: &Shared, rebuild: &RebuildRecord) {
     });
 }
 
-/// Rebuilds the disk from where that was left, to the end or until it can't go on.
+/// Resumes the rebuild, and runs it until it is complete or cannot continue.
 async fn rebuild_disk(shared: &Rc<Shared>, mut rebuild: RebuildRecord) {
     let Some(disk) = shared.array.rebuilding_disk() else { return };
     let (slot, this) = (rebuild.slot, (rebuild.slot, disk));
     if rebuild.before_generation == u64::MAX {
         mark_unproven(shared, &rebuild);
-        // What is opened from now on has the disk.
+        // Segments opened from now on include the disk.
         rebuild.before_generation = shared.contents.borrow().segments.next_generation();
         if shared.array.commit_rebuild(disk, rebuild).await.is_err() {
             return;
@@ -292,14 +293,14 @@ async fn rebuild_disk(shared: &Rc<Shared>, mut rebuild: RebuildRecord) {
             match rebuild_segment(shared, this, segment, unread.contains(&segment)).await {
                 Outcome::Done => shared.array.proven(segment),
                 Outcome::NotYet if !is_waiting => {
-                    // Not left for the end of the turn: what is done is durable only up to here.
+                    // Do not leave this to the end of the pass: the durable cursor cannot move past this segment.
                     is_waiting = true;
                     leave_open_segments(shared, disk).await;
                     continue;
                 }
                 Outcome::NotYet => {}
                 Outcome::Unread => {
-                    // What is not given once the disks give other things again is damaged.
+                    // Data that stays unreadable when the disks are otherwise readable again counts as damaged.
                     if shared.array.has_predecessor(slot, segment) || !shared.array.is_silent().await {
                         unread.insert(segment);
                     }
@@ -327,27 +328,24 @@ async fn rebuild_disk(shared: &Rc<Shared>, mut rebuild: RebuildRecord) {
     if !is_there(shared, disk) {
         return;
     }
-    // Another disk may not have given all of what a restart needs; there is a row of zeros then.
+    // Data that recovery needs may have been unreadable on another disk. Its row was then rebuilt as zeros.
     let _ = checkpoint::write(shared).await;
     let flushed = shared.array.flush().await;
     if flushed.is_ok() && is_there(shared, disk) && shared.array.finish_rebuild(slot, disk).await.is_ok() {
         (shared.events)(Event {
             severity: Severity::Info,
             kind: "disk-rebuilt",
-            message: format!(
-                "disk {} is rebuilt: all data has its full redundancy again, and any one disk may fail",
-                slot.0
-            ),
+            message: message!("store-disk-rebuilt", slot = slot.0).into(),
         });
     }
 }
 
-/// Whether this very disk is still being rebuilt: when it fails, another one may come to its place at once.
+/// Whether this very disk is still being rebuilt. If it fails, another may take its slot immediately.
 fn is_there(shared: &Shared, disk: Uuid) -> bool {
     !shared.stopped.get() && !shared.array.is_offline() && shared.array.rebuilding_disk() == Some(disk)
 }
 
-/// Makes durable what is proven so far.
+/// Commits the progress so far.
 async fn save(shared: &Shared, disk: Uuid, rebuild: &mut RebuildRecord) -> Result<(), ()> {
     let count = shared.array.geometry().segment_count;
     let ahead = if mutant::is(Mutant::RebuildCountedTooEarly) { 8 } else { 0 };
@@ -369,7 +367,7 @@ async fn pause(shared: &Shared, worked: Duration) {
     shared.runtime.sleep(pause.min(LONGEST_PAUSE)).await;
 }
 
-/// Has the heads of the log go on in segments that were opened with the disk there.
+/// Makes the log heads continue in segments that were opened after the disk joined.
 async fn leave_open_segments(shared: &Rc<Shared>, disk: Uuid) {
     for head in 0..HEADS {
         let current = shared.log.borrow().position().heads[head].current;
@@ -380,7 +378,7 @@ async fn leave_open_segments(shared: &Rc<Shared>, disk: Uuid) {
         let (tracker, done) = Tracker::new();
         shared.log.borrow_mut().enqueue(head, Pending { items: Default::default(), tracker });
         shared.work.notify();
-        // It may have to wait for room; what is proven meanwhile is not to wait for it.
+        // The append may have to wait for space, and the rebuild must not wait for it.
         select(done, shared.runtime.sleep(LONGEST_PAUSE)).await;
     }
     shared.runtime.sleep(RETRY).await;
@@ -393,11 +391,11 @@ async fn rebuild_segment(
     was_unread: bool,
 ) -> Outcome {
     let (slot, disk) = this;
-    // What follows from a block that is wrong elsewhere would make it right for ever.
+    // Scrub first: a column computed from a corrupt block would make that corruption permanent.
     if shared.array.has_predecessor(slot, index) && scrub_segment(shared, index).await.is_err() {
         return Outcome::Ended;
     }
-    // Nothing is given back, and no checkpoint is written, while this is held.
+    // While this lock is held, no segment is freed and no checkpoint is written.
     let _no_release = shared.checkpointing.lock().await;
     if !is_there(shared, disk) {
         return Outcome::Ended;
@@ -408,7 +406,7 @@ async fn rebuild_segment(
     match info.state {
         SegmentState::Free => return Outcome::Done,
         _ if !info.members.contains(slot) => return Outcome::Done,
-        // It is the next of a head, and still empty.
+        // It is a head's next segment, and still empty.
         SegmentState::Open if !is_current || mutant::is(Mutant::RebuildSkipsOpenSegment) => {
             return Outcome::Done;
         }
@@ -419,7 +417,7 @@ async fn rebuild_segment(
         SegmentState::Open | SegmentState::Sealed | SegmentState::Checkpoint | SegmentState::Table => {}
     }
     let Ok(image) = SegmentImage::read(&shared.array, index).await else { return Outcome::Ended };
-    // There would be zeros for good in place of what follows from it.
+    // Unreadable rows would be rebuilt as zeros permanently.
     let may_be_given = async || !shared.array.has_predecessor(slot, index) && shared.array.is_silent().await;
     if image.is_partial() && (!was_unread || may_be_given().await) {
         return Outcome::Unread;
@@ -441,8 +439,7 @@ async fn rebuild_segment(
     Outcome::Done
 }
 
-/// The column of `slot` as the other members give it. Rows that one of them does not give are zeros: nothing can be
-/// said of them.
+/// Reconstructs the column of `slot` from the other members. A row that is unreadable on one of them becomes zeros.
 fn reconstruct(shared: &Shared, image: &SegmentImage, members: MemberSet, slot: Slot) -> AlignedBuf {
     let rows = shared.array.geometry().rows;
     let mut column = AlignedBuf::zeroed(rows as usize * BLOCK_SIZE);
@@ -456,8 +453,8 @@ fn reconstruct(shared: &Shared, image: &SegmentImage, members: MemberSet, slot: 
     column
 }
 
-/// The disk that was there before is still read. Where another one does not give its part of a row, or has it wrong, the
-/// old one's block is kept instead of what follows from that.
+/// Uses the retired disk's block instead of the reconstructed one in each row where another disk is unreadable or
+/// corrupt.
 fn keep_what_was_there(image: &SegmentImage, info: &Segment, slot: Slot, column: &mut AlignedBuf) {
     let block = |row: u32| row as usize * BLOCK_SIZE..(row as usize + 1) * BLOCK_SIZE;
     let others = info.members.without(slot);
@@ -487,7 +484,7 @@ fn keep_what_was_there(image: &SegmentImage, info: &Segment, slot: Slot, column:
     }
 }
 
-/// Reports live blocks of the segment that are damaged on the disks that are there, or behind a damaged row.
+/// Reports the segment's live blocks that are corrupt on the other disks, or were reconstructed from a corrupt row.
 async fn report_damage(
     shared: &Rc<Shared>,
     image: &SegmentImage,
@@ -504,7 +501,7 @@ async fn report_damage(
             let row = place.row() as usize * BLOCK_SIZE;
             let is_good = match place.slot() {
                 own if own == slot => Crc32::of(&column[row..row + BLOCK_SIZE]) == checksum,
-                // What the disk that was there before has helps to give it back.
+                // The retired disk's data may help to reconstruct it.
                 other => image.verified(info.members, other, place.row(), checksum).is_some(),
             };
             if !is_good {
@@ -531,20 +528,19 @@ async fn report_damage(
     (shared.events)(Event {
         severity: Severity::Critical,
         kind: "rebuild-damage",
-        message: format!(
-            "{} blocks in segment {} can't be rebuilt: another disk has them wrong or does not give them; the first is \
-             block {} of volume {}. All others are whole. They come from the other node if there is one, else they are \
-             to be restored from a backup",
-            damaged.len(),
-            index.0,
-            address.0,
-            volume.0
-        ),
+        message: message!(
+            "store-rebuild-damage",
+            count = damaged.len(),
+            segment = index.0,
+            block = address.0,
+            volume = volume.0
+        )
+        .into(),
     });
     note_damaged(shared, damaged);
 }
 
-/// Whether the map refers to this place.
+/// Whether the map references this location.
 pub(super) async fn is_live(
     shared: &Shared,
     volume: VolumeId,
@@ -557,7 +553,7 @@ pub(super) async fn is_live(
     live.is_some_and(|live| matches!(live.value, MapValue::Data { place: at, .. } if at == place))
 }
 
-/// Keeps blocks for the peer to be asked; more than are kept are found again by the next scrub.
+/// Queues damaged blocks to be fetched from the peer. The next scrub finds any that exceed the limit again.
 pub(super) fn note_damaged(shared: &Shared, blocks: impl IntoIterator<Item = (VolumeId, BlockAddress)>) {
     let mut damaged = shared.healing.damaged.borrow_mut();
     for block in blocks {
@@ -567,8 +563,8 @@ pub(super) fn note_damaged(shared: &Shared, blocks: impl IntoIterator<Item = (Vo
     }
 }
 
-/// The same for blocks that the log says were given up, and that nobody has put back: a crash may have come before the peer
-/// was asked.
+/// Queues the blocks that the log marks as lost and that have not been restored. A crash may have occurred before they
+/// were fetched from the peer.
 pub(super) async fn note_given_up(shared: &Shared, entries: &[Entry]) {
     for entry in entries.iter().filter(|entry| entry.content == Content::Lost) {
         let lookup = shared.contents.borrow().map.look_up_version(entry.volume, entry.address, entry.version);
@@ -578,11 +574,11 @@ pub(super) async fn note_given_up(shared: &Shared, entries: &[Entry]) {
     }
 }
 
-/// Progress is made durable after so many segments.
+/// Progress is committed after this many segments.
 const SAVE_AFTER_SEGMENTS: u32 = 8;
 /// Rows written at a time: 1 MiB.
 const CHUNK_ROWS: usize = 256;
-/// Until what a disk did not give is read again.
+/// Delay before retrying segments with read errors.
 const UNREAD_PAUSE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);

@@ -1,16 +1,16 @@
-//! Recovery: what the log says after the last checkpoint, up to the first batch that is not whole.
+//! Recovery: replays the log after the last checkpoint, up to the first incomplete batch.
 //!
-//! The chain is followed batch by batch. Where it ends, the torn end of a crash is told from damage:
-//! a batch that a later one calls acknowledged and that can't be found is damage, and the pool is not
-//! opened without it. Batches that nothing proves acknowledged are kept only when every block of them
-//! can be verified or rebuilt; then they are repaired and flushed. A joint in the superblock, durable
-//! before the pool serves, ends the old incarnation there: what was discarded stays discarded.
+//! The chain is followed batch by batch. At its end, a torn tail is distinguished from corruption: if a later batch
+//! says that a missing batch was acknowledged, that is corruption, and the pool is not opened. Batches that are not
+//! proven to have been acknowledged are kept only if all their blocks can be verified or reconstructed; they are then
+//! repaired and flushed. A recovery boundary in the superblock ends the old incarnation at that point. It is durable
+//! before the pool serves I/O, so discarded batches stay discarded.
 //!
-//! Acknowledged batches are repaired too where their parity is wrong. A copy of a disk from after the last checkpoint has the
-//! current superblock, and only the log shows what it lacks.
+//! Acknowledged batches are also repaired if their parity is wrong. A copy of a disk taken after the last checkpoint
+//! has the current superblock, and only the log shows what it lacks.
 //!
-//! What a disk does not give when it is read is not taken for what is not there: it is read again, and while disks give
-//! nothing at all, more than parity covers, the pool is not opened.
+//! A read error is not taken as the end of the log. The read is retried, and the pool is not opened while more disks
+//! are completely unreadable than parity covers.
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -21,6 +21,7 @@ use gemel_array::{Array, ArrayError, MemberSet, Slot, parity};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
+use gemel_message::{Message, ToMessage, message};
 
 use super::batch::{BatchHeader, BatchKind, Content, Entry, SegmentUse};
 use super::checkpoint::{self, LoadError};
@@ -37,60 +38,59 @@ use super::tables::PoolTables;
 pub struct RecoveryReport {
     /// Batches read after the checkpoint.
     pub replayed_batches: u64,
-    /// Batches at the end that were kept though nothing proved them acknowledged.
+    /// Batches at the end that were kept without proof that they were acknowledged.
     pub kept_unproven: u64,
-    /// Batches at the end that were not whole, or behind one that was not.
+    /// Batches at the end that were incomplete, or followed an incomplete one.
     pub discarded_batches: u64,
 }
 
 /// Why a pool can't be recovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum RecoveryError {
-    /// Disks went away meanwhile.
-    #[error("the array went offline during recovery")]
+    /// The array went offline during recovery.
     Offline,
     /// The store's root in the superblock is not of this release's format.
-    #[error("the superblock's root is not in this release's format")]
     Root,
     /// The checkpoint can't be read.
-    #[error("the checkpoint is damaged beyond what parity can give back; restore this node from its peer")]
     Checkpoint,
     /// A batch is missing that was acknowledged to hosts.
-    #[error(
-        "batch {number} of the log was acknowledged and can't be read any more; opening the pool would lose writes. \
-         Bring back a missing disk, or restore this node from its peer"
-    )]
     AcknowledgedBatchLost {
         /// Number of the batch.
         number: u64,
     },
-    /// Disks that are there can't be read.
-    #[error(
-        "disks that are there give nothing of what is on them, more than parity covers. Nothing was changed: the pool can \
-         be opened as soon as they can be read"
-    )]
+    /// Disks are present but unreadable.
     Silent,
-    /// The log went on behind a recovery that no readable superblock tells of.
-    #[error(
-        "the newest superblocks can't be read: the log goes on behind what the readable ones know, and opening the \
-         pool would lose writes. Bring back a missing disk, or restore this node from its peer"
-    )]
+    /// The log continues after a recovery that no readable superblock records.
     StaleSuperblock,
     /// The map points at a segment that is not in use.
-    #[error("the map is inconsistent; restore this node from its peer")]
     Inconsistent,
-    /// The pool has no room for even the log's first segments.
-    #[error("the pool is too small")]
+    /// The pool is too small even for the log's first segments.
     TooSmall,
 }
 
-/// A recovered pool: contents, and where the log goes on under a new incarnation.
+impl ToMessage for RecoveryError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Offline => message!("recovery-array-offline"),
+            Self::Root => message!("recovery-root-unsupported"),
+            Self::Checkpoint => message!("recovery-checkpoint-damaged"),
+            Self::AcknowledgedBatchLost { number } => message!("recovery-batch-lost", number),
+            Self::Silent => message!("recovery-disks-unreadable"),
+            Self::StaleSuperblock => message!("recovery-superblocks-stale"),
+            Self::Inconsistent => message!("recovery-map-inconsistent"),
+            Self::TooSmall => message!("recovery-pool-too-small"),
+        }
+    }
+}
+
+/// A recovered pool: its contents, and the position at which the log continues with a new incarnation.
 pub(super) struct Recovered {
     pub(super) contents: Contents,
     pub(super) root: Root,
     pub(super) position: LogPosition,
     pub(super) report: RecoveryReport,
-    /// The statements of the replay by which the cleaner gave blocks up.
+    /// The replayed records in which the cleaner marked blocks as lost.
     pub(super) given_up: Vec<Entry>,
 }
 
@@ -102,7 +102,7 @@ pub(super) async fn recover(array: &Array, options: &StoreOptions) -> Result<Rec
         contents.grow_tree(PoolTables::new(array.clone()), tree_options(array, options));
     }
     if let Some(map) = contents.tree() {
-        // No recovery before had this incarnation, so no table has these numbers.
+        // No earlier recovery had this incarnation, so no SSTable has these numbers.
         map.tree().number_tables_from(TableId(recovered.position.incarnation << 32));
     }
     Ok(recovered)
@@ -115,7 +115,7 @@ fn keeps_tree(array: &Array, options: &StoreOptions) -> bool {
     blocks * MemoryMap::BLOCK_BYTES > options.map_memory_bytes
 }
 
-/// What tables are made with: each fits a segment.
+/// The options for the LSM tree, with SSTables limited to fit in one segment.
 fn tree_options(array: &Array, options: &StoreOptions) -> TreeOptions {
     let geometry = array.geometry();
     let segment_blocks = geometry.data_blocks(geometry.all_slots()) as u32;
@@ -164,14 +164,14 @@ async fn recover_as_it_is(array: &Array, options: &StoreOptions) -> Result<Recov
     let mut position = walk.positions[kept];
     position.incarnation = walk.newest_incarnation + u64::from(!mutant::is(Mutant::KeepIncarnation));
     finish(&mut contents, &position)?;
-    // What was kept may be in a disk's cache only, left there by a process that was killed.
+    // The kept batches may be only in a disk's cache, if a killed process left them there.
     if !mutant::is(Mutant::TailNotFlushed) {
         array.flush().await.map_err(offline)?;
     }
     Ok(Recovered { contents, root, position, report, given_up })
 }
 
-/// The very first opening: both heads get their segments.
+/// Opens a new pool: allocates the segments of both heads.
 fn first_opening(array: &Array, mut contents: Contents, root: Root) -> Result<Recovered, RecoveryError> {
     let mut position =
         LogPosition { incarnation: 1, last_number: 0, last_checksum: Crc32(0), heads: Default::default() };
@@ -184,15 +184,15 @@ fn first_opening(array: &Array, mut contents: Contents, root: Root) -> Result<Re
     Ok(Recovered { contents, root, position, report: RecoveryReport::default(), given_up: Vec::new() })
 }
 
-/// Sets states and counts right behind the replay.
+/// Corrects the segments' states and counts after replay.
 fn finish(contents: &mut Contents, position: &LogPosition) -> Result<(), RecoveryError> {
     for head in &position.heads {
         for segment in [head.current, head.next].into_iter().flatten() {
             contents.segments.get_mut(segment.segment).state = SegmentState::Open;
         }
     }
-    // What was discarded does not count: else a segment that it filled would look as if the log had
-    // still to get there, and never come free in a pool whose log waits for room.
+    // Discarded batches must not count. Otherwise their segment would seem to be ahead of the log, and would never be
+    // freed while the log waits for space.
     if !mutant::is(Mutant::DiscardedBatchCounts) {
         contents.segments.end_at(position.last_number);
     }
@@ -212,13 +212,13 @@ fn finish(contents: &mut Contents, position: &LogPosition) -> Result<(), Recover
 struct Walk<'a> {
     array: &'a Array,
     joints: &'a [LogPosition],
-    /// Batches in the chain, and the position before the first and behind each.
+    /// The batches in the chain, and the positions before the first and after each one.
     headers: Vec<BatchHeader>,
     positions: Vec<LogPosition>,
     /// Indexes of the headers whose batches have wrong parity.
     damaged: Vec<usize>,
     images: Vec<(u32, SegmentImage)>,
-    /// How often they were read again since the last header was found.
+    /// How often the segments have been reread since the last header was found.
     rereads: u32,
     /// Highest batch number that is proven to have been acknowledged.
     proven: u64,
@@ -236,7 +236,7 @@ impl<'a> Walk<'a> {
             damaged: Vec::new(),
             images: Vec::new(),
             rereads: 0,
-            // Recovery kept and flushed everything up to its joint.
+            // The previous recovery kept and flushed everything up to its boundary.
             proven: last_joint.last_number,
             newest_incarnation: last_joint.incarnation,
         }
@@ -295,8 +295,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The header of the batch that follows the chain so far: at the row that a head has reached, or
-    /// at the start of the segment that it named next.
+    /// The header of the next batch in the chain. It is either at a head's current row or at the start of a head's next
+    /// segment.
     async fn next_header(&mut self) -> Result<Option<(BatchHeader, Crc32)>, RecoveryError> {
         let position = self.position();
         let candidates = position.heads.iter().flat_map(|head| {
@@ -326,7 +326,7 @@ impl<'a> Walk<'a> {
         Ok(None)
     }
 
-    /// Whether to look again for the next header, as disks did not give all of where it may be.
+    /// Whether to search for the next header again, because the segments that may hold it had read errors.
     async fn may_see_more(&mut self) -> Result<bool, RecoveryError> {
         let image_count = self.images.len();
         self.images.retain(|(_, image)| !image.is_partial());
@@ -338,24 +338,24 @@ impl<'a> Walk<'a> {
         Ok(self.rereads <= MOST_REREADS)
     }
 
-    /// Looks behind the end of the chain for proof that more had been acknowledged, or that the log
-    /// went on in an incarnation that the superblock does not know: in the segments that the heads name
-    /// there, and in those that headers found behind the end name in turn. The batch that is missing may
-    /// alone have named the segment that it filled up to the end of: where a head has no next one, every
-    /// segment that was free may be it.
+    /// Searches beyond the end of the chain for proof that more batches were acknowledged, or that the log continued in
+    /// an incarnation unknown to the superblock. It checks the segments that the heads name, and then those named by
+    /// any headers that it finds. The missing batch may have been the only one to name the next segment, so if a head
+    /// has none, every segment that was free is a candidate.
     async fn look_beyond(&mut self, segments: &SegmentTable) -> Result<(), RecoveryError> {
         let position = self.position();
         let mut named: Vec<SegmentUse> =
             position.heads.iter().flat_map(|head| [head.current, head.next]).flatten().collect();
         if position.heads.iter().any(|head| head.next.is_none()) {
-            // A checkpoint that names tables is as of a later moment than replay begins at: then segments are in use
-            // in it that the chain has not come to.
+            // A checkpoint with SSTables is captured after the start of replay. It may therefore list segments as in
+            // use that the chain has not reached.
             let may_be = |info: &Segment| match info.state {
                 SegmentState::Free => true,
                 SegmentState::Sealed => info.last_batch == 0 || info.last_batch > position.last_number,
                 SegmentState::Open | SegmentState::Checkpoint | SegmentState::Table => false,
             };
-            // What a former use has left is all before the end, and is not read: in a large pool it is hundreds of gigabytes.
+            // Data from a segment's earlier use is all before the end, and is not read. In a large pool it is hundreds
+            // of gigabytes.
             let is_beyond = |header: &BatchHeader| {
                 let is_later =
                     header.number > position.last_number || header.incarnation > position.incarnation;
@@ -402,13 +402,13 @@ impl<'a> Walk<'a> {
         self.images.retain(|(segment, _)| named.contains(segment));
     }
 
-    /// How many batches of the chain are kept: all that are proven, and after them those that are
-    /// whole, which are repaired where they were not intact.
+    /// Decides how many batches of the chain to keep: all proven ones, and the complete ones that follow. Repairs them
+    /// where necessary.
     async fn keep_whole(&mut self) -> Result<(usize, RecoveryReport), RecoveryError> {
         let mut report = RecoveryReport::default();
         let mut kept = self.headers.iter().take_while(|header| header.number <= self.proven).count();
         for index in self.damaged.iter().filter(|index| **index < kept) {
-            // Blocks that can't be rebuilt are reported when they are read.
+            // Blocks that cannot be reconstructed are reported when they are read.
             make_whole(self.array, &self.headers[*index]).await?;
         }
         while let Some(header) = self.headers.get(kept) {
@@ -441,7 +441,7 @@ async fn image_of<'i>(
     Ok(&images[index].1)
 }
 
-/// The position behind `header`, which follows `position`.
+/// The position after `header`, which follows `position`.
 fn advance(position: &LogPosition, header: &BatchHeader, checksum: Crc32) -> LogPosition {
     let mut heads = position.heads;
     for (head, record) in heads.iter_mut().zip(&header.heads) {
@@ -457,8 +457,8 @@ fn advance(position: &LogPosition, header: &BatchHeader, checksum: Crc32) -> Log
     LogPosition { last_number: header.number, last_checksum: checksum, heads, ..*position }
 }
 
-/// Whether every block of the batch can be verified or rebuilt, and is as redundant now as if it had never been in doubt;
-/// the caller flushes.
+/// Whether every block of the batch can be verified or reconstructed. If so, the batch is repaired to full redundancy,
+/// and the caller flushes.
 async fn is_made_whole(array: &Array, header: &BatchHeader) -> Result<bool, RecoveryError> {
     for _ in 0..=MOST_REREADS {
         match make_whole(array, header).await? {
@@ -469,8 +469,8 @@ async fn is_made_whole(array: &Array, header: &BatchHeader) -> Result<bool, Reco
     Ok(false)
 }
 
-/// Writes again what is missing or wrong in a batch of which every block can be verified or rebuilt. Whether it is one; none
-/// when it is not, and a disk that is there did not give its part.
+/// Rewrites the missing or corrupt parts of a batch if all its blocks can be verified or reconstructed, and returns
+/// whether they can. Returns `None` if they cannot, but a disk that is present had a read error.
 async fn make_whole(array: &Array, header: &BatchHeader) -> Result<Option<bool>, RecoveryError> {
     let (segment, row, height) = (header.place.segment, header.first_row, header.height);
     let read = |slot| async move { (slot, array.read_rows(segment, slot, row, height).await.ok()) };
@@ -502,7 +502,7 @@ async fn make_whole(array: &Array, header: &BatchHeader) -> Result<Option<bool>,
     Ok(Some(true))
 }
 
-/// The data columns, verified block by block; `None` when one can't be had.
+/// The data columns, verified block by block; `None` if a block is unrecoverable.
 fn whole_columns<'b>(
     header: &BatchHeader,
     block: impl Fn(Slot, usize) -> Option<&'b [u8]>,
@@ -534,7 +534,7 @@ fn whole_columns<'b>(
     Some(columns)
 }
 
-/// What the disk in `slot` should hold of a batch with these data columns.
+/// The expected contents of the column in `slot`, for a batch with these data columns.
 fn expected_column(header: &BatchHeader, slot: Slot, columns: &[Vec<Bytes>]) -> Bytes {
     let layout = header.layout();
     let mut buffer = AlignedBuf::zeroed(header.height as usize * BLOCK_SIZE);
@@ -564,7 +564,8 @@ async fn apply(array: &Array, contents: &mut Contents, header: &BatchHeader) -> 
                 refuse_silence(array).await?;
                 payload = super::read::read_verified(array, header.members, place, checksum).await;
             }
-            // Without its record a copy's blocks are lost, which the other node of a pair may mend; all else stays readable.
+            // Without its record, only the copy's blocks are lost, and the peer may repair them. Everything else stays
+            // readable.
             if payload.is_none() && (array.is_offline() || !matches!(entry.content, Content::Shared { .. })) {
                 return Err(lost);
             }
@@ -583,7 +584,7 @@ async fn apply(array: &Array, contents: &mut Contents, header: &BatchHeader) -> 
     Ok(())
 }
 
-/// To be asked before anything counts as lost that could not be read.
+/// Fails if the disks are completely unreadable. Call it before treating unreadable data as lost.
 async fn refuse_silence(array: &Array) -> Result<(), RecoveryError> {
     match array.is_silent().await {
         _ if array.is_offline() => Err(RecoveryError::Offline),
@@ -596,7 +597,7 @@ fn offline(_: ArrayError) -> RecoveryError {
     RecoveryError::Offline
 }
 
-/// How often what a disk does not give is read again, where it gives other things.
+/// Maximum retries after a read error on otherwise readable disks.
 const MOST_REREADS: u32 = 3;
-/// Segments whose first headers are looked for together.
+/// The number of segments whose first headers are read concurrently.
 const TOPS_AT_A_TIME: usize = 32;

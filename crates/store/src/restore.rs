@@ -1,12 +1,11 @@
-//! Data that the disks have lost is put back by who has it elsewhere: what a snapshot shows of a block, which nobody writes
-//! again.
+//! Restores a lost block of a snapshot from a copy elsewhere. Such a block would never be rewritten by a host.
 //!
-//! It goes into the log as a move, like the cleaner's, under the version that the block has there. So every view that
-//! shows that version has it again, and nothing else changes: what was overwritten, moved or given up meanwhile stays so,
-//! and nothing old comes to light.
+//! The data is logged as a move, like the cleaner's, with the block's existing version. Every view that shows that
+//! version gets the data back, and nothing else changes: blocks that were overwritten, moved or dropped in the meantime
+//! stay that way, and no old data reappears.
 //!
-//! Invariant: what is put back is what was there. The checksum that the map has of it tells; where it has none, as the data was
-//! given up or came as unreadable, whoever brings it answers for that.
+//! Invariant: the restored data is the original data. The map's checksum verifies that. If the map has none, because
+//! the block was marked as lost or was written as unreadable, the caller is responsible.
 
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_store_api::StoreError;
 
 impl Store {
-    /// As [`SnapshotStore::restore`](gemel_store_api::SnapshotStore::restore) says.
+    /// Implements [`SnapshotStore::restore`](gemel_store_api::SnapshotStore::restore).
     pub(super) async fn put_back(
         &self,
         volume: VolumeId,
@@ -38,7 +37,8 @@ impl Store {
             let checksum = plain.bind(&identity);
             let place = match shown.value {
                 MapValue::Data { place, checksum: known } if known == checksum => Some(place),
-                // What a clone was made of may be on its way to whoever brought this.
+                // Only for the volume's own blocks: a clone's origin may still be resyncing to the node that supplied
+                // the data.
                 MapValue::Lost if owner == volume => None,
                 MapValue::Data { .. } | MapValue::Lost | MapValue::Hole => return Ok(false),
             };
@@ -46,7 +46,7 @@ impl Store {
             let entry = Entry { volume: owner, address, version: shown.version, content };
             self.submit(vec![Item { entry, payload: Some(data.clone()), new_blocks: 0 }]).await?;
             let Some(place) = place.filter(|_| !mutant::is(Mutant::RestoredGivenUp)) else { return Ok(true) };
-            // A cleaner that has looked before gives up behind this what it could not read.
+            // A cleaner that read the segment earlier will mark the block as lost after this move.
             while shared.healing.is_cleaned(place.segment()) {
                 shared.runtime.sleep(PAUSE).await;
             }
@@ -57,7 +57,7 @@ impl Store {
         }
     }
 
-    /// What the view at a snapshot shows of a block, and whose entry it is.
+    /// The entry that a snapshot shows for a block, and the volume that owns it.
     async fn shown(
         &self,
         volume: VolumeId,
@@ -75,5 +75,5 @@ impl Store {
     }
 }
 
-/// Until it is looked again whether a segment is still being cleaned.
+/// Interval between checks of whether a segment is still being cleaned.
 const PAUSE: Duration = Duration::from_millis(10);

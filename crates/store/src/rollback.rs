@@ -1,8 +1,8 @@
-//! A volume that is being rolled back, as it shows itself: see [`gemel_store_api`].
+//! Reads from a volume that is being rolled back: see [`gemel_store_api`].
 //!
-//! Which blocks are shown as they were is asked of the map in a lookup of its own, before they are read in that view. A block
-//! that is written in between is newer than the rollback; what it was shows for that read still, which began before. When
-//! the rollback itself has begun or ended in between, all is done again.
+//! A separate map lookup first determines which blocks are rolled back, and these are then read from the snapshot. A
+//! block written between the two steps is newer than the rollback, but the read began earlier and so still returns the
+//! snapshot's data. If the rollback itself starts or ends in between, the read is repeated.
 
 use std::rc::Rc;
 
@@ -22,7 +22,7 @@ impl Shared {
         self.contents.borrow().volumes.get(&volume)?.snapshots.rollback()
     }
 
-    /// Runs of `count` blocks that are alike, and whether they are shown as they were.
+    /// Splits `count` blocks into runs, each with its length and whether it is rolled back.
     async fn returned(
         &self,
         volume: VolumeId,
@@ -36,7 +36,7 @@ impl Shared {
             let runs: Rc<std::cell::RefCell<Vec<(u64, bool)>>> = Rc::default();
             let found = runs.clone();
             let looking = contents.map.look_up(&lineage, address, count, move |_, shown| {
-                // What a clone has from its origin was never written in it.
+                // A block that a clone inherits from its origin was never written in the clone.
                 let is_returned =
                     shown.is_some_and(|(owner, entry)| owner == volume && rollback.returns(entry.version));
                 let mut runs = found.borrow_mut();
@@ -52,7 +52,7 @@ impl Shared {
     }
 }
 
-/// Reads blocks of a volume as it is now.
+/// Reads the current contents of blocks of a volume.
 pub(super) async fn read_now(
     shared: &Rc<Shared>,
     volume: VolumeId,
@@ -77,7 +77,7 @@ pub(super) async fn read_now(
     }
 }
 
-/// Runs of mapped and unmapped blocks of a volume as it is now.
+/// The current runs of mapped and unmapped blocks of a volume.
 pub(super) async fn runs_now(
     store: &Store,
     volume: VolumeId,

@@ -1,5 +1,5 @@
-//! The store's root in the superblock: which checkpoint to load, where replay of the log begins, and
-//! how recoveries have joined one incarnation of the log to the next.
+//! The store's root in the superblock: the checkpoint to load, the start of replay, and the recovery boundaries between
+//! incarnations of the log.
 
 use gemel_array::Geometry;
 use gemel_base::checksum::Crc32;
@@ -14,7 +14,7 @@ pub struct Root {
     pub checkpoint: Option<CheckpointReference>,
     /// Where replay begins; `None` before the pool was first opened.
     pub replay: Option<LogPosition>,
-    /// Recoveries since the checkpoint, oldest first.
+    /// The boundaries of the recoveries since the checkpoint, oldest first.
     pub joints: Vec<Joint>,
 }
 
@@ -32,13 +32,13 @@ pub struct CheckpointReference {
 /// A position in the chain of batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogPosition {
-    /// Incarnation that writes on from here.
+    /// The incarnation that continues the log from here.
     pub incarnation: u64,
-    /// Number of the batch before.
+    /// Number of the previous batch.
     pub last_number: u64,
     /// Checksum of that batch's header.
     pub last_checksum: Crc32,
-    /// The heads here.
+    /// The positions of the heads.
     pub heads: [HeadPosition; HEADS],
 }
 
@@ -51,26 +51,26 @@ impl LogPosition {
     }
 }
 
-/// Where a head stands.
+/// The position of a log head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct HeadPosition {
     /// Segment being filled.
     pub current: Option<SegmentUse>,
     /// First free row in it.
     pub row: u32,
-    /// Segment to follow.
+    /// Segment to be filled next.
     pub next: Option<SegmentUse>,
 }
 
-/// A recovery: the chain went on behind a certain batch in new segments. Whatever the earlier
-/// incarnation wrote behind that batch was discarded and never comes back.
+/// A recovery boundary: the position at which a recovery continued the chain. Anything that the earlier incarnation
+/// wrote after it was discarded and never reappears.
 pub type Joint = LogPosition;
 
-/// Most joints before a recovery must write a checkpoint.
+/// Maximum number of recovery boundaries. Beyond it, a recovery must write a checkpoint.
 pub const MAX_JOINTS: usize = 16;
 
 impl Root {
-    /// The root's bytes.
+    /// Encodes the root.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -88,7 +88,7 @@ impl Root {
         bytes
     }
 
-    /// Reads a root; `None` when it is not one of this format.
+    /// Decodes a root; `None` if it is not in this format.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         if bytes.is_empty() {
@@ -99,7 +99,7 @@ impl Root {
         Self::decode_fields(&mut reader).ok()?
     }
 
-    /// Whether all that it names exists in a pool of this geometry.
+    /// Whether all segments and rows that it names exist in this geometry.
     #[must_use]
     pub fn is_within(&self, geometry: &Geometry) -> bool {
         self.checkpoint.is_none_or(|checkpoint| checkpoint.first.is_within(geometry))

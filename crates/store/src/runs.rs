@@ -1,4 +1,4 @@
-//! What the map shows of some blocks, joined to runs of which one operation gives each: for reads, and for copies.
+//! Coalesces the results of a map lookup into runs that each take one operation, for reads and copies.
 
 use gemel_array::Place;
 use gemel_base::checksum::{Binder, Crc32};
@@ -6,7 +6,7 @@ use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 
 use super::map::{MapEntry, MapExtent, MapValue};
 
-/// Consecutive blocks that one operation gives.
+/// Consecutive blocks that one operation reads.
 pub(super) struct Run {
     pub(super) first: BlockAddress,
     pub(super) count: u32,
@@ -23,10 +23,10 @@ pub(super) enum Source {
     },
 }
 
-/// The runs of a lookup in a volume, as it finds their blocks.
+/// Collects the runs of a lookup in a volume, block by block.
 pub(super) struct Runs {
     pub(super) all: Vec<Run>,
-    /// Of the entries that are the volume's own, not those of what it is a clone of.
+    /// The newest version among the volume's own entries, excluding those inherited from a clone's origin.
     pub(super) newest: Version,
     volume: VolumeId,
     binder: Binder,
@@ -37,7 +37,7 @@ impl Runs {
         Self { all: Vec::new(), newest: Version::default(), volume, binder: Binder::default() }
     }
 
-    /// Adds the next block, of which the map shows this.
+    /// Adds the next block with its map entry.
     #[inline]
     pub(super) fn push(&mut self, block: BlockAddress, shown: Option<(VolumeId, MapEntry)>) {
         let Some((volume, MapEntry { version, value })) = shown else { return self.push_zeros(block) };
@@ -76,7 +76,7 @@ impl Runs {
         }
     }
 
-    /// To the last run as far as they continue it, and to new ones.
+    /// Extends the last run with the blocks that continue it, and starts new runs for the rest.
     #[inline]
     fn push_rows(&mut self, block: BlockAddress, place: Place, all: &[Crc32]) {
         let mut done = 0;
@@ -95,7 +95,7 @@ impl Runs {
     }
 }
 
-/// Most blocks that one disk read gives: 1 MiB.
+/// Maximum blocks per disk read: 1 MiB.
 const MAX_RUN_BLOCKS: usize = 256;
 
 #[cfg(test)]

@@ -1,11 +1,10 @@
-//! Scrubbing: every block of a segment is held against its checksum, and every row against its parity, on all
-//! disks, whether anybody reads them or not.
+//! Scrub: verifies every block of a segment against its checksum, and every row against its parity, on all disks.
 //!
-//! Guarantees: only bytes that have passed a checksum are written, and parity of such bytes; nothing is written where
-//! more is wrong than parity covers; what is reported as repaired is on stable media. What was never written (a phantom write) or lies where something else should
-//! (a misdirected one) fails the checksum that is bound to its identity, or parity.
+//! Guarantees: only data that has passed a checksum is written, or parity computed from such data. Nothing is written
+//! to a row with more errors than parity covers. Repairs are durable before they are reported. Phantom and misdirected
+//! writes are detected, because they fail either the checksum, which is bound to the block's identity, or parity.
 //!
-//! Left to others: which segment is scrubbed when, and what becomes of blocks that parity can't give back.
+//! The caller decides when each segment is scrubbed, and what to do about unrecoverable blocks.
 
 use std::rc::Rc;
 
@@ -31,21 +30,21 @@ use super::sharing;
 use super::tables::TableStripe;
 use gemel_store_api::StoreError;
 
-/// What scrubbing found.
+/// The results of a scrub.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct ScrubReport {
-    /// Blocks that were held against a checksum or parity.
+    /// Blocks that were verified against a checksum or parity.
     pub checked_blocks: u64,
-    /// Blocks that were wrong or unreadable, parity included.
+    /// Blocks that were corrupt or unreadable, including parity.
     pub found: u64,
-    /// Of them, those that were written again as they should be, on stable media.
+    /// How many of those were durably repaired.
     pub repaired: u64,
-    /// Live blocks that parity can't give back.
+    /// Live blocks that cannot be reconstructed from parity.
     pub unrecoverable: Vec<(VolumeId, BlockAddress)>,
 }
 
 impl ScrubReport {
-    /// Adds what was found elsewhere.
+    /// Adds the results of another report.
     pub fn add(&mut self, other: Self) {
         self.checked_blocks += other.checked_blocks;
         self.found += other.found;
@@ -55,37 +54,37 @@ impl ScrubReport {
 }
 
 impl Store {
-    /// Scrubs one segment; one that is not in use is passed over.
+    /// Scrubs one segment, or skips it if it is free.
     ///
     /// # Errors
-    /// When the pool is offline.
+    /// If the pool is offline.
     pub async fn scrub_segment(&self, segment: SegmentIndex) -> Result<ScrubReport, StoreError> {
         scrub_segment(self.shared_handle(), segment).await
     }
 
-    /// Writes a checkpoint, so that a restart needs nothing of what was in the log before.
+    /// Writes a checkpoint, so that recovery does not depend on the earlier log.
     ///
     /// # Errors
-    /// When the pool is offline, or has no room for it.
+    /// If the pool is offline or has too little space.
     pub async fn renew_checkpoint(&self) -> Result<(), StoreError> {
         super::checkpoint::write(self.shared_handle()).await
     }
 }
 
-/// What is known of one block of a row.
+/// The state of one block of a row.
 enum Found {
     Good(Bytes),
     Wrong,
-    /// Its disk is not there, or does not have it yet: nothing is wrong with that.
+    /// Its disk is missing or not yet rebuilt. This is not an error.
     Absent,
 }
 
-/// Holds a segment against its checksums and its parity, and repairs what is wrong.
+/// Verifies a segment's checksums and parity, and repairs any errors.
 pub(super) async fn scrub_segment(
     shared: &Rc<Shared>,
     index: SegmentIndex,
 ) -> Result<ScrubReport, StoreError> {
-    // Nothing is given back while this is held, and no checkpoint changes.
+    // While this lock is held, no segment is freed and no checkpoint changes.
     let no_release = shared.checkpointing.lock().await;
     let info = *shared.contents.borrow().segments.get(index);
     let mut report = ScrubReport::default();
@@ -95,11 +94,11 @@ pub(super) async fn scrub_segment(
     let through = shared.log.borrow().durable.min(info.last_batch);
     let heads = shared.log.borrow().position().heads;
     let head = heads.iter().find(|head| head.current.is_some_and(|open| open.segment == index));
-    // Known before the segment is read: a table that is finished meanwhile is not whole in the image.
+    // Determined before the segment is read: an SSTable that is finished in the meantime is incomplete in the image.
     let stripes = shared.contents.borrow().tree().and_then(|map| map.tables().stripes_in(index));
     let image = SegmentImage::read(&shared.array, index).await.map_err(|_| StoreError::Offline)?;
     if info.state == SegmentState::Table {
-        // Without stripes it is being written.
+        // An SSTable without stripes is still being written.
         if let Some((table, stripes)) = stripes {
             scrub_table(shared, &image, index, (table, stripes), &mut report).await;
         }
@@ -132,13 +131,13 @@ pub(super) async fn scrub_segment(
     }
     let is_missing = match head {
         _ if !shared.has_tree => live_blocks < info.live_blocks,
-        // Which is the last one that has settled here nobody knows; the next scrub does.
+        // The last settled batch in this segment is unknown. The next scrub will check it.
         _ if through < info.last_batch => false,
         Some(head) => rows < head.row,
         None => last_batch < through,
     };
     if !is_checkpoint && is_missing {
-        // Going through a large map takes longer than writes can do without a checkpoint.
+        // Release the lock: scanning a large map takes longer than writes can go without a checkpoint.
         let _held = Held::segment(shared, index);
         drop(no_release);
         scrub_by_map(shared, &image, index, &info, &mut report).await?;
@@ -146,8 +145,8 @@ pub(super) async fn scrub_segment(
     finish(shared, report).await
 }
 
-/// What the map tells. Where a part of it is beyond parity it tells nothing: that is one more thing found, and no reason to look
-/// at the segment again and again.
+/// The result of a map query. If part of the map is unrecoverable, counts one more error and returns nothing, so that
+/// the segment is not retried forever.
 fn told<T>(answer: Result<Vec<T>, StoreError>, report: &mut ScrubReport) -> Result<Vec<T>, StoreError> {
     if matches!(answer, Err(StoreError::Medium { .. })) {
         report.found += 1;
@@ -157,7 +156,7 @@ fn told<T>(answer: Result<Vec<T>, StoreError>, report: &mut ScrubReport) -> Resu
 }
 
 async fn finish(shared: &Shared, report: ScrubReport) -> Result<ScrubReport, StoreError> {
-    // A repair that is only in a disk's cache is lost with the power, and what was wrong comes back.
+    // A repair that is only in a disk's cache would be undone by a power failure.
     if report.repaired > 0 && !mutant::is(Mutant::ScrubNotFlushed) {
         shared.array.flush().await.map_err(|_| StoreError::Offline)?;
     }
@@ -169,8 +168,8 @@ async fn finish(shared: &Shared, report: ScrubReport) -> Result<ScrubReport, Sto
     Ok(report)
 }
 
-/// A table of the map: its blocks know what they are. One that is beyond parity makes lookups fail that need it; what
-/// it says is not known.
+/// Scrubs an SSTable, whose blocks carry their own checksums. An unrecoverable block makes the lookups that need it
+/// fail, and its contents are unknown.
 async fn scrub_table(
     shared: &Rc<Shared>,
     image: &SegmentImage,
@@ -197,7 +196,7 @@ async fn scrub_table(
     };
 }
 
-/// A header is damaged beyond parity: the map still knows what lies in the segment.
+/// Scrubs a segment with an unrecoverable header. The map still knows its contents.
 async fn scrub_by_map(
     shared: &Rc<Shared>,
     image: &SegmentImage,
@@ -205,7 +204,7 @@ async fn scrub_by_map(
     info: &Segment,
     report: &mut ScrubReport,
 ) -> Result<(), StoreError> {
-    // The image may lack what came into the segment since it was read, or was on its way then.
+    // The image may lack batches that were in flight when it was read, or were written since.
     let is_being_filled = || {
         let last_batch = shared.contents.borrow().segments.get(index).last_batch;
         last_batch != info.last_batch || shared.log.borrow().durable < last_batch
@@ -249,7 +248,7 @@ struct Batch<'a> {
     shared: &'a Rc<Shared>,
     image: &'a SegmentImage,
     header: &'a BatchHeader,
-    /// What `Crc32::of` the blocks of the data columns must be, in the order of the stripe.
+    /// The expected `Crc32::of` each block of the data columns, in stripe order.
     checksums: Vec<Crc32>,
 }
 
@@ -264,7 +263,8 @@ impl<'a> Batch<'a> {
         Self { shared, image, header, checksums }
     }
 
-    /// Returns how many live blocks it holds by its header, where the map is in memory. Places that nothing gives back go to `lost`.
+    /// Scrubs the batch, and adds unrecoverable locations to `lost`. With an in-memory map, returns how many of the
+    /// header's blocks are live.
     async fn scrub(&self, report: &mut ScrubReport, lost: &mut Vec<Place>) -> u32 {
         let (layout, segment) = (self.header.layout(), self.header.place.segment);
         let rows = Rows { shared: self.shared, image: self.image, segment, layout };
@@ -276,7 +276,7 @@ impl<'a> Batch<'a> {
         }
         let mut live_blocks = 0;
         for (entry, place) in self.header.entries_with_places() {
-            // Asking a map on the disks takes a read for each block.
+            // An on-disk map would need one read per block.
             let Some(place) = place.filter(|place| !self.shared.has_tree || lost.contains(place)) else {
                 continue;
             };
@@ -300,8 +300,7 @@ struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    /// Scrubs a row, where `is_right` says of a column's block whether it is what it should be. Places that nothing
-    /// gives back go to `lost`.
+    /// Scrubs a row, and adds unrecoverable locations to `lost`. `is_right` verifies the block of a column.
     async fn scrub(
         &self,
         row: u32,
@@ -362,12 +361,12 @@ impl Rows<'_> {
         match self.image.raw(place.slot(), place.row(), 1) {
             Some(block) if is_right(&block) => Found::Good(block),
             None if array.lacks_column(place.slot(), place.segment()) => Found::Absent,
-            // What a disk that was retired has wrong is not copied to the one in its place.
+            // A corrupt block on a retired disk is not copied to its replacement.
             _ if array.has_predecessor(place.slot(), place.segment()) => Found::Absent,
             _ => Found::Wrong,
         }
     }
 }
 
-/// Rows that are scrubbed before hosts have their turn.
+/// Rows scrubbed before yielding to host I/O.
 const ROWS_A_TURN: u32 = 128;

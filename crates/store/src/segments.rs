@@ -1,7 +1,7 @@
-//! The segment table: what each segment is used for, and how much of it still counts.
+//! The segment table: the state of each segment, and its number of live blocks.
 //!
-//! A segment goes free -> open -> sealed -> free. It becomes free only through a checkpoint that
-//! refers to nothing in it and begins behind its last batch, and only while no read is in it.
+//! A segment goes free -> open -> sealed -> free. It is freed only by a checkpoint that references nothing in it and
+//! starts after its last batch, and only while no read has it pinned.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use super::sharing::{SharedRange, Sharers};
 /// What a segment is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentState {
-    /// Nothing; may be taken.
+    /// Unused, and available for allocation.
     Free,
     /// Named as a head's next segment, or being filled.
     Open,
@@ -22,24 +22,25 @@ pub enum SegmentState {
     Sealed,
     /// Part of a checkpoint.
     Checkpoint,
-    /// A part of a table of the map.
+    /// Part of one of the map's SSTables.
     Table,
 }
 
 /// One segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Segment {
-    /// Use.
+    /// Its state.
     pub state: SegmentState,
-    /// Which use of the segment this is; 0 before the first.
+    /// The generation of its current use; 0 before the first.
     pub generation: u64,
     /// Disks of its stripes.
     pub members: MemberSet,
-    /// Blocks in it that the map refers to: never too few; a map that gives places up late has them here meanwhile.
+    /// Blocks in it that the map references. Never too low, but too high while the map has yet to release dead
+    /// locations.
     pub live_blocks: u32,
-    /// The cleaner has found that nothing in it is live, whatever is counted.
+    /// The cleaner has found that nothing in it is live, regardless of `live_blocks`.
     pub is_emptied: bool,
-    /// The cleaner could not find out what is live in it.
+    /// The cleaner could not determine which of its blocks are live.
     pub is_unknown: bool,
     /// Highest batch number in it.
     pub last_batch: u64,
@@ -48,7 +49,7 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// One that was never used.
+    /// A segment that has never been used.
     pub const FREE: Self = Self {
         state: SegmentState::Free,
         generation: 0,
@@ -60,8 +61,8 @@ impl Segment {
         readers: 0,
     };
 
-    /// Whether it was filled and nothing in it counts any more: once its last batch is durable and no read is
-    /// in it, a checkpoint gives it back.
+    /// Whether it is sealed and has no live blocks. A checkpoint frees it once its last batch is durable and no read
+    /// has it pinned.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.state == SegmentState::Sealed && (self.live_blocks == 0 || self.is_emptied)
@@ -73,10 +74,11 @@ pub struct SegmentTable {
     segments: Vec<Segment>,
     free: VecDeque<SegmentIndex>,
     next_generation: u64,
-    /// Off during replay, when the map may know places of segments that replay has not met yet.
+    /// Whether live blocks are counted. Off during replay, when the map may reference segments that replay has not
+    /// reached yet.
     counting: bool,
     uses: SegmentUses,
-    /// Segments of tables.
+    /// The number of segments that hold SSTables.
     tables: usize,
     sharers: Sharers,
 }
@@ -92,8 +94,8 @@ impl SegmentTable {
         Self { segments, free, next_generation: 1, counting: true, uses, tables: 0, sharers }
     }
 
-    /// A table as a checkpoint has it, with the generation to give next. References are not counted
-    /// before [`SegmentTable::recount`].
+    /// Restores a table from a checkpoint, with the next generation to assign. References are not counted before
+    /// [`SegmentTable::recount`].
     #[must_use]
     pub fn restore(segments: Vec<Segment>, next_generation: u64) -> Self {
         let uses = SegmentUses::default();
@@ -107,28 +109,28 @@ impl SegmentTable {
         table
     }
 
-    /// Which blocks lie in segments whose headers do not name them.
+    /// The shared ranges: blocks stored in segments whose headers do not list them.
     pub(super) fn sharers(&self) -> &Sharers {
         &self.sharers
     }
 
-    /// Some of these blocks lie in a segment whose headers do not name them.
+    /// Records that some blocks of `range` are stored in `segment`, whose headers do not list them.
     pub(super) fn share(&mut self, segment: SegmentIndex, range: SharedRange) {
         self.sharers.add(segment, range);
     }
 
-    /// Nothing of this lies in the segment any more.
+    /// Records that no block of `range` is stored in `segment` any more.
     pub(super) fn share_no_more(&mut self, segment: SegmentIndex, range: &SharedRange) {
         self.sharers.remove(segment, range);
     }
 
-    /// Which use each segment has, at any time.
+    /// A live view of each segment's current generation.
     #[must_use]
     pub(super) fn uses(&self) -> SegmentUses {
         self.uses.clone()
     }
 
-    /// What the checkpoint counted holds: from now on references are counted as they come and go.
+    /// Accepts the checkpoint's live counts, and keeps them up to date from now on.
     pub fn go_on_counting(&mut self) {
         self.counting = true;
     }
@@ -138,8 +140,8 @@ impl SegmentTable {
         self.find_free();
     }
 
-    /// Ends replay: counts all references, finds the free segments, and keeps both from now on.
-    /// Returns a place that lies in no segment in use, if there is one: the map is damaged then.
+    /// Ends replay: counts all references, builds the free list, and maintains both from now on. Returns a referenced
+    /// location whose segment is not in use, if there is one; the map is then corrupt.
     #[must_use]
     pub fn recount(&mut self, references: impl Iterator<Item = Place>) -> Option<Place> {
         self.counting = true;
@@ -155,7 +157,7 @@ impl SegmentTable {
         None
     }
 
-    /// No segment holds a batch behind this one.
+    /// Records that no segment holds a batch after `last_number`.
     pub fn end_at(&mut self, last_number: u64) {
         for segment in &mut self.segments {
             segment.last_batch = segment.last_batch.min(last_number);
@@ -167,7 +169,7 @@ impl SegmentTable {
         self.free = (0u32..).zip(&self.segments).filter(free).map(|(index, _)| SegmentIndex(index)).collect();
     }
 
-    /// Segments that may be taken.
+    /// The number of segments available for allocation.
     #[must_use]
     pub fn free_count(&self) -> usize {
         self.free.len()
@@ -190,18 +192,18 @@ impl SegmentTable {
         &self.segments[segment.index()]
     }
 
-    /// One segment, to be changed.
+    /// One segment, mutably.
     pub fn get_mut(&mut self, segment: SegmentIndex) -> &mut Segment {
         &mut self.segments[segment.index()]
     }
 
-    /// The generation that the next taken segment gets.
+    /// The generation that the next allocated segment gets.
     #[must_use]
     pub fn next_generation(&self) -> u64 {
         self.next_generation
     }
 
-    /// Takes a free segment for `state` over `members`.
+    /// Allocates a free segment for `state`, striped across `members`.
     pub fn take(&mut self, state: SegmentState, members: MemberSet) -> Option<SegmentUse> {
         let segment = self.free.pop_front()?;
         let generation = self.next_generation;
@@ -214,7 +216,7 @@ impl SegmentTable {
         Some(SegmentUse { segment, generation })
     }
 
-    /// Records what replay learns: that `segment` is in use under `generation`.
+    /// Records a segment that replay found in use, with its generation.
     pub fn observe(&mut self, segment_use: SegmentUse, members: MemberSet, last_batch: u64) {
         self.next_generation = self.next_generation.max(segment_use.generation + 1);
         let info = self.get_mut(segment_use.segment);
@@ -230,25 +232,25 @@ impl SegmentTable {
         self.uses.set(segment_use.segment, segment_use.generation);
     }
 
-    /// Records that a segment in use holds a table.
+    /// Records that a segment in use holds an SSTable.
     pub fn mark_table(&mut self, segment: SegmentIndex) {
         self.get_mut(segment).state = SegmentState::Table;
         self.tables += 1;
     }
 
-    /// Segments of tables of the map.
+    /// The number of segments that hold SSTables.
     #[must_use]
     pub fn table_count(&self) -> usize {
         self.tables
     }
 
-    /// Gives a segment back.
+    /// Frees a segment and puts it on the free list.
     pub fn release(&mut self, segment: SegmentIndex) {
         self.end_use(segment);
         self.may_be_taken(segment);
     }
 
-    /// A segment is free, and is not taken before [`Self::may_be_taken`] says so.
+    /// Frees a segment. It is not allocated again before [`Self::may_be_taken`] is called.
     pub fn end_use(&mut self, segment: SegmentIndex) {
         let info = self.get_mut(segment);
         let is_unused = (info.live_blocks == 0 || info.is_emptied) && info.readers == 0;
@@ -261,7 +263,7 @@ impl SegmentTable {
         self.sharers.forget(segment);
     }
 
-    /// Nobody has anything to do with a free segment any more.
+    /// Puts a freed segment on the free list, once no operation on it is pending.
     pub fn may_be_taken(&mut self, segment: SegmentIndex) {
         self.free.push_back(segment);
     }

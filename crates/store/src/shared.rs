@@ -28,41 +28,40 @@ use super::sharing::{self, SharedRange, Sharing};
 use super::snapshots::Snapshots;
 use super::tables::{PoolTables, TABLE_PLACE_BYTES};
 
-/// Knobs of a store.
+/// The tunable settings of a store.
 #[derive(Clone, Debug)]
 pub struct StoreOptions {
-    /// Foreground batches that may be on their way at a time.
+    /// Maximum foreground batches in flight.
     pub max_in_flight: usize,
-    /// After this long without writes, a batch proves that the last one was acknowledged.
+    /// After this long without writes, an empty batch is written to prove that the last one was acknowledged.
     pub seal_delay: Duration,
     /// Log bytes after which a checkpoint is written, to bound recovery.
     pub checkpoint_log_bytes: u64,
-    /// Tell the disks which segments are free.
+    /// Whether to discard freed segments.
     pub discard: bool,
-    /// When hosts write so little that what lies scattered is put together; none for never.
+    /// When hosts count as idle enough for defragmentation; `None` disables it.
     pub defragment: Option<Quiet>,
-    /// Through which version the holes of a volume may be forgotten of which nobody has told
-    /// ([`super::Store::keep_holes_after`]). The greatest where nobody resyncs from here, the least where a
-    /// peer may.
+    /// The version through which holes may be purged, for volumes without a call to [`super::Store::keep_holes_after`].
+    /// Use the greatest version if no peer resyncs from this store, and the least if one may.
     pub forget_holes_through: Version,
-    /// Whether checkpoints may have the map in records that earlier releases do not read
+    /// Whether checkpoints may store the map in packed records, which earlier releases cannot read
     /// ([`super::Store::allow_packing`]).
     pub packs_map: bool,
-    /// A pool whose map would take more memory than this, were the pool full, keeps it on its disks.
+    /// The map is kept on disk if a full pool's map would need more memory than this.
     pub map_memory_bytes: u64,
-    /// How it does that.
+    /// The settings of the on-disk map.
     pub tree: TreeOptions,
 }
 
 impl StoreOptions {
-    /// Memory for the map: all of it where that is enough, else caches of what is on the disks.
+    /// Sets the memory for the map. It holds the whole map if that fits, and otherwise caches for the on-disk map.
     #[must_use]
     pub fn with_map_memory(self, bytes: u64) -> Self {
         Self { map_memory_bytes: bytes, tree: TreeOptions::within(bytes), ..self }
     }
 
-    /// Bytes that the map takes at most while volumes have so many blocks, and the segments that are worked on: one
-    /// that is cleaned, what lives in those before it, and one that is scrubbed or rebuilt.
+    /// The maximum memory for the map when volumes have `blocks` blocks, plus three segments: one being cleaned, the
+    /// live blocks of earlier victims, and one being scrubbed or rebuilt.
     #[must_use]
     pub fn most_bytes(&self, blocks: u64) -> u64 {
         self.tree.most_bytes(blocks) + 3 * Geometry::MOST_SEGMENT_BYTES
@@ -92,80 +91,80 @@ pub(super) struct Shared {
     pub(super) options: StoreOptions,
     pub(super) events: EventSink,
     pub(super) contents: RefCell<Contents>,
-    /// Whether the map keeps its tables on disk.
+    /// Whether the map is an LSM tree on disk.
     pub(super) has_tree: bool,
-    /// State of the merges of its tables.
+    /// The state of its compaction.
     pub(super) merges: Merges,
     pub(super) log: RefCell<Log>,
     pub(super) root: RefCell<Root>,
-    /// Blocks promised to appends that are not settled.
+    /// Blocks reserved for appends that have not settled.
     pub(super) reserved_blocks: Cell<u64>,
     /// Log bytes since the last checkpoint.
     pub(super) log_bytes: Cell<u64>,
-    /// Something to write, or room for it.
+    /// Notified when there is something to write, or space for it.
     pub(super) work: Signal,
     /// A batch was written.
     pub(super) written: Signal,
-    /// Batches settled, or segments came free, or the store stopped.
+    /// Notified when batches settle, segments are freed, or the store stops.
     pub(super) progress: Signal,
     pub(super) stopped: Cell<bool>,
-    /// By head: the last attempt to build a batch found no room.
+    /// Per head: whether the last attempt to build a batch found no space.
     pub(super) stalled: [Cell<bool>; HEADS],
-    /// It was said that writes wait in vain.
+    /// Whether stuck writes have been reported.
     pub(super) reported_stuck: Cell<bool>,
-    /// Segments that are to be free beyond what writing needs, as blocks are put in order.
+    /// Segments that the cleaner should free for defragmentation, beyond those that writes need.
     pub(super) segments_for_order: Cell<usize>,
-    /// Segments that hosts leave free besides, while such blocks are on their way.
+    /// Additional segments that hosts must leave free while defragmentation moves are in flight.
     pub(super) kept_for_order: Cell<usize>,
     pub(super) pacing: super::pacing::Pacing,
-    /// A disk has left, and new segments run over the others alone.
+    /// A disk has failed, and new segments are striped across the remaining disks only.
     pub(super) is_narrow: Cell<bool>,
-    /// Segments that the newest checkpoint was counted with: so many the next one gives back.
+    /// The segments budgeted for the newest checkpoint. The next checkpoint frees that many.
     pub(super) last_checkpoint: Cell<usize>,
-    /// Free segments that wait until the disks know of it.
+    /// Freed segments that are waiting to be discarded.
     pub(super) discarding: Cell<usize>,
-    // One checkpoint at a time: each frees what only the one before it needed.
+    // Serializes checkpoints: each frees the segments that only the previous one needed.
     pub(super) checkpointing: futures::lock::Mutex<()>,
-    /// Of volumes of which somebody has told: the version through which holes may be forgotten.
+    /// Per volume, if it has been set: the version through which holes may be purged.
     pub(super) hole_floors: RefCell<BTreeMap<VolumeId, Version>>,
     pub(super) statistics: Statistics,
-    /// Copies that move no data.
+    /// Copies that share blocks instead of moving data.
     pub(super) sharing: Sharing,
     pub(super) healing: super::rebuild::Healing,
-    /// What is said of volumes' space.
+    /// The volumes' quotas and reservations.
     pub(super) space: super::space::SpaceRules,
 }
 
-/// What the log has said so far: the part of the state that replay rebuilds.
+/// The state that results from the log so far, and that replay rebuilds.
 pub(super) struct Contents {
     pub(super) map: StoreMap,
     pub(super) segments: SegmentTable,
     pub(super) volumes: BTreeMap<VolumeId, VolumeState>,
 }
 
-/// What the store knows of a volume.
+/// The store's state of a volume.
 #[derive(Clone, Debug, Default)]
 pub(super) struct VolumeState {
     pub(super) record: Bytes,
     /// Version of the record.
     pub(super) record_version: Version,
-    /// Newest version of anything in the volume.
+    /// The version of the newest change to the volume.
     pub(super) newest: Version,
-    /// What `newest` was at the last checkpoint since the pool was opened: replay begins behind it.
+    /// The value of `newest` at the last checkpoint since the pool was opened. Replay starts after it.
     pub(super) passed: Version,
-    /// The oldest version of history that was appended late: since the last checkpoint began, and while the one
-    /// before was the last. Replay may reach it.
+    /// The oldest version that was appended late (out of order): since the last checkpoint began, and in the interval
+    /// before that. Replay may reach it.
     pub(super) late: [Option<Version>; 2],
     pub(super) snapshots: Snapshots,
-    /// What was kept for dropped snapshots is still to be given up.
+    /// Versions that were kept for deleted snapshots have yet to be released.
     pub(super) is_unswept: bool,
-    /// Of a clone: what it shows where nothing was written to itself.
+    /// For a clone: the view that it shows where it has not been written.
     pub(super) parent: Option<View>,
-    /// Clones that were appended and are not settled, and the snapshots that they are made of.
+    /// Clones that were appended but have not settled, and their origin snapshots.
     pub(super) pending_clones: Vec<(VolumeId, Version)>,
-    /// Its end was appended.
+    /// Its deletion has been appended.
     pub(super) is_dropping: bool,
-    /// Blocks of holes that were appended and are not settled: what is written there meanwhile needs space anew.
+    /// Holes that were appended but have not settled. A write to these blocks needs new space.
     pub(super) pending_holes: Vec<Range<u64>>,
 }
 
@@ -180,7 +179,7 @@ pub struct Statistics {
     pub log_blocks: Cell<u64>,
     /// Blocks that the cleaner moved.
     pub moved_blocks: Cell<u64>,
-    /// Of these, those that were not the newest of their addresses.
+    /// How many of those were older versions.
     pub moved_older_blocks: Cell<u64>,
     /// Segments that the cleaner began to read.
     pub read_segments: Cell<u64>,
@@ -190,19 +189,19 @@ pub struct Statistics {
     pub checkpoints: Cell<u64>,
     /// Blocks of checkpoints.
     pub checkpoint_blocks: Cell<u64>,
-    /// Blocks of tables of the map, rows times data columns.
+    /// Blocks written for the map's SSTables: rows times data columns.
     pub table_blocks: Cell<u64>,
-    /// Blocks that reads gave back.
+    /// Blocks that reads returned.
     pub read_blocks: Cell<u64>,
-    /// Blocks rebuilt from parity because they could not be read or were wrong.
+    /// Blocks reconstructed from parity because they were unreadable or corrupt.
     pub rebuilt_blocks: Cell<u64>,
     /// Segments rebuilt onto a new disk.
     pub rebuilt_segments: Cell<u64>,
-    /// Blocks that scrubbing looked at.
+    /// Blocks scrubbed.
     pub scrubbed_blocks: Cell<u64>,
-    /// Blocks that nothing could give back.
+    /// Unrecoverable blocks.
     pub lost_blocks: Cell<u64>,
-    /// Appends that had to wait for the cleaner, in builds that found no room.
+    /// Attempts to build a foreground batch that found no space and had to wait for the cleaner.
     pub stalls: Cell<u64>,
 }
 
@@ -212,26 +211,26 @@ pub(super) fn add(counter: &Cell<u64>, amount: u64) {
 }
 
 impl Contents {
-    /// Of a pool in which nothing was ever written.
+    /// The contents of an empty pool.
     pub(super) fn blank(segments: SegmentTable) -> Self {
         Self { map: StoreMap::Memory(MemoryMap::default()), segments, volumes: BTreeMap::new() }
     }
 
-    /// The map's tree, when it has one.
+    /// The map's LSM tree, if it has one.
     pub(super) fn tree(&self) -> Option<&TreeMap> {
         self.map.tree()
     }
 
-    /// Has a tree take the place of a map in memory, with what that has.
+    /// Converts an in-memory map to an LSM tree with the same entries.
     pub(super) fn grow_tree(&mut self, tables: PoolTables, options: TreeOptions) {
         let StoreMap::Memory(map) = &self.map else { return };
-        // Each takes segments of its own, however little of them it fills.
+        // Use large memtables: each SSTable takes whole segments, however little of them it fills.
         let most = options.table_blocks as usize * ROWS_A_BLOCK;
         let mut tree = TreeMap::new(tables, options, self.segments.uses());
         for (volume, state) in &self.volumes {
             tree.set_snapshots(*volume, state.snapshots.versions());
         }
-        // Places are counted already. The older versions of a block first, as the log had them.
+        // The locations are already counted. Insert the older versions of a block first, as in the log.
         let entries = map.older_entries().chain(map.newest_entries());
         for (count, (volume, address, entry)) in entries.enumerate() {
             let snapshots = self.volumes.get(&volume).map_or(&[][..], |state| state.snapshots.versions());
@@ -243,15 +242,15 @@ impl Contents {
         self.map = StoreMap::Tree(tree);
     }
 
-    /// Takes note of what a flush or merge gave up.
+    /// Updates the live counts for the locations that a flush or merge released.
     pub(super) fn apply_turn(&mut self, turn: &Turn) {
         if let StoreMap::Tree(tree) = &self.map {
             tree.apply_turn(turn, &mut self.segments);
         }
     }
 
-    /// Applies one statement of the log. Applying statements again, in log order, changes nothing.
-    /// What concerns very many blocks is done in turns: returns the statement of what is left.
+    /// Applies one log record. Applying records again, in log order, changes nothing. A record that covers very many
+    /// blocks is applied in steps: the result is the record for the remainder.
     #[must_use]
     pub(super) fn apply(
         &mut self,
@@ -297,7 +296,7 @@ impl Contents {
         }
     }
 
-    /// Statements about a volume were appended: what is admitted behind them knows of their holes.
+    /// Records the holes among a volume's newly appended records, so that later appends account for them.
     pub(super) fn announce_holes<'e>(&mut self, volume: VolumeId, entries: impl Iterator<Item = &'e Entry>) {
         let Some(state) = self.volumes.get_mut(&volume) else { return };
         for entry in entries {
@@ -316,20 +315,20 @@ impl Contents {
         }
     }
 
-    /// Blocks that volumes and their snapshots fill.
+    /// Blocks used by volumes and their snapshots.
     pub(super) fn used_blocks(&self) -> u64 {
         self.map.total_mapped_blocks() + self.map.total_held_blocks()
     }
 
-    /// Applies the first of two statements that drop snapshots of one volume: the second one gives up what was kept for both.
-    /// False when they are other statements.
+    /// Applies the first of two consecutive snapshot deletions on one volume. The second releases the blocks of both.
+    /// Returns false for any other records.
     pub(super) fn drop_with_next(&mut self, entry: &Entry, next: Option<&Entry>) -> bool {
         let drops = |entry: &Entry| matches!(entry.content, Content::SnapshotDropped { .. });
         next.is_some_and(|next| next.volume == entry.volume && drops(next)) && self.drop_unswept(entry)
     }
 
-    /// The same in a replay, which ends with [`Self::give_up_unshown`]: a map in memory is gone through then, and not for each
-    /// statement.
+    /// The variant for replay, which ends with [`Self::give_up_unshown`]. An in-memory map is scanned once at that
+    /// point, instead of once per record.
     pub(super) fn drop_in_replay(&mut self, entry: &Entry, next: Option<&Entry>) -> bool {
         match self.map {
             StoreMap::Memory(_) => self.drop_unswept(entry),
@@ -337,7 +336,7 @@ impl Contents {
         }
     }
 
-    /// Applies a statement that drops a snapshot, but for what was kept for it. False when it is another statement.
+    /// Applies a snapshot deletion without releasing the snapshot's blocks. Returns false for any other record.
     fn drop_unswept(&mut self, entry: &Entry) -> bool {
         let Content::SnapshotDropped { snapshot } = entry.content else { return false };
         if let Some(state) = self.volumes.get_mut(&entry.volume) {
@@ -347,14 +346,15 @@ impl Contents {
         true
     }
 
-    /// Tells the map which snapshots there are: after volumes were loaded.
+    /// Passes each volume's snapshots to the map, after the volumes have been loaded.
     pub(super) fn announce_snapshots(&mut self) {
         for (volume, state) in &self.volumes {
             self.map.set_snapshots(*volume, state.snapshots.versions());
         }
     }
 
-    /// The snapshot goes at once, what was kept for it in turns: their statements begin at higher addresses.
+    /// Deletes the snapshot immediately and releases its blocks in steps. The record for each later step starts at a
+    /// higher address.
     fn drop_snapshot(&mut self, entry: &Entry, snapshot: Version) -> Option<Entry> {
         let state = self.volumes.get_mut(&entry.volume)?;
         state.newest = state.newest.max(entry.version);
@@ -375,8 +375,8 @@ impl Contents {
         Some(Entry { address, content: Content::SnapshotDropped { snapshot: dropped }, ..entry.clone() })
     }
 
-    /// Gives up what no snapshot shows, when all snapshots are known that there are: a checkpoint may have
-    /// older versions whose snapshots were dropped while it was written.
+    /// Releases the versions that no snapshot shows, once all snapshots are known. A checkpoint may hold older versions
+    /// whose snapshots were deleted while it was written.
     pub(super) fn give_up_unshown(&mut self) {
         for (volume, state) in &mut self.volumes {
             state.is_unswept = false;
@@ -396,7 +396,7 @@ impl Contents {
         }
     }
 
-    /// The blocks that a record names are those of the statement's volume too. Without one they are lost.
+    /// Maps the blocks that `record` lists into the entry's volume too. Without a valid record, they are lost.
     fn apply_shared(&mut self, entry: &Entry, blocks: u16, record: Option<&[u8]>) {
         let Entry { volume, address, version, .. } = *entry;
         let Some(state) = self.volumes.get_mut(&volume) else { return };
@@ -456,13 +456,13 @@ impl Contents {
     }
 }
 
-/// A record without what fills its block up. A copy: the payload may be a slice of a whole segment.
+/// A record without its padding. It is copied, because the payload may be a slice of a whole segment.
 fn record(payload: &Bytes, length: u16) -> Bytes {
     Bytes::copy_from_slice(&payload[..payload.len().min(usize::from(length))])
 }
 
 impl VolumeState {
-    /// Blocks are written under this version.
+    /// Records a write with this version.
     fn note_write(&mut self, version: Version) {
         if version < self.newest {
             self.late[0] = Some(self.late[0].map_or(version, |late| late.min(version)));
@@ -470,18 +470,17 @@ impl VolumeState {
         self.newest = self.newest.max(version);
     }
 
-    /// A checkpoint begins, behind everything so far.
+    /// Records that a checkpoint begins, which covers everything so far.
     pub(super) fn begin_checkpoint(&mut self) {
         self.late = [None, self.late[0]];
     }
 
-    /// Whether a hole of this block was appended and is not settled.
+    /// Whether a hole over this block was appended but has not settled.
     pub(super) fn is_becoming_hole(&self, address: BlockAddress) -> bool {
         self.pending_holes.iter().any(|blocks| blocks.contains(&address.0))
     }
 
-    /// Whether nothing that is behind a hole of this version can come to light again: not by replay, and not what
-    /// a clone was made of.
+    /// Whether no data hidden by a hole of this version can reappear, either through replay or from a clone's origin.
     pub(super) fn is_passed(&self, hole: Version) -> bool {
         let late = self.late.iter().flatten().filter(|_| !mutant::is(Mutant::HoleForgottenUnderLateWrite));
         let may_go = self.parent.is_none() || mutant::is(Mutant::CloneHoleForgotten);
@@ -490,22 +489,23 @@ impl VolumeState {
 }
 
 impl Shared {
-    /// Segments that each head leaves free: the cleaner's for the foreground, and one checkpoint's
-    /// for both. The foreground leaves enough for those over fewer disks, too: any disk may leave at any time.
+    /// The segments that each head must leave free. Both leave enough for one checkpoint. The foreground also leaves
+    /// the cleaner's reserve, and enough for checkpoints across fewer disks, because any disk may fail at any time.
     pub(super) fn keep_free(&self) -> [usize; HEADS] {
         let (bytes, members) = (self.checkpoint_bytes(), self.members_for_writing());
         let checkpoint = self.segments_for(bytes, members);
         let fewer = self.fewer_members().unwrap_or(members);
-        // What tables have not taken of theirs is kept for them.
+        // The unused part of the SSTable budget stays reserved.
         let tables = self.table_segments().saturating_sub(self.contents.borrow().segments.table_count());
         let mut keep = [0; HEADS];
         keep[FOREGROUND] = self.segments_to_grow(bytes, members, fewer) + tables + CLEANER_SEGMENTS;
-        // It has to go on where tables lack theirs: in a pool that was full when it got a tree.
+        // The cleaner must make progress even if that budget is not available, as in a pool that was full when its map
+        // was converted to a tree.
         keep[CLEANING] = checkpoint + tables.min(TABLES_MEANWHILE);
         keep
     }
 
-    /// Segments that are the tables', whether they have taken them or not.
+    /// The segments budgeted for SSTables, whether used or not.
     pub(super) fn table_segments(&self) -> usize {
         match self.has_tree {
             false => 0,
@@ -513,27 +513,27 @@ impl Shared {
         }
     }
 
-    /// Whether there is room for a table that a merge makes.
+    /// Whether there is space for the SSTable that a compaction step writes.
     pub(super) fn has_room_to_merge(&self) -> bool {
         let contents = self.contents.borrow();
         let taken = contents.segments.table_count() + SEGMENTS_A_TURN;
         contents.segments.free_count() >= SEGMENTS_A_TURN && taken <= self.table_segments()
     }
 
-    /// Whether a hole of this version can be forgotten: replay from the newest durable checkpoint reaches nothing
-    /// older of these blocks, and every replica has it.
+    /// Whether a hole of this version can be purged: replay from the newest durable checkpoint reaches no older version
+    /// of these blocks, and every replica has the hole.
     pub(super) fn may_forget(&self, volume: VolumeId, hole: Version) -> bool {
         let contents = self.contents.borrow();
         let state = contents.volumes.get(&volume);
         state.is_some_and(|state| state.is_passed(hole)) && self.may_forget_hole(volume, hole)
     }
 
-    /// Whether a table of the map is being written to a segment.
+    /// Whether an SSTable is being written to a segment.
     pub(super) fn is_table_begun(&self, segment: SegmentIndex) -> bool {
         self.contents.borrow().tree().is_some_and(|map| map.tables().is_being_written(segment))
     }
 
-    /// Whether writes have to wait until the map has taken in what was written.
+    /// Whether writes must stall until flushes and compaction have caught up.
     pub(super) fn is_map_behind(&self) -> bool {
         if !self.has_tree {
             return false;
@@ -544,7 +544,7 @@ impl Shared {
         })
     }
 
-    /// Segments that a checkpoint of the present map takes.
+    /// The segments that a checkpoint of the current map takes.
     pub(super) fn checkpoint_segments(&self) -> usize {
         self.segments_for(self.checkpoint_bytes(), self.members_for_writing())
     }
@@ -561,18 +561,18 @@ impl Shared {
         bytes + (tables + contents.segments.sharers().len() * SHARER_BYTES) as u64
     }
 
-    /// Segments that a checkpoint of so many bytes takes over these disks.
+    /// The segments that a checkpoint of `bytes` takes across `members`.
     fn segments_for(&self, bytes: u64, members: MemberSet) -> usize {
         // A stripe's header and rounding cost a few percent.
         let usable = self.array.geometry().data_blocks(members) * BLOCK_SIZE as u64 * 9 / 10;
         bytes.div_ceil(usable) as usize + 1
     }
 
-    /// Disks for segments that are opened now: those that work, so that new data is redundant at
-    /// once. When its contents would not fit a narrower array, the pool keeps its width and does
-    /// without redundancy rather than without space. So it does when one disk is left of two: over that
-    /// alone there would never be redundancy, while a column that is missing is rebuilt. And so it does until
-    /// there is room for a checkpoint over fewer disks: else nothing would ever come free again.
+    /// The disks for newly opened segments. Normally these are the working disks, so that new data is redundant
+    /// immediately. The pool keeps its full width, without redundancy, in three cases:
+    /// - Its contents would not fit on a narrower array.
+    /// - One of two disks is left. A single-disk segment would never be redundant, whereas a missing column is rebuilt.
+    /// - There is no space yet for a checkpoint across fewer disks. No segment could ever be freed again.
     pub(super) fn members_for_writing(&self) -> MemberSet {
         let (live, all) = (self.array.live(), self.array.geometry().all_slots());
         if all.difference(live).width() != 1 {
@@ -581,13 +581,13 @@ impl Shared {
         }
         let is_narrow = self.fewer_members().is_some() && (self.is_narrow.get() || self.may_narrow(live));
         if !self.is_narrow.replace(is_narrow) && is_narrow {
-            self.array.changed().notify(); // what a restart needs can be written with redundancy now
+            self.array.changed().notify(); // the data that recovery needs can now be written redundantly
         }
         if is_narrow { live } else { all }
     }
 
-    /// The disks that work, when one has left, or that would be left, were one to leave now; none when the contents
-    /// would not fit them with redundancy.
+    /// The disks that remain after a failure, or that would remain if one failed now. `None` if the contents would not
+    /// fit on them with redundancy.
     fn fewer_members(&self) -> Option<MemberSet> {
         let (live, all) = (self.array.live(), self.array.geometry().all_slots());
         let fewer = if live == all { all.without(Slot(0)) } else { live };
@@ -595,15 +595,15 @@ impl Shared {
         (has_parity && self.needed_blocks() <= self.usable_blocks_over(fewer)).then_some(fewer)
     }
 
-    /// Segments that are to be free when checkpoints grow, or go from some disks to fewer: the first one takes more than
-    /// the last one gives back, and the next one has to find as much again.
+    /// The free segments needed when checkpoints grow or move to fewer disks. The first such checkpoint takes more than
+    /// the previous one frees, and the next needs as much again.
     fn segments_to_grow(&self, bytes: u64, members: MemberSet, fewer: MemberSet) -> usize {
         let given_back = self.segments_for(bytes, members).min(self.last_checkpoint.get());
         2 * self.segments_for(bytes, fewer) - given_back
     }
 
-    /// Whether there is room for checkpoints over the disks that are left, and for what the cleaner is moving: that was
-    /// chosen to fill a segment over all.
+    /// Whether there is space for checkpoints across the remaining disks, and for the cleaner's current moves, which
+    /// were chosen to fill a full-width segment.
     fn may_narrow(&self, live: MemberSet) -> bool {
         let free = self.contents.borrow().segments.free_count();
         let all = self.array.geometry().all_slots();
@@ -611,12 +611,12 @@ impl Shared {
     }
 
     fn needed_blocks(&self) -> u64 {
-        // Called while contents may be borrowed for reading only.
+        // The caller may hold only a shared borrow of the contents.
         self.contents.borrow().used_blocks() + self.reserved_blocks.get()
     }
 
-    /// Blocks that volumes may fill: what the segments hold less the room that cleaning, checkpoints
-    /// and the open segments need.
+    /// The blocks that volumes may use: the capacity of the segments, less the space needed for cleaning, checkpoints
+    /// and open segments.
     pub(super) fn usable_blocks(&self) -> u64 {
         self.usable_blocks_over(self.array.geometry().all_slots())
     }
@@ -635,33 +635,35 @@ impl Shared {
 
 /// Free segments that only the cleaner may take.
 pub(super) const CLEANER_SEGMENTS: usize = 4;
-/// Segments that no volume's data is counted for: heads, the cleaner's, and the least checkpoint's.
+/// Segments excluded from the usable capacity: the heads, the cleaner's reserve, and the smallest checkpoint.
 const RESERVED_SEGMENTS: u32 = 14;
-/// Share of the other segments that volumes may fill. The rest is what makes cleaning affordable,
-/// and holds batch headers and checkpoints.
+/// The share of the other segments that volumes may use. The rest is overprovisioning, which keeps cleaning cheap and
+/// holds batch headers and checkpoints.
 ///
-/// Cleaning always gains something while writes wait for room. Let S be the segments, C those of a
-/// checkpoint. Writes wait when only C + [`CLEANER_SEGMENTS`] are free; 4 are the heads' and C hold
-/// the last checkpoint (what that lacks of C is left free), so S - 2C - 8 are sealed. The cleaner moves what lives in
-/// a segment unless that fills more than 93 % of one (`choose_victims`). Were all sealed ones fuller, they would hold
-/// more than 0.93 (S - 2C - 8), yet volumes hold at most 0.84 (S - 14). That is a contradiction when
-/// 0.09 S > 1.86 C - 4.3; a checkpoint takes about one segment in a hundred, and at most 3 of 24. Copies on their way keep at
-/// most S / 16 from being cleaned (`super::sharing`), for which there is room where C is S / 100. Where volumes hold so
-/// little that one disk fewer would do, writes wait earlier: twice what a checkpoint over fewer disks takes in addition, at
-/// most 2 C, is less than what volumes leave there.
+/// Cleaning always gains something while writes wait for space. Let S be the number of segments, and C those of a
+/// checkpoint. Writes wait when only C + [`CLEANER_SEGMENTS`] are free. The heads have 4, and C hold the last
+/// checkpoint (if it is smaller, the difference is left free), so S - 2C - 8 are sealed. The cleaner moves a segment's
+/// live blocks unless they fill more than 93 % of one (`choose_victims`). If all sealed segments were fuller, they
+/// would hold more than 0.93 (S - 2C - 8), but volumes hold at most 0.84 (S - 14). That is a contradiction when 0.09
+/// S > 1.86 C - 4.3. A checkpoint takes about one segment in a hundred, and at most 3 of 24.
+///
+/// Copies in flight pin at most S / 16 segments (`super::sharing`), which fits the margin when C is S / 100. If volumes
+/// hold so little that one disk fewer would suffice, writes wait earlier. They wait by twice the extra size of a
+/// checkpoint across fewer disks, at most 2 C, which is less than the space that volumes leave unused in that case.
 const USABLE_PERCENT: u64 = 84;
-/// The same where the map is a tree, which counts what was overwritten as live until merges have seen it: up to a
-/// sixteenth of what volumes hold; and where a part is the tables'.
+/// The share with an LSM tree. The tree counts overwritten blocks as live until compaction reaches them, up to a
+/// sixteenth of the volumes' data, and its SSTables need space too.
 const USABLE_PERCENT_WITH_TREE: u64 = 78;
-/// Segments for tables that are not full: of the newest runs, and those that wait for a checkpoint to come free.
+/// Segments for partly filled SSTables: those of the newest runs, and those waiting for a checkpoint to free them.
 const TREE_SEGMENTS: u32 = 48;
-/// A part of all segments is for full ones: a row of 15 bytes for each block, twice while the oldest run is merged.
+/// One in this many segments is budgeted for full SSTables: a 15-byte row per block, and twice that while the oldest
+/// run is merged.
 const TREE_SHARE: u32 = 64;
-/// Segments that the cleaner leaves for tables at least: those of a checkpoint, and of a turn of a merge.
+/// The minimum that the cleaner leaves for SSTables: the segments for one checkpoint's flush and one compaction step.
 const TABLES_MEANWHILE: usize = 8;
-/// Rows of the map that a block of a table has, at least as a rule.
+/// A typical lower bound on the rows in an SSTable block.
 const ROWS_A_BLOCK: usize = 256;
-/// Most segments that a turn of a merge takes.
+/// Maximum segments that one compaction step takes.
 const SEGMENTS_A_TURN: usize = 2;
-/// Times the runs that are merged together which no merge has met, at which writes wait.
+/// Writes stall when the number of level 0 runs reaches this multiple of the number that is merged together.
 const MOST_BEHIND: usize = 2;

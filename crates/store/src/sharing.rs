@@ -1,19 +1,19 @@
-//! Blocks that lie at one place for several volumes: how a copy inside the pool moves no data.
+//! Block sharing: a copy within the pool references the source's blocks instead of moving data.
 //!
-//! A copy says where its blocks lie, not what is in them. Its statements ([`Content::Shared`]) have records that name
-//! places and checksums, these bound to the blocks' new identities; the map takes them as extents, and shows them as entries like all others. So reads,
-//! snapshots, resyncs and the end of volumes know nothing of sharing. Blocks count as taken for each volume that has them, so
-//! there is room for all when they part. What has to know:
+//! A copy logs the locations of its blocks, not their contents. Its log entries ([`Content::Shared`]) have records that
+//! list locations and checksums, with the checksums bound to the blocks' new identities. The map takes these as extents
+//! and returns them as ordinary entries, so reads, snapshots, resyncs and volume deletion are unaware of sharing. A
+//! shared block counts as used for each volume that references it, so there is always space to unshare it. Two things
+//! do depend on sharing:
 //!
-//! - The headers of a segment say only who wrote its blocks. Who shares them is listed beside the segment table
-//!   ([`Sharers`]), and kept in checkpoints. Cleaning, scrubbing and rebuilding ask for them. What the cleaner moves is
-//!   shared no more.
-//! - From the look at the source until the statement has settled the places are *pinned*: their segments are not given back,
-//!   and one that is being cleaned meanwhile does not count as emptied. Few are at a time, so that the cleaner finds others:
-//!   the statement itself may wait for the room that it makes.
+//! - A segment's headers list only the original writers of its blocks. The shared ranges are listed with the segment
+//!   table ([`Sharers`]) and saved in checkpoints. Cleaning, scrubbing and rebuilding consult that list. A block that
+//!   the cleaner moves is no longer shared.
+//! - From the lookup in the source until the entry has settled, the locations are *pinned*. Their segments are not
+//!   freed, and one that is cleaned in the meantime does not count as emptied. Only a few segments are pinned at a time
+//!   so that the cleaner has other victims, because the entry itself may be waiting for the space that it frees.
 //!
-//! Left to others: that nothing is written to the source meanwhile (`volume`), and what a replica does that does not have the
-//! same there (`mirror`).
+//! `volume` blocks writes to the source during a copy, and `mirror` handles a replica whose source differs.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,39 +37,39 @@ use gemel_base::signal::Signal;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_store_api::{BlockStore, MAX_SHARED_BLOCKS, Prepared, SharedBlocks, StoreError};
 
-/// Blocks of a volume, some of which lie in a segment whose headers do not name them.
+/// A range of a volume's blocks, some of which are stored in a segment whose headers do not list them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SharedRange {
     /// The volume.
     pub volume: VolumeId,
     /// First block.
     pub address: BlockAddress,
-    /// Version of the statement.
+    /// The version of the copy.
     pub version: Version,
     /// Number of blocks.
     pub count: u16,
 }
 
-/// Which blocks lie in segments that do not name them.
+/// The shared ranges of each segment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sharers {
     ranges: BTreeMap<SegmentIndex, BTreeSet<SharedRange>>,
-    /// Of all segments: it is asked for with each batch.
+    /// The total over all segments, cached because every batch needs it.
     count: usize,
 }
 
 impl Sharers {
-    /// Some of these blocks lie there.
+    /// Records that some blocks of `range` are stored in `segment`.
     pub(super) fn add(&mut self, segment: SegmentIndex, range: SharedRange) {
         self.count += usize::from(self.ranges.entry(segment).or_default().insert(range));
     }
 
-    /// The present use of the segment is over.
+    /// Drops the ranges of a segment that was freed or reused.
     pub(super) fn forget(&mut self, segment: SegmentIndex) {
         self.count -= self.ranges.remove(&segment).map_or(0, |ranges| ranges.len());
     }
 
-    /// Nothing of this lies there any more.
+    /// Records that no block of `range` is stored in `segment` any more.
     pub(super) fn remove(&mut self, segment: SegmentIndex, range: &SharedRange) {
         let ranges = self.ranges.get_mut(&segment);
         self.count -= usize::from(ranges.is_some_and(|ranges| ranges.remove(range)));
@@ -88,21 +88,21 @@ impl Sharers {
     }
 }
 
-/// Copies on their way.
+/// The copies in flight.
 pub(super) struct Sharing {
     found: RefCell<Vec<Weak<Found>>>,
     pins: Rc<Pins>,
-    /// Ranges are being forgotten.
+    /// Whether dead ranges are being pruned.
     is_sweeping: Cell<bool>,
-    /// How many there were when it was last begun to look at all.
+    /// The number of ranges when the last full sweep began.
     looked_at: Cell<usize>,
 }
 
 struct Pins {
     pinned: RefCell<BTreeMap<SegmentIndex, u32>>,
-    /// Segments that are being cleaned, and were not pinned since that began.
+    /// Segments that are being cleaned and have not been pinned since cleaning began.
     cleaned: RefCell<BTreeSet<SegmentIndex>>,
-    /// Of the store: a segment may have come free.
+    /// The store's signal that a segment may be ready to be freed.
     progress: Signal,
 }
 
@@ -113,35 +113,35 @@ impl Sharing {
         Self { found: RefCell::default(), pins, is_sweeping: Cell::new(false), looked_at: Cell::new(0) }
     }
 
-    /// Whether so few segments are pinned that these may be too, or none is.
+    /// Whether pinning `segments` stays within the limit, or nothing else is pinned.
     fn may_pin(&self, segments: &BTreeSet<SegmentIndex>, most: usize) -> bool {
         let pinned = self.pins.pinned.borrow();
         let new = segments.iter().filter(|segment| !pinned.contains_key(segment)).count();
         pinned.is_empty() || pinned.len() + new <= most || mutant::is(Mutant::AllPinned)
     }
 
-    /// Whether an append on its way refers to a segment.
+    /// Whether an append in flight references a segment.
     pub(super) fn is_pinned(&self, segment: SegmentIndex) -> bool {
         self.pins.pinned.borrow().contains_key(&segment) && !mutant::is(Mutant::SharedPlacesNotPinned)
     }
 
-    /// The cleaner begins to move what lives in these segments.
+    /// Records that the cleaner begins to move the live blocks of these segments.
     pub(super) fn begin_cleaning(&self, segments: &[SegmentIndex]) {
         *self.pins.cleaned.borrow_mut() = segments.iter().copied().collect();
     }
 
-    /// Whether what was found live in a segment when its cleaning began is all.
+    /// Whether a segment has gained no references since its cleaning began.
     pub(super) fn is_cleaned(&self, segment: SegmentIndex) -> bool {
         self.pins.cleaned.borrow().contains(&segment) || mutant::is(Mutant::SharedWhileCleaned)
     }
 
-    /// What was found for an append, if that is held still.
+    /// The locations that were looked up for an append, if they are still pinned.
     pub(super) fn found(&self, blocks: &SharedBlocks) -> Option<Rc<Found>> {
         self.found.borrow().iter().filter_map(Weak::upgrade).find(|found| found.blocks == *blocks)
     }
 }
 
-/// Where blocks lie that are to be shared. Their segments stay while this does.
+/// The locations of blocks that are to be shared. Their segments are pinned until this is dropped.
 pub(super) struct Found {
     pub(super) blocks: SharedBlocks,
     runs: Vec<Run>,
@@ -163,16 +163,16 @@ impl Drop for Found {
     }
 }
 
-/// What a look at the source shows.
+/// The result of a lookup in the source.
 struct Look {
     runs: Vec<Run>,
     segments: BTreeSet<SegmentIndex>,
     digest: Crc32,
-    /// Newest version of one of the blocks.
+    /// The newest version of any of the blocks.
     newest: Version,
 }
 
-/// Looks blocks up; none when they can't be shared.
+/// Looks up blocks; `None` if they cannot be shared.
 async fn look(
     shared: &Rc<Shared>,
     source: VolumeId,
@@ -182,7 +182,7 @@ async fn look(
     let lookup = {
         let contents = shared.contents.borrow();
         let state = contents.volumes.get(&source).filter(|state| !state.is_dropping);
-        // One that is being rolled back shows otherwise than it has it.
+        // During a rollback, a volume's visible contents differ from its map entries.
         if state.ok_or(StoreError::NoSuchVolume(source))?.snapshots.rollback().is_some() {
             return Ok(None);
         }
@@ -199,7 +199,8 @@ async fn look(
     Ok((!is_damaged).then(|| Look { digest: digest(&runs), runs, segments, newest }))
 }
 
-/// The same, at a moment at which what was found may be pinned; none at once when it is not wanted.
+/// Looks up blocks, and waits until their segments may be pinned. Returns `None` immediately if `is_wanted` rejects
+/// them.
 async fn look_in_turn(
     shared: &Rc<Shared>,
     source: VolumeId,
@@ -222,13 +223,13 @@ async fn look_in_turn(
     }
 }
 
-/// Most segments that are pinned at a time; a look that finds more has to be alone. What is counted on in the proof that
-/// cleaning always gains something (`super::shared`).
+/// Maximum number of pinned segments. A lookup that needs more must be the only one. The proof that cleaning always
+/// gains something (`super::shared`) relies on this limit.
 fn most_pinned(shared: &Shared) -> usize {
     (shared.contents.borrow().segments.count() / 16).max(3)
 }
 
-/// A checksum over those of all blocks.
+/// A checksum of the checksums of all blocks.
 fn digest(runs: &[Run]) -> Crc32 {
     let zeros = Crc32::of(&[0; BLOCK_SIZE]);
     let mut hasher = crc32fast::Hasher::new();
@@ -246,7 +247,7 @@ fn digest(runs: &[Run]) -> Crc32 {
     Crc32(hasher.finalize())
 }
 
-/// Pins what was found, right after it was.
+/// Pins the result of a lookup. Call it right after the lookup, without yielding.
 fn pin(shared: &Shared, look: Look, blocks: SharedBlocks) -> Rc<Found> {
     let (pins, segments) = (&shared.sharing.pins, look.segments);
     for segment in &segments {
@@ -260,15 +261,15 @@ fn pin(shared: &Shared, look: Look, blocks: SharedBlocks) -> Rc<Found> {
     found
 }
 
-/// Finds what is to be said of blocks that others are to share; none when they are better copied: as what lies all over the pool
-/// would be listed for each segment, and reads better when it was put together.
+/// Looks up and pins blocks for sharing. Returns `None` if they are better copied: scattered blocks would be listed for
+/// every segment, and read faster once they are contiguous.
 pub(super) async fn find(
     shared: &Rc<Shared>,
     source: VolumeId,
     from: BlockAddress,
     count: u64,
 ) -> Result<Option<Rc<Found>>, StoreError> {
-    // Also where there are too many: that is when it has to be done.
+    // This comes before the limit check: a sweep is needed most when there are too many ranges.
     sweep_if_many(shared);
     if count == 0
         || count > MAX_SHARED_BLOCKS
@@ -287,25 +288,26 @@ pub(super) async fn find(
 }
 
 impl Store {
-    /// Most blocks that may live in a segment beside those that its headers name, for tests and diagnosis.
+    /// An upper bound on a segment's live blocks that its headers do not list, for tests and diagnosis.
     #[must_use]
     pub fn most_shared_blocks(&self, segment: SegmentIndex) -> u32 {
         let contents = self.shared().contents.borrow();
         contents.segments.sharers().of(segment).map(|range| u32::from(range.count)).sum()
     }
 
-    /// Finds what another store has found ([`find`]), if it is the same here.
+    /// Looks up and pins the blocks that another store found ([`find`]), if they are identical here.
     pub(super) async fn find_again(&self, blocks: &SharedBlocks) -> Prepared {
         let is_same = |look: &Look| look.digest == blocks.digest && look.newest <= blocks.through;
         for is_again in [false, true] {
-            // What was written before may not have settled.
+            // Earlier writes may not have settled.
             if is_again && self.flush().await.is_err() {
                 break;
             }
             let look = look_in_turn(self.shared(), blocks.source, blocks.from, blocks.count, is_same).await;
             if let Ok(Some(look)) = look {
                 let found = pin(self.shared(), look, *blocks);
-                // Whoever has found it before has decided: here it is only an occasion to forget what is over.
+                // The primary has already decided to share. Here, exceeding the limit only triggers pruning of dead
+                // ranges.
                 let many = |segment: &SegmentIndex| {
                     let contents = self.shared().contents.borrow();
                     contents.segments.sharers().of(*segment).count() >= most_in_segment(self.shared())
@@ -320,7 +322,7 @@ impl Store {
 }
 
 impl Found {
-    /// What the log says of these blocks as those of another volume, with the records of the statements.
+    /// The log entries, with their records, that map these blocks into another volume.
     pub(super) fn statements(
         &self,
         volume: VolumeId,
@@ -332,7 +334,7 @@ impl Found {
         for run in &self.runs {
             match &run.source {
                 Source::Rows { place, checksums } => record.put(*place, checksums, &mut all),
-                // Nothing is found where blocks are lost.
+                // A lookup that finds lost blocks is never shared.
                 Source::Zeros | Source::Lost => {
                     record.finish(&mut all);
                     let count = u64::from(run.count);
@@ -347,11 +349,11 @@ impl Found {
     }
 }
 
-/// A record on its way: runs of a place (8), a number of blocks (2) and their checksums (4 each).
+/// A record that is being built. Each run has a location (8 bytes), a block count (2) and the checksums (4 each).
 struct Record {
     volume: VolumeId,
     version: Version,
-    /// First block that it is about.
+    /// The first block that it covers.
     address: BlockAddress,
     blocks: u16,
     bytes: Vec<u8>,
@@ -379,7 +381,7 @@ impl Record {
         }
     }
 
-    /// Ends the statement, if there is anything in it, and begins the next one.
+    /// Completes the current entry unless it is empty, and begins the next.
     fn finish(&mut self, all: &mut Vec<(Entry, Option<Bytes>)>) {
         if self.blocks == 0 {
             return;
@@ -394,7 +396,7 @@ impl Record {
     }
 }
 
-/// Where the blocks of a statement of this version lie, one extent behind the other; none when the record makes no sense.
+/// Decodes a record into consecutive extents of this version; `None` if it is invalid.
 pub(super) fn extents(record: &[u8], blocks: u16, version: Version) -> Option<Vec<MapExtent>> {
     let (mut reader, mut all) = (Reader::new(record), Vec::new());
     while reader.remaining() > 0 {
@@ -410,7 +412,7 @@ pub(super) fn extents(record: &[u8], blocks: u16, version: Version) -> Option<Ve
     (all.iter().map(MapExtent::blocks).sum::<u64>() == u64::from(blocks)).then_some(all)
 }
 
-/// The blocks that lie in a segment under names that its headers do not have.
+/// The live blocks that share data in a segment, which its headers do not list.
 pub(super) async fn live_in(
     shared: &Shared,
     segment: SegmentIndex,
@@ -423,7 +425,7 @@ pub(super) async fn live_in(
     Ok(live)
 }
 
-/// Those of one range.
+/// The live blocks of one range.
 async fn live_of(
     shared: &Shared,
     segment: SegmentIndex,
@@ -437,7 +439,7 @@ async fn live_of(
     Ok(live)
 }
 
-/// Those of some blocks of a range.
+/// The live blocks in part of a range.
 async fn live_among(
     shared: &Shared,
     segment: SegmentIndex,
@@ -461,7 +463,7 @@ async fn live_among(
     Ok(live)
 }
 
-/// Whether anything of a range lives in a segment still. Where it does, as a rule the first block tells.
+/// Whether any block of a range is still live in a segment. If one is, it is usually the first.
 async fn is_live(shared: &Shared, segment: SegmentIndex, range: SharedRange) -> Result<bool, StoreError> {
     let (mut next, count) = (0, u64::from(range.count));
     while next < count {
@@ -474,8 +476,8 @@ async fn is_live(shared: &Shared, segment: SegmentIndex, range: SharedRange) -> 
     Ok(false)
 }
 
-/// Whether more blocks may share what lies in these segments. Each range makes cleaning and scrubbing them longer, so there are
-/// not too many; those that have nothing there any more are forgotten first.
+/// Whether more ranges may share blocks in these segments. Each range slows down cleaning and scrubbing, so their
+/// number is limited. Dead ranges are pruned first.
 async fn have_room(shared: &Shared, segments: &BTreeSet<SegmentIndex>) -> Result<bool, StoreError> {
     let (most, mut has_room) = (most_in_segment(shared), true);
     for segment in segments {
@@ -488,7 +490,7 @@ async fn have_room(shared: &Shared, segments: &BTreeSet<SegmentIndex>) -> Result
     Ok(has_room)
 }
 
-/// Forgets the ranges that have nothing in a segment any more.
+/// Prunes the ranges that have no live block in a segment.
 async fn forget_dead(shared: &Shared, segment: SegmentIndex) -> Result<(), StoreError> {
     let all: Vec<SharedRange> = shared.contents.borrow().segments.sharers().of(segment).collect();
     for range in all {
@@ -499,7 +501,7 @@ async fn forget_dead(shared: &Shared, segment: SegmentIndex) -> Result<(), Store
     Ok(())
 }
 
-/// The same for several, beside everything else.
+/// Prunes the dead ranges of several segments in the background.
 fn sweep(shared: &Rc<Shared>, segments: BTreeSet<SegmentIndex>) {
     if segments.is_empty() || shared.sharing.is_sweeping.replace(true) {
         return;
@@ -507,7 +509,7 @@ fn sweep(shared: &Rc<Shared>, segments: BTreeSet<SegmentIndex>) {
     let swept = shared.clone();
     shared.runtime.spawn(Box::pin(async move {
         for segment in segments {
-            // What can't be looked up stays listed.
+            // A range that cannot be looked up stays listed.
             if swept.stopped.get() || forget_dead(&swept, segment).await == Err(StoreError::Offline) {
                 break;
             }
@@ -516,7 +518,8 @@ fn sweep(shared: &Rc<Shared>, segments: BTreeSet<SegmentIndex>) {
     }));
 }
 
-/// Copies that are long gone leave their ranges with what has stayed where it was: looks at all when they have become many.
+/// Prunes all segments when there are many ranges. The ranges of deleted copies otherwise stay listed until their
+/// segments are cleaned.
 fn sweep_if_many(shared: &Rc<Shared>) {
     let contents = shared.contents.borrow();
     let sharers = contents.segments.sharers();
@@ -527,17 +530,17 @@ fn sweep_if_many(shared: &Rc<Shared>) {
     }
 }
 
-/// Most ranges of a segment: more in larger ones.
+/// Maximum ranges per segment. It grows with the segment size.
 fn most_in_segment(shared: &Shared) -> usize {
     let geometry = shared.array.geometry();
     MOST_IN_SEGMENT.max(geometry.data_blocks(geometry.all_slots()) as usize / 48)
 }
 
-/// Most ranges that are listed: some 40 bytes each.
+/// Maximum ranges in the pool. Each takes about 40 bytes.
 const MOST_SHARERS: usize = 1 << 20;
-/// Most ranges of a small segment.
+/// Maximum ranges of a small segment.
 const MOST_IN_SEGMENT: usize = 256;
-/// Blocks to a segment, on average, below which they are copied.
+/// Blocks are copied instead of shared if they average fewer than this per segment.
 const LEAST_IN_SEGMENT: u64 = 64;
 const LOOKUPS_AT_A_TIME: usize = 64;
 const RUN_HEAD_BYTES: usize = 8 + 2;

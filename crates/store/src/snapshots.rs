@@ -1,4 +1,4 @@
-//! The snapshots of one volume, as the log has stated them so far.
+//! The snapshots of one volume, according to the log so far.
 
 use std::rc::Rc;
 
@@ -15,14 +15,14 @@ use gemel_store_api::{
 };
 
 impl Store {
-    /// What there is of a volume's snapshots: cheap, however many moments it has.
+    /// A summary of a volume's snapshots. It is cheap even with many recovery points.
     #[must_use]
     pub fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
         let contents = self.shared().contents.borrow();
         contents.volumes.get(&volume).map(|state| state.snapshots.summary()).unwrap_or_default()
     }
 
-    /// Whether a volume may take so many bytes more, by the pool's space and by the rules for it.
+    /// Whether the pool's free space, quotas and reservations allow a volume to grow by `bytes`.
     #[must_use]
     pub fn has_room(&self, volume: VolumeId, bytes: u64) -> bool {
         let shared = self.shared();
@@ -33,45 +33,45 @@ impl Store {
 /// Snapshots in the order of their versions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Snapshots {
-    /// Ascending. Shared with who looks at them, so that they are copied only when they change meanwhile.
+    /// Ascending. Shared with readers, and copied on write.
     versions: Rc<Vec<Version>>,
-    /// Those of `versions`, in the same order.
+    /// The record of each entry in `versions`.
     records: Vec<Bytes>,
-    /// Those that are no moments, ascending.
+    /// The snapshots that are not recovery points, ascending.
     others: Vec<Version>,
-    /// Those that are set aside, ascending.
+    /// The snapshots that are set aside, ascending.
     aside: Vec<Version>,
     /// Appended, and not settled yet.
     pending: Vec<Version>,
-    /// Whose drop was appended, and is not settled yet.
+    /// Snapshots whose deletion was appended but has not settled.
     dropping: Vec<Version>,
     record_bytes: u64,
-    /// Those that are rollbacks, as far as they are settled.
+    /// The settled snapshots that mark rollbacks.
     rollbacks: Vec<Rollback>,
 }
 
-/// What a volume shows otherwise than it has it: of blocks whose newest entry lies behind `to`, through `mark`, what they
-/// were at `to`.
+/// A rollback in progress. Blocks whose newest entry is after `to` and at or before `mark` show their contents as of
+/// `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Rollback {
-    /// The snapshot that says so.
+    /// The snapshot that records the rollback.
     pub(super) mark: Version,
-    /// The one that is shown.
+    /// The snapshot that is being restored.
     pub(super) to: Version,
 }
 
 impl Rollback {
-    /// Whether a block whose newest entry has this version is shown as it was.
+    /// Whether a block whose newest entry has this version is rolled back.
     pub(super) fn returns(&self, newest: Version) -> bool {
         newest > self.to && (newest <= self.mark || mutant::is(Mutant::RollbackReturnsLaterWrites))
     }
 }
 
 impl Snapshots {
-    /// The rollback that is under way.
+    /// The rollback in progress.
     pub(super) fn rollback(&self) -> Option<Rollback> {
         let newest = self.rollbacks.last().filter(|_| !mutant::is(Mutant::RollbackNotShown))?;
-        // Without what it names there is nothing that could be shown.
+        // A rollback has no effect without its target snapshot.
         Some(*newest).filter(|rollback| self.contains(rollback.to))
     }
 
@@ -80,7 +80,7 @@ impl Snapshots {
         &self.versions
     }
 
-    /// Those that the volume has, to keep.
+    /// A shared list of the versions, excluding snapshots that are set aside.
     pub(super) fn listed_versions(&self) -> Rc<Vec<Version>> {
         if self.aside.is_empty() {
             return self.versions.clone();
@@ -94,7 +94,7 @@ impl Snapshots {
         all.map(|(version, record)| SnapshotEntry { version: *version, record: record.clone() })
     }
 
-    /// Those that are set aside, ascending. Cheap where there are none.
+    /// The snapshots that are set aside, ascending. Cheap if there are none.
     pub(super) fn set_aside(&self) -> Vec<SnapshotEntry> {
         let entry = |version| Some(SnapshotEntry { version, record: self.record(version)? });
         self.aside.iter().copied().filter_map(entry).collect()
@@ -116,7 +116,8 @@ impl Snapshots {
         self.versions.binary_search(&snapshot).is_ok()
     }
 
-    /// Whether there is room for one with this record, or it has its place. Moments and others do not take each other's.
+    /// Whether a snapshot with this record fits within the limits, or already exists. Recovery points and other
+    /// snapshots have separate limits.
     pub(super) fn has_room(&self, snapshot: Version, record: &[u8]) -> bool {
         if self.contains(snapshot) {
             return true;
@@ -128,27 +129,27 @@ impl Snapshots {
         count + self.pending.len() < most
     }
 
-    /// One was appended: what is admitted behind it is counted as if it were there.
+    /// Records that a snapshot was appended. Later appends are accounted as if it existed.
     pub(super) fn announce(&mut self, snapshot: Version) {
         self.pending.push(snapshot);
     }
 
-    /// The drop of one was appended.
+    /// Records that the deletion of a snapshot was appended.
     pub(super) fn announce_drop(&mut self, snapshot: Version) {
         self.dropping.push(snapshot);
     }
 
-    /// Whether one is there to stay, as far as anybody has said.
+    /// Whether a snapshot exists and no deletion is pending.
     pub(super) fn stays(&self, snapshot: Version) -> bool {
         self.contains(snapshot) && !self.dropping.contains(&snapshot)
     }
 
-    /// The newest, appended ones included.
+    /// The newest snapshot, including pending ones.
     pub(super) fn newest(&self) -> Option<Version> {
         self.versions.last().max(self.pending.iter().max()).copied()
     }
 
-    /// One is settled; of equal ones the last counts.
+    /// Adds a settled snapshot, replacing any with the same version.
     pub(super) fn insert(&mut self, snapshot: Version, record: Bytes) {
         self.pending.retain(|pending| *pending != snapshot);
         self.record_bytes += record.len() as u64;
@@ -181,7 +182,7 @@ impl Snapshots {
         }
     }
 
-    /// One is dropped. Whether it was there.
+    /// Removes a snapshot. Returns whether it existed.
     pub(super) fn remove(&mut self, snapshot: Version) -> bool {
         self.dropping.retain(|dropping| *dropping != snapshot);
         let Ok(index) = self.versions.binary_search(&snapshot) else { return false };

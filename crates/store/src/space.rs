@@ -1,12 +1,13 @@
-//! Which part of the pool's space volumes may take: quotas, and space that is kept for a volume.
+//! Space accounting for volumes: quotas and reservations.
 //!
-//! A quota bounds what a volume takes with its snapshots. What is kept for a volume, as far as it does not fill it, others can't
-//! take. Both concern only blocks that need new space: overwriting and unmapping always goes on. What was promised to
-//! appends that have not settled counts as taken.
+//! A quota limits the space of a volume and its snapshots. The unused part of a volume's reservation is unavailable to
+//! other volumes. Both apply only to blocks that need new space, so overwrites and unmaps always succeed. Space
+//! reserved for appends that have not settled counts as used.
 //!
-//! Rules bind volumes that are served here ([`Store::bind_space`]): a replica takes what the other node has acknowledged. They
-//! are not on disk; whoever opens the store says them again. Without any, an append costs one look. So does the pool of the other
-//! node of a pair (`peer_space`).
+//! The rules are enforced only for volumes that this node serves ([`Store::bind_space`]): a replica accepts whatever
+//! the other node has acknowledged. They are not stored on disk, so the caller sets them after opening the store.
+//! Without rules, the check costs an append one lookup. The peer's free space is enforced in the same way
+//! (`peer_space`).
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,16 +19,16 @@ use super::shared::{Contents, Shared};
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_store_api::space::{Room, Rooms, SpaceRule};
 
-/// Whether a volume may take new space.
+/// Whether a volume may allocate new space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Takes {
     Yes,
     No,
-    /// Newer reports of the other node tell.
+    /// It depends on newer reports from the peer.
     Unknown,
 }
 
-/// All rules.
+/// The quotas and reservations of all volumes.
 #[derive(Default)]
 pub(super) struct SpaceRules {
     of_volumes: RefCell<BTreeMap<VolumeId, Rule>>,
@@ -38,12 +39,12 @@ pub(super) struct SpaceRules {
 #[derive(Default)]
 struct Rule {
     rule: SpaceRule,
-    /// Blocks promised to appends that are not settled.
+    /// Blocks reserved for appends that have not settled.
     promised: u64,
 }
 
 impl Store {
-    /// Sets what a volume may take, and what is kept for it.
+    /// Sets a volume's quota and reservation.
     pub fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule) {
         let mut rules = self.shared().space.of_volumes.borrow_mut();
         if rule == SpaceRule::default() {
@@ -53,13 +54,13 @@ impl Store {
         }
     }
 
-    /// Whether the rules bind a volume: it is served here.
+    /// Sets whether the rules are enforced for a volume, which they are while this node serves it.
     pub fn bind_space(&self, volume: VolumeId, is_bound: bool) {
         let mut bound = self.shared().space.bound.borrow_mut();
         let _ = if is_bound { bound.insert(volume) } else { bound.remove(&volume) };
     }
 
-    /// What bounds a volume that is served here.
+    /// The space limits of a volume that this node serves.
     #[must_use]
     pub fn rooms(&self, volume: VolumeId) -> Rooms {
         let (usage, rules) = (self.usage(), &self.shared().space);
@@ -73,7 +74,7 @@ impl Store {
 }
 
 impl SpaceRules {
-    /// Whether there are any.
+    /// Whether any volume has a rule.
     fn are_any(&self) -> bool {
         !self.of_volumes.borrow().is_empty()
     }
@@ -82,7 +83,7 @@ impl SpaceRules {
         self.bound.borrow().contains(&volume)
     }
 
-    /// Whether the rules let a volume take so many new blocks while so many are free.
+    /// Whether the rules allow a volume to allocate `blocks` when `free_blocks` are free.
     fn let_take(&self, contents: &Contents, volume: VolumeId, blocks: u64, free_blocks: u64) -> bool {
         if !self.is_bound(volume) {
             return true;
@@ -115,19 +116,19 @@ impl SpaceRules {
 }
 
 impl Rule {
-    /// Blocks that the volume takes.
+    /// Blocks that the volume uses.
     fn taken(&self, contents: &Contents, volume: VolumeId) -> u64 {
         contents.map.mapped_blocks(volume) + contents.map.held_blocks(volume) + self.promised
     }
 }
 
 impl Shared {
-    /// Whether a volume may take so many new blocks, as far as that is certain.
+    /// Whether a volume may certainly allocate `blocks` new blocks.
     pub(super) fn takes(&self, contents: &Contents, volume: VolumeId, blocks: u64) -> bool {
         self.answer(contents, volume, blocks) == Takes::Yes
     }
 
-    /// Whether a volume may take so many new blocks.
+    /// Whether a volume may allocate `blocks` new blocks.
     pub(super) fn answer(&self, contents: &Contents, volume: VolumeId, blocks: u64) -> Takes {
         let free = self.free_blocks(contents);
         if blocks > free || self.array.is_starved() {
@@ -137,7 +138,7 @@ impl Shared {
             let is_allowed = || !self.space.are_any() || self.space.let_take(contents, volume, blocks, free);
             blocks <= free && is_allowed()
         };
-        // A replica takes what the other node has acknowledged.
+        // A replica accepts whatever the other node has acknowledged.
         let at_peer = self.space.peer.free_blocks(volume).filter(|_| self.space.is_bound(volume));
         let (least, most) = at_peer.unwrap_or((free, free));
         if lets(free.min(least)) {
@@ -149,12 +150,12 @@ impl Shared {
         }
     }
 
-    /// Blocks that nothing has taken, and that were not promised.
+    /// Blocks that are neither used nor reserved for appends.
     pub(super) fn free_blocks(&self, contents: &Contents) -> u64 {
         self.usable_blocks().saturating_sub(contents.used_blocks() + self.reserved_blocks.get())
     }
 
-    /// So many blocks of an append count as taken until each has settled.
+    /// Reserves `blocks` blocks for an append. Each counts as used until it has settled.
     pub(super) fn promise(&self, volume: VolumeId, blocks: u64) {
         self.reserved_blocks.set(self.reserved_blocks.get() + blocks);
         if self.space.is_bound(volume) {
@@ -165,11 +166,11 @@ impl Shared {
         }
     }
 
-    /// Blocks that were promised have settled.
+    /// Releases the reservation of blocks that have settled.
     pub(super) fn promise_settled(&self, volume: VolumeId, blocks: u64) {
         self.reserved_blocks.set(self.reserved_blocks.get() - blocks);
         if self.space.are_any() {
-            // What was promised before there was a rule was not counted.
+            // Blocks reserved before the rule existed were not counted.
             self.space.change_promised(volume, |promised| promised.saturating_sub(blocks));
         }
     }

@@ -1,9 +1,9 @@
-//! Where the tables of the map lie: each in segments of its own, in stripes like everything else.
+//! Storage for the map's SSTables: each has its own segments, and is striped like all other data.
 //!
-//! A table fills its segments from their first row on, in stripes of equal height but the last, block after block down
-//! each column. Its blocks have checksums of their own, so nothing of it but its place is kept elsewhere: the
-//! checkpoint names the segments. A table counts from the checkpoint on that names it; until then a restart finds
-//! its segments free. They come free when a durable checkpoint does not name it any more.
+//! A table fills its segments from the first row, block by block down each column. All stripes but the last have the
+//! same height. Its blocks carry their own checksums, so only its location is stored elsewhere: the checkpoint lists
+//! its segments. A table becomes persistent with the first checkpoint that lists it; a restart before that finds its
+//! segments free. They are freed once a durable checkpoint no longer lists it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,21 +27,21 @@ use super::segments::{SegmentState, SegmentTable};
 use super::shared::{Shared, add};
 use gemel_store_api::StoreError;
 
-/// The tables of a pool. Cheap to clone; all clones are one.
+/// The SSTables of a pool. Cheap to clone; all clones share the same state.
 #[derive(Clone)]
 pub(super) struct PoolTables(Rc<Inner>);
 
 struct Inner {
     array: Array,
-    /// The pool, once it is open: where segments come from.
+    /// The pool that segments are allocated from, once it is open.
     shared: RefCell<Weak<Shared>>,
     whole: RefCell<BTreeMap<TableId, Layout>>,
     begun: RefCell<BTreeMap<TableId, Begun>>,
-    /// Tables that the map does not need any more, and that the newest durable checkpoint may name.
+    /// Tables that the map no longer needs, but that the newest durable checkpoint may list.
     retired: RefCell<Vec<TableId>>,
 }
 
-/// Where a table lies.
+/// The location of a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Layout {
     blocks: u32,
@@ -55,7 +55,7 @@ struct Part {
     members: MemberSet,
 }
 
-/// A table that is being written: what is laid out, and blocks that are not yet.
+/// A table that is being written: its layout so far, and the blocks that have no location yet.
 #[derive(Default)]
 struct Begun {
     layout: Layout,
@@ -67,13 +67,13 @@ pub(super) struct TableStripe {
     pub(super) first_row: u32,
     pub(super) height: u32,
     pub(super) layout: StripeLayout,
-    /// The number in the table of its first block, and how many there are: the last stripe is filled up with zeros.
+    /// The table's block number of its first block, and its block count. The last stripe is padded with zeros.
     pub(super) first_block: u32,
     pub(super) blocks: u32,
 }
 
 impl TableStripe {
-    /// The number in the table of the block in a column and row of the stripe; none behind the last.
+    /// The table's block number at a column and row of the stripe; `None` for padding.
     pub(super) fn block_at(&self, column: u32, row: u32) -> Option<u32> {
         let block = column * self.height + row;
         (block < self.blocks).then_some(self.first_block + block)
@@ -85,7 +85,7 @@ impl Part {
         data_columns(self.members) as u32
     }
 
-    /// Rows of its stripes but the last.
+    /// The height of each stripe except the last.
     fn stripe_rows(&self, geometry: &Geometry) -> u32 {
         (STRIPE_BLOCKS / self.columns()).clamp(1, geometry.rows)
     }
@@ -94,7 +94,7 @@ impl Part {
         self.columns() * geometry.rows
     }
 
-    /// Stripe number `number` of `blocks` blocks, the first of which has the number `first` in the table.
+    /// Stripe `number` of a part that holds `blocks` blocks, starting with block `first` of the table.
     fn stripe(&self, number: u32, (first, blocks): (u32, u32), geometry: &Geometry) -> TableStripe {
         let (columns, rows) = (self.columns(), self.stripe_rows(geometry));
         let first_row = number * rows;
@@ -116,7 +116,7 @@ impl Part {
 }
 
 impl Layout {
-    /// The parts, each with the number of its first block, and of how many it has.
+    /// The parts, each with the number of its first block and its block count.
     fn shares(&self, geometry: &Geometry) -> impl Iterator<Item = (Part, u32, u32)> {
         let mut first = 0;
         self.parts.iter().map(move |part| {
@@ -126,7 +126,7 @@ impl Layout {
         })
     }
 
-    /// Where a block is, and the disks of its stripe.
+    /// The location of a block, and the disks of its stripe.
     fn place_of(&self, block: u32, geometry: &Geometry) -> Option<(Place, MemberSet)> {
         let mut shares = self.shares(geometry);
         let (part, first, blocks) =
@@ -141,18 +141,18 @@ impl Layout {
 }
 
 impl PoolTables {
-    /// No tables.
+    /// An empty set of tables.
     pub(super) fn new(array: Array) -> Self {
         let (shared, whole, begun, retired) = Default::default();
         Self(Rc::new(Inner { array, shared, whole, begun, retired }))
     }
 
-    /// From now on tables can be written.
+    /// Attaches the open pool, after which tables can be written.
     pub(super) fn attach(&self, shared: &Rc<Shared>) {
         *self.0.shared.borrow_mut() = Rc::downgrade(shared);
     }
 
-    /// Appends what a checkpoint keeps of the tables: of those that the map's records name.
+    /// Appends the checkpoint records for `tables`, which are those that the map's manifest lists.
     pub(super) fn save(&self, tables: &[TableId], bytes: &mut Vec<u8>) {
         let whole = self.0.whole.borrow();
         for (table, layout) in tables.iter().filter_map(|table| Some((table, whole.get(table)?))) {
@@ -168,7 +168,7 @@ impl PoolTables {
         }
     }
 
-    /// Takes a record of a checkpoint behind its tag, and marks the table's segments. Whether it makes sense.
+    /// Loads a checkpoint record after its tag, and marks the table's segments. Returns whether the record is valid.
     pub(super) fn load(
         &self,
         reader: &mut Reader<'_>,
@@ -201,15 +201,16 @@ impl PoolTables {
         Ok(true)
     }
 
-    /// Takes note of tables that the map does not need any more. How many there are by now that a checkpoint that
-    /// is begun at this moment does not name.
+    /// Records tables that the map no longer needs. Returns the total number of retired tables, none of which a
+    /// checkpoint that starts now lists.
     pub(super) fn retire(&self, tables: Vec<TableId>) -> usize {
         let mut retired = self.0.retired.borrow_mut();
         retired.extend(tables);
         retired.len()
     }
 
-    /// The checkpoint before which [`Self::retire`] said this number is durable: the segments that it sets free.
+    /// Removes the first `count` retired tables, and returns their segments. Call it once the checkpoint for which
+    /// [`Self::retire`] returned `count` is durable.
     pub(super) fn forget_retired(&self, count: usize) -> Vec<SegmentIndex> {
         let mut whole = self.0.whole.borrow_mut();
         let gone =
@@ -224,7 +225,7 @@ impl PoolTables {
         begun.values().flat_map(|begun| &begun.layout.parts).any(|part| part.at.segment == segment)
     }
 
-    /// The stripes of a whole table that lie in a segment, and which table it is.
+    /// The complete table that occupies a segment, and its stripes there.
     pub(super) fn stripes_in(&self, segment: SegmentIndex) -> Option<(TableId, Vec<TableStripe>)> {
         let (whole, geometry) = (self.0.whole.borrow(), self.0.array.geometry());
         whole.iter().find_map(|(table, layout)| {
@@ -236,7 +237,7 @@ impl PoolTables {
         })
     }
 
-    /// Writes what is pending of a table, as whole stripes; all of it at the end.
+    /// Writes a table's pending blocks as whole stripes. If `is_end` is set, writes all of them.
     async fn write(&self, table: TableId, is_end: bool) -> Result<(), StoreError> {
         while let Some((stripe, segment, blocks)) = self.next_stripe(table, is_end)? {
             let (columns, height) = (stripe.layout.data_columns(), stripe.height as usize);
@@ -260,7 +261,7 @@ impl PoolTables {
         Ok(())
     }
 
-    /// Lays out the next stripe, if there are blocks for it: the stripe, its segment, its blocks.
+    /// Lays out the next stripe if there are enough blocks for it. Returns the stripe, its segment and its blocks.
     #[allow(clippy::type_complexity)]
     fn next_stripe(
         &self,
@@ -295,14 +296,14 @@ impl PoolTables {
     fn take_segment(&self) -> Result<Part, StoreError> {
         let shared = self.0.shared.borrow().upgrade().ok_or(StoreError::Offline)?;
         if shared.array.is_offline() {
-            return Err(StoreError::Offline); // there may be no disk left to lay a stripe over
+            return Err(StoreError::Offline); // there may be no disks left to stripe across
         }
         let members = shared.members_for_writing();
         let taken = shared.contents.borrow_mut().segments.take(SegmentState::Table, members);
         Ok(Part { at: taken.ok_or(StoreError::OutOfSpace)?, members })
     }
 
-    /// Blocks of a whole table as the disks give them, those that are wrong repaired where parity has them.
+    /// Reads blocks of a complete table, and repairs corrupt ones from parity if possible.
     async fn read_blocks(&self, table: TableId, blocks: Range<u32>) -> Result<Bytes, StoreError> {
         let (array, geometry) = (&self.0.array, self.0.array.geometry());
         let places: Vec<(Place, MemberSet)> = {
@@ -340,7 +341,7 @@ impl PoolTables {
         if array.is_offline() { Err(StoreError::Offline) } else { Ok(data.freeze()) }
     }
 
-    /// A block that could not be read or was wrong, as parity gives it, written back; none when that is wrong, too.
+    /// Reconstructs an unreadable or corrupt block from parity and writes it back; `None` if the result is corrupt too.
     async fn repaired(
         &self,
         (place, members): (Place, MemberSet),
@@ -352,7 +353,7 @@ impl PoolTables {
         }
         let rebuilt = match array.reconstruct_rows(segment, members, slot, row, 1).await {
             Ok(rebuilt) => rebuilt,
-            // Another disk may have left after this one's column was rebuilt, both since it was looked at.
+            // Since the first read, this column may have been rebuilt and another disk may have failed.
             Err(_) => array.read_rows(segment, slot, row, 1).await.ok()?,
         };
         if !is_good(&rebuilt) {
@@ -392,7 +393,7 @@ impl TableStorage for PoolTables {
             begun.entry(table).or_default().pending.extend(pieces);
         }
         async move {
-            // Making a stripe's worth of a table takes milliseconds.
+            // Yield, because building one stripe of a table takes milliseconds.
             let turn = this.0.shared.borrow().upgrade().map(|shared| shared.runtime.give_way());
             OptionFuture::from(turn).await;
             this.write(table, false).await
@@ -417,10 +418,10 @@ impl TableStorage for PoolTables {
     }
 }
 
-/// Most bytes that a checkpoint takes for each segment of a table.
+/// Maximum checkpoint bytes per segment of a table.
 pub(super) const TABLE_PLACE_BYTES: usize = 52;
 /// First byte of a record.
 pub(super) const TAG_TABLE_PLACE: u8 = 8;
 const FORMAT: u8 = 1;
-/// Blocks of a stripe, about.
+/// Approximate number of blocks in a stripe.
 const STRIPE_BLOCKS: u32 = 128;

@@ -1,4 +1,4 @@
-//! Views of volumes: as they are, as their snapshots show them, and clones, which begin as one of these.
+//! Views of volumes: their current contents, their snapshots, and clones, which start from a snapshot.
 
 use std::future::Future;
 use std::rc::Rc;
@@ -112,12 +112,11 @@ impl SnapshotStore for Store {
 }
 
 impl Store {
-    /// Makes a volume that begins as a snapshot of another one shows it, at once and without copying; with a
-    /// record like any volume's. Its number must be one that no volume has had. What it was made of stays as
-    /// long as it is there.
+    /// Creates a clone of another volume's snapshot, instantly and without copying. It has a record like any volume,
+    /// and its id must never have been used. The origin snapshot cannot be deleted while the clone exists.
     ///
     /// # Errors
-    /// When there is no such snapshot, or too many volumes behind it.
+    /// If there is no such snapshot, or the clone would have too many ancestors.
     pub async fn clone_volume(
         &self,
         clone: VolumeId,
@@ -150,7 +149,7 @@ impl Store {
         contents.volumes.get(&volume)?.parent.map(|parent| (parent.volume, parent.at))
     }
 
-    /// What changed since a version in a view.
+    /// The changes in a view since a version.
     pub(super) async fn changes(
         &self,
         volume: VolumeId,
@@ -183,14 +182,14 @@ impl Store {
         let (mut offset, mut steps) = (0, 0u32);
         while offset < count {
             steps += 1;
-            // Where the map is in memory nothing waits, and runs may be single blocks.
+            // Yield regularly: lookups in an in-memory map never wait, and runs may be single blocks.
             if steps.is_multiple_of(RUNS_IN_A_TURN) {
                 self.shared().runtime.give_way().await;
             }
             let block = address.offset(offset);
             let run = {
                 let contents = self.shared().contents.borrow();
-                // Asked again each time: it may be dropped meanwhile.
+                // Resolved again each time, because the snapshot may have been deleted.
                 let lineage = match at {
                     None => Lineage::new(View { volume, at: Version::GREATEST }, contents.ancestors(volume)),
                     Some(_) => contents.lineage(volume, at)?,
@@ -212,13 +211,13 @@ impl Store {
 }
 
 impl Contents {
-    /// A view, and those behind it.
+    /// A view and its ancestors.
     pub(super) fn lineage(&self, volume: VolumeId, at: Option<Version>) -> Result<Lineage, StoreError> {
         let view = View { volume, at: self.view(volume, at)? };
         Ok(Lineage::new(view, self.ancestors(volume)))
     }
 
-    /// The views behind a volume, the nearest first.
+    /// The ancestor views of a volume, nearest first.
     pub(super) fn ancestors(&self, volume: VolumeId) -> Vec<View> {
         let parent = |volume| self.volumes.get(&volume)?.parent;
         let mut ancestors = Vec::new();
@@ -230,7 +229,7 @@ impl Contents {
         ancestors
     }
 
-    /// A clone of a volume, or of this snapshot of it, if there is or will be one.
+    /// An existing or pending clone of a volume, or of this snapshot of it.
     pub(super) fn clone_of(&self, volume: VolumeId, snapshot: Option<Version>) -> Option<VolumeId> {
         let is_of = |at: Version| snapshot.is_none_or(|snapshot| snapshot == at);
         let pending = &self.volumes.get(&volume)?.pending_clones;
@@ -241,7 +240,7 @@ impl Contents {
         pending.or_else(|| Some(*self.volumes.iter().find(|(_, state)| is_clone(state))?.0))
     }
 
-    /// The version at which a view is looked at: that of a snapshot, which has to be there, or the newest.
+    /// The version of a view: that of a snapshot, which must exist, or the greatest for the current contents.
     pub(super) fn view(&self, volume: VolumeId, at: Option<Version>) -> Result<Version, StoreError> {
         let state = self.volumes.get(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
         match at {
@@ -252,5 +251,5 @@ impl Contents {
     }
 }
 
-/// Runs that are looked up before others get their turn.
+/// Runs looked up before yielding to other tasks.
 const RUNS_IN_A_TURN: u32 = 256;

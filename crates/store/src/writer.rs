@@ -1,8 +1,8 @@
-//! The tasks that move the log: batches to the disks, flushes behind them, settling in order.
+//! The tasks that write the log: they write batches, flush them, and settle them in order.
 //!
-//! The writer starts a batch when there is something to write and room for it; each batch is one
-//! task; the flusher puts what is written on stable media, as many batches as there are with one
-//! flush, and only then are they settled and acknowledged, in order.
+//! The writer starts a batch when there is data and space for it, and each batch is one task. The flusher makes all
+//! written batches durable with a single flush (group commit). Only then are they applied to the map and acknowledged,
+//! in order.
 
 use std::rc::Rc;
 
@@ -32,7 +32,7 @@ async fn run_writer(shared: Rc<Shared>) {
         if (0..HEADS).any(|head| start_batch(&shared, head)) {
             continue;
         }
-        // Nothing is on its way: there is nothing to write, or no room for it before the cleaner is done.
+        // No batch was started: there is nothing to write, or no space until the cleaner is done.
         if needs_seal(&shared) {
             match select(work, shared.runtime.sleep(shared.options.seal_delay)).await {
                 Either::Left(_) => {}
@@ -44,13 +44,13 @@ async fn run_writer(shared: Rc<Shared>) {
     }
 }
 
-/// Starts the next batch of `head` if there should be one and there is room for it.
+/// Starts the next batch of `head` if one is due and there is space for it.
 fn start_batch(shared: &Rc<Shared>, head: usize) -> bool {
     if !shared.log.borrow().should_start(head, shared.options.max_in_flight) {
         return false;
     }
     if head == FOREGROUND && shared.is_map_behind() {
-        shared.progress.notify(); // merges have to make haste
+        shared.progress.notify(); // compaction has to catch up
         return false;
     }
     if head == FOREGROUND && shared.pacing.holds() {
@@ -60,23 +60,23 @@ fn start_batch(shared: &Rc<Shared>, head: usize) -> bool {
     shared.stalled[head].set(!started);
     if !started {
         add(&shared.statistics.stalls, u64::from(head == FOREGROUND));
-        shared.progress.notify(); // the cleaner has to make room
+        shared.progress.notify(); // the cleaner has to free space
     }
     started
 }
 
-/// Whether nothing is on its way that would prove that the last batch was acknowledged.
+/// Whether a seal is needed: a batch that proves that the last one was acknowledged. Any batch in flight will do that.
 fn needs_seal(shared: &Shared) -> bool {
     let log = shared.log.borrow();
     let quiet = log.in_flight.is_empty() && (log.is_idle() || !mutant::is(Mutant::SealNeedsRoom));
     quiet && log.needs_seal()
 }
 
-/// Writes a batch if there is still none on its way, an empty one when nothing waits. While writes
-/// wait for the cleaner its own head has room for it.
+/// Writes a seal if it is still needed; the batch is empty if nothing is queued. While writes wait for the cleaner, the
+/// cleaner's head has space for it.
 fn seal(shared: &Rc<Shared>) {
     if needs_seal(shared) && !mutant::is(Mutant::SealOmitted) {
-        // Hosts that are held to the cleaner's pace are not to go with it.
+        // Throttled host writes must not bypass the throttle in this batch.
         let heads = if shared.pacing.holds() { [CLEANING, FOREGROUND] } else { [FOREGROUND, CLEANING] };
         let heads =
             heads.into_iter().filter(|head| *head == FOREGROUND || !mutant::is(Mutant::SealNeedsRoom));
@@ -129,7 +129,7 @@ async fn write_batch(shared: Rc<Shared>, batch: Batch) {
         shared.written.notify();
         shared.work.notify();
     }
-    // Otherwise the array is offline, and `watch_array` fails everything that is on its way.
+    // Otherwise the array is offline, and `watch_array` fails everything in flight.
 }
 
 async fn run_flusher(shared: Rc<Shared>) {
@@ -150,8 +150,8 @@ async fn run_flusher(shared: Rc<Shared>) {
     }
 }
 
-/// Lets batches up to `through` take effect, and acknowledges them, one after the other. A batch
-/// counts as durable only when all of it has taken effect: no checkpoint begins in the middle of it.
+/// Applies and acknowledges the batches up to `through`, in order. A batch counts as durable only when all of it has
+/// been applied, so no checkpoint starts in the middle of one.
 async fn settle(shared: &Shared, through: u64) {
     loop {
         let Some(items) = shared.log.borrow_mut().begin_settling(through) else { break };
@@ -179,7 +179,7 @@ async fn settle(shared: &Shared, through: u64) {
     shared.work.notify();
 }
 
-/// Fails all that waits when the array goes offline or the store stops.
+/// Fails all pending appends when the array goes offline or the store stops.
 async fn watch_array(shared: Rc<Shared>) {
     let changed = shared.array.changed().clone();
     changed.until(|| shared.array.is_offline() || shared.stopped.get()).await;

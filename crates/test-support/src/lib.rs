@@ -1,9 +1,9 @@
-//! What the tests of several crates share. It is only ever a dev-dependency.
+//! Helpers shared by the tests of several crates. This crate is only ever a dev-dependency.
 //!
-//! Its manifest also names every outside dependency of the workspace. Cargo then picks the same features for `cargo test -p`
-//! of any crate as for the whole workspace, and compiles each dependency once.
+//! Its manifest also names every outside dependency of the workspace. Cargo then picks the same features for
+//! `cargo test -p` of any crate as for the whole workspace, and compiles each dependency once.
 
-#![allow(clippy::unwrap_used)] // what fails here fails the test
+#![allow(clippy::unwrap_used)] // a failure here fails the test
 
 pub mod mutant_search;
 mod skip;
@@ -11,7 +11,7 @@ pub mod sources;
 
 pub use skip::skip;
 
-/// What the random runs add to their seeds. `make test` derives `SEED_OFFSET` from the committed code.
+/// The offset that random runs add to their seeds. `make test` derives `SEED_OFFSET` from the committed code.
 #[must_use]
 pub fn seed_offset() -> u64 {
     std::env::var("SEED_OFFSET").map_or(0, |offset| offset.parse().unwrap())

@@ -1,7 +1,8 @@
-//! The search for seeded bugs, as every world does it: which are wanted, by what each is found, and a line for each.
+//! The search for seeded bugs (mutants), shared by all simulators. It prints one line per mutant, with the seed or
+//! scenario that found it.
 //!
-//! `MUTANT=Name` takes one mutant, `SEEDS=n` says how many seeds each may take, `FIRST=n` (the store's) from which on. `make
-//! mutants` runs all searches.
+//! `MUTANT=Name` selects one mutant, `SEEDS=n` sets the maximum number of seeds for each, and `FIRST=n` the first seed
+//! (store only). `make mutants` runs all searches.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -10,23 +11,23 @@ use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Seeds that a simulated world may take to find a mutant, unless `SEEDS` says otherwise.
+/// The maximum number of seeds per mutant, unless `SEEDS` is set.
 pub const DEFAULT_SEEDS: u64 = 5000;
 
-/// Longest verdict that is printed, in characters.
+/// The maximum length of a printed verdict, in characters.
 const VERDICT_LENGTH: usize = 160;
 
-/// What found a mutant.
+/// How a mutant was found.
 #[derive(Debug)]
 pub struct Found {
-    /// None: a scenario that was made for it.
+    /// `None` if a dedicated scenario found it.
     seed: Option<u64>,
     verdict: String,
 }
 
 impl Found {
-    /// The first of `seeds` whose run goes wrong with the mistake (it says so, or panics), and not without it: a seed
-    /// that fails by itself proves nothing.
+    /// The first of `seeds` that fails or panics with the mutant and passes without it. A seed that fails anyway proves
+    /// nothing.
     pub fn by_seed<E: Debug>(
         mut seeds: RangeInclusive<u64>,
         mistaken: impl Fn(u64) -> Result<(), E>,
@@ -35,19 +36,19 @@ impl Found {
         seeds.find_map(|seed| {
             let verdict = problem_of(|| mistaken(seed))?;
             if let Some(problem) = problem_of(|| right(seed)) {
-                println!("seed {seed} fails without any mistake: {problem}");
+                println!("seed {seed} also fails without the mutant: {problem}");
                 return None;
             }
             Some(Self { seed: Some(seed), verdict })
         })
     }
 
-    /// Whether `scenario` goes wrong.
+    /// Returns `Some` if `scenario` fails.
     pub fn by_scenario<E: Debug>(scenario: impl FnOnce() -> Result<(), E>) -> Option<Self> {
         Some(Self { seed: None, verdict: problem_of(scenario)? })
     }
 
-    /// Whether a test fails.
+    /// Returns `Some` if `test` fails.
     pub fn by_test(test: fn()) -> Option<Self> {
         Self::by_scenario(|| {
             test();
@@ -70,22 +71,22 @@ fn message(panic: Box<dyn Any + Send>) -> String {
     message.or(panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
 }
 
-/// How many seeds each may take, if the environment says so.
+/// The maximum number of seeds per mutant, if `SEEDS` is set.
 pub fn seeds() -> Option<u64> {
     std::env::var("SEEDS").ok().and_then(|seeds| seeds.parse().ok())
 }
 
-/// Before which seed the search does not look, if the environment says so.
+/// The first seed to try: `FIRST`, or 1.
 pub fn first() -> u64 {
     std::env::var("FIRST").ok().and_then(|first| first.parse().ok()).unwrap_or(1)
 }
 
-/// The one mutant that is wanted, if the environment names one.
+/// The mutant that `MUTANT` selects, if any.
 fn only() -> Option<String> {
     std::env::var("MUTANT").ok()
 }
 
-/// Looks for each of `mutants` of `world` that is wanted, two at a time, prints what found it, and fails when nothing did.
+/// Searches for each selected mutant of `world`, two at a time, and prints the result. Panics if any is not found.
 pub fn all_are_found<M: Copy + Debug + Send + Sync>(
     world: &str,
     mutants: &[M],
@@ -97,7 +98,7 @@ pub fn all_are_found<M: Copy + Debug + Send + Sync>(
     };
     let mutants: Vec<M> = mutants.iter().copied().filter(is_wanted).collect();
     let (next, missed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    // A mutant's own assertions panic: that is a way of being found, and no news.
+    // A panic is one way to detect a mutant, so do not print it.
     let hook = take_hook();
     set_hook(Box::new(|_| {}));
     let work = || {

@@ -1,10 +1,9 @@
 //! The simulated disk: the [`Disk`] trait over a [`SimulatedMedium`], in virtual time.
 //!
-//! Operations start when they are called and complete in any order after random delays, on the
-//! world's runtime: when the world crashes they vanish, whether or not somebody awaits them. A write
-//! becomes visible at some moment before it completes. A handle from before the medium's crash is
-//! dead: its operations fail as gone, those in flight never complete.
-//! Left to `medium`: what is stable, cached, damaged. Left to `fault`: what goes wrong.
+//! Operations start when they are called and complete in any order after random delays. They run on the world's
+//! runtime, so they vanish when the world crashes, whether or not they are awaited. A write becomes visible at some
+//! point before it completes. A handle from before the medium's crash is invalid: new operations fail with `Gone`, and
+//! those in flight never complete. `medium` tracks stable, cached and damaged data, and `fault` defines the faults.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -19,7 +18,7 @@ use gemel_base::buffer::{AlignedBuf, is_block_aligned};
 use gemel_base::runtime::RuntimeHandle;
 use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties, Operation, assert_transfer};
 
-/// One opening of a [`SimulatedMedium`] by one world.
+/// A [`SimulatedMedium`] as opened by one world.
 pub struct SimulatedDisk {
     handle: Handle,
     properties: DiskProperties,
@@ -152,14 +151,14 @@ impl Disk for SimulatedDisk {
     }
 }
 
-/// How long operations take: evenly between the two, and now and then ten times that.
+/// Operation latencies: uniformly distributed in each range, and occasionally ten times as long.
 #[derive(Clone, Debug)]
 pub struct Latency {
-    /// Of a read.
+    /// Reads.
     pub read: Range<Duration>,
-    /// Of a write or a discard.
+    /// Writes and discards.
     pub write: Range<Duration>,
-    /// Of a flush.
+    /// Flushes.
     pub flush: Range<Duration>,
 }
 
@@ -170,7 +169,7 @@ impl Default for Latency {
     }
 }
 
-/// What an operation needs of its disk; it may outlive the [`SimulatedDisk`].
+/// The disk state that an operation uses. It may outlive the [`SimulatedDisk`].
 #[derive(Clone)]
 struct Handle {
     medium: Rc<SimulatedMedium>,
@@ -180,7 +179,7 @@ struct Handle {
 }
 
 impl Handle {
-    /// Runs `operation` in the world, so that it completes also when nobody waits for it.
+    /// Runs `operation` as a task of the world, so that it completes even if it is not awaited.
     fn start<T: 'static>(
         &self,
         operation: impl Future<Output = Result<T, DiskError>> + 'static,
@@ -191,20 +190,20 @@ impl Handle {
         self.runtime.spawn(Box::pin(async move {
             let result = operation.await;
             if medium.generation() == generation {
-                // Nobody may be waiting any more; the operation is done all the same.
+                // The receiver may have been dropped; the operation is still done.
                 let _ = done.send(result);
             }
         }));
         Box::pin(async move {
             match outcome.await {
                 Ok(result) => result,
-                // The world or the medium crashed: no answer ever comes.
+                // The world or the medium crashed: the operation never completes.
                 Err(oneshot::Canceled) => std::future::pending().await,
             }
         })
     }
 
-    /// The way to the medium: time passes, and faults strike.
+    /// The request path: applies the latency and injected faults.
     async fn travel(&self, context: &Context, latency: &Range<Duration>) -> Result<(), DiskError> {
         let strike = self.medium.strike(context.operation, &context.range());
         self.delay(latency, strike.stall).await;
@@ -215,7 +214,7 @@ impl Handle {
         }
     }
 
-    /// The way back: a little more time, so that effects show before they are complete.
+    /// The completion path: a short delay, so that effects are visible before the operation completes.
     async fn travel_back(&self, context: &Context) -> Result<(), DiskError> {
         self.delay(&RETURN_LATENCY, Duration::ZERO).await;
         self.check_present(context)
@@ -239,7 +238,7 @@ impl Handle {
         }
     }
 
-    /// Registers a write with the medium as the faults will have it.
+    /// Submits a write to the medium, applying injected faults.
     fn fate_of_write(&self, context: &Context, data: &[Bytes]) -> Result<WriteFate, DiskError> {
         self.check_present(context)?;
         let medium = &self.medium;
@@ -258,7 +257,7 @@ impl Handle {
                 fate.ticket = Some(medium.submit_write(to.min(last), pages));
             }
             Some(Effect::Fail(kind)) => {
-                // Some of it may have reached the medium; which part, a later crash decides.
+                // Part of it may have reached the medium. A later crash decides which part.
                 fate.ticket = medium.random.coin().then(|| medium.submit_write(context.offset, pages));
                 fate.error = Some(kind);
             }
@@ -271,8 +270,7 @@ impl Handle {
         Context { operation, offset, length, absences: self.medium.absences() }
     }
 
-    /// An operation lives only while its disk does: one that was in flight when the disk disappeared
-    /// fails, though the disk may be back by then.
+    /// An operation that was in flight when the disk disappeared fails, even if the disk has returned.
     fn check_present(&self, context: &Context) -> Result<(), DiskError> {
         let stayed = self.medium.absences() == context.absences;
         if !stayed || self.medium.is_gone() || self.generation != self.medium.generation() {
@@ -281,7 +279,7 @@ impl Handle {
         Ok(())
     }
 
-    /// The error of an operation, counted.
+    /// Counts and returns the error of an operation.
     fn error(&self, context: &Context, kind: DiskErrorKind) -> DiskError {
         self.medium.count(|counters| {
             match context.operation {
@@ -306,7 +304,7 @@ impl Handle {
     }
 }
 
-/// Which operation it is, for faults and errors.
+/// Describes an operation, for faults and errors.
 struct Context {
     operation: Operation,
     offset: u64,
@@ -321,7 +319,7 @@ impl Context {
     }
 }
 
-/// What becomes of a write.
+/// The outcome of a write.
 struct WriteFate {
     /// None when nothing reaches the medium.
     ticket: Option<WriteTicket>,

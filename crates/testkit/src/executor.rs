@@ -1,10 +1,9 @@
 //! A deterministic single-threaded executor: virtual time, and a seed that decides which of the
 //! ready tasks runs next.
 //!
-//! Invariants: time moves only when no task is ready, and then to the next timer; every decision
-//! goes into a trace hash, so two runs of one seed can be compared; a task belongs to one [`World`]
-//! (a node of the cluster) and dies with it when it crashes.
-//! Left to others: what a crash does to disks (`medium`) and to networks.
+//! Invariants: time advances only when no task is ready, and then to the next timer. Every decision goes into a trace
+//! hash, so two runs of one seed can be compared. A task belongs to one [`World`] (a node of the cluster) and is
+//! dropped when that crashes. The effects of a crash on disks (`medium`) and networks are handled elsewhere.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -108,7 +107,7 @@ impl Executor {
         Ok(())
     }
 
-    /// The present, in virtual time.
+    /// The current virtual time.
     #[must_use]
     pub fn now(&self) -> Instant {
         self.shared.now.get()
@@ -126,7 +125,7 @@ impl Executor {
         self.shared.state.borrow().tasks.len()
     }
 
-    /// Adds `value` to the trace: what a caller wants equal in two runs of one seed.
+    /// Adds `value` to the trace, to check that it is the same in two runs of one seed.
     pub fn trace(&self, value: u64) {
         self.shared.trace(value);
     }
@@ -153,8 +152,7 @@ impl Executor {
 
 impl Drop for Executor {
     fn drop(&mut self) {
-        // Tasks hold their world and so the executor's state: without this they would keep each
-        // other alive.
+        // Tasks hold their world and thus the executor's state. This breaks the reference cycle.
         let worlds = self.shared.state.borrow().worlds.len();
         for world in 0..worlds {
             self.shared.crash(world);
@@ -162,7 +160,7 @@ impl Drop for Executor {
     }
 }
 
-/// One node's view of the simulation: its tasks live and die together.
+/// One node of the simulation. Its tasks are paused and crashed together.
 pub struct World {
     id: usize,
     random: Random,
@@ -170,25 +168,24 @@ pub struct World {
 }
 
 impl World {
-    /// Drops every task of this world at once, as a power cut does. What is spawned in it
-    /// afterwards is dropped unrun, and its sleeps never end; a restart is a new world.
+    /// Drops every task of this world at once, like a power failure. Tasks spawned afterwards are dropped without
+    /// running, and its sleeps never end. A restart is a new world.
     pub fn crash(&self) {
         self.shared.crash(self.id);
     }
 
-    /// Lets its tasks stand still, as SIGSTOP does, until [`World::resume`]: time goes on, and what they are
-    /// woken for waits.
+    /// Suspends its tasks like SIGSTOP, until [`World::resume`]. Time continues, and wake-ups are deferred.
     pub fn pause(&self) {
         self.shared.state.borrow_mut().worlds[self.id].held.get_or_insert_default();
     }
 
-    /// Lets its tasks go on.
+    /// Resumes its tasks.
     pub fn resume(&self) {
         let held = self.shared.state.borrow_mut().worlds[self.id].held.take();
         self.shared.ready.lock().extend(held.into_iter().flatten());
     }
 
-    /// Whether it stands still.
+    /// Whether it is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.shared.state.borrow().worlds[self.id].held.is_some()
@@ -225,7 +222,7 @@ impl Runtime for World {
     }
 }
 
-/// Why a simulation can't go on.
+/// Why a simulation cannot continue.
 #[derive(Debug, thiserror::Error)]
 pub enum Stuck {
     /// Nothing is ready, no timer is set, and the main future is not complete.
@@ -261,7 +258,7 @@ struct Shared {
 }
 
 struct State {
-    /// By number, which is never used twice, so that a late wake-up finds nobody else.
+    /// By number. Numbers are never reused, so a late wake-up cannot reach another task.
     tasks: BTreeMap<TaskNumber, Task>,
     /// By deadline, then in order of creation.
     timers: BTreeMap<TimerKey, Timer>,
@@ -310,7 +307,7 @@ impl Shared {
     fn spawn(&self, world: usize, future: LocalBoxFuture<'static, ()>) {
         let mut state = self.state.borrow_mut();
         if !state.worlds[world].alive {
-            // Dropped without the borrow: its destructor may come back here.
+            // Release the borrow first: the future's destructor may re-enter the executor.
             drop(state);
             return;
         }
@@ -333,7 +330,7 @@ impl Shared {
         Some((task, queued))
     }
 
-    /// Whether the task's world stands still; it is run later then.
+    /// Defers the task if its world is paused. Returns whether it did.
     fn hold(&self, number: TaskNumber, queued: &Arc<AtomicBool>) -> bool {
         let mut state = self.state.borrow_mut();
         let Some(world) = state.tasks.get(&number).map(|task| task.world) else { return false };
@@ -441,8 +438,8 @@ impl StuckDetector {
 /// Tasks that were woken and not yet polled.
 #[derive(Default)]
 struct ReadyList {
-    // A lock only because the standard's wakers must be usable from any thread; the simulation has
-    // one thread, so the order of entries is deterministic.
+    // A lock only because wakers must be usable from any thread. The simulation has one thread, so the order of entries
+    // is deterministic.
     tasks: Mutex<Vec<(TaskNumber, Arc<AtomicBool>)>>,
 }
 
@@ -491,7 +488,7 @@ impl Future for Sleep {
             Some(key) if state.timers.contains_key(&key) => {
                 state.timers.insert(key, timer);
             }
-            // Fired; or its world crashed, and then it does not end for whoever still waits.
+            // The timer has fired. If its world crashed instead, the sleep never ends.
             Some(_) if alive => return Poll::Ready(()),
             None if alive => {
                 let key = (self.deadline, state.next_timer);
@@ -515,14 +512,14 @@ impl Drop for Sleep {
 
 fn after(now: Instant, duration: Duration) -> Instant {
     let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-    // The end of time is kept apart so that one instant after any deadline exists.
+    // Reserve `u64::MAX`, so that an instant after any deadline exists.
     Instant(now.0.saturating_add(nanoseconds).min(u64::MAX - 1))
 }
 
 /// Number under which the main future is woken.
 const MAIN_TASK: TaskNumber = 0;
 
-/// Steps at one instant after which a simulation is taken for endless.
+/// Steps without time advancing after which a simulation counts as livelocked.
 const LIVELOCK_STEPS: u64 = 10_000_000;
 
 #[cfg(test)]

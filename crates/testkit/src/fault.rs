@@ -1,7 +1,7 @@
-//! Faults of simulated disks, as plain data, and the count of those that were really met.
+//! Faults of simulated disks, as plain data, and counters of the faults that were triggered.
 //!
-//! A fault is injected into a medium and stays until it has struck (`Once`) or is cleared; it
-//! survives the crash of the world that uses the medium, as a broken disk does.
+//! An injected fault stays on its medium until it has triggered (`Once`) or is cleared. Like a broken disk, it survives
+//! a crash of the world that uses the medium.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use std::time::Duration;
 use super::random::Random;
 use gemel_disk::{DiskErrorKind, Operation};
 
-/// Something that goes wrong with the operations of one kind.
+/// A fault that affects one kind of operation.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// Which operations it strikes.
+    /// The affected kind of operation.
     pub operation: Operation,
-    /// Byte range that an operation must touch to be struck; none strikes all. Flushes have no range.
+    /// The byte range that an operation must touch; `None` affects all. Flushes have no range.
     pub range: Option<Range<u64>>,
     /// How often.
     pub frequency: Frequency,
@@ -23,13 +23,13 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// A fault that strikes the next operation of this kind, anywhere.
+    /// A fault that affects the next operation of this kind, at any offset.
     #[must_use]
     pub fn once(operation: Operation, effect: Effect) -> Self {
         Self { operation, range: None, frequency: Frequency::Once, effect }
     }
 
-    /// A fault that strikes every operation of this kind, anywhere.
+    /// A fault that affects every operation of this kind, at any offset.
     #[must_use]
     pub fn always(operation: Operation, effect: Effect) -> Self {
         Self { operation, range: None, frequency: Frequency::Always, effect }
@@ -52,16 +52,16 @@ impl Fault {
     }
 }
 
-/// How often a fault strikes the operations that it fits.
+/// How often a fault triggers on matching operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Frequency {
-    /// The first one; then the fault is gone.
+    /// On the first one; then the fault is removed.
     Once,
-    /// Each of them.
+    /// On every one.
     Always,
-    /// Each of them with this probability.
+    /// On each one with a given probability.
     Chance {
-        /// Strikes in a million operations.
+        /// The probability, in millionths.
         per_million: u32,
     },
 }
@@ -69,9 +69,8 @@ pub enum Frequency {
 /// What a fault does to an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It fails with this error. Of a failed write, any sectors may have reached the disk. Of the
-    /// writes that a failed flush would have covered, any may be lost, at once and for good, though
-    /// later flushes succeed.
+    /// It fails with this error. Any sectors of a failed write may have reached the disk. Any writes that a failed
+    /// flush would have covered may be lost immediately and permanently, even if later flushes succeed.
     Fail(DiskErrorKind),
     /// A write is acknowledged and its data lands at this byte offset instead.
     Misdirect {
@@ -84,7 +83,7 @@ pub enum Effect {
     Stall(Duration),
 }
 
-/// The faults that wait on one medium.
+/// The faults pending on one medium.
 #[derive(Default)]
 pub(super) struct FaultList {
     faults: Vec<Fault>,
@@ -109,8 +108,7 @@ impl FaultList {
         self.faults.is_empty()
     }
 
-    /// What happens to an operation, all faults taken together: the delays add up, and the first
-    /// other effect decides.
+    /// The combined effect of all faults on an operation: delays add up, and the first other effect applies.
     pub(super) fn strike(&mut self, operation: Operation, range: &Range<u64>, random: &Random) -> Strike {
         let mut strike = Strike::default();
         self.faults.retain(|fault| {
@@ -135,10 +133,9 @@ pub(super) struct Strike {
     pub(super) effect: Option<Effect>,
 }
 
-/// How often operations were asked for and faults were met on one medium: a simulation asserts on
-/// these that it has really been where it claims to go.
+/// Counts the operations and triggered faults of one medium. A simulation asserts on these to prove its coverage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs)] // the names say it
+#[allow(missing_docs)] // self-explanatory
 pub struct Counters {
     pub reads: u64,
     pub writes: u64,
@@ -152,7 +149,7 @@ pub struct Counters {
     pub discard_errors: u64,
     /// Reads that failed because of an unreadable page.
     pub latent_errors: u64,
-    /// Reads that returned a page whose bits have rotted.
+    /// Reads that returned a page with bit rot.
     pub rotten_reads: u64,
     pub misdirected_writes: u64,
     pub phantom_writes: u64,
@@ -161,7 +158,7 @@ pub struct Counters {
     /// Operations that failed because the disk had disappeared.
     pub gone_errors: u64,
     pub no_space_errors: u64,
-    /// Reads that met the end of a truncated file.
+    /// Reads that reached the end of a truncated file.
     pub short_reads: u64,
     pub crashes: u64,
     /// Unflushed page writes that a crash kept whole, dropped whole, or tore between sectors.

@@ -1,7 +1,7 @@
-//! The simulated world: a seeded scheduler with virtual time, and disks that misbehave on purpose.
+//! Simulation support: a seeded scheduler with virtual time, disks with fault injection, and an in-memory store.
 //!
-//! Guarantees: one seed gives one run, decision for decision ([`executor::Executor::trace_hash`]
-//! proves it); nothing in a world reads a clock, a socket, a file or the process's entropy.
+//! Guarantees: a seed determines every decision of a run, which [`executor::Executor::trace_hash`] verifies. Nothing in
+//! a simulation reads a clock, a socket, a file or system entropy.
 
 pub mod disk;
 pub mod executor;

@@ -1,10 +1,9 @@
-//! Whether a history of concurrent operations on one object is linearizable: explained by some order of single
-//! steps that keeps to real time.
+//! Checks whether a history of concurrent operations on one object is linearizable, that is, equivalent to a sequential
+//! order that respects real time.
 //!
-//! The object is a register (one sector), or whatever implements [`Step`]. Operations that ended without a known
-//! outcome (their caller was dropped, the node crashed) may take effect once or never. The history is walked in the
-//! order of time with the set of all states that explain it so far, so it may be long as long as few operations
-//! overlap.
+//! The object is a register (one sector), or any implementation of [`Step`]. An operation with an unknown outcome (its
+//! caller was dropped, or the node crashed) takes effect at most once. The checker walks the history in time order and
+//! keeps the set of all possible states, so it handles long histories if few operations overlap.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
@@ -12,40 +11,40 @@ use std::hash::Hash;
 /// One operation on an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Event<A = Action> {
-    /// When it was called, on a clock that never shows a time twice.
+    /// When it was called, on a strictly increasing clock.
     pub called: u64,
-    /// When it ended; for one that has no known outcome, when it can't take effect any more.
+    /// When it ended. If its outcome is unknown, the last time at which it could take effect.
     pub ended: u64,
     /// What it did.
     pub action: A,
-    /// Whether it may also never have happened.
+    /// Whether it may have had no effect.
     pub is_optional: bool,
 }
 
-/// What an operation, with the outcome that it had, does to an object in one step.
+/// The atomic effect of an operation and its observed outcome on an object.
 pub trait Step {
-    /// What the object is.
+    /// The state of the object.
     type State: Clone + Eq + Hash;
 
-    /// The state after this operation on `state`, or none when it can't have had its outcome then.
+    /// The state after this operation, or `None` if its outcome is impossible in `state`.
     fn apply(&self, state: &Self::State) -> Option<Self::State>;
 }
 
-/// What an operation did to a register, or saw of it.
+/// An operation on a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Set it.
+    /// Wrote this value.
     Write(u64),
-    /// Saw this value.
+    /// Read this value.
     Read(u64),
-    /// Saw `from` and set it to `to` in one step.
+    /// Atomically read `from` and wrote `to`.
     Exchange {
         /// The value before.
         from: u64,
         /// The value after.
         to: u64,
     },
-    /// Saw another value than this.
+    /// Read a value other than this one.
     Differs(u64),
 }
 
@@ -62,13 +61,13 @@ impl Step for Action {
     }
 }
 
-/// Whether `events`, in any order, are linearizable on an object that is `initial` at first.
+/// Whether `events`, given in any order, are linearizable from the state `initial`.
 #[must_use]
 pub fn is_linearizable<A: Step>(initial: A::State, events: &[Event<A>]) -> bool {
     first_contradiction(initial, events).is_none()
 }
 
-/// The index of the event with whose end no order explains the history any more.
+/// The index of the first event at whose end the history is no longer linearizable.
 ///
 /// # Panics
 /// When more than 128 operations are open at a time.
@@ -91,18 +90,18 @@ pub fn first_contradiction<A: Step>(initial: A::State, events: &[Event<A>]) -> O
     None
 }
 
-/// Everything that may be so at one moment.
+/// All states that are possible at one point in the history.
 struct Worlds<S> {
-    /// Of the open operations that must have an effect, those that have had it, by their places in `open`, and the
-    /// state: with which of the others that can be so. Of these only the least sets are kept: what has not taken
-    /// effect may still do so, or never, so a larger set explains nothing that a part of it does not.
+    /// Key: the mandatory open operations that have taken effect (a bit per slot of `open`), and the state. Value: the
+    /// sets of optional operations that can lead there. Only minimal sets are kept: an optional operation may still
+    /// take effect later or never, so a superset explains nothing that its subset does not.
     explained: HashMap<(u128, S), Vec<u128>>,
     /// Operations that have been called and have not ended.
     open: Vec<Option<usize>>,
-    /// Places of those that may also never take effect.
+    /// Slots of the operations that may never take effect.
     optional: u128,
-    /// Places of those that were called since `explained` had all that is so when open operations take effect. For all
-    /// others it still has that: the end of an operation changes nothing about it.
+    /// Slots of the operations called since `explained` was last extended. It already covers the effects of all other
+    /// open operations, and ending an operation does not change that.
     untried: u128,
 }
 
@@ -124,7 +123,7 @@ impl<S: Clone + Eq + Hash> Worlds<S> {
         self.untried |= 1 << place;
     }
 
-    /// Ends an operation; whether something still explains the history.
+    /// Ends an operation. Returns whether the history is still linearizable.
     fn close<A: Step<State = S>>(&mut self, events: &[Event<A>], index: usize) -> bool {
         self.take_effect(events);
         let place = self.open.iter().position(|open| *open == Some(index)).expect("it was called before");
@@ -142,13 +141,13 @@ impl<S: Clone + Eq + Hash> Worlds<S> {
         !self.explained.is_empty()
     }
 
-    /// Adds what is so when open operations take effect now.
+    /// Adds the states that result if open operations take effect now.
     fn take_effect<A: Step<State = S>>(&mut self, events: &[Event<A>]) {
         let untried = std::mem::take(&mut self.untried);
         if untried == 0 {
             return;
         }
-        // With the places that are to be tried.
+        // The last field holds the slots that remain to be tried.
         let mut fresh: VecDeque<(u128, S, u128, u128)> = VecDeque::new();
         for ((done, state), sets) in &self.explained {
             fresh.extend(sets.iter().map(|others| (*done, state.clone(), *others, untried)));
@@ -168,13 +167,13 @@ impl<S: Clone + Eq + Hash> Worlds<S> {
         }
     }
 
-    /// Whether that was not known, nor anything that explains as much.
+    /// Adds a state. Returns false if a known state already subsumes it.
     fn add(&mut self, done: u128, state: &S, others: u128) -> bool {
         add_least(self.explained.entry((done, state.clone())).or_default(), others)
     }
 }
 
-/// Adds a set to the least ones, unless a part of it is there.
+/// Adds a set to the minimal sets, unless a subset of it is present.
 fn add_least(least: &mut Vec<u128>, others: u128) -> bool {
     if least.iter().any(|known| known & others == *known) {
         return false;

@@ -1,12 +1,10 @@
-//! What a simulated disk is made of: the medium, which survives, and the cache above it, which a
-//! crash tears.
+//! The storage of a simulated disk: a persistent medium, and a volatile write cache that a crash tears.
 //!
-//! A page (4096 bytes) is on the medium, or in one or more unflushed versions in the cache, oldest
-//! first; reads see the newest. Invariants: a flush makes stable exactly the writes that had
-//! completed when it was asked for (and what they overwrote is gone for good); at a crash each
-//! 512-byte sector of each other write, completed or in flight, is kept or dropped independently,
-//! never in an order that undoes a flushed write; a page that was being written may be
-//! unreadable until it is written again. Left to `disk`: time and operations.
+//! A page (4096 bytes) is on the medium, and may have unflushed versions in the cache, oldest first. Reads see the
+//! newest. Invariants: a flush persists exactly the writes that had completed when it was issued, and the data that
+//! they overwrote is permanently lost. In a crash, each 512-byte sector of every other write, completed or in flight,
+//! is kept or dropped independently, but a flushed write is never undone. A page that was being written may be
+//! unreadable until it is rewritten. `disk` handles timing and operations.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +28,7 @@ pub struct SimulatedMedium {
     pub(super) counters: Cell<Counters>,
 }
 
-/// What a medium held at one time, as `dd` or a hypervisor's snapshot would have saved it.
+/// A copy of a medium's contents, like one made by `dd` or a hypervisor snapshot.
 #[derive(Clone)]
 pub struct MediumCopy(BTreeMap<u64, Rc<Page>>);
 
@@ -68,23 +66,23 @@ impl SimulatedMedium {
         self.size_bytes
     }
 
-    /// What was done and met so far.
+    /// The operations and faults counted so far.
     #[must_use]
     pub fn counters(&self) -> Counters {
         self.counters.get()
     }
 
-    /// Lets `fault` wait for its operation.
+    /// Injects `fault`, to trigger on a matching operation.
     pub fn inject(&self, fault: Fault) {
         self.state.borrow_mut().faults.inject(fault);
     }
 
-    /// Takes back all injected faults. Damage already done to pages stays.
+    /// Removes all injected faults. Damaged pages stay damaged.
     pub fn clear_faults(&self) {
         self.state.borrow_mut().faults.clear();
     }
 
-    /// Whether an injected fault may still strike.
+    /// Whether any injected fault is pending.
     #[must_use]
     pub fn has_faults(&self) -> bool {
         !self.state.borrow().faults.is_empty()
@@ -104,13 +102,13 @@ impl SimulatedMedium {
         });
     }
 
-    /// Every operation that would complete before `until` completes then.
+    /// Delays the completion of all operations until `until`.
     pub fn stall_until(&self, until: Instant) {
         self.state.borrow_mut().stalled_until = until;
     }
 
-    /// The disk disappears: operations, also those in flight, fail as gone. With `lose_cache` its
-    /// power failed too, with the effect of a crash on unflushed writes.
+    /// Removes the disk: all operations, including those in flight, fail with `Gone`. With `lose_cache` it also loses
+    /// power, which affects unflushed writes like a crash.
     pub fn disappear(&self, lose_cache: bool) {
         let mut state = self.state.borrow_mut();
         state.gone = true;
@@ -121,19 +119,18 @@ impl SimulatedMedium {
         }
     }
 
-    /// The disk is back, with what its medium holds.
+    /// Reattaches the disk with its contents.
     pub fn reappear(&self) {
         self.state.borrow_mut().gone = false;
     }
 
-    /// The file system under the disk has room for `bytes` of pages that were ever written and not
-    /// discarded; none takes the limit away.
+    /// Limits the file system under the disk to `bytes` of written, undiscarded pages. `None` removes the limit.
     pub fn limit_space(&self, bytes: Option<u64>) {
         self.state.borrow_mut().space_limit_pages = bytes.map(|bytes| bytes / PAGE_BYTES);
     }
 
-    /// The file under the disk ends at `bytes`: what was behind is lost, and reads there are short
-    /// until something is written there or behind.
+    /// Truncates the file under the disk to `bytes`. The rest is lost, and reads there are short until a write extends
+    /// the file again.
     pub fn truncate(&self, bytes: u64) {
         let state = &mut *self.state.borrow_mut();
         let end = bytes / PAGE_BYTES;
@@ -143,7 +140,7 @@ impl SimulatedMedium {
         state.end_page = Some(end);
     }
 
-    /// What reads would see now.
+    /// Copies the currently visible contents.
     #[must_use]
     pub fn copy(&self) -> MediumCopy {
         let state = self.state.borrow();
@@ -156,7 +153,7 @@ impl SimulatedMedium {
         MediumCopy(pages)
     }
 
-    /// Replaces all contents by a copy, of this medium or of another one. Nobody may be using it.
+    /// Replaces all contents with a copy of any medium. The medium must not be in use.
     pub fn put_back(&self, copy: &MediumCopy) {
         let state = &mut *self.state.borrow_mut();
         state.stable.pages = copy.0.clone();
@@ -165,10 +162,10 @@ impl SimulatedMedium {
         state.end_page = None;
     }
 
-    /// The power fails: operations in flight vanish, unflushed sectors are kept or dropped at random,
-    /// and open handles are dead. Tasks are the business of the world, which crashes first.
+    /// Simulates a power failure: operations in flight vanish, unflushed sectors are kept or dropped at random, and
+    /// open handles become invalid. Crash the world first, to drop its tasks.
     pub fn crash(&self) {
-        // One crash keeps nearly all, another nearly nothing: extremes find other bugs than halves.
+        // Some crashes keep nearly everything and some nearly nothing: the extremes find different bugs.
         let keep_per_million = [20_000, 250_000, 500_000, 750_000, 980_000][self.random.index(5)];
         self.crash_keeping(keep_per_million);
     }
@@ -180,8 +177,8 @@ impl SimulatedMedium {
         self.count(|counters| counters.crashes += 1);
     }
 
-    /// The process that used the disk is killed while the power stays: its handles are dead, each
-    /// operation in flight is done or not, and the cache goes on holding what was not flushed.
+    /// Simulates a killed process, without a power failure: its handles become invalid, each operation in flight may or
+    /// may not take effect, and the cache keeps unflushed data.
     pub fn lose_user(&self) {
         let state = &mut *self.state.borrow_mut();
         for (number, write) in std::mem::take(&mut state.in_flight) {
@@ -189,15 +186,14 @@ impl SimulatedMedium {
                 state.apply(number, write);
             }
         }
-        // Whatever the cache holds is complete as far as a later flush is concerned.
+        // A later flush covers everything in the cache.
         for version in state.cache.values().flatten().filter(|version| version.completed.get().is_none()) {
             version.completed.set(Some(state.completions));
         }
         state.generation += 1;
     }
 
-    /// Notified whenever a write that touches `range` becomes visible, from now on; one range at a
-    /// time.
+    /// Returns a signal that is notified whenever a write to `range` becomes visible. Replaces any earlier watch.
     #[must_use]
     pub fn watch(&self, range: Range<u64>) -> Signal {
         let signal = Signal::default();
@@ -205,7 +201,7 @@ impl SimulatedMedium {
         signal
     }
 
-    /// Bytes that reads see, for inspection in tests: no faults, no time.
+    /// The visible bytes, for inspection in tests. Triggers no faults and takes no time.
     #[must_use]
     pub fn peek(&self, range: Range<u64>) -> Vec<u8> {
         let state = self.state.borrow();
@@ -261,7 +257,7 @@ impl SimulatedMedium {
         strike
     }
 
-    /// Copies what is visible from `offset` on into `buffer`.
+    /// Copies the visible data at `offset` into `buffer`.
     pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> Result<(), ReadFault> {
         let state = self.state.borrow();
         let mut rotten = false;
@@ -297,7 +293,7 @@ impl SimulatedMedium {
         true
     }
 
-    /// Registers a write that was submitted: from now on a crash may find any part of it on the medium.
+    /// Registers a submitted write. After this, a crash may leave any part of it on the medium.
     pub(super) fn submit_write(&self, offset: u64, pages: Vec<Rc<Page>>) -> WriteTicket {
         let state = &mut *self.state.borrow_mut();
         let number = state.next_write;
@@ -309,7 +305,7 @@ impl SimulatedMedium {
         WriteTicket { number, completed }
     }
 
-    /// Lets a submitted write become visible. It is not complete yet: no flush covers it.
+    /// Makes a submitted write visible. It is not complete yet, so no flush covers it.
     pub(super) fn apply_write(&self, ticket: &WriteTicket) {
         let state = &mut *self.state.borrow_mut();
         let Some(write) = state.in_flight.remove(&ticket.number) else { return };
@@ -322,14 +318,14 @@ impl SimulatedMedium {
         state.apply(ticket.number, write);
     }
 
-    /// Completes an applied write: flushes asked for from now on cover it.
+    /// Completes an applied write, so that later flushes cover it.
     pub(super) fn complete_write(&self, ticket: &WriteTicket) {
         let state = &mut *self.state.borrow_mut();
         state.completions += 1;
         ticket.completed.set(Some(state.completions));
     }
 
-    /// How many writes have completed: what a flush asked for now must cover.
+    /// The number of completed writes, which a flush issued now must cover.
     pub(super) fn completion_mark(&self) -> u64 {
         self.state.borrow().completions
     }
@@ -340,7 +336,7 @@ impl SimulatedMedium {
         state.drain_covered(mark, |stable, number, version| stable.set(number, version));
     }
 
-    /// A flush that failed: each page version that it would have covered is stable, or lost at once.
+    /// A failed flush: each page version that it would have covered is either persisted or lost immediately.
     pub(super) fn flush_in_vain(&self, mark: u64) {
         let state = &mut *self.state.borrow_mut();
         state.drain_covered(mark, |stable, number, version| {
@@ -350,7 +346,7 @@ impl SimulatedMedium {
         });
     }
 
-    /// Forgets `range`: each page reads as zeros or as before, and takes no space.
+    /// Discards `range`: each page reads as zeros or as before, and uses no space.
     pub(super) fn discard(&self, range: &Range<u64>) {
         let state = &mut *self.state.borrow_mut();
         for number in pages_of(range) {
@@ -419,13 +415,13 @@ impl SimulatedMedium {
 /// Disks on one backing device: a flush of one makes the completed writes of all stable.
 #[derive(Default)]
 pub struct FlushGroup {
-    /// The value of [`gemel_disk::DiskProperties::flush_group`]; none for a disk by itself.
+    /// The value of [`gemel_disk::DiskProperties::flush_group`]; `None` for a standalone disk.
     number: Option<u64>,
     members: RefCell<Vec<Weak<SimulatedMedium>>>,
 }
 
 impl FlushGroup {
-    /// A group that media may join; `number` tells it apart from other groups.
+    /// A group that media may join. `number` distinguishes it from other groups.
     #[must_use]
     pub fn shared(number: u64) -> Rc<Self> {
         Rc::new(Self { number: Some(number), members: RefCell::default() })
@@ -448,7 +444,7 @@ impl FlushGroup {
 /// A page of a write, or of the medium.
 #[derive(Clone)]
 pub(super) struct Page {
-    /// [`PAGE`] of them; apart, as an array would be copied from place to place.
+    /// [`PAGE`] bytes, boxed so that moving a page does not copy them.
     bytes: Box<[u8]>,
     condition: Condition,
 }
@@ -511,9 +507,9 @@ struct State {
     watched: Option<(Range<u64>, Signal)>,
     stalled_until: Instant,
     gone: bool,
-    /// How often it disappeared, so that what was in flight then can be told.
+    /// How often the disk has disappeared, to identify operations that were in flight then.
     absences: u64,
-    /// Counts crashes, so that a handle of an earlier life is told from a living one.
+    /// Counts crashes, to identify handles from before a crash.
     generation: u64,
     next_write: u64,
     completions: u64,
@@ -534,8 +530,8 @@ impl State {
         }
     }
 
-    /// Takes from the cache, page by page, the newest version completed up to `mark`, hands it to
-    /// `settle`, and forgets the versions that it had overwritten.
+    /// For each page, removes the newest version completed up to `mark` from the cache, passes it to `settle`, and
+    /// discards the versions that it overwrote.
     fn drain_covered(&mut self, mark: u64, mut settle: impl FnMut(&mut Stable, u64, Rc<Page>)) {
         let stable = &mut self.stable;
         self.cache.retain(|&number, versions| {

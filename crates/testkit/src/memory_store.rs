@@ -1,12 +1,11 @@
-//! A block store in memory: what volumes, logical units and servers are tried on without disks.
+//! An in-memory block store, for testing and benchmarking volumes, logical units and servers without disks.
 //!
-//! Guarantees: those of [`BlockStore`], with delays from the runtime's randomness: appends settle in
-//! the order in which they were called, their callers learn of it in any order, and a read of several
-//! blocks looks at each of them at another moment. It asserts what callers owe the interface:
-//! versions that grow, checksums that match, aligned blocks, ascending and disjoint changes, statements about
-//! snapshots that are alone in their appends.
+//! It gives the guarantees of [`BlockStore`], with random delays from the runtime. Appends settle in call order, but
+//! their callers are notified in any order. A read of several blocks may see each block at a different time. Assertions
+//! check the caller's side of the contract: increasing versions, matching checksums, aligned blocks, ascending and
+//! disjoint changes, and snapshot records that are alone in their append.
 //!
-//! Here is what it shows; `appends` has how changes get in, `sharing` copies that name other blocks.
+//! This file implements reads. `appends` implements writes, and `sharing` implements shared blocks.
 
 mod appends;
 mod sharing;
@@ -29,14 +28,13 @@ use gemel_store_api::{
     Reach, SharedBlocks, SnapshotEntry, SnapshotStore, StoreError, set_aside_of,
 };
 
-/// A store in memory. Every volume exists in it from the start, empty, until it is removed.
+/// An in-memory store. Every volume exists in it, initially empty, until it is removed.
 pub struct MemoryStore {
     shared: Rc<Shared>,
 }
 
 impl MemoryStore {
-    /// An empty store whose operations each take up to `longest_delay`; with none, they complete at
-    /// once.
+    /// An empty store whose operations each take up to `longest_delay`. With zero they complete immediately.
     #[must_use]
     pub fn new(runtime: RuntimeHandle, longest_delay: Duration) -> Self {
         Self {
@@ -47,6 +45,8 @@ impl MemoryStore {
                 log: RefCell::default(),
                 blocks: RefCell::default(),
                 data_count: Cell::new(0),
+                mapped_counts: RefCell::default(),
+                verifies_checksums: Cell::new(true),
                 snapshots: RefCell::default(),
                 latest: RefCell::default(),
                 removed: RefCell::default(),
@@ -66,6 +66,15 @@ impl MemoryStore {
         }
     }
 
+    /// An empty store for benchmarks: operations complete immediately, and checksums are not recomputed. Like any
+    /// `MemoryStore`, it keeps overwritten data only for snapshots.
+    #[must_use]
+    pub fn for_benchmarks(runtime: RuntimeHandle) -> Self {
+        let store = Self::new(runtime, Duration::ZERO);
+        store.shared.verifies_checksums.set(false);
+        store
+    }
+
     /// Limits the blocks that may hold data; appends that would need more fail.
     pub fn limit_space(&self, capacity_blocks: u64) {
         self.shared.capacity_blocks.set(capacity_blocks);
@@ -76,22 +85,23 @@ impl MemoryStore {
         self.shared.most_snapshots.set(most);
     }
 
-    /// Sets what [`BlockStore::reach`] says.
+    /// Sets the result of [`BlockStore::reach`].
     pub fn set_reach(&self, reach: Reach) {
         self.shared.reach.set(reach);
     }
 
-    /// Has holes leave a trace also where nothing was ever written, as they do in a map on the disks.
+    /// Records holes even over blocks that were never written, as an on-disk map does.
     pub fn remember_all_holes(&self) {
         self.shared.remembers_all_holes.set(true);
     }
 
-    /// Takes the store offline, or back.
+    /// Takes the store offline or brings it back online.
     pub fn set_offline(&self, is_offline: bool) {
         self.shared.is_offline.set(is_offline);
     }
 
-    /// Makes all that there is of a block unreadable: what it is until it is written again, what snapshots show for good.
+    /// Makes all versions of a block unreadable: the current one until it is rewritten, and those in snapshots
+    /// permanently.
     pub fn spoil(&self, volume: VolumeId, address: BlockAddress) {
         let blocks = self.shared.blocks.borrow();
         let versions = blocks.get(&(volume, address)).into_iter().flat_map(BTreeMap::keys).copied();
@@ -102,10 +112,10 @@ impl MemoryStore {
             .extend(versions.map(|version| ((volume, address, version), true)));
     }
 
-    /// Makes what a snapshot shows of a block unreadable, and says whether it is known still what that was.
+    /// Makes a block unreadable in a snapshot. `is_known` says whether its checksum is still known.
     ///
     /// # Panics
-    /// When it shows nothing.
+    /// If the snapshot has no entry for the block.
     pub fn spoil_at(&self, volume: VolumeId, at: Version, address: BlockAddress, is_known: bool) {
         let blocks = self.shared.blocks.borrow();
         let shown = blocks.get(&(volume, address)).and_then(|block| shown_at(block, at));
@@ -113,14 +123,37 @@ impl MemoryStore {
         self.shared.unreadable.borrow_mut().insert((volume, address, version), is_known);
     }
 
-    /// Forgets that a block was a hole in its oldest entry, as a store may of what every replica has.
+    /// Forgets a block's oldest entry, a hole, as a store may once every replica has it.
     ///
     /// # Panics
-    /// When it was none.
+    /// If that entry is not a hole.
     pub fn forget_hole(&self, volume: VolumeId, address: BlockAddress) {
         let mut blocks = self.shared.blocks.borrow_mut();
         let oldest = blocks.get_mut(&(volume, address)).and_then(BTreeMap::pop_first);
-        assert!(matches!(oldest, Some((_, None))), "no hole is behind {address:?}: {oldest:?}");
+        assert!(matches!(oldest, Some((_, None))), "the oldest entry of {address:?} is {oldest:?}");
+    }
+
+    /// Fills the empty `volume` with the data of a snapshot of `origin`. The copy counts as used space.
+    ///
+    /// # Errors
+    /// If the snapshot does not exist, or the store is offline.
+    pub fn clone_volume(
+        &self,
+        volume: VolumeId,
+        origin: VolumeId,
+        snapshot: Version,
+    ) -> Result<(), StoreError> {
+        let at = self.shared.view(origin, Some(snapshot))?;
+        let mut blocks = self.shared.blocks.borrow_mut();
+        let copied: Vec<(BlockAddress, Bytes)> = blocks
+            .range((origin, BlockAddress(0))..=(origin, BlockAddress(u64::MAX)))
+            .filter_map(|((_, address), block)| Some((*address, shown_at(block, at)?.1.clone()?)))
+            .collect();
+        for (address, data) in copied {
+            let block = blocks.entry((volume, address)).or_default();
+            self.shared.change(volume, block, |block| drop(block.insert(Version::default(), Some(data))));
+        }
+        Ok(())
     }
 
     /// Removes a volume with everything in it.
@@ -133,19 +166,28 @@ impl MemoryStore {
         };
         self.shared.blocks.borrow_mut().retain(gone);
         self.shared.snapshots.borrow_mut().remove(&volume);
+        self.shared.mapped_counts.borrow_mut().remove(&volume);
     }
 
-    /// Blocks that hold data, in all volumes; what only snapshots show is not counted.
+    /// Blocks that hold data in all volumes, excluding those that only snapshots use.
     #[must_use]
     pub fn mapped_block_count(&self) -> u64 {
-        let blocks = self.shared.blocks.borrow();
-        blocks
-            .values()
-            .filter(|block| shown_at(block, Version::GREATEST).is_some_and(|(_, data)| data.is_some()))
-            .count() as u64
+        self.shared.mapped_counts.borrow().values().sum()
     }
 
-    /// Blocks of data that only snapshots show, in all volumes.
+    /// Blocks that hold data in one volume, excluding those that only snapshots use.
+    #[must_use]
+    pub fn mapped_block_count_of(&self, volume: VolumeId) -> u64 {
+        self.shared.mapped_counts.borrow().get(&volume).copied().unwrap_or(0)
+    }
+
+    /// All data blocks, including those that only snapshots use.
+    #[must_use]
+    pub fn used_block_count(&self) -> u64 {
+        self.shared.data_count.get()
+    }
+
+    /// Data blocks that only snapshots use, in all volumes.
     #[must_use]
     pub fn held_block_count(&self) -> u64 {
         self.shared.data_count.get() - self.mapped_block_count()
@@ -157,7 +199,7 @@ impl MemoryStore {
         self.shared.read_count.get()
     }
 
-    /// Looks at what has changed so far.
+    /// Change list queries so far.
     #[must_use]
     pub fn look_count(&self) -> u64 {
         self.shared.look_count.get()
@@ -247,7 +289,7 @@ impl ChangeLog for MemoryStore {
         Ok(self.shared.changes(volume, since, Version::GREATEST, from, limit))
     }
 
-    /// Of a few blocks at a time.
+    /// Scans only a few blocks per call.
     async fn history_since(
         &self,
         volume: VolumeId,
@@ -352,7 +394,7 @@ impl SnapshotStore for MemoryStore {
         Ok(true)
     }
 
-    /// Every second time.
+    /// True on every second call.
     fn takes_late_snapshots(&self, _: VolumeId) -> bool {
         self.shared.is_prepared.replace(!self.shared.is_prepared.get())
     }
@@ -371,10 +413,10 @@ fn entry((version, record): (&Version, &Bytes)) -> SnapshotEntry {
     SnapshotEntry { version: *version, record: record.clone() }
 }
 
-/// What is kept of a block, by version: data, or that it is a hole. Never empty.
+/// The retained entries of a block, by version: data, or `None` for a hole. Never empty.
 type Block = BTreeMap<Version, Option<Bytes>>;
 
-/// What the view at a version shows of a block.
+/// The entry of a block in the view at a version.
 fn shown_at(block: &Block, at: Version) -> Option<(Version, &Option<Bytes>)> {
     block.range(..=at).next_back().map(|(version, data)| (*version, data))
 }
@@ -391,21 +433,24 @@ struct Shared {
     log: RefCell<VecDeque<Entry>>,
     /// Settled blocks that were ever written.
     blocks: RefCell<BTreeMap<(VolumeId, BlockAddress), Block>>,
-    /// How much data is in them.
+    /// The number of entries in `blocks` that hold data.
     data_count: Cell<u64>,
+    /// For each volume, the number of blocks whose newest entry holds data.
+    mapped_counts: RefCell<BTreeMap<VolumeId, u64>>,
+    verifies_checksums: Cell<bool>,
     /// Settled snapshots and their records.
     snapshots: RefCell<BTreeMap<VolumeId, BTreeMap<Version, Bytes>>>,
     latest: RefCell<BTreeMap<VolumeId, Version>>,
     removed: RefCell<BTreeSet<VolumeId>>,
-    /// Versions of blocks that can't be read, and whether it is known what they held.
+    /// Unreadable block versions, and whether their checksum is known.
     unreadable: RefCell<BTreeMap<(VolumeId, BlockAddress, Version), bool>>,
     is_offline: Cell<bool>,
     capacity_blocks: Cell<u64>,
     most_snapshots: Cell<usize>,
-    /// Blocks that the next append may write over without new space.
+    /// Blocks that the next append may overwrite without using new space.
     learned: RefCell<BTreeSet<(VolumeId, BlockAddress)>>,
     found: RefCell<Vec<Weak<FoundBlocks>>>,
-    /// For the next snapshot that comes late.
+    /// Whether the next out-of-order snapshot is accepted.
     is_prepared: Cell<bool>,
     reach: Cell<Reach>,
     remembers_all_holes: Cell<bool>,
@@ -422,14 +467,14 @@ impl Shared {
         }
     }
 
-    /// Finds out which blocks of an append have space already, where that may decide.
+    /// Looks up which blocks of an append are already allocated, if space is short.
     async fn learn(&self, volume: VolumeId, writes: &[BlockWrite]) {
         if self.data_count.get() + writes.len() as u64 <= self.capacity_blocks.get() {
             return;
         }
         self.delay().await;
         if self.snapshots.borrow().get(&volume).is_some_and(|snapshots| !snapshots.is_empty()) {
-            return; // what is written over may have to stay
+            return; // a snapshot may keep the overwritten data
         }
         let blocks = self.blocks.borrow();
         let has_data = |address: &BlockAddress| {
@@ -449,7 +494,7 @@ impl Shared {
         if self.is_offline.get() { Err(StoreError::Offline) } else { Ok(()) }
     }
 
-    /// The version at which a view is read; a snapshot has to be there.
+    /// The version of the view to read. Fails if the snapshot does not exist.
     fn view(&self, volume: VolumeId, at: Option<Version>) -> Result<Version, StoreError> {
         self.check(volume)?;
         let Some(snapshot) = at else { return Ok(Version::GREATEST) };
@@ -564,6 +609,27 @@ mod tests {
 
     fn hole(address: u64) -> Vec<BlockWrite> {
         vec![BlockWrite::Hole { address: BlockAddress(address), count: 1 }]
+    }
+
+    #[test]
+    fn overwrites_leave_no_history_and_a_clone_has_its_snapshot() {
+        let executor = Executor::new(1);
+        let store = MemoryStore::for_benchmarks(executor.world("node"));
+        let done = executor.block_on(async {
+            for fill in 1..=100u8 {
+                store.append(VOLUME, at(fill.into()), data(7, fill)).await.unwrap();
+            }
+            assert_eq!((store.used_block_count(), store.mapped_block_count_of(VOLUME)), (1, 1));
+            let snapshot = vec![BlockWrite::Snapshot { record: Bytes::from_static(b"origin") }];
+            store.append(VOLUME, at(101), snapshot).await.unwrap();
+            store.append(VOLUME, at(102), hole(7)).await.unwrap();
+            let clone = VolumeId(2);
+            store.clone_volume(clone, VOLUME, at(101)).unwrap();
+            assert_eq!(store.read(clone, BlockAddress(7), 1).await.unwrap()[0][0], 100);
+            assert_eq!([VOLUME, clone].map(|volume| store.mapped_block_count_of(volume)), [0, 1]);
+        });
+        done.unwrap();
+        assert_eq!(executor.now().0, 0, "nothing was delayed");
     }
 
     #[test]

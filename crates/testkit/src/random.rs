@@ -1,7 +1,7 @@
 //! The simulator's random numbers: SplitMix64 (Steele, Lea and Flood, 2014).
 //!
-//! Own code, and not a crate, so that a recorded seed replays the same run whatever the crates'
-//! versions. Not for secrets, and not used outside simulation and tests.
+//! Implemented here, so that a recorded seed replays the same run regardless of crate versions. Not for secrets; used
+//! only in simulations, tests and benchmarks.
 
 use std::cell::Cell;
 
@@ -55,7 +55,7 @@ impl Random {
         }
     }
 
-    /// An independent stream, for a part whose use must not shift the others' numbers.
+    /// An independent stream, for a component that must not affect the numbers that others get.
     #[must_use]
     pub fn fork(&self) -> Self {
         Self::new(self.next())

@@ -1,8 +1,8 @@
-//! From byte ranges and memory pieces to the 4 KiB blocks of an append.
+//! Converts byte ranges and memory pieces into the 4 KiB blocks of an append.
 //!
-//! Guarantees: the checksum of each block is computed here, once, over the memory that is handed on;
-//! a block of zeros becomes a hole; memory that is block-aligned goes on as it is, everything else
-//! is copied exactly once, into a pooled buffer.
+//! Guarantees: each block's checksum is computed here, once, over the memory that the store receives. A block of zeros
+//! becomes a hole. Block-aligned memory is passed through; all other memory is copied exactly once, into a pooled
+//! buffer.
 
 use std::ops::Range;
 
@@ -16,7 +16,7 @@ use gemel_store_api::BlockWrite;
 /// [`BLOCK_SIZE`] in the type of byte offsets.
 pub(super) const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
 
-/// A range of a volume's bytes, not empty.
+/// A non-empty byte range of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ByteRange {
     start: u64,
@@ -24,7 +24,7 @@ pub(super) struct ByteRange {
 }
 
 impl ByteRange {
-    /// The bytes from `start` to before `end`.
+    /// The bytes `start..end`.
     pub(super) fn new(start: u64, end: u64) -> Self {
         assert!(start < end, "empty range");
         Self { start, end }
@@ -58,8 +58,7 @@ impl ByteRange {
         (covered.len() < BLOCK_SIZE).then_some(covered)
     }
 
-    /// The part of its last block that it covers, when that is not the whole block and is not the
-    /// first block too.
+    /// The part of its last block that it covers, unless that is the whole block or the range has only one block.
     pub(super) fn partial_tail(&self) -> Option<Range<usize>> {
         let blocks = self.blocks();
         let covered = 0..self.end_in_last_block();
@@ -79,7 +78,7 @@ impl ByteRange {
 /// A position in a sequence of memory pieces.
 #[derive(Clone, Debug)]
 pub(super) struct Cursor<'a> {
-    /// The pieces not used up, the current one first.
+    /// The remaining pieces, starting with the current one.
     pieces: &'a [Bytes],
     /// Offset in the current piece, less than its length.
     offset: usize,
@@ -93,7 +92,7 @@ impl<'a> Cursor<'a> {
         cursor
     }
 
-    /// Moves `count` bytes on, at most to the end.
+    /// Advances by `count` bytes, or to the end.
     pub(super) fn skip(&mut self, mut count: usize) {
         while count > 0 && !self.rest().is_empty() {
             let step = count.min(self.rest().len());
@@ -102,7 +101,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Fills `target` and moves on.
+    /// Fills `target` and advances.
     pub(super) fn copy_to(&mut self, mut target: &mut [u8]) {
         while !target.is_empty() {
             let rest = self.rest();
@@ -114,7 +113,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Offset in `expected` of the first byte that differs from what comes next.
+    /// Offset in `expected` of the first byte that differs from the data at the cursor.
     pub(super) fn first_difference(&mut self, expected: &[u8]) -> Option<usize> {
         let mut compared = 0;
         while compared < expected.len() {
@@ -145,14 +144,14 @@ impl<'a> Cursor<'a> {
         slices
     }
 
-    /// The next block, which is direct, as a slice of its piece.
+    /// The next block, which must be aligned, as a slice of its piece.
     fn take_block(&mut self) -> Bytes {
         let block = self.pieces[0].slice(self.offset..self.offset + BLOCK_SIZE);
         self.advance(BLOCK_SIZE);
         block
     }
 
-    /// What is left of the current piece; empty only at the end of all.
+    /// The rest of the current piece; empty only after the last piece.
     fn rest(&self) -> &'a [u8] {
         self.pieces.first().map_or(&[], |piece| &piece[self.offset..])
     }
@@ -165,12 +164,12 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Whether the next block can be handed on without a copy.
+    /// Whether the next block can be used without a copy.
     fn is_direct(&self) -> bool {
         self.rest().get(..BLOCK_SIZE).is_some_and(is_block_aligned)
     }
 
-    /// How many of the next `limit` blocks have to be copied before one can go on as it is.
+    /// How many of the next `limit` blocks must be copied before one can be used directly.
     fn indirect_run(&self, limit: usize) -> usize {
         let mut ahead = self.clone();
         let mut run = 0;
@@ -182,14 +181,14 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// What a write puts into its range.
+/// The data source of a write.
 pub(super) enum Source<'a> {
     /// These bytes, in order.
     Data(Cursor<'a>),
     /// Zeros.
     Zeros,
-    /// One block over and over. It repeats a logical block, so any part of it that starts at a
-    /// logical block's boundary is right wherever it goes.
+    /// One repeated block. It consists of copies of a logical block, so any part that starts at a logical block
+    /// boundary is valid at any position.
     Pattern(&'a Bytes),
 }
 
@@ -226,12 +225,12 @@ impl AppendBuilder {
         }
     }
 
-    /// Says that nobody can tell what the block at `address` is.
+    /// Marks the block at `address` as unreadable.
     pub(super) fn push_unreadable(&mut self, address: u64) {
         self.writes.push(BlockWrite::Unreadable { address: BlockAddress(address), checksum: None });
     }
 
-    /// Sets `count` whole blocks from `address` on to what `source` yields next.
+    /// Sets `count` whole blocks starting at `address` to the next data of `source`.
     pub(super) fn push_blocks(&mut self, address: u64, count: u64, source: &mut Source, pool: &BufferPool) {
         match source {
             Source::Data(cursor) => self.push_data(address, count as usize, cursor, pool),
@@ -286,7 +285,7 @@ impl AppendBuilder {
     }
 }
 
-/// Whether all bytes are zero. Data that is not differs early in nearly all blocks.
+/// Whether all bytes are zero. For most other blocks it returns after the first chunk.
 pub(super) fn is_zero(data: &[u8]) -> bool {
     let (chunks, rest) = data.as_chunks::<64>();
     chunks.iter().all(|chunk| chunk.iter().fold(0, |all, byte| all | byte) == 0)

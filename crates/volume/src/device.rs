@@ -1,54 +1,52 @@
-//! What SCSI asks of a volume: a thin block device in logical blocks of 512 or 4096 bytes.
+//! The interface between SCSI and a volume: a thin block device with logical blocks of 512 or 4096 bytes.
 //!
-//! Every method completes when its effect is durable (write-through). Addresses and counts are in
-//! logical blocks; the caller has checked that the range lies inside the device, since only it can
-//! name the right sense code.
+//! Every method completes when its effect is durable (write-through). Addresses and counts are in logical blocks. The
+//! caller checks that the range lies inside the device, because only it knows the right sense code.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::watch::Watch;
+use gemel_message::{Message, ToMessage, message};
 
 /// A thin block device with atomic compare-and-write.
 #[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
 pub trait BlockDevice {
-    /// Size and sector size now; a resize changes it.
+    /// The current size and sector size. A resize changes the size.
     fn geometry(&self) -> DeviceGeometry;
-    /// Reads `count` logical blocks from `address` on. The pieces' lengths add up to the whole.
+    /// Reads `count` logical blocks starting at `address`, in one or more pieces.
     async fn read(&self, address: u64, count: u64) -> Result<Vec<Bytes>, DeviceError>;
-    /// Writes `data`, whose length is a multiple of the logical block size, from `address` on.
+    /// Writes `data` starting at `address`. Its length is a multiple of the logical block size.
     async fn write(&self, address: u64, data: Vec<Bytes>) -> Result<(), DeviceError>;
-    /// Writes the one logical block `pattern` to each of `count` blocks from `address` on. A failure
-    /// may leave a first part of the range written.
+    /// Writes the logical block `pattern` to `count` blocks starting at `address`. After a failure, a prefix of the
+    /// range may have been written.
     async fn write_same(&self, address: u64, count: u64, pattern: Bytes) -> Result<(), DeviceError>;
-    /// Atomically compares the blocks from `address` on with `compare` and, when they are equal,
-    /// writes `data` there. Both have the same length.
+    /// Atomically compares the blocks starting at `address` with `compare` and, if they match, writes `data` there.
+    /// Both have the same length.
     async fn compare_and_write(
         &self,
         address: u64,
         compare: Bytes,
         data: Bytes,
     ) -> Result<CompareOutcome, DeviceError>;
-    /// Unmaps `count` blocks from `address` on: they read as zeros afterwards, also where the range
-    /// does not fill whole 4 KiB blocks.
+    /// Unmaps `count` blocks starting at `address`. They then read as zeros, including parts of 4 KiB blocks.
     async fn unmap(&self, address: u64, count: u64) -> Result<(), DeviceError>;
     /// Waits until all completed writes are on stable media.
     async fn flush(&self) -> Result<(), DeviceError>;
-    /// Makes `length` bytes from byte `start` on what those of `source` from byte `from` on are, without reading or writing
-    /// them. False when nothing was done: they are to be copied.
+    /// Makes the `length` bytes at offset `start` share the data of `source` at offset `from`, without reading or
+    /// writing it. Returns false if nothing was done and the caller must copy the data.
     async fn share(&self, start: u64, source: &Self, from: u64, length: u64) -> Result<bool, DeviceError> {
         let _ = (start, source, from, length);
         Ok(false)
     }
-    /// Tells whether blocks in `ranges` have changed since this was called, and writes that were under way then have ended.
-    /// None from a device that can't tell.
+    /// Waits for writes in flight to `ranges`, then returns a watch that reports later changes to them. `None` if the
+    /// device does not support watches.
     async fn watch(&self, ranges: &[Range<u64>]) -> Result<Option<Watch>, DeviceError> {
         let _ = ranges;
         Ok(None)
     }
-    /// The provisioning state from `address` on, as runs that cover at most `count` blocks and at
-    /// most `limit` runs.
+    /// The provisioning state starting at `address`: at most `limit` runs that cover at most `count` blocks.
     async fn allocation(
         &self,
         address: u64,
@@ -67,7 +65,7 @@ pub struct DeviceGeometry {
 }
 
 impl DeviceGeometry {
-    /// Of a device of so many bytes, which are whole logical blocks.
+    /// The geometry for `size_bytes`, which is a multiple of the logical block size.
     #[must_use]
     pub fn of_bytes(size_bytes: u64, logical_block_bytes: u32) -> Self {
         Self { logical_block_bytes, block_count: size_bytes / u64::from(logical_block_bytes) }
@@ -79,9 +77,9 @@ impl DeviceGeometry {
 pub enum CompareOutcome {
     /// The blocks were equal and have been written.
     Written,
-    /// They differ, first at this byte offset from the start of the compared range. Nothing was written.
+    /// The blocks differ. Nothing was written.
     Miscompare {
-        /// Byte offset of the first difference.
+        /// Byte offset of the first difference within the compared range.
         offset: u64,
     },
 }
@@ -97,28 +95,36 @@ pub struct AllocationRun {
     pub mapped: bool,
 }
 
-/// Why a device could not do what it was asked.
+/// Why a device operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum DeviceError {
     /// The pool has no space for new blocks; nothing was written.
-    #[error("the pool is out of space")]
     OutOfSpace,
-    /// Data that was stored can't be given back: neither the disks nor their parity hold it.
-    #[error("unrecoverable data at logical block {address}")]
+    /// Stored data can neither be read from disk nor reconstructed from parity.
     Medium {
-        /// The first logical block concerned.
+        /// The first affected logical block.
         address: u64,
     },
     /// The pool is offline; the host may try again.
-    #[error("the pool is offline")]
     Offline,
-    /// The range reaches beyond the end: the device shrank after the caller had looked.
-    #[error("beyond the end of the volume")]
+    /// The range extends beyond the end: the device shrank after the caller checked it.
     OutOfRange,
-    /// Another node may serve the volume now. What the operation was to do may have been done, or not.
-    #[error("the volume is not served here any more")]
+    /// Another node may be serving the volume. The operation may or may not have taken effect.
     NotServing,
     /// The device was deleted or its server is stopping.
-    #[error("the volume is gone")]
     Gone,
+}
+
+impl ToMessage for DeviceError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::OutOfSpace => message!("device-out-of-space"),
+            Self::Medium { address } => message!("device-medium-error", address),
+            Self::Offline => message!("device-pool-offline"),
+            Self::OutOfRange => message!("device-out-of-range"),
+            Self::NotServing => message!("device-not-served"),
+            Self::Gone => message!("device-gone"),
+        }
+    }
 }

@@ -1,9 +1,9 @@
 //! A 64-bit digest of a volume's contents, to tell whether an increment is applied to the state that it was made from.
 //!
-//! It is the wrapping sum, over all blocks that are not zeros, of `mix(mix(block number) ^ checksum)`, where `mix` is the
-//! output function of SplitMix64. So it comes from the map without reading data, digests of ranges add up, and neither the
-//! volume's size nor which zeros are allocated matters. It detects mistakes, not forgery. Exported files store it: it must not
-//! change.
+//! It is the wrapping sum, over all blocks that are not zeros, of `mix(mix(block number) ^ checksum)`, where `mix` is
+//! the output function of SplitMix64. So it comes from the map without reading data, digests of ranges add up, and
+//! neither the volume's size nor which zeros are allocated matters. It detects mistakes, not forgery. Exported files
+//! store it: it must not change.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -17,7 +17,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     /// The digest of some blocks, at a snapshot or now.
     ///
     /// # Errors
-    /// As in [`SnapshotError`].
+    /// See [`SnapshotError`].
     pub async fn digest(&self, at: Option<Version>, blocks: Range<u64>) -> Result<u64, SnapshotError> {
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
         let (first, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
@@ -26,7 +26,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     }
 }
 
-/// The digest of whole blocks that begin at the block `first`.
+/// The digest of whole blocks starting at block `first`.
 #[must_use]
 pub fn of_data(first: u64, data: &[u8]) -> u64 {
     sum((first..).zip(data.chunks(BLOCK_SIZE).map(Crc32::of)))

@@ -1,34 +1,32 @@
-//! Counts a volume's operations in flight, so that closing can drain them and a freeze can hold their
-//! completions.
+//! Counts a volume's operations in flight, so that a close can drain them and a freeze can delay their completion.
 //!
-//! Guarantees: after [`Gate::close`] has completed, nothing that entered is in flight and nothing
-//! enters any more. While a [`Freeze`] lives, no operation gets past [`Gate::thawed`], so nothing is
-//! acknowledged; new operations still start.
+//! Guarantees: after [`Gate::close`] completes, no operation is in flight and none is admitted. While a [`Freeze`]
+//! exists, no operation gets past [`Gate::thawed`], so nothing is acknowledged; new operations still start.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use futures::channel::oneshot;
 
-/// Entrance and exit of one volume's operations.
+/// Admits and tracks the operations of one volume.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     in_flight: Cell<usize>,
     is_closed: Cell<bool>,
     freezes: Cell<usize>,
-    /// Woken when nothing is in flight any more.
+    /// Woken when the last operation in flight ends.
     draining: RefCell<Vec<oneshot::Sender<()>>>,
     /// Woken when the last freeze ends.
     held: RefCell<Vec<oneshot::Sender<()>>>,
 }
 
 impl Gate {
-    /// Lets an operation in, unless the gate is closed.
+    /// Admits an operation, unless the gate is closed.
     pub(super) fn enter(self: &Rc<Self>) -> Option<Operation> {
         (!self.is_closed.get()).then(|| self.extend())
     }
 
-    /// Counts a further part of an operation that is in flight, and may outlive it.
+    /// Counts a subtask of an operation in flight. The subtask may outlive the operation.
     pub(super) fn extend(self: &Rc<Self>) -> Operation {
         self.in_flight.set(self.in_flight.get() + 1);
         Operation { gate: self.clone() }
@@ -39,7 +37,7 @@ impl Gate {
         self.in_flight.get()
     }
 
-    /// Lets nothing in any more and waits until nothing is in flight. A freeze delays it.
+    /// Stops admitting operations and waits until none is in flight. A freeze delays this.
     pub(super) async fn close(&self) {
         self.is_closed.set(true);
         while self.in_flight.get() > 0 {
@@ -47,7 +45,7 @@ impl Gate {
         }
     }
 
-    /// Holds completions until the returned value is dropped.
+    /// Delays completions until the returned value is dropped.
     pub(super) fn freeze(self: &Rc<Self>) -> Freeze {
         self.freezes.set(self.freezes.get() + 1);
         Freeze { gate: self.clone() }
@@ -77,8 +75,8 @@ impl Drop for Operation {
     }
 }
 
-/// Holds the completions of a volume's operations while it lives: what is not acknowledged yet stays
-/// so. Several may exist; the last one dropped thaws.
+/// Delays the completion of a volume's operations, so that nothing more is acknowledged. Several freezes may exist;
+/// dropping the last one thaws the volume.
 #[derive(Debug)]
 #[must_use = "dropping it thaws"]
 pub struct Freeze {
@@ -98,14 +96,14 @@ impl Drop for Freeze {
 async fn wait_in(waiters: &RefCell<Vec<oneshot::Sender<()>>>) {
     let (sender, receiver) = oneshot::channel();
     waiters.borrow_mut().push(sender);
-    // The sender is only dropped by being used; either way the caller looks again.
+    // The sender is never dropped unused, and the caller rechecks its condition anyway.
     let _ = receiver.await;
 }
 
 fn wake_all(waiters: &RefCell<Vec<oneshot::Sender<()>>>) {
     let waiting = waiters.take();
     for waiter in waiting {
-        // The one who waited may have been dropped.
+        // The waiter may have been dropped.
         let _ = waiter.send(());
     }
 }

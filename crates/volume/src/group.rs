@@ -1,12 +1,14 @@
-//! Snapshots of several volumes at one cut: with a write in one of them, whatever was acknowledged before that write began
-//! is in the others.
+//! Group snapshots: crash-consistent snapshots of several volumes. If one snapshot contains a write, the others contain
+//! every write that was acknowledged before that write began.
 //!
-//! The volumes that one node serves are cut in one turn of its thread, between which no host's command comes; so nothing
-//! has to be held up. Where two nodes serve them, each cuts its own, [`InStep`] with the other: nothing is acknowledged on
-//! either from before the first cut until after the last one. So a write that was acknowledged before another one began
-//! was acknowledged before anything was held, and is before every cut; or the other one began when all was cut.
+//! A node snapshots all of its volumes in one step of its thread, with no host command in between, so no I/O has to be
+//! delayed. If two nodes serve the volumes, each snapshots its own and synchronizes with the other through [`InStep`].
+//! Neither node acknowledges anything from before the first snapshot until after the last one. So if write A was
+//! acknowledged before write B began, either A was acknowledged before the freeze and is in the snapshots, or B began
+//! after all of them were taken.
 //!
-//! Nothing here knows who serves a volume: who leads sees to it that nobody else has taken one over meanwhile.
+//! This module does not know which node serves a volume. The coordinator checks that no volume has failed over in the
+//! meantime.
 
 use std::time::Duration;
 
@@ -23,23 +25,24 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::Version;
 use gemel_store_api::SnapshotStore;
 
-/// Keeps the part of a group that one node takes in step with those of others. Whoever is left alone takes its part back.
+/// A participant's end of the barrier that synchronizes a group snapshot across nodes. A participant that loses its
+/// coordinator drops its snapshots.
 #[derive(Debug)]
 pub struct InStep {
     arrived: mpsc::UnboundedSender<()>,
     go_on: mpsc::UnboundedReceiver<()>,
 }
 
-/// The other end, for who leads.
+/// The coordinator's end of the barrier.
 #[derive(Debug)]
 pub struct Lead {
-    /// Says each time that the part has come to the end of a step.
+    /// Signals each time the participant finishes a step.
     pub arrived: mpsc::UnboundedReceiver<()>,
-    /// Has it begin the next one.
+    /// Starts the participant's next step.
     pub go_on: mpsc::UnboundedSender<()>,
 }
 
-/// The two ends for one part.
+/// Creates both ends of the barrier for one participant.
 #[must_use]
 pub fn in_step() -> (InStep, Lead) {
     let ((arrived, arrivals), (go_on, goings)) = (mpsc::unbounded(), mpsc::unbounded());
@@ -47,9 +50,9 @@ pub fn in_step() -> (InStep, Lead) {
 }
 
 impl InStep {
-    /// This part has come so far; waits until all have.
+    /// Reports that this participant has finished a step, and waits for all others.
     async fn pass(&mut self, runtime: &RuntimeHandle, patience: Duration) -> Result<(), SnapshotError> {
-        let _ = self.arrived.unbounded_send(()); // who has gone does not answer either
+        let _ = self.arrived.unbounded_send(()); // a coordinator that is gone shows as a closed channel below
         match select(self.go_on.next(), runtime.sleep(patience)).await {
             Either::Left((Some(()), _)) => Ok(()),
             Either::Left((None, _)) | Either::Right(_) => Err(SnapshotError::NotInStep),
@@ -57,11 +60,11 @@ impl InStep {
     }
 }
 
-/// Leads all parts to the end of the last step: all snapshots are durable then, and stay when all are told to go on once
-/// more.
+/// Coordinates all participants through the last step. All snapshots are then durable. They are kept if every
+/// participant is signalled once more.
 ///
 /// # Errors
-/// When one of them has given up.
+/// If a participant has aborted.
 pub async fn lead_group(parts: &mut [Lead]) -> Result<(), SnapshotError> {
     for step in 1..=STEPS {
         for part in &mut *parts {
@@ -74,12 +77,12 @@ pub async fn lead_group(parts: &mut [Lead]) -> Result<(), SnapshotError> {
     Ok(())
 }
 
-/// Takes a snapshot of each volume, all at one cut, and at one with the parts of others that it is `in_step` with. Their
-/// versions, in order. When one of them fails, or not all are durable within `patience`, those that were taken are dropped
-/// again.
+/// Takes a crash-consistent snapshot of all `members`, synchronized with other nodes through `in_step`. Returns the
+/// versions in the same order. If a snapshot fails, or not all are durable within `patience`, those already taken are
+/// dropped.
 ///
 /// # Errors
-/// As in [`SnapshotError`], of the first that failed.
+/// The first [`SnapshotError`] that occurred.
 pub async fn take_group_snapshot<S: SnapshotStore + 'static>(
     members: &[(Volume<S>, SnapshotRecord)],
     mut in_step: Option<InStep>,
@@ -87,7 +90,7 @@ pub async fn take_group_snapshot<S: SnapshotStore + 'static>(
     patience: Duration,
 ) -> Result<Vec<Version>, SnapshotError> {
     let mut in_order: Vec<usize> = (0..members.len()).collect();
-    // Everybody in one order, so that two groups do not wait for each other.
+    // Lock in a fixed order, so that two groups cannot deadlock.
     in_order.sort_by_key(|index| members[*index].0.id());
     let mut turns = Vec::new();
     for (volume, record) in in_order.iter().map(|index| &members[*index]) {
@@ -97,7 +100,7 @@ pub async fn take_group_snapshot<S: SnapshotStore + 'static>(
     }
     let mut held: Vec<Freeze> = Vec::new();
     if let Some(others) = &mut in_step {
-        // A volume that is to move waits for this.
+        // A planned move of a volume waits for this.
         others.pass(runtime, LONGEST_HOLD).await?;
         if !mutant::is(Mutant::GroupNotHeld) {
             held.extend(members.iter().map(|(volume, _)| volume.freeze()));
@@ -143,7 +146,7 @@ pub async fn take_group_snapshot<S: SnapshotStore + 'static>(
     Ok(versions)
 }
 
-/// All have their turn; nothing is acknowledged; all is cut; all is durable.
+/// The steps: all locks are held; acknowledgements are frozen; all snapshots are taken; all are durable.
 pub const STEPS: usize = 4;
-/// Longest that one step is waited for while hosts wait, or may have to.
+/// Timeout of a step during which hosts may have to wait.
 const LONGEST_HOLD: Duration = Duration::from_secs(1);

@@ -1,12 +1,12 @@
-//! Snapshots of an open volume: taking, dropping, listing and reading them. Of several volumes at one cut: `group`.
+//! Takes, drops, lists and reads the snapshots of an open volume. Group snapshots are in `group`.
 //!
-//! A snapshot is a statement in the volume's chain of writes, under the version that it is named by. So it shows every
-//! write that was acknowledged before it was asked for, and none that began after it was acknowledged; of those in
-//! between it shows the ones with smaller versions.
+//! A snapshot is a log record in the volume's sequence of writes, identified by its version. It contains every write
+//! that was acknowledged before it was requested, and no write that began after it was acknowledged. Of the concurrent
+//! writes, it contains those with lower versions.
 //!
-//! `turn` is shared by those who take or drop snapshots, from before the append until it is durable where it must be.
-//! Who holds it alone finds that the list of the store is the list of the volume: nothing of it is in flight, and
-//! nothing changes it.
+//! Taking or dropping a snapshot holds `snapshot_turn` in shared mode, from before the append until it is durable on
+//! all required replicas. With that lock held exclusively, no such operation is in flight, so the store's snapshot list
+//! is the volume's list and does not change.
 
 use std::ops::Range;
 
@@ -22,43 +22,52 @@ use super::range_lock::{LockMode, RangeGuard};
 use super::rollback::Rollback;
 use super::snapshot::SnapshotRecord;
 use gemel_base::units::{BlockAddress, Version};
+use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{
     BlockRun, BlockWrite, ChangedRun, SnapshotEntry, SnapshotStore, StoreError, moment_of,
 };
 
-/// Why something could not be done with a snapshot.
+/// Why a snapshot operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum SnapshotError {
     /// The volume has a snapshot of this name.
-    #[error("there is a snapshot {0} already")]
     NameTaken(String),
-    /// It has none of this version.
-    #[error("there is no such snapshot")]
+    /// The volume has no snapshot with this version.
     Unknown,
-    /// A rollback is under way: none is taken, and the one that it goes back to stays.
-    #[error("the volume is being rolled back to a snapshot: wait until that is done")]
+    /// A rollback is in progress: no snapshot can be taken, and the rollback's target cannot be dropped.
     RollingBack,
-    /// Nobody may delete it yet.
-    #[error("the snapshot is protected until {until_unix_ms} ms after 1970 (UTC)")]
+    /// The snapshot is protected from deletion.
     Protected {
-        /// When it may be deleted.
+        /// When the protection ends.
         until_unix_ms: u64,
     },
-    /// The volume was closed: it is served elsewhere, or no more.
-    #[error("the volume is not served here any more")]
+    /// The volume is closed: another node serves it, or none does.
     Closed,
-    /// It took longer than it may. What was asked for may still come about.
-    #[error("no answer of both replicas in time")]
+    /// The operation timed out. It may still take effect.
     TimedOut,
-    /// Another node serves a part of the group, and could not take its snapshots in time.
-    #[error("the other node could not take its part of the group")]
+    /// The other node serves part of the group and did not take its snapshots in time.
     NotInStep,
-    /// The store.
-    #[error(transparent)]
+    /// The store failed.
     Store(#[from] StoreError),
 }
 
-/// The list of snapshots, held still.
+impl ToMessage for SnapshotError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::NameTaken(name) => message!("volume-snapshot-name-taken", name),
+            Self::Unknown => message!("volume-snapshot-unknown"),
+            Self::RollingBack => message!("volume-busy-rolling-back"),
+            Self::Protected { until_unix_ms } => message!("volume-snapshot-protected", until_unix_ms),
+            Self::Closed => message!("device-not-served"),
+            Self::TimedOut => message!("volume-snapshot-timed-out"),
+            Self::NotInStep => message!("volume-group-snapshot-incomplete"),
+            Self::Store(error) => error.to_message(),
+        }
+    }
+}
+
+/// An exclusive lock on the snapshot list.
 #[derive(Debug)]
 #[must_use = "dropping it lets snapshots be taken again"]
 pub struct HeldSnapshots {
@@ -66,15 +75,15 @@ pub struct HeldSnapshots {
     _operation: Operation,
 }
 
-/// A snapshot that is on its way: its version, and its durability.
+/// A snapshot in flight: its version, and a future that completes when it is durable.
 pub(super) type Taken = (Version, LocalBoxFuture<'static, Result<(), StoreError>>);
 
 impl<S: SnapshotStore + 'static> Volume<S> {
-    /// Takes a snapshot; the version that names it. Durable wherever a write would be when this completes; when this is
-    /// dropped before, it goes on by itself.
+    /// Takes a snapshot and returns its version. On completion it is as durable as an acknowledged write. If the future
+    /// is dropped, an append that has started continues in the background.
     ///
     /// # Errors
-    /// As in [`SnapshotError`]; after an error of the store it may come about all the same, as any write.
+    /// See [`SnapshotError`]. Like any write, the snapshot may still take effect after a store error.
     pub async fn take_snapshot(&self, record: &SnapshotRecord) -> Result<Version, SnapshotError> {
         self.check_new(record)?;
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
@@ -85,10 +94,10 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(version)
     }
 
-    /// Drops a snapshot. `now_unix_ms` is what its protection is compared with.
+    /// Drops a snapshot, unless it is protected at `now_unix_ms`.
     ///
     /// # Errors
-    /// As in [`SnapshotError`].
+    /// See [`SnapshotError`].
     pub async fn drop_snapshot(&self, snapshot: Version, now_unix_ms: u64) -> Result<(), SnapshotError> {
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
         let guard = self.shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
@@ -105,8 +114,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(self.settle(vec![BlockWrite::SnapshotDropped { snapshot }], guard).await?)
     }
 
-    /// The volume's snapshots, ascending by version: those that are durable wherever a write would be. Waits for those
-    /// that are being taken or dropped. Moments are left out, and those whose record this release can't read.
+    /// The volume's durable snapshots in version order. Waits for snapshots that are being taken or dropped. Omits
+    /// recovery points, and records that this release cannot decode.
     ///
     /// # Errors
     /// When the volume was closed, or the store is offline.
@@ -120,7 +129,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(entries.into_iter().filter(is_listed).filter_map(decoded).collect())
     }
 
-    /// Reads `count` logical blocks from `address` on, as they were at a snapshot.
+    /// Reads `count` logical blocks starting at `address` from a snapshot.
     ///
     /// # Errors
     /// [`DeviceError::Gone`] when there is no such snapshot; otherwise as for other reads.
@@ -135,12 +144,12 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(part_of(&pieces, range))
     }
 
-    /// Runs of blocks of `range`, as they are at the snapshot `at`, or now: those that were written or unmapped after
-    /// the snapshot `since`, or all of them without it. A part of them, and where to go on: at the end of what they are
-    /// about, if that is not the end of the range.
+    /// Runs of blocks in `range`, at the snapshot `at` or in the current state. With `since`, only blocks that were
+    /// written or unmapped after that snapshot. Returns one page of runs, and the start of the next page unless the
+    /// range is exhausted.
     ///
     /// # Errors
-    /// As in [`SnapshotError`]; [`StoreError::NoSuchSnapshot`] when one of the two is gone.
+    /// See [`SnapshotError`]; [`StoreError::NoSuchSnapshot`] if either snapshot has been dropped.
     pub async fn ranges(
         &self,
         at: Option<Version>,
@@ -148,7 +157,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         range: Range<u64>,
     ) -> Result<(Vec<BlockRun>, Option<u64>), SnapshotError> {
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
-        // A snapshot does not get smaller with the volume: reading what is cut off meanwhile fails.
+        // A snapshot does not shrink with the volume. Reading a part that has since been truncated fails.
         let end = at.map_or(self.size_bytes() / BLOCK_BYTES, |_| u64::MAX).min(range.end);
         if range.start >= end {
             return Ok((Vec::new(), None));
@@ -158,7 +167,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             Some(since) => {
                 let at = at.unwrap_or(Version::GREATEST);
                 let changes = store.changed_between(id, since, at, from, RUNS_AT_A_TIME).await?;
-                // Holes over what a dropped snapshot showed are forgotten: they would be missing.
+                // Holes over the data of a dropped snapshot are forgotten, so the list would be incomplete.
                 if store.snapshot_versions(id)?.binary_search(&since).is_err() {
                     return Err(StoreError::NoSuchSnapshot { volume: id, snapshot: since }.into());
                 }
@@ -185,25 +194,26 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok((runs, next.filter(|next| *next < end)))
     }
 
-    /// Waits until no snapshot is being taken or dropped, and lets none be. None when the volume was closed.
+    /// Waits until no snapshot is being taken or dropped, and blocks new such operations. `None` if the volume is
+    /// closed.
     pub async fn hold_snapshots(&self) -> Option<HeldSnapshots> {
         let operation = self.shared.gate.enter()?;
         let alone = self.shared.snapshot_turn.acquire(0..1, LockMode::Exclusive).await;
         Some(HeldSnapshots { _alone: alone, _operation: operation })
     }
 
-    /// Appends the statement, at once.
+    /// Appends the snapshot's log record immediately.
     pub(super) fn start_snapshot(&self, record: &SnapshotRecord, guard: RangeGuard) -> Taken {
         let statement = BlockWrite::Snapshot { record: record.encode().into() };
         let durable = self.settle(vec![statement], guard);
         (self.latest_version(), Box::pin(durable))
     }
 
-    /// Drops a snapshot that belongs to a group which is not whole.
+    /// Drops a snapshot of an incomplete group.
     pub(super) async fn take_back(&self, snapshot: Version) {
         let Some(_operation) = self.shared.gate.enter() else { return };
         let guard = self.shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
-        // An error ends the volume's service.
+        // After an error the volume is no longer served.
         let _ = self.settle(vec![BlockWrite::SnapshotDropped { snapshot }], guard).await;
     }
 
@@ -226,13 +236,13 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     pub(super) fn record_of(&self, snapshot: Version) -> Result<SnapshotRecord, SnapshotError> {
         let known = self.shared.services.store.snapshots(self.shared.id)?;
         let entry = known.iter().find(|entry| entry.version == snapshot).ok_or(SnapshotError::Unknown)?;
-        // What can't be read may be protected.
+        // A record that cannot be decoded may be protected.
         SnapshotRecord::decode(&entry.record)
             .map_err(|_| SnapshotError::Protected { until_unix_ms: u64::MAX })
     }
 }
 
-/// The bytes of `range` of its blocks.
+/// Extracts the bytes of `range` from its whole blocks.
 fn part_of(pieces: &[Bytes], range: ByteRange) -> Vec<Bytes> {
     if range.is_whole() {
         return pieces.to_vec();
@@ -242,5 +252,5 @@ fn part_of(pieces: &[Bytes], range: ByteRange) -> Vec<Bytes> {
     cursor.slices(range.length() as usize)
 }
 
-/// Runs of a volume that are looked for together.
+/// Runs per query.
 const RUNS_AT_A_TIME: usize = 256;

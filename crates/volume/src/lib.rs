@@ -1,17 +1,17 @@
-//! Volumes: what a logical unit reads and writes.
+//! Volumes: the block devices behind logical units.
 //!
 //! A [`Volume`] turns the logical blocks of a [`device::BlockDevice`] into versioned 4 KiB blocks of
 //! a [`BlockStore`]. It guarantees:
-//! - each write has one version, taken at the moment of its append, so versions grow in log order;
-//! - what is written in part of a 4 KiB block, and COMPARE AND WRITE, is merged under an exclusive
-//!   lock on its blocks from the read until it is durable, even when the caller has gone; plain
-//!   writes share their blocks with each other but never with a merge, so no update is lost;
-//! - checksums are computed here, once, over the memory that the store gets;
-//! - blocks of zeros take no space;
-//! - after [`Volume::close`] nothing is in flight, and every operation says [`DeviceError::Gone`].
+//! - Each write has one version, assigned when it is appended, so versions increase in log order.
+//! - Partial writes to a 4 KiB block and COMPARE AND WRITE lock their blocks exclusively from the read until the result
+//!   is durable, even if the caller is dropped. Plain writes run concurrently with each other, but never with such a
+//!   read-modify-write, so no update is lost.
+//! - Checksums are computed here, once, over the memory that the store receives.
+//! - Blocks of zeros use no space.
+//! - After [`Volume::close`] nothing is in flight, and every operation fails with [`DeviceError::Gone`].
 //!
-//! Left to others: durability and the meaning of versions (`store`), who may open a volume and under
-//! which epoch (`cluster`), limits on the number and size of operations (`iscsi`, `scsi`).
+//! Handled elsewhere: durability and the meaning of versions (`store`), which node may open a volume and in which epoch
+//! (`cluster`), and limits on the number and size of operations (`iscsi`, `scsi`).
 //!
 //! [`DeviceError::Gone`]: device::DeviceError::Gone
 
@@ -58,8 +58,10 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::BlockStore;
 
-/// A thin volume on a store. Clones are handles of the same volume; a volume must be opened once
-/// only, because the handles share its locks and its sequence.
+gemel_message::catalog!("volume");
+
+/// A thin volume on a store. Cloning gives another handle to the same volume. Open each volume only once, because all
+/// handles must share its locks and sequence numbers.
 pub struct Volume<S: BlockStore> {
     shared: Rc<Shared<S>>,
 }
@@ -110,7 +112,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         self.shared.id
     }
 
-    /// Size now, in bytes.
+    /// The current size in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.shared.size_bytes.get()
@@ -125,24 +127,24 @@ impl<S: BlockStore + 'static> Volume<S> {
         }
     }
 
-    /// Lets no operation in any more and waits until none is in flight; then the volume may be
-    /// deleted, moved or opened again. A [`Freeze`] delays it.
+    /// Stops admitting operations and waits until none is in flight. The volume may then be deleted, moved or reopened.
+    /// A [`Freeze`] delays this.
     pub async fn close(&self) {
         self.shared.gate.close().await;
     }
 
-    /// Holds the completions of all operations, reads included, until the returned value is dropped:
-    /// while it lives, nobody learns of anything that [`Volume::latest_version`] does not cover.
+    /// Delays the completion of all operations, including reads, until the returned value is dropped. Meanwhile no host
+    /// sees anything that [`Volume::latest_version`] does not cover.
     pub fn freeze(&self) -> Freeze {
         self.shared.gate.freeze()
     }
 
-    /// Has [`Self::take_want_of_space`] say so: the volume's replica lacks space.
+    /// Records that the volume's replica is out of space, for [`Self::take_want_of_space`].
     pub fn want_space(&self) {
         self.shared.wants_space.set(true);
     }
 
-    /// Whether a write was refused for want of space since this was asked last, here or by the replica.
+    /// Whether this node or the replica has rejected a write for lack of space since the last call.
     #[must_use]
     pub fn take_want_of_space(&self) -> bool {
         self.shared.wants_space.take()
@@ -173,24 +175,24 @@ impl<S: BlockStore> fmt::Debug for Volume<S> {
     }
 }
 
-/// What distinguishes a volume.
+/// The identity, epoch and size of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VolumeParameters {
     /// Its number in the cluster and in the store.
     pub id: VolumeId,
     /// Epoch under which it is served.
     pub epoch: u32,
-    /// First sequence number to give: one more than the greatest that the store has recovered.
+    /// First sequence number to assign: one more than the highest that the store has recovered.
     pub next_sequence: u64,
     /// Size and sector size. The size in bytes is a multiple of 4096.
     pub geometry: DeviceGeometry,
 }
 
-/// What a volume works with.
+/// The services that a volume uses.
 pub struct VolumeServices<S> {
-    /// Where its blocks live.
+    /// The store that holds its blocks.
     pub store: Rc<S>,
-    /// Clock, and tasks for what callers abandon.
+    /// The clock, and background tasks for operations whose caller was dropped.
     pub runtime: RuntimeHandle,
     /// Memory for merged and unaligned blocks.
     pub pool: BufferPool,
@@ -209,28 +211,28 @@ struct Shared<S> {
     epoch: Cell<u32>,
     services: VolumeServices<S>,
     size_bytes: Cell<u64>,
-    /// Blocks from the end of the volume to before this one may still hold what a shrink has cut off.
+    /// Blocks between the end of the volume and this address may still hold data that a shrink truncated.
     stale_end_block: Cell<u64>,
     next_sequence: Cell<u64>,
     locks: Rc<RangeLock>,
     watches: Watches,
-    /// One claim for whoever resizes.
+    /// Serializes resizes.
     resizing: Rc<RangeLock>,
-    /// One claim for all who take or drop snapshots together, or for who needs the list alone.
+    /// Held in shared mode to take or drop snapshots, and exclusively to keep the snapshot list stable.
     snapshot_turn: Rc<RangeLock>,
-    /// The version of the latest write, or one that is not older.
+    /// The version of the latest write, or a newer one.
     last_change: Cell<Version>,
-    /// The newest moment, once one was looked for, and since when all are kept by now.
+    /// The newest recovery point, cached on first use, with the current start of the retention window.
     last_moment: Cell<Option<Moment>>,
-    /// All moments were dropped: the next one begins a new window.
+    /// All recovery points were dropped: the next one starts a new window.
     is_window_closed: Cell<bool>,
-    /// There is a mark of a rollback, or nobody has looked yet.
+    /// A rollback marker exists, or this has not been checked yet.
     may_be_rolled_back: Cell<bool>,
-    /// A write was refused for want of space, here or by the replica.
+    /// This node or the replica rejected a write for lack of space.
     wants_space: Cell<bool>,
-    /// A task goes on with a rollback.
+    /// A background task is completing a rollback.
     is_restoring: Cell<bool>,
-    /// The block that it has come to.
+    /// The block that this task has reached.
     restored_until: Cell<u64>,
     gate: Rc<Gate>,
     statistics: RefCell<VolumeStatistics>,

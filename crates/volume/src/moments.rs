@@ -1,14 +1,16 @@
-//! The retention window: a volume as it was at any second of the last hours.
+//! The retention window: recovery of a volume to any second of the last hours.
 //!
-//! A *moment* is a snapshot that is taken by itself when something has been written since the one before, and is dropped when it
-//! is older than the window. What is true of snapshots is true of moments: the same cut on every replica, through crashes,
-//! failovers and resyncs. What the volume was at a time is what the newest moment shows that is not younger: while nothing is
-//! written none is taken. Newest is the one with the greatest version: times ascend with these but where a clock was put back.
+//! A *recovery point* is an automatic snapshot. It is taken if something was written since the previous one, and
+//! dropped when it falls out of the window. Like any snapshot, it is identical on all replicas, across crashes,
+//! failovers and resyncs. None is taken while the volume is idle, so the state at a given time is that of the newest
+//! point taken at or before that time. "Newest" means the highest version; timestamps increase with versions unless a
+//! clock was set back.
 //!
-//! While a rollback is under way none can be taken. One that *begins a gap* is taken at its end, dated as the rollback's beginning:
-//! it says that from there to the next moment nothing is known.
+//! No recovery point can be taken during a rollback. When the rollback ends, a point that *begins a gap* is taken and
+//! dated at the start of the rollback. It records that the time from there to the next point is not recoverable.
 //!
-//! Who keeps the window (a node's control) says when one is due, and which have to stay, as volumes were cloned from them.
+//! The node's control plane decides when a point is due, and which points must be kept because they are origins of
+//! clones.
 
 use std::rc::Rc;
 
@@ -23,42 +25,42 @@ use gemel_store_api::{
     BlockWrite, MomentTimes, SnapshotEntry, SnapshotStore, StoreError, kept_since, moment_of, moment_record,
 };
 
-/// A moment that is kept.
+/// A recovery point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// Names it, as any snapshot.
+    /// Identifies it, like any snapshot.
     pub version: Version,
-    /// By the clock of the node that served the volume.
+    /// Timestamps from the clock of the node that served the volume.
     pub times: MomentTimes,
 }
 
-/// Which moments may go.
+/// Which recovery points to drop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Surplus {
     /// All: the window is closed.
     All,
-    /// Those that tell nothing of the time from this one on, in milliseconds since 1970.
+    /// Those not needed to recover to this time (Unix milliseconds) or later.
     Before(u64),
-    /// Every second one of the older half, so that there is room for others.
+    /// Every second point in the older half, to free space.
     EverySecond,
-    /// Of those that a replica lacks, and would be given one by one, all but some that are evenly spread.
+    /// Of the points that a replica lacks and would receive one by one, all but an evenly spaced subset.
     Lacked {
-        /// Through which version it has everything: what this covers stays.
+        /// The replica is in sync up to this version. Points that it covers are kept.
         common: Version,
-        /// None goes unless it lacks more than so many; half as many are left then.
+        /// Nothing is dropped unless the replica lacks more than this many points; then half this number is kept.
         most: usize,
     },
 }
 
-/// How far apart the moments of a window of so many seconds are: a second up to eight hours. That leaves a tenth of
-/// [`MAX_MOMENTS`](gemel_store_api::MAX_MOMENTS) for those that clones keep, and for what is dropped late.
+/// The interval between recovery points: one second for windows of up to eight hours. That leaves a tenth of
+/// [`MAX_MOMENTS`](gemel_store_api::MAX_MOMENTS) for origins of clones and for points that are dropped late.
 #[must_use]
 pub fn seconds_between_moments(window_seconds: u64) -> u64 {
     window_seconds.div_ceil(8 * 3600).max(1)
 }
 
-/// What a volume was at a time, of the moments in its window, oldest first: the newest one that is not younger. None for times of
-/// which not all moments are kept. Of one that begins a gap it is not known.
+/// The recovery point for a time: the newest one taken at or before it. `moments` is the window, oldest first. `None`
+/// if the time is before the start of the window. If the result begins a gap, the state at that time is unknown.
 #[must_use]
 pub fn moment_at(moments: &[Moment], at_unix_ms: u64) -> Option<Moment> {
     let kept_since = kept_since(moments.iter().map(|moment| moment.times))?;
@@ -66,9 +68,10 @@ pub fn moment_at(moments: &[Moment], at_unix_ms: u64) -> Option<Moment> {
     newest.filter(|_| at_unix_ms >= kept_since).copied()
 }
 
-/// The moment that may show what the volume was at a time as well as `shown`, which [`moment_at`] gives: the clock had been there
-/// before, and was put back. The oldest one from before that, if what was there then is not kept. None when the clock was not put
-/// back; dates that are still to come are of one that was ahead, and say nothing.
+/// Detects an ambiguous time: one that the clock passed twice because it was set back. `shown` is the result of
+/// [`moment_at`]. Returns the recovery point for the earlier occurrence, or the oldest point if that one is no longer
+/// kept. `None` if the clock was not set back. Timestamps in the future come from a clock that was ahead, and are
+/// ignored.
 #[must_use]
 pub fn shown_before_clock_was_put_back(
     moments: &[Moment],
@@ -84,8 +87,8 @@ pub fn shown_before_clock_was_put_back(
     not_younger.max_by_key(|moment| taken_ms(moment)).or(moments.first()).copied()
 }
 
-/// From when on the newer half of a window is, so that [`Surplus::Before`] drops the older one: past all dates in that, but for
-/// those of a clock that was ahead.
+/// The start of the newer half of a window, for dropping the older half with [`Surplus::Before`]. No timestamp in the
+/// older half is later, except those from a clock that was ahead.
 #[must_use]
 pub fn newer_half_since(moments: &[Moment]) -> Option<u64> {
     let newest_ms = moments.last()?.times.taken_unix_ms;
@@ -96,8 +99,8 @@ pub fn newer_half_since(moments: &[Moment]) -> Option<u64> {
 }
 
 impl<S: SnapshotStore + 'static> Volume<S> {
-    /// Takes a moment if something was written since the last one, or the window begins. Whether it did; durable wherever a write
-    /// would be then. `cloned` are those that clones need.
+    /// Takes a recovery point if something was written since the last one, or if the window is starting. Returns
+    /// whether it did; the point is then as durable as an acknowledged write. `cloned` lists the origins of clones.
     ///
     /// # Errors
     /// As [`Volume::take_snapshot`].
@@ -109,11 +112,11 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         }
         let turn = shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
         let last = self.last_moment(cloned)?;
-        // The view at it would not be what the volume shows.
+        // During a rollback, a snapshot would not match what the volume shows.
         if !self.is_news(last) || self.is_rolled_back()? {
             return Ok(false);
         }
-        // One that is far ahead was taken by a wrong clock.
+        // A previous point far in the future was dated by a wrong clock.
         let next_ms = last.map_or(0, |last| last.times.taken_unix_ms + 1);
         let taken_unix_ms =
             if next_ms <= now_unix_ms + MOST_AHEAD_MS { next_ms.max(now_unix_ms) } else { now_unix_ms };
@@ -125,7 +128,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(true)
     }
 
-    /// Drops moments, but for those in `needed`, and the one that a rollback goes back to. How many it were.
+    /// Drops recovery points, except those in `needed` and the target of a rollback. Returns how many were dropped.
     ///
     /// # Errors
     /// As [`Volume::drop_snapshot`].
@@ -141,12 +144,12 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                 moments
             }
             Surplus::Before(since) => {
-                // Those behind one that is in the window were taken later, whatever a clock that was put back has dated them.
+                // Points after one inside the window were taken later, even if the clock was set back.
                 let newest_ms = moments.last().map_or(0, |moment| moment.times.taken_unix_ms);
                 let is_inside = |date: u64| since < date && date <= newest_ms;
                 let inside = moments.iter().position(|moment| is_inside(moment.times.taken_unix_ms));
                 let before = &moments[..inside.unwrap_or(moments.len())];
-                // The newest of those before still says what the volume was then.
+                // The newest point before the window still gives the state at its start.
                 let first = before.iter().rposition(|moment| moment.times.taken_unix_ms <= since);
                 if let (Some(first), Some(mut last)) = (first, self.last_moment(needed)?) {
                     let first_ms = moments[first].times.taken_unix_ms;
@@ -172,7 +175,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let shown = self.rollback()?.map(|rollback| rollback.to);
         let is_needed = |version: &Version| needed.contains(version) || shown == Some(*version);
         let dropped = past.iter().map(|moment| moment.version).filter(|version| !is_needed(version));
-        // Oldest first: whoever serves next may have heard of a part, and must not take an older moment for one that is gone.
+        // Oldest first: the next primary may receive only some of the drops, and must not mistake an older point for a
+        // dropped one.
         let mut dropped: Vec<Version> = dropped.collect();
         if mutant::is(Mutant::MomentsDroppedNewestFirst) {
             dropped.reverse();
@@ -183,29 +187,30 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             });
             for outcome in join_all(statements).await {
                 match outcome {
-                    // A clone came from somewhere that nobody here knows of: it keeps what it needs.
+                    // A clone that this node does not know about yet keeps its origin.
                     Ok(()) | Err(StoreError::HasClones { .. }) => {}
                     Err(error) => return Err(error.into()),
                 }
             }
         }
         if matches!(surplus, Surplus::Before(_)) && !dropped.is_empty() && dropped.len() < past.len() {
-            // What stays says nothing of the time behind it: the next moment is taken soon, so that whoever serves next knows.
+            // A kept point says nothing about the time after it. Take the next point soon, so that the next primary
+            // knows where the window starts.
             shared.last_change.set(self.latest_version());
         }
         Ok(dropped.len())
     }
 
-    /// The moments that are kept, in the order of their versions.
+    /// The existing recovery points, in version order.
     ///
     /// # Errors
-    /// When the store does not say.
+    /// If the store fails.
     pub fn moments(&self) -> Result<Vec<Moment>, StoreError> {
         let entries = self.shared.services.store.snapshots(self.shared.id)?;
         let moment =
             |entry: &SnapshotEntry| Some(Moment { version: entry.version, times: moment_of(&entry.record)? });
         let mut moments: Vec<Moment> = entries.iter().filter_map(moment).collect();
-        // It may have been dropped from since the newest one was taken.
+        // The start of the window may have advanced since the newest point was taken.
         if let (Some(newest), Some(last)) = (moments.last_mut(), self.shared.last_moment.get())
             && newest.version == last.version
         {
@@ -214,11 +219,11 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(moments)
     }
 
-    /// The moments that say what the volume was, for [`moment_at`]: none while the window is closed, though clones may need some. A
-    /// rollback that is under way begins a gap behind them.
+    /// The recovery points for [`moment_at`]. Empty while the window is closed, even if clones keep some points. A
+    /// rollback in progress adds a gap at the end.
     ///
     /// # Errors
-    /// When the store does not say.
+    /// If the store fails.
     pub fn window(&self) -> Result<Vec<Moment>, StoreError> {
         if self.shared.is_window_closed.get() {
             return Ok(Vec::new());
@@ -230,20 +235,20 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(moments)
     }
 
-    /// Since when all moments are kept, if any are, in milliseconds since 1970. `stored` is what the store says.
+    /// The start of the window in Unix milliseconds, if there is one. `stored` is the store's value.
     #[must_use]
     pub fn kept_since(&self, stored: Option<u64>) -> Option<u64> {
         let known = self.shared.last_moment.get().map(|last| last.times.kept_since_unix_ms);
         known.or(stored).filter(|_| !self.shared.is_window_closed.get())
     }
 
-    /// What the window has to say of the time since a rollback began, of which this is the mark; none when there is no window.
+    /// The gap to record for the rollback with this marker. `None` if there is no window.
     pub(super) fn gap_since(&self, mark: Version) -> Result<Option<MomentTimes>, StoreError> {
         let last = self.last_moment(&[])?.filter(|_| !self.shared.is_window_closed.get());
         Ok(last.map(|last| self.gap_from(mark, last).times))
     }
 
-    /// Has the window say so, when the rollback has ended.
+    /// Records the gap when the rollback ends.
     pub(super) async fn note_gap(
         &self,
         gap: Option<MomentTimes>,
@@ -259,7 +264,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Moment { version: mark, times: MomentTimes { taken_unix_ms, kept_since_unix_ms: u64::MAX } }
     }
 
-    /// Appends a moment, at once. `kept_since_unix_ms` is true also of one that begins a gap.
+    /// Appends a recovery point immediately. `kept_since_unix_ms` is the real start of the window, even for a point
+    /// that begins a gap.
     async fn append_moment(
         &self,
         times: MomentTimes,
@@ -269,7 +275,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let shared = &self.shared;
         let before = (shared.last_moment.get(), shared.is_window_closed.take());
         let durable = self.settle(vec![BlockWrite::Snapshot { record: moment_record(times).into() }], turn);
-        // Behind a gap the next one is taken, whatever was written.
+        // After a gap, take the next point even if nothing was written.
         let version = if times.begins_gap() { Version::default() } else { self.latest_version() };
         let last = Some(Moment { version, times: MomentTimes { kept_since_unix_ms, ..times } });
         shared.last_moment.set(last);
@@ -281,13 +287,13 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         appended
     }
 
-    /// Whether a moment would say anything, if this is the last one.
+    /// Whether a new recovery point would differ from `last`.
     fn is_news(&self, last: Option<Moment>) -> bool {
         self.shared.is_window_closed.get()
             || last.is_none_or(|last| last.version.sequence < self.shared.last_change.get().sequence)
     }
 
-    /// The newest moment, with since when all are kept. Looks at the list when that is not known yet.
+    /// The newest recovery point, with the start of the window. Reads the snapshot list unless the result is cached.
     fn last_moment(&self, cloned: &[Version]) -> Result<Option<Moment>, StoreError> {
         let shared = &self.shared;
         if let Some(known) = shared.last_moment.get() {
@@ -295,7 +301,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         }
         let moments = self.moments()?;
         let Some(mut last) = moments.last().copied() else { return Ok(None) };
-        // Where clones alone need what is there, the window was closed by whoever served the volume before.
+        // If only origins of clones remain, the previous primary closed the window.
         if last.version.sequence < shared.last_change.get().sequence
             && moments.iter().all(|moment| cloned.contains(&moment.version))
         {
@@ -311,7 +317,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(Some(last))
     }
 
-    /// Whether a rollback is under way. The caller has the turn of snapshots, so that no mark is in flight.
+    /// Whether a rollback is in progress. The caller holds the snapshot lock, so no marker is in flight.
     fn is_rolled_back(&self) -> Result<bool, StoreError> {
         let may_be = &self.shared.may_be_rolled_back;
         if may_be.get() {
@@ -321,10 +327,10 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     }
 }
 
-/// Statements that are on their way together.
+/// Maximum number of drop records in flight.
 const DROPPED_TOGETHER: usize = 512;
-/// So much later than the clock says the last moment may have been taken: the next ones follow it closely until the clock has
-/// caught up.
+/// How far the last recovery point may be ahead of the clock. Within this limit, new points are dated just after it
+/// until the clock catches up.
 const MOST_AHEAD_MS: u64 = 10_000;
 
 #[cfg(test)]
@@ -342,7 +348,7 @@ mod tests {
     use gemel_testkit::executor::Executor;
     use gemel_testkit::memory_store::MemoryStore;
 
-    /// Of one volume.
+    /// Per volume.
     const MOST_SNAPSHOTS: usize = 400;
 
     fn with_volume<F: Future<Output = ()>>(work: impl FnOnce(Volume<MemoryStore>) -> F) {
@@ -371,7 +377,7 @@ mod tests {
             assert_eq!(volume.take_moment(1000, &[]).await, Ok(true));
             assert_eq!(volume.take_moment(2000, &[]).await, Ok(false), "nothing is new");
             volume.write(0, block(2)).await.unwrap();
-            assert_eq!(volume.take_moment(900, &[]).await, Ok(true), "a clock that was put back");
+            assert_eq!(volume.take_moment(900, &[]).await, Ok(true), "the clock was set back");
             volume.unmap(0, 1).await.unwrap();
             assert_eq!(volume.take_moment(5000, &[]).await, Ok(true));
             let moments = volume.moments().unwrap();
@@ -401,7 +407,7 @@ mod tests {
             );
             assert_eq!(volume.drop_moments(Surplus::Before(5500), &needed).await, Ok(0));
             assert_eq!(volume.take_moment(9500, &[]).await, Ok(true), "it says that not all are kept");
-            // What was at 3 s is not known any more, though the moment before it is there for a clone.
+            // The state at 3 s is no longer known, although the point before it is kept for a clone.
             let kept = volume.moments().unwrap();
             let shown = |at| moment_at(&kept, at).map(|moment| moment.times.taken_unix_ms);
             assert_eq!(
@@ -411,7 +417,7 @@ mod tests {
             assert_eq!(volume.take_moment(10_000, &[]).await, Ok(false), "nothing is new");
             assert_eq!(volume.drop_moments(Surplus::All, &needed).await, Ok(6));
             assert_eq!(times(&volume), [2000]);
-            // A window that begins anew says nothing of the time between.
+            // A restarted window does not cover the time in between.
             volume.write(0, block(10)).await.unwrap();
             assert_eq!(volume.take_moment(20_000, &[]).await, Ok(true));
             let kept = volume.moments().unwrap();
@@ -496,7 +502,7 @@ mod tests {
     #[test]
     fn what_was_before_a_clock_was_put_back_stays_as_long() {
         with_volume(|volume| async move {
-            // From 80 s on it is a minute behind, for two moments.
+            // After 80 s the clock is a minute behind, for two recovery points.
             for (value, now_ms) in
                 [(1, 60_000), (2, 70_000), (3, 80_000), (4, 21_000), (5, 22_000), (6, 90_000)]
             {
@@ -525,7 +531,11 @@ mod tests {
                 }
             };
             assert_eq!(refused, StoreError::TooManySnapshots(volume.id()).into());
-            assert_eq!(volume.take_moment(now_ms, &[]).await, Err(refused), "it is not taken for taken");
+            assert_eq!(
+                volume.take_moment(now_ms, &[]).await,
+                Err(refused),
+                "a rejected point does not count as taken"
+            );
             let before = times(&volume);
             assert_eq!(volume.drop_moments(Surplus::EverySecond, &[]).await, Ok(before.len() / 4));
             assert_eq!(volume.take_moment(now_ms, &[]).await, Ok(true));
@@ -591,7 +601,7 @@ mod tests {
         });
     }
 
-    /// As another node opens it.
+    /// Reopens the volume as another node would.
     fn reopened(volume: &Volume<MemoryStore>) -> Volume<MemoryStore> {
         let latest = volume.latest_version();
         let parameters = VolumeParameters {

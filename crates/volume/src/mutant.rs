@@ -1,26 +1,26 @@
-//! Seeded bugs of volumes, for proof that the random lives of a cluster, or its scenarios, find such bugs. In no product:
-//! outside the crate's own tests [`is`] is the constant `false`.
+//! Seeded bugs for volumes. They prove that the cluster simulator's random runs and scenarios detect such bugs. They
+//! are not in the released programs: outside tests, [`is`] is the constant `false`.
 
 use gemel_base::mutant::seeded_bugs;
 
 seeded_bugs! {
-    /// A mistake that a volume like this one could make.
+    /// A plausible bug in a volume.
     pub enum Mutant {
-        /// A rollback leaves out what seems to have been written since.
+        /// A rollback skips blocks that appear to have been written since it began.
         RestoreTrustsVersions,
-        /// What a rollback puts back is written over what a host writes meanwhile.
+        /// A rollback overwrites concurrent host writes.
         RestoreUnlocked,
-        /// A rollback ends when a part of it is done.
+        /// A rollback ends when it is only partly done.
         MarkDroppedEarly,
         /// Snapshots are taken in the middle of a rollback.
         SnapshotDuringRollback,
-        /// Whoever begins to serve a volume does not go on with a rollback.
+        /// A new primary does not resume a rollback.
         RollbackForgotten,
-        /// Whoever begins to serve a volume tells nothing of the times before, though the moments are there.
+        /// A new primary restarts the retention window, although older recovery points exist.
         WindowBegunAnew,
-        /// A group of snapshots of volumes that two nodes serve is cut while hosts go on.
+        /// A group snapshot across two nodes is taken without freezing the volumes.
         GroupNotHeld,
-        /// Of the moments that the window has passed the newest go first.
+        /// Expired recovery points are dropped newest first.
         MomentsDroppedNewestFirst,
     }
 }

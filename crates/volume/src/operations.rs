@@ -1,4 +1,4 @@
-//! The life of each operation: range check, lock, merge, append, acknowledgement.
+//! The I/O path of a volume: range check, lock, merge, append, acknowledgement.
 
 use std::future::Future;
 use std::ops::Range;
@@ -66,7 +66,7 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
                 self.compare_and_put(range, &compare, &data).await.map(Some)
             })
             .await?;
-        // Nothing to compare is equal.
+        // An empty comparison matches.
         Ok(outcome.unwrap_or(CompareOutcome::Written))
     }
 
@@ -125,7 +125,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         count: u64,
         work: impl AsyncFnOnce(ByteRange) -> Result<T, DeviceError>,
     ) -> Result<T, DeviceError> {
-        // The product matters only for ranges that exist.
+        // Saturation affects only ranges that are rejected anyway.
         let bytes = count.saturating_mul(self.shared.logical_block_bytes);
         self.account(kind, bytes, async || match self.range(address, count)? {
             Some(range) => work(range).await,
@@ -134,8 +134,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         .await
     }
 
-    /// Counts `work` as an operation in flight and in the statistics, and holds its result while the
-    /// volume is frozen.
+    /// Counts `work` as an operation in flight and in the statistics, and delays its result while the volume is frozen.
     pub(super) async fn account<T>(
         &self,
         kind: OperationKind,
@@ -162,12 +161,12 @@ impl<S: BlockStore + 'static> Volume<S> {
         Ok(cursor.slices(range.length() as usize))
     }
 
-    /// Puts what `source` yields into `range`. Whole blocks are appended beside other writes of the
-    /// same blocks; partial ones are merged with what is there, alone.
+    /// Writes `source` to `range`. Whole blocks are appended under a shared lock. Partial blocks are merged with the
+    /// existing data under an exclusive lock.
     async fn put(&self, range: ByteRange, source: Source<'_>) -> Result<(), DeviceError> {
         let mode = if range.is_whole() { LockMode::Shared } else { LockMode::Exclusive };
         let guard = self.shared.locks.acquire(range.blocks(), mode).await;
-        // What a read keeps is large, and most writes cover whole blocks: it is not part of every write.
+        // The read future is large and most writes cover whole blocks, so it is boxed.
         let edges = if range.is_whole() { Edges::NONE } else { Box::pin(self.read_edges(range)).await? };
         self.append(range, edges, source, guard).await
     }
@@ -213,8 +212,8 @@ impl<S: BlockStore + 'static> Volume<S> {
         self.settle(writes, guard).await.map_err(|error| self.device_error(error, range.start()))
     }
 
-    /// Appends `writes` under the next version, at once, and gives the future of their durability.
-    /// It keeps `guard` to its end, and goes on by itself when it is dropped before.
+    /// Appends `writes` immediately under the next version. The returned future completes when they are durable. It
+    /// holds `guard` until then, and continues in the background if it is dropped.
     pub(super) fn settle(
         &self,
         writes: Vec<BlockWrite>,
@@ -244,7 +243,7 @@ impl<S: BlockStore + 'static> Volume<S> {
 
     fn block_writes(&self, range: ByteRange, edges: Edges, source: &mut Source<'_>) -> Vec<BlockWrite> {
         let mut whole = range.blocks();
-        // A hole is one change however long it is, and a writer of data has it all in memory.
+        // A hole is a single change of any length, while data is already in memory, so this is bounded.
         let expected = match source {
             Source::Zeros => 3,
             Source::Data(_) | Source::Pattern(_) => (whole.end - whole.start) as usize,
@@ -295,7 +294,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         Ok(edge)
     }
 
-    /// The bytes of `count` logical blocks from `address` on; none when `count` is zero.
+    /// The byte range of `count` logical blocks starting at `address`; `None` if `count` is zero.
     pub(super) fn range(&self, address: u64, count: u64) -> Result<Option<ByteRange>, DeviceError> {
         let logical = self.shared.logical_block_bytes;
         let end = address.checked_add(count).and_then(|end| end.checked_mul(logical));
@@ -309,7 +308,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         length_bytes / logical
     }
 
-    /// The part of `run` that lies in the `count` logical blocks from `address` on.
+    /// The part of `run` within the `count` logical blocks starting at `address`.
     fn logical_run(&self, run: BlockRun, address: u64, count: u64) -> Option<AllocationRun> {
         let per_block = BLOCK_BYTES / self.shared.logical_block_bytes;
         let start = (run.address.0 * per_block).max(address);
@@ -317,7 +316,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         (start < end).then(|| AllocationRun { address: start, count: end - start, mapped: run.mapped })
     }
 
-    /// An error of the store in the terms of the device, for an operation that starts at byte `start`.
+    /// Converts a store error for an operation that starts at byte `start`.
     pub(super) fn device_error(&self, error: StoreError, start: u64) -> DeviceError {
         let logical = self.shared.logical_block_bytes;
         match error {
@@ -326,11 +325,11 @@ impl<S: BlockStore + 'static> Volume<S> {
                 DeviceError::OutOfSpace
             }
             StoreError::Medium { address, .. } => {
-                // The bad block may begin before the range that was asked for.
+                // The bad block may begin before the requested range.
                 DeviceError::Medium { address: (address.0 * BLOCK_BYTES).max(start) / logical }
             }
             StoreError::Offline => DeviceError::Offline,
-            // A device may show a snapshot, which can be dropped; it takes none itself.
+            // A device may expose a snapshot that gets dropped. It never takes snapshots itself.
             StoreError::NoSuchVolume(_)
             | StoreError::NoSuchSnapshot { .. }
             | StoreError::TooManySnapshots(_)
@@ -341,19 +340,19 @@ impl<S: BlockStore + 'static> Volume<S> {
     }
 }
 
-/// Present contents of the blocks that a write covers in part.
+/// Current contents of the blocks that a write covers only in part.
 struct Edges {
     head: Option<AlignedBuf>,
     tail: Option<AlignedBuf>,
 }
 
 impl Edges {
-    /// Of a range of whole blocks.
+    /// For a range of whole blocks.
     const NONE: Self = Self { head: None, tail: None };
 }
 
-/// An append on its way, with the locks that it needs. When the caller drops it, it goes on as a
-/// task of its own: the locks must not be released before the append has settled.
+/// An append in flight, with its locks. If the caller drops it, it continues as a background task, because the locks
+/// must be held until the append has settled.
 struct Settling {
     work: Option<LocalBoxFuture<'static, Result<(), StoreError>>>,
     runtime: RuntimeHandle,
@@ -375,7 +374,7 @@ impl Future for Settling {
 impl Drop for Settling {
     fn drop(&mut self) {
         if let Some(work) = self.work.take() {
-            // Nobody waits for the result any more; the store has noted an error by itself.
+            // The result has no receiver. The store has already recorded any error.
             self.runtime.spawn(Box::pin(async move {
                 let _ = work.await;
             }));
@@ -396,5 +395,5 @@ fn pieces_of(range: ByteRange, piece_blocks: u64) -> impl Iterator<Item = ByteRa
     })
 }
 
-/// Blocks of one append of WRITE SAME: 4 MiB, which bounds what it occupies in the store at a time.
+/// Blocks per append of WRITE SAME: 4 MiB, which limits its memory use in the store.
 const WRITE_SAME_PIECE_BLOCKS: u64 = 1024;

@@ -1,13 +1,13 @@
 //! Shared and exclusive locks on ranges of blocks, fair and without starvation.
 //!
-//! Guarantees: a claim is granted as soon as no *earlier* claim conflicts with it (overlapping ranges
-//! of which at least one is exclusive), so claims on the same blocks are granted in the order of
-//! [`RangeLock::acquire`] and nobody overtakes a waiter that it would delay. An operation holds at
-//! most one claim, so there is no deadlock. A dropped [`Acquire`] or [`RangeGuard`] takes its claim
-//! back. While no exclusive claim exists, acquiring costs a slot of the slab and no search.
+//! Guarantees: a claim is granted as soon as no *earlier* claim conflicts with it. Two claims conflict if they overlap
+//! and at least one is exclusive. So claims on the same blocks are granted in the order of [`RangeLock::acquire`], and
+//! no claim overtakes a waiter that it would delay. An operation holds at most one claim, so there is no deadlock.
+//! Dropping an [`Acquire`] or [`RangeGuard`] releases its claim. While no exclusive claim exists, acquiring costs one
+//! slab slot and no search.
 //!
-//! Left to others: what the ranges mean; and that claims are bounded in number, because a search
-//! looks at all of them (the target's queue depths bound them).
+//! The caller defines what the ranges mean, and limits the number of claims, because a search visits all of them. The
+//! target's queue depths provide that limit.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -25,15 +25,15 @@ pub struct RangeLock {
 /// How a range is claimed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockMode {
-    /// Beside other shared claims.
+    /// Compatible with other shared claims.
     Shared,
-    /// Alone.
+    /// Compatible with no other claim.
     Exclusive,
 }
 
 impl RangeLock {
-    /// Claims `blocks`, which is not empty. The claim's place in the order is taken by this call; it
-    /// is held once the future completes.
+    /// Claims the non-empty range `blocks`. The call fixes the claim's position in the queue; the lock is held once the
+    /// future completes.
     pub fn acquire(self: &Rc<Self>, blocks: Range<u64>, mode: LockMode) -> Acquire {
         assert!(blocks.start < blocks.end, "an empty range cannot be locked");
         let slot = self.claims.borrow_mut().insert(blocks, mode);
@@ -133,7 +133,7 @@ impl Claims {
         }
     }
 
-    /// Whether no earlier claim stands in the way of `claim`.
+    /// Whether no earlier claim conflicts with `claim`.
     fn is_grantable(&self, claim: &Claim) -> bool {
         if claim.mode == LockMode::Shared && self.exclusive_count == 0 {
             return true;
@@ -142,7 +142,7 @@ impl Claims {
         !others.any(|other| other.ticket < claim.ticket && other.conflicts_with(claim))
     }
 
-    /// Whether the claim is held; keeps the waker of one that is not.
+    /// Whether the claim is held. If not, stores the waker.
     fn poll(&mut self, slot: usize, context: &mut Context<'_>) -> bool {
         let Some(claim) = &mut self.slots[slot] else { panic!("claim {slot} does not exist") };
         if !claim.held {
@@ -154,7 +154,7 @@ impl Claims {
         claim.held
     }
 
-    /// Takes a claim out and grants those that waited for it; returns whom to wake.
+    /// Removes a claim and grants those that waited for it. Returns their wakers.
     fn remove(&mut self, slot: usize) -> Vec<Waker> {
         let Some(removed) = self.slots[slot].take() else { panic!("claim {slot} does not exist") };
         self.vacant.push(slot);
@@ -172,7 +172,7 @@ impl Claims {
             if !freed {
                 continue;
             }
-            // Granting changes nobody's right: a conflict counts from arrival on, held or not.
+            // Granting does not affect other claims: a claim conflicts from its arrival, held or not.
             if let Some(claim) = &mut self.slots[index] {
                 claim.held = true;
                 self.waiting_count -= 1;
@@ -238,7 +238,7 @@ mod tests {
         assert!(poll(&mut next).is_none());
         drop(abandoned);
         assert!(poll(&mut next).is_some());
-        // Granted but never polled again: the claim goes back all the same.
+        // Granted but never polled again: the claim is still released.
         let mut granted = lock.acquire(0..4, Exclusive);
         assert!(poll(&mut granted).is_none());
         drop((held, next));
@@ -257,7 +257,7 @@ mod tests {
         assert_eq!(lock.claims.borrow().slots.len(), 1);
     }
 
-    /// Against a model that grants by definition: every claim whose earlier conflicts are all gone.
+    /// Compares with a model that grants every claim that has no earlier conflicting claim.
     #[test]
     fn grants_are_exactly_those_of_the_definition() {
         use rand::{RngExt, SeedableRng};

@@ -1,12 +1,11 @@
 //! Growing and shrinking a volume in use.
 //!
-//! Guarantees: what growth adds reads as zeros, also when an earlier shrink, or this one's own
-//! predecessor before a crash, has left data there; a shrink lets nothing new in beyond the new end,
-//! waits for what is in flight there and gives the space back.
+//! Guarantees: added space reads as zeros, even if an earlier shrink or a resize interrupted by a crash left data
+//! there. A shrink rejects new I/O beyond the new end, waits for I/O in flight there, and frees the space.
 //!
-//! Who keeps the size elsewhere, from where the volume is opened, prepares growth first, then records the size, then
-//! resizes: hosts write nothing beyond a size that is not on record, and whoever opens the volume with the new one in
-//! between finds zeros there. A shrink is recorded first.
+//! A caller that stores the size elsewhere must grow a volume in this order: prepare the growth, record the size,
+//! resize. Hosts then never write beyond the recorded size, and a node that opens the volume with the new size in
+//! between reads zeros there. A shrink is recorded first.
 
 use std::rc::Rc;
 
@@ -16,49 +15,58 @@ use super::device::DeviceError;
 use super::history::SnapshotError;
 use super::range_lock::{LockMode, RangeGuard};
 use gemel_base::units::{BlockAddress, Version};
+use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, SnapshotStore};
 
-/// Whether a resize may throw data away.
+/// Whether a resize may discard data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shrinking {
-    /// A size below the present one is an error.
+    /// A size below the current one is an error.
     Refuse,
-    /// What lies beyond a smaller size is lost.
+    /// Data beyond the new size is lost.
     DiscardBeyond,
 }
 
 /// Why a volume was not resized.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum ResizeError {
     /// The size is zero or not a multiple of 4096.
-    #[error("a volume's size is a multiple of 4096 bytes, which {size_bytes} is not")]
     NotWholeBlocks {
-        /// Size asked for.
+        /// Requested size.
         size_bytes: u64,
     },
-    /// It would shrink, and that was not allowed.
-    #[error(
-        "{to_bytes} bytes is less than the present {from_bytes}: shrinking loses data and must be asked for"
-    )]
+    /// The volume would shrink, which was not allowed.
     WouldShrink {
-        /// Present size.
+        /// Current size.
         from_bytes: u64,
-        /// Size asked for.
+        /// Requested size.
         to_bytes: u64,
     },
-    /// A rollback is under way.
-    #[error("the volume is being rolled back to a snapshot: wait until that is done")]
+    /// A rollback is in progress.
     RollingBack,
-    /// The store failed. A shrink has taken effect for hosts; calling again goes on giving back space.
-    #[error("the resize was not completed: {0}")]
+    /// The store failed. A shrink is already visible to hosts; calling again continues to free the space.
     Device(#[from] DeviceError),
+}
+
+impl ToMessage for ResizeError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::NotWholeBlocks { size_bytes } => message!("resize-not-whole-blocks", size_bytes),
+            Self::WouldShrink { from_bytes, to_bytes } => {
+                message!("resize-would-shrink", from_bytes, to_bytes)
+            }
+            Self::RollingBack => message!("volume-busy-rolling-back"),
+            Self::Device(error) => message!("resize-incomplete", error),
+        }
+    }
 }
 
 impl<S: BlockStore + 'static> Volume<S> {
     /// Changes the size to `size_bytes`. Concurrent resizes take effect one after the other.
     ///
     /// # Errors
-    /// As in [`ResizeError`]; a volume that could not grow has its old size.
+    /// See [`ResizeError`]; a volume that could not grow has its old size.
     pub async fn resize(&self, size_bytes: u64, shrinking: Shrinking) -> Result<(), ResizeError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(DeviceError::Gone)?;
@@ -66,7 +74,7 @@ impl<S: BlockStore + 'static> Volume<S> {
             return Err(ResizeError::NotWholeBlocks { size_bytes });
         }
         let _turn = shared.resizing.acquire(0..1, LockMode::Exclusive).await;
-        // What lies beyond the end would be put back.
+        // The rollback would restore data beyond the new end.
         if shared.is_restoring.get() {
             return Err(ResizeError::RollingBack);
         }
@@ -75,7 +83,7 @@ impl<S: BlockStore + 'static> Volume<S> {
             if shrinking == Shrinking::Refuse {
                 return Err(ResizeError::WouldShrink { from_bytes, to_bytes: size_bytes });
             }
-            // From here on nothing new starts beyond the end; the lock below waits for the rest.
+            // New I/O beyond the end is rejected from here on. The lock below waits for I/O in flight.
             shared.size_bytes.set(size_bytes);
         }
         let kept_blocks = size_bytes.min(from_bytes) / BLOCK_BYTES;
@@ -90,10 +98,10 @@ impl<S: BlockStore + 'static> Volume<S> {
         Ok(())
     }
 
-    /// Clears what lies between the present end and that of a larger size, and leaves the size as it is.
+    /// Clears the blocks between the current end and a larger size, without changing the size.
     ///
     /// # Errors
-    /// As in [`ResizeError`]; nothing that hosts see has changed.
+    /// See [`ResizeError`]. Nothing visible to hosts has changed.
     pub async fn prepare_growth(&self, size_bytes: u64) -> Result<(), ResizeError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(DeviceError::Gone)?;
@@ -109,8 +117,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         Ok(())
     }
 
-    /// Makes holes of the mapped runs of blocks from `start` to before `end`. `alone` is the lock on
-    /// them, so what is mapped does not change but by this.
+    /// Unmaps all mapped runs in `start..end`. `alone` is the exclusive lock on that range, so nothing else changes it.
     async fn discard_mapped(&self, start: u64, end: u64, alone: Rc<RangeGuard>) -> Result<(), DeviceError> {
         let shared = &self.shared;
         let store = &shared.services.store;
@@ -134,14 +141,14 @@ impl<S: BlockStore + 'static> Volume<S> {
 }
 
 impl<S: SnapshotStore + 'static> Volume<S> {
-    /// Whether a shrink has cut off something that a snapshot shows from block `end` on, where the volume
-    /// ends now. Waits for a resize that is under way.
+    /// Whether a shrink has truncated data that a snapshot shows at or after block `end`, the current end of the
+    /// volume. Waits for a resize in progress.
     ///
-    /// What is still there was no part of the volume when the snapshot was taken: a shrink that did not
-    /// come to its end has left it.
+    /// Data that is still mapped there was not part of the volume when the snapshot was taken: an incomplete shrink
+    /// left it behind.
     ///
     /// # Errors
-    /// As in [`SnapshotError`].
+    /// See [`SnapshotError`].
     pub async fn is_cut_off(&self, snapshot: Version, end: u64) -> Result<bool, SnapshotError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
@@ -149,7 +156,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let (store, id) = (&shared.services.store, shared.id);
         let is_mapped = |runs: Vec<BlockRun>| runs.first().is_some_and(|run| run.mapped);
         let mut first = BlockAddress(end);
-        // One block at first: data is looked at block by block, and there may be much of it.
+        // Check one block first: mapped runs are scanned block by block and may be long.
         if !is_mapped(store.allocation_at(id, snapshot, first, 1, 1).await?) {
             let gap = store.allocation_at(id, snapshot, first, u64::MAX - end, 1).await?;
             first = gap.first().map_or(BlockAddress(u64::MAX), |gap| gap.address.offset(gap.count));
@@ -157,7 +164,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         if first.0 == u64::MAX {
             return Ok(false);
         }
-        // While a rollback is under way the volume has there what an older snapshot shows.
+        // During a rollback the volume shows an older snapshot's data there.
         let is_left = first.0 >= self.size_bytes() / BLOCK_BYTES
             && self.rollback()?.is_none()
             && is_mapped(store.allocation(id, first, 1, 1).await?);
@@ -165,5 +172,5 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     }
 }
 
-/// Runs of a volume looked at together.
+/// Runs per query.
 const RUNS_AT_A_TIME: usize = 256;

@@ -1,21 +1,21 @@
-//! Rolling a volume back: from one version on it shows what it was at a snapshot.
+//! Rolls a volume back to a snapshot.
 //!
-//! How:
-//! 1. With no write in flight, a snapshot of what there is (so that a rollback can be undone) and behind it the *mark*, a
-//!    snapshot whose record names the one to go back to ([`rollback_record`]), go into the volume's chain. From the mark on
-//!    the volume shows the older state, on both replicas at one cut: the store sees to that.
-//! 2. Meanwhile hosts read and write, what the snapshots differ in is written again, as it shows itself: ordinary writes, each
-//!    under the lock of its blocks.
-//! 3. When all of that is durable, the mark is dropped.
+//! Steps:
+//! 1. With no write in flight, two log records are appended: a snapshot of the current state, so that the rollback can
+//!    be undone, and the rollback *marker*, a snapshot whose record names the target ([`rollback_record`]). From the
+//!    marker's version, the store shows the older state, identically on both replicas.
+//! 2. While hosts continue to read and write, the blocks that differ between target and marker are rewritten with the
+//!    data that the volume shows. These are ordinary writes, each under the lock of its blocks.
+//! 3. When all of them are durable, the marker is dropped.
 //!
-//! What is to be written is told by the two snapshots, which are the same on both replicas, and not by what has been written
-//! since: entries that are newer than the mark may be copies that a resync, or healing, has put there on one side alone. So
-//! whoever serves the volume anew begins the writing anew, and the mark goes only when one of them has done all of it
-//! ([`Mutant::RestoreTrustsVersions`]).
+//! The blocks to rewrite are determined by the two snapshots, which are identical on both replicas. Later writes are
+//! not considered, because entries newer than the marker may be copies that a resync or a repair has written to one
+//! replica only. So a new primary restarts the rewrite, and the marker is dropped only after one node has completed all
+//! of it ([`Mutant::RestoreTrustsVersions`]).
 //!
-//! Until the mark is gone no snapshot is taken: its view would not be what the volume shows. So blocks that can't be read do not
-//! keep it for ever: after [`MOST_UNREADABLE_ROUNDS`] they are written as what they are, unreadable until a host writes them. The
-//! snapshot still has whatever a disk that comes back may have of them.
+//! No snapshot is taken while the marker exists, because it would not match what the volume shows. Unreadable blocks
+//! therefore must not stall a rollback forever. After [`MOST_UNREADABLE_ROUNDS`] they are marked unreadable until a
+//! host rewrites them. The target snapshot still refers to any data that a returning disk may hold.
 //!
 //! [`rollback_record`]: gemel_store_api::rollback_record
 
@@ -34,30 +34,30 @@ use super::{HOLE_BLOCKS, Shared, Volume};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_store_api::{BlockWrite, Reach, SnapshotEntry, SnapshotStore, StoreError, rollback_of};
 
-/// A rollback that is under way.
+/// A rollback in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rollback {
-    /// The snapshot that the volume shows.
+    /// The target snapshot.
     pub to: Version,
-    /// The mark.
+    /// The rollback marker.
     pub mark: Version,
 }
 
 impl<S: SnapshotStore + 'static> Volume<S> {
-    /// Has the volume show what it was at the snapshot `to`, from some version on, and takes a snapshot of what it is before
-    /// that, with this record; that one's version. What follows goes on by itself.
+    /// Rolls the volume back to the snapshot `to`. First takes a snapshot of the current state with the record
+    /// `before`, and returns its version. The blocks are rewritten in the background.
     ///
     /// # Errors
-    /// As in [`SnapshotError`]; after an error of the store it may come about all the same, as any write.
+    /// See [`SnapshotError`]. Like any write, the rollback may still take effect after a store error.
     pub async fn roll_back(&self, to: Version, before: &SnapshotRecord) -> Result<Version, SnapshotError> {
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
         let turn = self.shared.snapshot_turn.acquire(0..1, LockMode::Exclusive).await;
         let target = self.record_of(to)?;
         self.check_new(before)?;
-        // A store that keeps no versions can't: it says so.
+        // A store that keeps no versions cannot roll back, and fails here.
         let (store, id) = (&self.shared.services.store, self.shared.id);
         store.changed_between(id, Version::default(), to, BlockAddress(0), 1).await?;
-        // Nothing is between the two snapshots but what was never acknowledged.
+        // No acknowledged write may lie between the two snapshots.
         let blocks = self.shared.locks.acquire(0..u64::MAX, LockMode::Exclusive).await;
         let kept = self.settle(vec![statement(before)], ());
         let version = self.latest_version();
@@ -72,13 +72,14 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         };
         self.shared.may_be_rolled_back.set(true);
         let marked = self.settle(vec![statement(&mark)], (turn, blocks));
-        // Whether or not anybody waits for the mark: it begins when that has its turn.
+        // Start the task even if the caller is dropped. It proceeds when the marker releases the snapshot lock.
         self.start_restoring();
         marked.await?;
         Ok(version)
     }
 
-    /// Goes on with a rollback that is under way, if one is, as a task: to be called when the volume's service begins.
+    /// Resumes a rollback in progress, if any, as a background task. Call this when the node starts to serve the
+    /// volume.
     pub fn go_on_with_rollback(&self) {
         if !matches!(self.rollback(), Ok(None)) {
             self.start_restoring();
@@ -99,10 +100,10 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         }));
     }
 
-    /// The rollback that is under way, if one is.
+    /// The rollback in progress, if any.
     ///
     /// # Errors
-    /// When the store does not say.
+    /// If the store fails.
     pub fn rollback(&self) -> Result<Option<Rollback>, StoreError> {
         let entries = self.shared.services.store.snapshots(self.shared.id)?;
         let found = |entry: &SnapshotEntry| {
@@ -111,22 +112,23 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(entries.iter().rev().find_map(found))
     }
 
-    /// How much of a rollback is done: blocks of the volume that were looked through, and all of them.
+    /// The progress of a rollback: blocks scanned, and total blocks.
     #[must_use]
     pub fn rollback_progress(&self) -> Option<(u64, u64)> {
         let shared = &self.shared;
         shared.is_restoring.get().then(|| (shared.restored_until.get(), self.size_bytes() / BLOCK_BYTES))
     }
 
-    /// When to try again; none when there is nothing more to do. Counts the rounds that met what can't be read.
+    /// Makes one attempt. Returns the delay before the next one, or `None` when done. Counts the rounds that hit
+    /// unreadable blocks.
     async fn restore_once(shared: &Weak<Shared<S>>, unreadable_rounds: &mut u32) -> Option<Duration> {
         let volume = Self { shared: shared.upgrade()? };
-        // A node that lacks something, or may be of an older release, gets whole blocks only.
+        // Never mark blocks unreadable for a node that is out of sync or may run an older release.
         let knows_lost = volume.shared.services.store.reach() != Reach::Unequal;
         match volume.restore(knows_lost && *unreadable_rounds >= MOST_UNREADABLE_ROUNDS).await {
             Ok(Restored::All) => Some(Duration::ZERO),
             Ok(Restored::Nothing) | Err(SnapshotError::Closed) => None,
-            // A disk or the other node may come back, or a host may write what can't be read.
+            // A disk or the other node may return, or a host may overwrite the unreadable blocks.
             Err(SnapshotError::Store(StoreError::Medium { .. })) => {
                 *unreadable_rounds += 1;
                 Some(UNREADABLE_PAUSE)
@@ -135,7 +137,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         }
     }
 
-    /// Writes again what the rollback shows, and ends it. What can't be read is written as lost, or keeps it from ending.
+    /// Rewrites the rolled-back blocks and ends the rollback. Unreadable blocks are marked as lost if
+    /// `gives_up_unreadable`; otherwise the rollback does not end.
     async fn restore(&self, gives_up_unreadable: bool) -> Result<Restored, SnapshotError> {
         let shared = &self.shared;
         let (id, store) = (shared.id, &shared.services.store);
@@ -143,7 +146,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
             let _turn = shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
             let rollback = self.rollback()?;
-            // Whoever begins one has the turn alone when he looks at this.
+            // A new rollback checks this flag while it holds the snapshot lock exclusively.
             shared.is_restoring.set(rollback.is_some());
             rollback
         };
@@ -195,18 +198,18 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(Restored::All)
     }
 
-    /// Writes the first of these blocks as holes, as far as they show none and are more than a piece: a host may have unmapped
-    /// terabytes. The first block that is left.
+    /// Writes the leading unmapped part of `blocks` as holes if it is longer than a piece, because a host may have
+    /// unmapped terabytes. Returns the first remaining block.
     async fn put_back_holes(&self, mut blocks: Range<u64>) -> Result<u64, SnapshotError> {
         let shared = &self.shared;
         let unmapped = async |first: u64, count: u64| {
             let runs = shared.services.store.allocation(shared.id, BlockAddress(first), count, 1).await;
-            // What can't be looked up is met again when it is read.
+            // A failed lookup recurs when the block is read.
             runs.ok()
                 .and_then(|runs| runs.first().filter(|run| !run.mapped).map(|run| run.count))
                 .unwrap_or(0)
         };
-        // Hosts wait for no lock where there is data.
+        // Check before locking, so that hosts do not wait for a large lock over data.
         while blocks.start + PIECE_BLOCKS < blocks.end
             && unmapped(blocks.start, PIECE_BLOCKS).await == PIECE_BLOCKS
         {
@@ -224,7 +227,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(blocks.start)
     }
 
-    /// Writes blocks as they show themselves. All that can be read are, when some can't; those are given up, if they may be.
+    /// Rewrites blocks with the data that the volume shows. Readable blocks are rewritten even if others are
+    /// unreadable; those are marked as lost if allowed.
     async fn put_back(
         &self,
         blocks: Range<u64>,
@@ -275,7 +279,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(pieces.into_iter().flat_map(block).collect())
     }
 
-    /// A mistake: what is newer than the mark is taken for written.
+    /// Seeded bug: treats entries newer than the marker as already rewritten.
     async fn without_newer(
         &self,
         writes: Vec<BlockWrite>,
@@ -300,11 +304,11 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     }
 }
 
-/// What became of an attempt to end a rollback.
+/// The outcome of an attempt to complete a rollback.
 enum Restored {
-    /// It has ended.
+    /// The rollback is complete.
     All,
-    /// There was none.
+    /// No rollback was in progress.
     Nothing,
 }
 
@@ -316,10 +320,10 @@ fn statement(record: &SnapshotRecord) -> BlockWrite {
 const PIECE_BLOCKS: u64 = 64;
 const PIECES_AT_A_TIME: usize = 8;
 const RUNS_AT_A_TIME: usize = 64;
-/// Until what failed is tried again: a pool may have space again, or a node its right to serve.
+/// Retry delay: the pool may regain space, or the node its right to serve.
 const PAUSE: Duration = Duration::from_secs(1);
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(60);
-/// How often what can't be read is tried again, before a rollback ends without it.
+/// How often unreadable blocks are retried before a rollback ends without them.
 const MOST_UNREADABLE_ROUNDS: u32 = 10;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Copies inside the pool: blocks become what others are, without being read or written.
+//! Copy offload within a pool: blocks share the data of other blocks, without reading or writing it.
 //!
-//! The source's blocks are held still from the look at them until the append has settled, on both nodes where there are two: so
-//! both have the same in them when they are told to share. Where that is not certain the caller copies.
+//! The source blocks are quiesced from their lookup until the append has settled, on both nodes of a mirror. So both
+//! nodes have the same data when they share it. If that cannot be guaranteed, the caller copies instead.
 
 use super::Volume;
 use super::blocks::BLOCK_BYTES;
@@ -36,7 +36,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         let _reading = source.shared.gate.enter().ok_or(DeviceError::Gone)?;
         self.account(OperationKind::Write, length, async || {
             let blocks = |start: u64| start / BLOCK_BYTES..start / BLOCK_BYTES + count;
-            // Both claims take their places in the same turn: else two copies could wait for each other.
+            // Queue both claims without yielding; otherwise two copies could deadlock.
             let own = self.shared.locks.acquire(blocks(start), LockMode::Shared);
             let still = source.shared.locks.acquire(blocks(from), LockMode::Exclusive);
             let guards = (own.await, still.await);
@@ -44,16 +44,16 @@ impl<S: BlockStore + 'static> Volume<S> {
             let shared = source.shared.services.store.share(source.id(), first, count).await;
             let found = match shared {
                 Ok(found) => found,
-                // Copying meets it again, and has the other node to ask.
+                // The fallback copy hits the same error, but can read from the other node.
                 Err(StoreError::Medium { .. }) => None,
                 Err(error) => return Err(source.device_error(error, from)),
             };
             let Some((shared, _prepared)) = found else { return Ok(false) };
             let address = BlockAddress(start / BLOCK_BYTES);
             let writes = vec![BlockWrite::Shared { address, blocks: shared }];
-            // Blocks that have space already need none.
+            // Blocks that are already allocated need no new space.
             let _has_room = self.shared.services.store.prepare(self.id(), &writes).await;
-            // Since it was asked last, one of the nodes may have fallen behind.
+            // One of the nodes may have fallen out of sync since the first check.
             if !self.may_share(source) {
                 return Ok(false);
             }
@@ -66,7 +66,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         .await
     }
 
-    /// Whether both volumes are the same wherever appends to this one go.
+    /// Whether the source is identical on every store that receives this volume's appends.
     fn may_share(&self, source: &Self) -> bool {
         match (self.shared.services.store.reach(), source.shared.services.store.reach()) {
             (Reach::Here, _) | (Reach::Both, Reach::Both) => true,

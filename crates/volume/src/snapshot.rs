@@ -1,75 +1,86 @@
-//! What is kept about a snapshot, beside its cut: the contents of its statement in the volume's chain.
+//! Snapshot metadata: the contents of a snapshot's log record.
 //!
-//! The store and the mirror carry it as bytes that they do not look into; a snapshot is named by the version of its
-//! statement. Format 1, little-endian: format, kind, length of the name in bytes (a byte each), id, time of taking,
-//! end of protection (0: none), group (0: none) as u64 each, then the name; in the place of the group a schedule's has the seconds
-//! between two of them (0 where an earlier release took it). What a newer format says is not guessed. Format 2 is
-//! the mark of a rollback: format, epoch (u32) and sequence number (u64) of the snapshot that is gone back to, then a record of
-//! format 1; the store knows it too ([`rollback_of`]). Format 3 is that of moments, of which nothing is said but times
-//! ([`moment_of`]).
+//! The store and the mirror treat it as opaque bytes. A snapshot is identified by the version of its log record.
+//! Unknown formats are rejected. All numbers are little-endian.
+//!
+//! - Format 1: format, kind and name length (one byte each); id, creation time, end of protection (0: none) and group
+//!   (0: none), each a u64; then the name. A scheduled snapshot stores its interval in seconds in the group field (0 if
+//!   an earlier release took it).
+//! - Format 2, a rollback marker: format, epoch (u32) and sequence number (u64) of the target snapshot, then a record
+//!   of format 1. The store also reads this format ([`rollback_of`]).
+//! - Format 3, a recovery point: only timestamps ([`moment_of`]).
 
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::Version;
+use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{
     MomentTimes, moment_of, moment_record, rollback_of, rollback_record, set_aside_of, set_aside_record,
 };
 
-/// A snapshot, for people and for schedules.
+/// The metadata of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotRecord {
-    /// A random number, by which it is told from one that had its name before. Never zero.
+    /// A random number that distinguishes it from an earlier snapshot of the same name. Never zero.
     pub id: u64,
-    /// How people call it: see [`SnapshotRecord::is_name`].
+    /// Its name: see [`SnapshotRecord::is_name`].
     pub name: String,
     /// When it was taken, by the clock of the node that took it.
     pub taken_unix_ms: u64,
-    /// Nobody deletes it before.
+    /// It cannot be deleted before this time.
     pub protected_until_unix_ms: Option<u64>,
-    /// Who took it.
+    /// What created it.
     pub kind: SnapshotKind,
-    /// Number that the snapshots of several volumes at one cut have in common. Never zero.
+    /// Shared by all snapshots of a group snapshot. Never zero.
     pub group: Option<u64>,
 }
 
-/// Who took a snapshot.
+/// What created a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SnapshotKind {
     /// An administrator.
     Manual,
     /// A schedule, which also deletes it.
     Schedule {
-        /// Which one: seconds between two of its snapshots. Zero where a release took it that knew one schedule a volume.
+        /// The schedule's interval in seconds. Zero if taken by a release that supported only one schedule per volume.
         every_seconds: u64,
     },
-    /// A replica, of what it had before it was brought up to date. It is no part of the volume's list, unless an
-    /// operator makes that replica the volume.
+    /// A replica, to keep its state from before a resync. Not listed unless an administrator forces that replica to
+    /// become primary.
     BeforeResync,
-    /// The mark of a rollback: from here on the volume shows an older snapshot, whose name this one has. It is no part of the
-    /// volume's list.
+    /// A rollback marker: from this version the volume shows an older snapshot, whose name the marker carries. Not
+    /// listed.
     Rollback {
-        /// That snapshot.
+        /// The target snapshot.
         to: Version,
     },
-    /// The volume's retention window, which also drops it (`moments`). It is no part of the volume's list, has no other name than
-    /// its time, and nothing else beside that.
+    /// The retention window, which also drops it. Not listed. A recovery point has only timestamps, and its
+    /// name is derived from them.
     Moment {
-        /// Since when all moments were kept, in milliseconds since 1970.
+        /// The start of the retention window, in Unix milliseconds.
         kept_since_unix_ms: u64,
     },
 }
 
-/// Why bytes are no record.
+/// Why a snapshot record cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum SnapshotRecordError {
-    /// They end early.
-    #[error(transparent)]
+    /// The record is truncated.
     CutShort(#[from] CutShort),
-    /// They are of a format that this release does not know.
-    #[error("a snapshot's record of format {0}; this release knows format 1")]
+    /// This release does not support the record's format.
     UnknownFormat(u8),
-    /// A field has a value that it can't have.
-    #[error("a malformed record of a snapshot")]
+    /// A field has an invalid value.
     Malformed,
+}
+
+impl ToMessage for SnapshotRecordError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::CutShort(_) => message!("snapshot-record-truncated"),
+            Self::UnknownFormat(format) => message!("snapshot-record-unknown-format", format),
+            Self::Malformed => message!("snapshot-record-malformed"),
+        }
+    }
 }
 
 impl SnapshotRecord {
@@ -80,16 +91,16 @@ impl SnapshotRecord {
         (1..=MOST_NAME_BYTES).contains(&name.len()) && !name.starts_with('-') && name.chars().all(is_usual)
     }
 
-    /// Whether it may be deleted at this time.
+    /// Whether it is protected from deletion at this time.
     #[must_use]
     pub fn is_protected(&self, now_unix_ms: u64) -> bool {
         self.protected_until_unix_ms.is_some_and(|until| now_unix_ms < until)
     }
 
-    /// As bytes.
+    /// Encodes the record.
     ///
     /// # Panics
-    /// When the name is none, a number that is never zero is zero, or a schedule's is one of a group.
+    /// If the name is invalid, the id or group is zero, or a scheduled snapshot has a group.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         assert!(Self::is_name(&self.name) && self.id > 0 && self.group != Some(0), "{self:?}");
@@ -117,10 +128,10 @@ impl SnapshotRecord {
         bytes
     }
 
-    /// Reads what [`Self::encode`] made.
+    /// Decodes the result of [`Self::encode`].
     ///
     /// # Errors
-    /// When it is something else.
+    /// If the bytes are not a valid record.
     pub fn decode(bytes: &[u8]) -> Result<Self, SnapshotRecordError> {
         if let Some((to, about)) = rollback_of(bytes) {
             let about = match rollback_of(about) {
@@ -168,7 +179,8 @@ impl SnapshotRecord {
         }
     }
 
-    /// The record under which a store sets this snapshot aside, which was taken in this epoch: another one may come to have its name.
+    /// The record under which a store sets aside this snapshot, taken in `epoch`. It is renamed, because another
+    /// snapshot may reuse its name.
     #[must_use]
     pub fn encode_aside(&self, epoch: u32) -> Vec<u8> {
         let mut name = format!("kept-{epoch}-{}", self.name);
@@ -176,13 +188,14 @@ impl SnapshotRecord {
         set_aside_record(&Self { name, ..self.clone() }.encode())
     }
 
-    /// Reads what [`Self::encode_aside`] made; none when it is something else.
+    /// Decodes the result of [`Self::encode_aside`]; `None` for any other record.
     #[must_use]
     pub fn decode_aside(bytes: &[u8]) -> Option<Self> {
         Self::decode(set_aside_of(bytes)?).ok()
     }
 
-    /// Whether these bytes are the record of what is for no list: what a replica or a rollback keeps for itself, and moments.
+    /// Whether this record belongs to an unlisted snapshot: one that is internal to a replica or a rollback, or a
+    /// recovery point.
     #[must_use]
     pub fn is_hidden(bytes: &[u8]) -> bool {
         let is_hidden =
@@ -192,7 +205,7 @@ impl SnapshotRecord {
             || Self::decode(bytes).is_ok_and(is_hidden)
     }
 
-    /// Whether these bytes are the record of what a replica had before it was brought up to date.
+    /// Whether this record belongs to a replica's snapshot from before a resync.
     #[must_use]
     pub fn is_before_resync(bytes: &[u8]) -> bool {
         Self::decode(bytes).is_ok_and(|record| record.kind == SnapshotKind::BeforeResync)

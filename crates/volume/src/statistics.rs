@@ -1,10 +1,10 @@
-//! What a volume has done: operations, bytes, errors and latencies by kind.
+//! I/O statistics of a volume: operations, bytes, errors and latencies by kind.
 
 use std::time::Duration;
 
 use gemel_base::histogram::Histogram;
 
-/// Kinds of operation told apart in statistics.
+/// The kinds of operation that are counted separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OperationKind {
     /// Reads.
@@ -13,7 +13,7 @@ pub enum OperationKind {
     Write,
     /// Writes of one repeated block.
     WriteSame,
-    /// Compare-and-write, whatever the comparison said.
+    /// Compare-and-write, including miscompares.
     CompareAndWrite,
     /// Unmapping.
     Unmap,
@@ -69,11 +69,11 @@ impl VolumeStatistics {
 /// Totals of one kind of operation.
 #[derive(Clone, Debug, Default)]
 pub struct OperationStatistics {
-    /// Operations that ended, the failed ones included.
+    /// Completed operations, including failed ones.
     pub operations: u64,
     /// Operations that failed.
     pub errors: u64,
-    /// Bytes of those that did not fail.
+    /// Bytes of successful operations.
     pub bytes: u64,
     /// From the call to the completion, in nanoseconds.
     pub latency_ns: Histogram,

@@ -1,4 +1,4 @@
-//! Whether blocks have changed since somebody asked to be told: what tokens for copies go by.
+//! Detects changes to ranges of blocks, which invalidate the tokens of offloaded copies.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -6,34 +6,34 @@ use std::rc::{Rc, Weak};
 
 use gemel_store_api::BlockWrite;
 
-/// Blocks as they were when this was made.
+/// Tracks whether some blocks have changed since the watch was created.
 #[derive(Clone, Debug, Default)]
 pub struct Watch(Rc<Cell<bool>>);
 
 impl Watch {
-    /// Whether one of them may hold something else by now.
+    /// Whether any watched block may have changed.
     #[must_use]
     pub fn has_changed(&self) -> bool {
         self.0.get()
     }
 }
 
-/// All watches of a device. While there are none, a write pays one comparison.
+/// All watches of a device. Without watches, a write costs one extra comparison.
 #[derive(Debug, Default)]
 pub struct Watches(RefCell<Vec<Watched>>);
 
-/// Blocks, and who is told.
+/// A range of blocks, and the flag to set when it changes.
 type Watched = (Range<u64>, Weak<Cell<bool>>);
 
 impl Watches {
-    /// Lets `watch` cover `blocks` too. Nothing that is being written may touch them now.
+    /// Adds `blocks` to `watch`. No write to them may be in flight.
     pub fn add(&self, blocks: Range<u64>, watch: &Watch) {
         let mut all = self.0.borrow_mut();
         all.retain(|(_, watch)| watch.strong_count() > 0);
         all.push((blocks, Rc::downgrade(&watch.0)));
     }
 
-    /// These blocks are about to change.
+    /// Reports that `blocks` are about to change.
     pub fn changes(&self, blocks: &Range<u64>) {
         if self.0.borrow().is_empty() {
             return;
@@ -46,7 +46,7 @@ impl Watches {
         });
     }
 
-    /// Before `writes` are appended, which ascend: what lies between them counts as changed too.
+    /// Call this before appending `writes`, which are in address order. The gaps between them also count as changed.
     pub(super) fn note(&self, writes: &[BlockWrite]) {
         if let (Some(first), Some(last)) = (writes.first(), writes.last()) {
             self.changes(&(first.blocks().start..last.blocks().end));

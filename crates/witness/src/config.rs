@@ -1,4 +1,4 @@
-//! The configuration of `gemel-witness`: `/etc/gemel/witness.toml`, whose keys `deploy/witness.toml` documents.
+//! The configuration of `gemel-witness`, `/etc/gemel/witness.toml`. `deploy/witness.toml` documents its keys.
 
 use std::path::{Path, PathBuf};
 
@@ -7,8 +7,9 @@ use serde::Deserialize;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_peer::settings::PeerSettings;
+use gemel_service::config::{ConfigFile, LoadError};
 
-/// Where the configuration is looked for when no other place is given.
+/// Default path of the configuration file.
 pub const DEFAULT_PATH: &str = "/etc/gemel/witness.toml";
 
 /// The whole configuration.
@@ -17,67 +18,74 @@ pub const DEFAULT_PATH: &str = "/etc/gemel/witness.toml";
 pub struct Config {
     /// Name of the witness.
     pub name: NodeName,
-    /// Directory of its log of consensus.
+    /// Directory of the Raft log.
     #[serde(default = "default_state_dir")]
     pub state_dir: PathBuf,
-    /// How it and the nodes find each other.
+    /// Addresses and credentials for connecting to the nodes.
     pub pair: PeerSettings,
 }
 
-/// Why there is no configuration.
+/// Failure to load the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file can't be read.
-    #[error("cannot read the configuration {path}: {source}; name another place with --config")]
+    /// The file cannot be read.
+    #[error("cannot read the configuration {path}: {source}; use --config to specify another file")]
     Read {
         /// The file.
         path: PathBuf,
         /// Cause.
         source: std::io::Error,
     },
-    /// The file is not a configuration; the source names line and key.
-    #[error("in the configuration {path}: {source}")]
+    /// The file has a syntax error, an unknown key or an invalid value. The source names the line and key.
+    #[error("invalid configuration {path}: {source}")]
     Parse {
         /// The file.
         path: PathBuf,
         /// Line, key and cause.
         source: Box<toml::de::Error>,
     },
-    /// Each value is possible, but not all of them together.
-    #[error("in the configuration {path}: {reason}")]
+    /// The values are valid individually but conflict with each other.
+    #[error("invalid configuration {path}: {reason}")]
     Conflict {
         /// The file.
         path: PathBuf,
-        /// What contradicts what.
+        /// A description of the conflict.
         reason: String,
     },
 }
 
+impl ConfigError {
+    fn new(path: &Path, error: LoadError) -> Self {
+        let path = path.to_owned();
+        match error {
+            LoadError::Read(source) => Self::Read { path, source },
+            LoadError::Parse(source) => Self::Parse { path, source },
+            LoadError::Conflict(reason) => Self::Conflict { path, reason },
+        }
+    }
+}
+
 impl Config {
-    /// Reads and checks the file at `path`.
+    /// Reads and validates the file at `path`.
     ///
     /// # Errors
     /// [`ConfigError`].
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        Self::parse(path, &text)
+        gemel_service::config::load(path).map_err(|error| ConfigError::new(path, error))
     }
 
-    /// Checks the text of the file at `path`.
+    /// Parses and validates `text`. `path` is used in error messages.
     ///
     /// # Errors
     /// [`ConfigError`].
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        let config: Self = toml::from_str(text)
-            .map_err(|source| ConfigError::Parse { path: path.to_owned(), source: Box::new(source) })?;
-        match config.pair.conflict(&config.name, SeatKind::Witness) {
-            Some(reason) => {
-                let reason = format!("pair: {reason}");
-                Err(ConfigError::Conflict { path: path.to_owned(), reason })
-            }
-            None => Ok(config),
-        }
+        gemel_service::config::parse(text).map_err(|error| ConfigError::new(path, error))
+    }
+}
+
+impl ConfigFile for Config {
+    fn conflict(&self) -> Option<String> {
+        self.pair.conflict(&self.name, SeatKind::Witness).map(|reason| format!("pair: {reason}"))
     }
 }
 

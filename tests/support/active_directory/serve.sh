@@ -1,12 +1,13 @@
 #!/bin/sh
-# A domain controller of Samba with a few users, on 127.x.y.z, ports 389 and 636; ends with whoever started it.
-# Usage, as root in a mount namespace of its own: serve.sh PROGRAMS FOLDER ADDRESS PASSWORD
+# A Samba domain controller with a few users, on 127.x.y.z, ports 389 and 636. It exits with its parent.
+# Usage, as root in a private mount namespace: serve.sh PROGRAMS FOLDER ADDRESS PASSWORD
 #
-# PROGRAMS is / or a folder that Debian's packages were unpacked in, FOLDER has directory.pem and directory.key and takes
-# everything that is written. Anne is in storage-admins by way of the group it, Bob in helpdesk, Carl in none.
+# PROGRAMS is / or a folder with Debian's packages unpacked in it. FOLDER holds directory.pem and directory.key, and
+# receives all output. Anne is in storage-admins through the nested group "it", Bob is in helpdesk, and Carl is in no
+# group.
 set -eu
 
-# What was unpacked, over this system's own.
+# Overlay the unpacked packages on the system's own files.
 [ "$1" = / ] || mount -t overlay overlay -o "lowerdir=$1/usr:/usr" /usr
 cd "$2"
 mkdir cache run

@@ -1,5 +1,4 @@
-// What a page lacks for those who do not see it, see it badly, or have no mouse (of WCAG 2.2, levels A and AA, what a
-// program can tell). Gives a list of sentences.
+// Checks a page against the WCAG 2.2 level A and AA criteria that a program can test. Returns a list of problems.
 const problems = [];
 const shown = (element) => element.checkVisibility({ visibilityProperty: true });
 const all = (css) => [...document.querySelectorAll(css)].filter(shown);
@@ -25,17 +24,17 @@ for (const control of all('a[href],button,summary')) {
   if (!name(control)) say(control, 'a control without a name (4.1.2)');
 }
 for (const picture of all('img,svg')) {
-  if (!picture.getAttribute('alt') && !picture.getAttribute('aria-label')) say(picture, 'a picture without words (1.1.1)');
+  if (!picture.getAttribute('alt') && !picture.getAttribute('aria-label')) say(picture, 'an image without a text alternative (1.1.1)');
 }
 for (const cell of all('th')) if (!cell.scope) say(cell, 'a heading of a table without a scope (1.3.1)');
-for (const wide of all('.wide')) if (wide.tabIndex < 0) say(wide, 'what scrolls is not reached by keyboard (2.1.1)');
+for (const wide of all('.wide')) if (wide.tabIndex < 0) say(wide, 'a scrollable region without keyboard access (2.1.1)');
 const ids = [...document.querySelectorAll('[id]')].map((element) => element.id);
-for (const id of ids) if (ids.indexOf(id) !== ids.lastIndexOf(id)) problems.push(`twice the id ${id} (4.1.1)`);
+for (const id of ids) if (ids.indexOf(id) !== ids.lastIndexOf(id)) problems.push(`duplicate id ${id} (4.1.1)`);
 for (const skip of document.querySelectorAll('a[href^="#"]')) {
   if (!document.querySelector(skip.getAttribute('href'))) say(skip, 'leads nowhere (2.4.1)');
 }
 
-// Contrast (1.4.3), of all that is text and has a plain background.
+// Contrast (1.4.3) of all text on a plain background.
 const channels = (text) => {
   const numbers = text.match(/[\d.]+/g)?.map(Number) ?? [0, 0, 0, 0];
   return numbers.length < 4 ? [...numbers.slice(0, 3), 1] : numbers;

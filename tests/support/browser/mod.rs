@@ -1,5 +1,4 @@
-//! A real Chromium without a screen, driven by Debian's chromedriver over the WebDriver protocol (W3C Recommendation),
-//! which is JSON over HTTP: what is needed of it takes no more than this.
+//! A minimal WebDriver client (W3C Recommendation, JSON over HTTP) for headless Chromium and Debian's chromedriver.
 
 #![allow(dead_code)] // each test binary uses a part
 
@@ -11,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-/// How long a page may take.
+/// Timeout for loading a page.
 const LIMIT: Duration = Duration::from_secs(30);
 /// Key of an element's identity (WebDriver section 12.1).
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
@@ -29,7 +28,7 @@ pub struct Browser {
 pub struct Element(String);
 
 impl Browser {
-    /// Starts one; without scripts where that is to be shown.
+    /// Starts a browser, with or without JavaScript.
     pub fn start(has_scripts: bool) -> Self {
         let port = super::ports::free_port();
         let profile = tempfile::tempdir().unwrap();
@@ -91,14 +90,14 @@ impl Browser {
         self.text_of(&self.find("body"))
     }
 
-    /// The element by its place: a CSS selector, or an XPath, which begins with a slash.
+    /// Finds an element by CSS selector, or by XPath if the argument starts with a slash.
     pub fn try_find(&self, css: &str) -> Option<Element> {
         let using = if css.starts_with('/') { "xpath" } else { "css selector" };
         let found = self.command("POST", "/elements", &json!({ "using": using, "value": css }));
         found[0][ELEMENT].as_str().map(|id| Element(id.to_owned()))
     }
 
-    /// The element, as soon as it is there.
+    /// Waits for an element.
     pub fn find(&self, css: &str) -> Element {
         let began = Instant::now();
         loop {
@@ -120,14 +119,14 @@ impl Browser {
         self.command("POST", &format!("/element/{}/click", element.0), &json!({}));
     }
 
-    /// Types text where `css` is, in place of what was there.
+    /// Replaces the text of the field that `css` selects.
     pub fn fill(&self, css: &str, text: &str) {
         let element = self.find(css);
         self.command("POST", &format!("/element/{}/clear", element.0), &json!({}));
         self.command("POST", &format!("/element/{}/value", element.0), &json!({ "text": text }));
     }
 
-    /// Sets a time, which is typed part by part, in the order that the browser's language has.
+    /// Sets a field's value directly. Typing a time would depend on the browser's locale.
     pub fn set(&self, css: &str, value: &str) {
         let field = self.find(css);
         let arguments = json!([{ ELEMENT: field.0 }, value]);
@@ -160,23 +159,23 @@ impl Browser {
         self.command("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// Shows pages as a telephone of this size does: windows are never that narrow.
+    /// Emulates a phone of this size, because a window cannot be that narrow.
     pub fn be_telephone(&self, width: u32, height: u32) {
         let size = json!({ "width": width, "height": height, "deviceScaleFactor": 2, "mobile": true });
         self.devtools("Emulation.setDeviceMetricsOverride", &size);
     }
 
-    /// Shows them in its window again.
+    /// Ends the phone emulation.
     pub fn be_window(&self) {
         self.devtools("Emulation.clearDeviceMetricsOverride", &json!({}));
     }
 
-    /// A command of the Chrome DevTools Protocol, which chromedriver takes besides.
+    /// Sends a Chrome DevTools Protocol command through chromedriver.
     fn devtools(&self, command: &str, parameters: &Value) {
         self.command("POST", "/goog/cdp/execute", &json!({ "cmd": command, "params": parameters }));
     }
 
-    /// A picture of the page, kept as output of the build.
+    /// Saves a screenshot in `target/screenshots`.
     pub fn keep_screenshot(&self, name: &str) {
         use base64::Engine;
         let encoded = self.command("GET", "/screenshot", &Value::Null);
@@ -233,7 +232,7 @@ impl Drop for Browser {
         if !self.session.is_empty() && !std::thread::panicking() {
             self.ask("DELETE", &format!("/session/{}", self.session), &Value::Null);
         }
-        // Asked, so that it takes the browser with it.
+        // SIGTERM, so that chromedriver also closes the browser.
         let _ = Command::new("kill").args(["-TERM", &self.driver.id().to_string()]).status();
         let _ = self.driver.wait();
     }

@@ -1,5 +1,6 @@
-//! Two nodes and a witness as three real processes, started one by one: on addresses of their own in 127.0.0.0/8, or
-//! each in a network namespace whose links can be cut ([`Network`]). They die with the thread that started them.
+//! Two nodes and a witness as three real processes, started individually. Each has its own address in 127.0.0.0/8, or
+//! its own network namespace with links that can be cut ([`Network`]). They are killed when the thread that started
+//! them exits.
 
 #![allow(dead_code)] // each user of this module takes a part of it
 
@@ -31,37 +32,37 @@ pub const NODES: [&str; 2] = ["a", "b"];
 /// All members.
 pub const MEMBERS: [&str; 3] = ["a", "b", "w"];
 
-/// How to make a cluster.
+/// Settings of a test cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
     pub disks: usize,
     pub disk_bytes: u64,
-    /// Bytes that each disk has behind these, as a hole.
+    /// Extra bytes at the end of each disk, as a sparse hole.
     pub hole_bytes: u64,
     pub allocation: Allocation,
-    /// CPUs that members are kept on, by name.
+    /// The CPU that each member is pinned to, by name.
     pub cpus: BTreeMap<&'static str, usize>,
     /// Lines added to the `[pool]` section of the nodes' configurations.
     pub pool: String,
-    /// Where the nodes' portals listen, if not at the addresses that hosts are told.
+    /// The listen address of the nodes' portals, if it differs from the address that hosts use.
     pub portal: Option<SocketAddr>,
     /// Sections added to the nodes' configurations.
     pub sections: String,
-    /// Format of the control state that the cluster begins with.
+    /// Initial format of the control state.
     pub format: u32,
-    /// The release that its members begin with.
+    /// Initial release of the members.
     pub release: Release,
 }
 
 /// A release of the programs.
 #[derive(Clone, Debug, Default)]
 pub enum Release {
-    /// The present one.
+    /// The current release.
     #[default]
     Present,
-    /// The present one, told to say that it speaks these versions of the protocols.
+    /// The current release, made to claim these protocol versions.
     Claiming(Vec<&'static str>),
-    /// The one whose programs are in this folder.
+    /// The release whose programs are in this folder.
     Programs(PathBuf),
 }
 
@@ -82,11 +83,11 @@ impl Default for ClusterSettings {
     }
 }
 
-/// Where the members are.
+/// The network that the members are on.
 pub enum Network {
-    /// On loopback addresses that nobody else has: this process's part of 127.0.0.0/8, and a number in it.
+    /// Private loopback addresses: this process's part of 127.0.0.0/8, and a number within it.
     Loopback([u8; 3]),
-    /// Each in a namespace of its own.
+    /// One network namespace per member.
     Rooms(Rooms),
 }
 
@@ -107,7 +108,7 @@ impl Network {
         format!("{ip}:3260").parse().expect("an address")
     }
 
-    /// Where a member reaches another one: one address a link.
+    /// The addresses at which one member reaches another, one per link.
     fn addresses(&self, from: &str, to: &str) -> Vec<String> {
         match self {
             Self::Loopback([room, process, number]) => {
@@ -118,7 +119,7 @@ impl Network {
         }
     }
 
-    /// What a member listens on for the others.
+    /// The address on which a member listens for the others.
     fn listens_on(&self, member: &str) -> String {
         match self {
             Self::Loopback(_) => self.addresses("", member)[0].clone(),
@@ -126,7 +127,7 @@ impl Network {
         }
     }
 
-    /// `program`, to be run where a member is.
+    /// A command that runs `program` in a member's network.
     fn command(&self, member: &str, program: &str) -> Command {
         match self {
             Self::Loopback(_) => Command::new(program),
@@ -139,17 +140,17 @@ impl Network {
     }
 }
 
-/// A cluster whose members run until they are killed, or it is dropped.
+/// A cluster whose members run until they are killed or the cluster is dropped.
 pub struct Cluster {
     settings: ClusterSettings,
     pub network: Network,
     uuid: ClusterUuid,
-    /// What each member was last started as.
+    /// The release that each member runs.
     releases: RefCell<BTreeMap<String, Release>>,
     processes: RefCell<BTreeMap<String, Child>>,
     folder: PathBuf,
     _place: Option<tempfile::TempDir>,
-    /// One cluster at a time: hosts must not wait longer than they can bear, and processors are few.
+    /// One cluster at a time: the tests limit how long hosts may wait, and CPUs are few.
     _turn: MutexGuard<'static, ()>,
 }
 
@@ -183,7 +184,7 @@ impl Cluster {
             processes: RefCell::default(),
             folder: folder.to_owned(),
             _place: None,
-            // A test that failed has no effect on the next.
+            // A failed test must not affect the next one.
             _turn: TURN.lock().unwrap_or_else(PoisonError::into_inner),
         };
         MEMBERS.iter().for_each(|member| cluster.install(member, cluster.settings.release.clone()));
@@ -197,7 +198,7 @@ impl Cluster {
         cluster
     }
 
-    /// Makes keys, disks, configurations and the first log.
+    /// Creates the keys, disks, configurations and the initial Raft log.
     fn found(&self) {
         let authority = Authority::create(self.uuid).expect("keys can be made");
         for member in MEMBERS {
@@ -225,7 +226,7 @@ impl Cluster {
         quorum::found(&log, &name, uuid, &state).expect("the first log can be made");
     }
 
-    /// Makes a blank disk, where there is none.
+    /// Creates a blank disk. The file must not exist.
     pub fn create_disk(&self, node: &str, number: usize) {
         let path = self.disk_path(node, number);
         create(&path, self.settings.disk_bytes, self.settings.allocation).expect("a disk can be created");
@@ -238,14 +239,14 @@ impl Cluster {
         assert!(output.status.success(), "{}", text_of(&output));
     }
 
-    /// What `gemeld format --force` says with more arguments.
+    /// Runs `gemeld format --force` with more arguments.
     pub fn try_format(&self, node: &str, more: &[&str]) -> Output {
         let mut command = Command::new(self.program(node));
         command.arg("--config").arg(self.configuration(node)).args(["format", "--force"]).args(more);
         command.output().expect("gemeld can be run")
     }
 
-    /// New disks, of a new pool, in the place of all that a node had; it must not run.
+    /// Replaces all disks of a stopped node, and formats a new pool on them.
     pub fn replace_all_disks(&self, node: &str) {
         for number in 0..self.settings.disks {
             std::fs::remove_file(self.disk_path(node, number)).expect("a disk can be removed");
@@ -262,7 +263,7 @@ impl Cluster {
             _ => {
                 let disks: Vec<PathBuf> =
                     (0..self.settings.disks).map(|number| self.disk_path(member, number)).collect();
-                // One node has its map in memory, the other one on its disks, unless something else is wanted.
+                // By default, one node keeps its map in memory and the other on its disks.
                 let is_free = !self.settings.pool.contains("map_memory");
                 let map = if member == "b" && is_free { "map_memory = \"1M\"" } else { "" };
                 // Older releases do not know the key.
@@ -311,7 +312,7 @@ impl Cluster {
         std::fs::write(self.configuration(member), before.replace(text, instead)).expect("written");
     }
 
-    /// The namespaces that it was started in.
+    /// The network namespaces of the cluster.
     pub fn rooms(&self) -> &Rooms {
         match &self.network {
             Network::Rooms(rooms) => rooms,
@@ -329,12 +330,12 @@ impl Cluster {
         self.folder.join(node).join(format!("disk-{number}.img"))
     }
 
-    /// Where a member keeps its own records.
+    /// A member's state directory.
     pub fn state_directory(&self, member: &str) -> PathBuf {
         self.folder.join(member).join("state")
     }
 
-    /// Gives a member that does not run another release.
+    /// Installs another release on a stopped member.
     pub fn install(&self, member: &str, release: Release) {
         self.releases.borrow_mut().insert(member.to_owned(), release);
     }
@@ -376,7 +377,7 @@ impl Cluster {
         assert!(before.is_none(), "{member} was running");
     }
 
-    /// SIGKILL, at any moment.
+    /// Sends SIGKILL.
     pub fn kill(&self, member: &str) {
         let child = self.processes.borrow_mut().remove(member);
         let mut child = child.unwrap_or_else(|| panic!("{member} does not run"));
@@ -390,7 +391,7 @@ impl Cluster {
         );
     }
 
-    /// SIGTERM, and how long it took to end.
+    /// Sends SIGTERM, and returns how long the member took to exit.
     pub fn stop(&self, member: &str) -> Duration {
         let (began, pid) = (Instant::now(), self.pid(member));
         signal(pid, libc::SIGTERM);
@@ -401,21 +402,21 @@ impl Cluster {
         began.elapsed()
     }
 
-    /// Waits until a member ends by itself, and gives what it has written.
+    /// Waits until a member exits by itself, and returns its log.
     pub fn wait_ended(&self, member: &str) -> String {
         let mut child = self.processes.borrow_mut().remove(member).expect("it runs");
         self.wait_until("it ends", || child.try_wait().expect("a child can be waited for").is_some());
         self.log(member)
     }
 
-    /// SIGSTOP: it does nothing, and its sockets stay open.
+    /// Sends SIGSTOP: the member freezes, and its sockets stay open.
     pub fn pause(&self, member: &str) {
         let pid = self.pid(member);
         signal(pid, libc::SIGSTOP);
-        // One thread takes the signal, and stops the others: until it has had its turn they go on.
-        self.wait_until("all threads stand still", || {
+        // One thread receives the signal and stops the others, which keep running until it is scheduled.
+        self.wait_until("all threads have stopped", || {
             let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("it runs");
-            // Some end meanwhile. After the name, which is in brackets, comes the state (proc_pid_stat(5)).
+            // Threads may exit meanwhile. The state follows the name, which is in parentheses (proc_pid_stat(5)).
             let stat = |thread: std::io::Result<std::fs::DirEntry>| {
                 std::fs::read_to_string(thread?.path().join("stat"))
             };
@@ -423,7 +424,7 @@ impl Cluster {
         });
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn go_on(&self, member: &str) {
         signal(self.pid(member), libc::SIGCONT);
     }
@@ -432,12 +433,12 @@ impl Cluster {
         self.processes.borrow().get(member).unwrap_or_else(|| panic!("{member} does not run")).id()
     }
 
-    /// What a member has resident.
+    /// A member's resident memory.
     pub fn memory_bytes(&self, member: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid(member))).expect("it runs");
         let kibibytes =
             |line: &str| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB")?.parse::<u64>().ok();
-        status.lines().find_map(kibibytes).expect("Linux says it") << 10
+        status.lines().find_map(kibibytes).expect("VmRSS is there") << 10
     }
 
     /// Runs the command line against a node.
@@ -451,7 +452,7 @@ impl Cluster {
         command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("gemel can be run")
     }
 
-    /// The command line against a node, to be run.
+    /// Builds a command line for a node, without running it.
     pub fn command(&self, node: &str, arguments: &[&str]) -> Command {
         let mut command = self.network.command(node, "timeout");
         command.args(["--signal", "KILL", "10", env!("CARGO_BIN_EXE_gemel")]);
@@ -460,13 +461,13 @@ impl Cluster {
         command
     }
 
-    /// Runs the command line and demands success.
+    /// Runs the command line and asserts success.
     pub fn administer(&self, node: &str, arguments: &[&str]) {
         let output = self.gemel(node, arguments);
         assert!(output.status.success(), "gemel {arguments:?}: {}", text_of(&output));
     }
 
-    /// What a node says, if it does.
+    /// Runs the command line, and returns its JSON output if there is any.
     pub fn try_ask(&self, node: &str, arguments: &[&str]) -> Option<Value> {
         serde_json::from_slice(&self.gemel(node, arguments).stdout).ok()
     }
@@ -477,7 +478,7 @@ impl Cluster {
         shown[property].as_str().unwrap_or_default().to_owned()
     }
 
-    /// Creates a volume with this primary that every initiator may use; the name of its target.
+    /// Creates a volume that every initiator may use, and returns its target name.
     pub fn create_volume(&self, name: &str, size: &str, options: &[&str]) -> String {
         let arguments: Vec<&str> =
             ["volume", "create", name, "--size", size].iter().chain(options).copied().collect();
@@ -486,8 +487,8 @@ impl Cluster {
         format!("iqn.2026-11.io.gemel:test:{name}")
     }
 
-    /// Moves a volume to a node, and waits until it is there and in sync. Asked again where it was forgotten, as happens
-    /// when the stream to that node has not begun yet.
+    /// Moves a volume to a node, and waits until it is served there and in sync. The request is repeated if it was
+    /// dropped, which happens when the mirror stream to that node has not started yet.
     pub fn move_volume(&self, volume: &str, to: &str) {
         let from = other(to);
         self.wait_until("it is moved", || {
@@ -508,7 +509,7 @@ impl Cluster {
         messages.any(|message| message.contains(text))
     }
 
-    /// Waits until a node says that a volume is in sync.
+    /// Waits until a node reports that a volume is in sync.
     pub fn wait_in_sync(&self, node: &str, volume: &str) {
         self.wait_until("the volume is in sync", || self.volume(node, volume, "state") == "in-sync");
     }
@@ -516,7 +517,7 @@ impl Cluster {
     pub fn wait_until(&self, what: &str, condition: impl FnMut() -> bool) {
         if !holds_within(Duration::from_secs(40), condition) {
             self.print_logs();
-            panic!("waited in vain until {what}");
+            panic!("timed out waiting until {what}");
         }
     }
 
@@ -553,7 +554,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Whether `condition` comes to hold in so much time.
+/// Whether `condition` becomes true within `limit`.
 pub fn holds_within(limit: Duration, mut condition: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + limit;
     while !condition() {
@@ -577,7 +578,7 @@ fn votes(shown: &Value) -> usize {
 
 fn signal(pid: u32, signal: libc::c_int) {
     let pid = libc::pid_t::try_from(pid).expect("a process id");
-    // SAFETY: the call only sends a signal to a process, which is a child that was not waited for.
+    // SAFETY: the call only sends a signal, to a child process that has not been reaped.
     assert_eq!(unsafe { libc::kill(pid, signal) }, 0, "process {pid} is gone");
 }
 

@@ -1,4 +1,4 @@
-//! Network namespaces: one for each member, one for a host, and the links between them, which can be cut.
+//! Network namespaces: one for each member and one for a host, with links between them that can be cut.
 //!
 //! ```text
 //!   a ====== b     two links between the rooms
@@ -6,14 +6,14 @@
 //!      \ w /       the witness, with a link to each node
 //! ```
 //!
-//! A link is cut as a dead switch would: frames vanish, and neither end is told. Each direction is cut by itself,
-//! by a neighbour's address that nobody has.
+//! A cut link behaves like a dead switch: frames are dropped, and neither end is notified. Each direction is cut
+//! separately, by setting the neighbour entry to an unused MAC address.
 
 use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The namespaces; they are removed at the end.
+/// The namespaces. They are removed on drop.
 pub struct Rooms {
     prefix: String,
 }
@@ -24,7 +24,7 @@ const LINKS: [(&str, &str, u8); 6] =
 const ALL: [&str; 4] = ["a", "b", "w", "h"];
 
 impl Rooms {
-    /// Makes them, or says why that is not possible here.
+    /// Creates the namespaces, or returns why this machine does not allow it.
     pub fn build() -> Result<Self, String> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -65,7 +65,7 @@ impl Rooms {
         Ok(rooms)
     }
 
-    /// Makes them, or reports the test as skipped.
+    /// Creates the namespaces, or reports the test as skipped.
     pub fn build_or_skip() -> Option<Self> {
         Self::build()
             .map_err(|reason| gemel_test_support::skip(&format!("no network namespaces here: {reason}")))
@@ -99,7 +99,7 @@ impl Rooms {
         if node == "a" { "10.77.5.1" } else { "10.77.6.2" }
     }
 
-    /// Where a member reaches another one, one address a link.
+    /// The addresses at which one member reaches another, one per link.
     pub fn addresses(from: &str, to: &str) -> Vec<String> {
         let links = LINKS
             .iter()
@@ -113,7 +113,7 @@ impl Rooms {
         self.cut_from_to(other, one);
     }
 
-    /// What the one sends does not reach the other, which still is heard.
+    /// Cuts only the direction from one member to another.
     pub fn cut_from_to(&self, from: &str, to: &str) {
         links(from, to).for_each(|link| self.set(from, to, link, NOBODY).expect("a link can be cut"));
     }
@@ -124,15 +124,15 @@ impl Rooms {
         self.set("b", "a", link, NOBODY).expect("a link can be cut");
     }
 
-    /// Mends all links between two members.
+    /// Restores all links between two members.
     pub fn mend(&self, one: &str, other: &str) {
         for link in links(one, other) {
-            self.set(one, other, link, &mac(other, link)).expect("a link can be mended");
-            self.set(other, one, link, &mac(one, link)).expect("a link can be mended");
+            self.set(one, other, link, &mac(other, link)).expect("a link can be restored");
+            self.set(other, one, link, &mac(one, link)).expect("a link can be restored");
         }
     }
 
-    /// What takes the calling thread to the host's namespace: sockets that it opens from then on are there.
+    /// A function that moves the calling thread into the host's namespace, for the sockets that it opens afterwards.
     pub fn host_entrance(&self) -> impl Fn() + Clone + Send + 'static {
         self.entrance("h")
     }
@@ -148,7 +148,7 @@ impl Rooms {
         }
     }
 
-    /// Where one end sends what is for the other.
+    /// Sets the MAC address to which one end sends frames for the other.
     fn set(&self, from: &str, to: &str, link: u8, mac: &str) -> Result<(), String> {
         let (namespace, device) = (self.name(from), device(link));
         let neighbour = address(to, link);

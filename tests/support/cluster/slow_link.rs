@@ -1,5 +1,5 @@
-//! Replaces the links between the two rooms by one with a rate, a delay and a queue. Packets pass through this process by TUN
-//! devices, so the kernel's TCP meets what it would on a real line, and no `netem` is needed.
+//! Replaces the links between the two rooms by one link with a given rate, delay and queue. Packets pass through this
+//! process over TUN devices, so the kernel's TCP behaves as on a real line, and `netem` is not needed.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::rooms::{Rooms, ip};
 
-/// What a line is like, in each direction.
+/// The properties of a line, in each direction.
 #[derive(Clone, Copy, Debug)]
 pub struct Line {
     pub bits_per_second: u64,

@@ -1,4 +1,4 @@
-//! What `iscsi-test-cu -V` prints, as values. With `-v` it keeps some of its skips to itself.
+//! Parses the output of `iscsi-test-cu -V`. With `-v`, the tool does not print all of its skips.
 
 use std::fmt::Write;
 
@@ -10,17 +10,17 @@ pub struct TestResult {
     pub outcome: Outcome,
     /// Why parts of it, or all, were skipped.
     pub skips: Vec<String>,
-    /// All that it printed.
+    /// Its full output.
     pub details: String,
 }
 
 impl TestResult {
-    /// Whether all of it ran and passed.
+    /// Whether it ran completely and passed.
     fn is_passed(&self) -> bool {
         self.outcome == Outcome::Passed && !self.is_skipped()
     }
 
-    /// Whether it was skipped, in part or whole, and did not fail.
+    /// Whether it was skipped, partly or completely, and did not fail.
     fn is_skipped(&self) -> bool {
         self.outcome == Outcome::Passed && !self.skips.is_empty()
     }
@@ -71,7 +71,7 @@ pub fn parse(output: &str) -> Result<Vec<TestResult>, String> {
 
 fn close(open: Option<(String, Vec<&str>)>, results: &mut Vec<TestResult>) -> Result<(), String> {
     let Some((name, lines)) = open else { return Ok(()) };
-    // The result stands at the start of a line; what the tool says of its own cleaning up may follow it.
+    // The result is at the start of a line. Messages from the tool's cleanup may follow it.
     let says = |word: &str| lines.iter().any(|line| line.starts_with(word));
     let outcome = match (says("FAILED"), says("passed")) {
         (true, _) => Outcome::Failed,
@@ -104,8 +104,8 @@ impl ListedSkip<'_> {
     }
 }
 
-/// The skips in a list: `Suite.Test`, after it the kinds of volume where that is not all, then the reason in an
-/// indented line.
+/// Parses a list of skips: `Suite.Test`, followed by the kinds of volume unless it applies to all, and then the reason
+/// on an indented line.
 fn listed(list: &str) -> Vec<ListedSkip<'_>> {
     let mut listed: Vec<ListedSkip<'_>> = vec![];
     let mut head = None;
@@ -134,9 +134,9 @@ pub fn is_listed(name: &str, kind: &str) -> bool {
 
 /// One run of the suite.
 pub struct Run {
-    /// The kind of volume that it ran on, as the list of skips has it.
+    /// The kind of volume that it ran on, as named in the list of skips.
     pub kind: &'static str,
-    /// What it ran on, in words.
+    /// A description of that volume.
     pub title: &'static str,
     pub results: Vec<TestResult>,
 }
@@ -157,15 +157,15 @@ pub struct Results {
 }
 
 impl Results {
-    /// What is wrong, by the list of skips that is checked in.
-    /// The suites in `without_suites` were left out, so their skips are not expected.
+    /// Compares the results with the checked-in list of skips, and returns the problems. The suites in `without_suites`
+    /// were left out, so their skips are not expected.
     pub fn problems(&self, without_suites: &[&str]) -> Vec<String> {
         let mut skips = listed(SKIPS);
         skips.retain(|skip| !without_suites.contains(&suite_of(skip.name)));
         self.problems_by(&skips)
     }
 
-    /// Failures; in each run the skips that the list does not have for it, and listed ones that do not happen.
+    /// Failed tests and, for each run, skips that are not listed and listed skips that did not happen.
     fn problems_by(&self, skips: &[ListedSkip<'_>]) -> Vec<String> {
         let mut problems = vec![];
         for run in &self.runs {
@@ -197,7 +197,7 @@ impl Results {
         problems
     }
 
-    /// What came of each run, then in Markdown a table of the suites, and one of the skips with their reasons.
+    /// Markdown: a summary of each run, a table of the suites, and a table of the skips with their reasons.
     pub fn table(&self) -> String {
         let mut text = String::new();
         for run in &self.runs {
@@ -308,7 +308,7 @@ fn skips_and_the_list_must_agree_in_each_run() {
         let problems = problems(list);
         assert!(problems.len() == 1 && problems[0].starts_with(problem), "{problems:?}");
     }
-    // What is skipped in part and fails has failed.
+    // A test that is partly skipped and fails counts as failed.
     let failed = test("A.B", &["no media"], Outcome::Failed);
     assert!(!failed.is_passed() && !failed.is_skipped());
     assert!(!results.runs[0].results[0].is_passed() && results.runs[0].results[1].is_passed());

@@ -1,4 +1,4 @@
-//! A running `gemel demo`, ended with the test.
+//! A running `gemel demo`, stopped when the test ends.
 
 #![allow(dead_code)] // each test binary uses a part
 
@@ -66,7 +66,7 @@ impl Demo {
 
 impl Drop for Demo {
     fn drop(&mut self) {
-        // Asked, not killed: it has a node to stop.
+        // Interrupt it rather than kill it, so that it stops its nodes.
         if let Ok(None) = self.process.try_wait() {
             signal("-INT", self.process.id());
             let _ = self.process.wait();

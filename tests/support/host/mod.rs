@@ -1,8 +1,8 @@
-//! A host with a path to each node, as multipath has it, which checks every sector that it reads.
+//! A multipath host with one path to each node. It verifies every sector that it reads.
 //!
-//! Each attempt at a write has a stamp of its own, so a write that was given up and takes effect later is found. A
-//! block holds the stamp that was acknowledged last, or one of those that were not acknowledged since; once it was
-//! read it stays what it was.
+//! Each write attempt has its own stamp, so an abandoned write that takes effect later is detected. A block must hold
+//! the last acknowledged stamp, or a later unacknowledged one. Once a block has been read, it must not change by
+//! itself.
 
 #![allow(dead_code)] // each user of this module takes a part of it
 
@@ -22,15 +22,15 @@ use super::initiator::{Session, SessionError, read_command, write_command};
 /// Bytes of a block, and sectors in it.
 pub const BLOCK_BYTES: usize = 4096;
 const SECTORS: u64 = 8;
-/// A path that does not answer a command in this time is left, as hosts do whose pings are not answered.
+/// A path is dropped if a command takes longer, as real hosts do when their pings time out.
 const COMMAND_LIMIT: Duration = Duration::from_millis(2500);
 /// The same for a login.
 const LOGIN_LIMIT: Duration = Duration::from_millis(1000);
-/// Few enough that a path answers in time although each of them has to come from the other node.
+/// Small enough that a path responds in time even if every block has to come from the other node.
 const CHECKED_AT_ONCE: usize = 16;
-/// The sense key: no failure that these tests make is to show a host that data is lost.
+/// The sense key. No failure in these tests may show a host lost data.
 const MEDIUM_ERROR: u8 = 3;
-/// After so long without an answer on any path the test has failed.
+/// The test fails if no path responds for this long.
 const HOPELESS: Duration = Duration::from_secs(60);
 
 /// A host that uses some blocks of a volume, one command at a time.
@@ -41,7 +41,7 @@ pub struct Host {
     paths: [Option<Session>; 2],
     active: usize,
     first_block: u64,
-    /// What each block may hold.
+    /// The stamps that each block may hold.
     blocks: Vec<Vec<u64>>,
     next_stamp: u64,
     /// Longest time that a command took since this was last reset.
@@ -64,7 +64,7 @@ impl Host {
         }
     }
 
-    /// The same host at a clone of its volume as that is now.
+    /// The same host, connected to a clone of its volume's current state.
     pub fn of_clone(&self, target: &str) -> Self {
         let (name, target, blocks) = (self.name.clone(), target.to_owned(), self.blocks.clone());
         Self { name, target, blocks, paths: [None, None], ..*self }
@@ -80,7 +80,7 @@ impl Host {
         self.paths[active].as_mut()
     }
 
-    /// Executes what `command` makes, anew for each attempt, on whichever path takes it.
+    /// Executes a command on whichever path accepts it. `command` builds it again for each attempt.
     fn execute(&mut self, mut command: impl FnMut(&mut Self) -> Command) -> Outcome {
         let began = Instant::now();
         loop {
@@ -96,7 +96,7 @@ impl Host {
                     self.longest_stall = self.longest_stall.max(stall);
                     return outcome;
                 }
-                // A unit attention tells of a change; NOT READY that this path does not serve.
+                // A unit attention reports a change; NOT READY means that this path is unavailable.
                 Some(Ok(outcome)) => {
                     let key = outcome.sense_codes().map(|(key, _, _)| key);
                     assert_ne!(key, Some(MEDIUM_ERROR), "{}: a host met a medium error", self.name);
@@ -109,7 +109,7 @@ impl Host {
         }
     }
 
-    /// Writes `count` blocks from `block` on, until that is acknowledged.
+    /// Writes `count` blocks starting at `block`, and retries until the write is acknowledged.
     pub fn write(&mut self, block: usize, count: usize) {
         let address = (self.first_block + block as u64) * SECTORS;
         self.execute(|host| {
@@ -119,7 +119,7 @@ impl Host {
             let data: Vec<_> = (0..count as u64).map(|n| contents(stamp, address / SECTORS + n)).collect();
             write_command(0, address, count as u32 * SECTORS as u32, Bytes::from(data.concat()))
         });
-        // Everything older is over: nothing that was given up may come back.
+        // Older stamps are now invalid: an abandoned write must never take effect.
         self.blocks[block..block + count]
             .iter_mut()
             .for_each(|stamps| drop(stamps.drain(..stamps.len() - 1)));
@@ -150,7 +150,7 @@ impl Host {
         }
     }
 
-    /// Whether the present path, or the other one, executes a read now; tries each of them once.
+    /// Whether either path executes a read now. Each path is tried once.
     pub fn is_answered(&mut self) -> bool {
         for _ in 0..2 {
             let command = read_command(0, self.first_block * SECTORS, SECTORS as u32, BLOCK_BYTES as u32);
@@ -191,7 +191,7 @@ impl Host {
     }
 }
 
-/// Every sector says its stamp and its address.
+/// Every sector contains its stamp and its address.
 fn contents(stamp: u64, block: u64) -> Vec<u8> {
     let sector = |number: u64| match stamp {
         0 => vec![0; 512],
@@ -213,7 +213,7 @@ fn within_limit(session: &mut Session, command: Command) -> Result<Outcome, Sess
     }
 }
 
-/// Hosts at work, each on a thread.
+/// Hosts that generate load, each on its own thread.
 pub struct Load {
     ends: Arc<AtomicBool>,
     operations: Arc<AtomicUsize>,
@@ -222,7 +222,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Lets the hosts work; `prepare` is called first on each one's thread.
+    /// Starts the hosts. Each thread calls `prepare` first.
     pub fn start(hosts: Vec<Host>, prepare: impl Fn() + Clone + Send + 'static) -> Self {
         let (ends, operations, stalls) = (Arc::default(), Arc::default(), Arc::default());
         let mut load = Self { ends, operations, stalls, threads: Vec::new() };
@@ -236,7 +236,7 @@ impl Load {
                 while !ends.load(Ordering::Relaxed) {
                     host.longest_stall = Duration::ZERO;
                     host.step(turn);
-                    stalls.lock().expect("nobody fails with it").push(host.longest_stall);
+                    stalls.lock().expect("the lock is not poisoned").push(host.longest_stall);
                     operations.fetch_add(1, Ordering::Relaxed);
                     turn += 1;
                 }
@@ -252,29 +252,29 @@ impl Load {
         self.operations.load(Ordering::Relaxed)
     }
 
-    /// Waits until all hosts work, and forgets how long they waited before.
+    /// Waits until the hosts make progress, and resets the longest stall.
     pub fn settle(&self) {
         self.wait_for_more();
         self.take_longest();
     }
 
-    /// Waits until there was a good deal more work.
+    /// Waits for about 20 more operations per host.
     pub fn wait_for_more(&self) {
         let (before, began) = (self.operations(), Instant::now());
         while self.operations() < before + 20 * self.threads.len() {
             assert!(!self.threads.iter().any(JoinHandle::is_finished), "a host has failed");
-            assert!(began.elapsed() < HOPELESS, "hosts do not work");
+            assert!(began.elapsed() < HOPELESS, "the hosts make no progress");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
-    /// The longest that a command took since this was last asked.
+    /// The longest time that a command took since the last call.
     pub fn take_longest(&self) -> Duration {
-        let stalls = std::mem::take(&mut *self.stalls.lock().expect("nobody fails with it"));
+        let stalls = std::mem::take(&mut *self.stalls.lock().expect("the lock is not poisoned"));
         stalls.into_iter().max().unwrap_or_default()
     }
 
-    /// Ends the work; every block has been checked then.
+    /// Stops the load, after every block has been checked.
     pub fn finish(self) -> Vec<Host> {
         self.ends.store(true, Ordering::Relaxed);
         let join =

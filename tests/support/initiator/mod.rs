@@ -1,7 +1,7 @@
-//! Drives the initiator of `gemel::iscsi::initiator` over TCP: one thread, blocking with a time limit.
+//! Drives the initiator of `gemel::iscsi::initiator` over TCP: one thread, blocking with a timeout.
 //!
-//! A [`Session`] batches: everything submitted since the last wait goes out with one vectored send, and one
-//! receive takes all that has come. [`Session::wait_any`] serves several sessions from one thread.
+//! A [`Session`] batches: everything submitted since the last wait goes out with one vectored send, and one receive
+//! takes all available data. [`Session::wait_any`] serves several sessions from one thread.
 
 #![allow(dead_code)] // each user of this module takes a part of it
 
@@ -22,7 +22,7 @@ pub struct Session {
     pub connection: Connection,
 }
 
-/// Why a session can't go on.
+/// Why a session failed.
 #[derive(Debug)]
 pub enum SessionError {
     /// The socket failed, was closed by the target (`UnexpectedEof`), or the time limit has passed (`TimedOut`).
@@ -60,7 +60,7 @@ impl Session {
         Self::open_within(portal, settings, TIME_LIMIT)
     }
 
-    /// The same, waiting no longer for any step.
+    /// The same, with a timeout for each step.
     pub fn open_within(
         portal: SocketAddr,
         settings: LoginSettings,
@@ -92,7 +92,7 @@ impl Session {
                 Ok(0) => return Err(io::Error::from(ErrorKind::WriteZero).into()),
                 Ok(count) => self.connection.handle_transmitted(count),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    // A target that waits for its own answers to be read would block for ever: read too.
+                    // Read as well: the target may be blocked until its responses are read.
                     self.poll(libc::POLLIN | libc::POLLOUT, deadline)?;
                     self.receive_available()?;
                 }
@@ -102,7 +102,7 @@ impl Session {
         Ok(())
     }
 
-    /// Takes what has come, without waiting; false when nothing had.
+    /// Receives available data without waiting. Returns false if there was none.
     pub fn receive_available(&mut self) -> Result<bool, SessionError> {
         match receive(&mut self.stream, self.connection.receive_space()) {
             Ok(count) => {
@@ -114,12 +114,12 @@ impl Session {
         }
     }
 
-    /// The next event, at the latest after the module's time limit.
+    /// Waits up to [`TIME_LIMIT`] for the next event.
     pub fn next_event(&mut self) -> Result<Event, SessionError> {
         self.next_event_within(TIME_LIMIT)
     }
 
-    /// The next event, at the latest after `limit`.
+    /// Waits up to `limit` for the next event.
     pub fn next_event_within(&mut self, limit: Duration) -> Result<Event, SessionError> {
         let deadline = Instant::now() + limit;
         loop {
@@ -132,13 +132,13 @@ impl Session {
         }
     }
 
-    /// Executes one command; other events meanwhile are an error of the test.
+    /// Executes one command. Any other event in the meantime fails the test.
     pub fn execute(&mut self, command: Command) -> Result<Outcome, SessionError> {
         let tag = self.connection.submit(command);
         self.outcome_of(tag)
     }
 
-    /// Waits for the end of a command, passing over asynchronous messages.
+    /// Waits for a command to complete, and skips asynchronous messages.
     pub fn outcome_of(&mut self, tag: InitiatorTaskTag) -> Result<Outcome, SessionError> {
         loop {
             match self.next_event()? {
@@ -160,7 +160,7 @@ impl Session {
         self.execute(write_command(lun, address, blocks, data))
     }
 
-    /// Waits until one of `sessions` has something to receive, and takes it.
+    /// Waits until one of `sessions` has data, and receives it.
     pub fn wait_any(sessions: &mut [Self], deadline: Instant) -> Result<(), SessionError> {
         let mut polled: Vec<libc::pollfd> =
             sessions.iter().map(|session| session.pollfd(libc::POLLIN)).collect();

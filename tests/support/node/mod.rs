@@ -1,5 +1,5 @@
-//! A real `gemeld` in a temporary folder, for tests and measurements: formatted, started, given volumes,
-//! killed, started again. It listens on free ports of 127.0.0.1 and dies with whoever started it.
+//! A real `gemeld` in a temporary folder, for tests and benchmarks. It can be formatted, started, given volumes, killed
+//! and restarted. It listens on free ports of 127.0.0.1, and is killed when its parent exits.
 
 #![allow(dead_code)] // each user of this module takes a part of it
 
@@ -12,19 +12,19 @@ use std::time::{Duration, Instant};
 
 use gemel::disk::file::{Allocation, create};
 
-/// How to make a node.
+/// Settings of a test node.
 #[derive(Clone, Debug)]
 pub struct NodeSettings {
-    /// Another `gemeld` than the one that was built.
+    /// A `gemeld` to run instead of the one that was built.
     pub program: Option<PathBuf>,
     pub disks: usize,
     pub disk_bytes: u64,
     pub allocation: Allocation,
-    /// Bytes that each disk has behind these, as a hole.
+    /// Extra bytes at the end of each disk, as a sparse hole.
     pub hole_bytes: u64,
     /// Bytes of a pool in memory instead of disks.
     pub memory_pool: Option<u64>,
-    /// CPU that it is kept on.
+    /// The CPU that it is pinned to.
     pub cpu: Option<usize>,
     /// Lines added to the `[pool]` section of the configuration.
     pub pool: String,
@@ -40,7 +40,7 @@ impl Default for NodeSettings {
             program: None,
             disks: 4,
             disk_bytes: 128 << 20,
-            // A flush of a sparse file waits for the file system's journal, and so for everybody else's writes.
+            // Flushing a sparse file waits for the file system's journal, and so for other processes' writes.
             allocation: Allocation::Preallocated,
             hole_bytes: 0,
             memory_pool: None,
@@ -63,7 +63,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Formats and starts a node whose files lie in `folder`.
+    /// Formats and starts a node with its files in `folder`.
     pub fn start(folder: &Path, settings: NodeSettings) -> Self {
         let [first, mut second, console] = [(); 3].map(|()| free_address());
         if settings.with_ipv6 {
@@ -132,7 +132,7 @@ impl Node {
         }
     }
 
-    /// SIGKILL, at any moment.
+    /// Sends SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().expect("a running child can be killed");
@@ -140,7 +140,7 @@ impl Node {
         }
     }
 
-    /// SIGTERM; gives the exit code.
+    /// Sends SIGTERM, and returns the exit code.
     pub fn stop(&mut self) -> Option<i32> {
         let mut child = self.child.take().expect("the node runs");
         let asked = Command::new("kill").arg(child.id().to_string()).status().expect("kill can be run");
@@ -162,14 +162,14 @@ impl Node {
             .expect("gemel can be run")
     }
 
-    /// Runs the command line and demands success.
+    /// Runs the command line and asserts success.
     pub fn administer(&self, arguments: &[&str]) -> String {
         let output = self.gemel(arguments);
         assert!(output.status.success(), "gemel {arguments:?}: {}\n{}", text_of(&output), self.log());
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Creates a volume that every initiator may use; gives the name of its target.
+    /// Creates a volume that every initiator may use, and returns its target name.
     pub fn create_volume(&self, name: &str, size: &str) -> String {
         self.administer(&["volume", "create", name, "--size", size]);
         self.administer(&["access", "allow", name, "*"]);
@@ -192,7 +192,7 @@ impl Node {
         value.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("no {name} in {page}"))
     }
 
-    /// Memory of its process as the kernel counts it: `VmRSS` now, `VmHWM` at most.
+    /// The memory of its process: `VmRSS` for the current value, or `VmHWM` for the peak.
     pub fn memory_bytes(&self, what: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process_id())).expect("it runs");
         let value = status.lines().find_map(|line| line.strip_prefix(what)?.strip_prefix(':'));
@@ -200,12 +200,12 @@ impl Node {
         kibibytes.expect("the kernel counts it") << 10
     }
 
-    /// Its process.
+    /// Its process ID.
     pub fn process_id(&self) -> u32 {
         self.child.as_ref().expect("the node runs").id()
     }
 
-    /// Whether the process is still there: a remote party must not be able to end it.
+    /// Whether the process is still running. A remote party must not be able to crash it.
     pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
@@ -225,7 +225,7 @@ impl Node {
     }
 
     fn gemeld(&self) -> Command {
-        // Dies with the thread that started it, also when that is killed.
+        // Killed when the thread that started it exits, even by a signal.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]);
         if let Some(cpu) = self.settings.cpu {
@@ -247,7 +247,7 @@ impl Drop for Node {
     }
 }
 
-/// A command that runs `program` for at most `limit_s` seconds, and not beyond the end of who started it.
+/// A command that runs `program` for at most `limit_s` seconds, and kills it when its parent exits.
 pub fn bounded(program: &str, limit_s: &str) -> Command {
     let die_with_parent = ["--pdeathsig", "KILL"];
     let mut command = Command::new("setpriv");

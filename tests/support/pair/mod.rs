@@ -57,8 +57,8 @@ impl Pair {
             if output.status.success() {
                 return;
             }
-            // The leader that was asked is gone: as the message says, look before trying again.
-            assert!(errors(&output).contains("not known whether"), "{}", errors(&output));
+            // The leader is gone, so the outcome is unknown: check before trying again.
+            assert!(errors(&output).contains("may or may not have been made"), "{}", errors(&output));
             if self.gemel(node, &["volume", "show", volume]).status.success() {
                 return;
             }
@@ -95,7 +95,7 @@ impl Pair {
         wait_until("it is gone", || !is_running(pid));
     }
 
-    /// Restarts a node with another configuration: a section's line, and what comes in its place.
+    /// Restarts a node with one line of its configuration replaced.
     pub fn reconfigure(&self, node: &str, line: &str, instead: &str) {
         self.kill(node);
         let path = self.dir.join(node).join("gemeld.toml");
@@ -105,7 +105,7 @@ impl Pair {
         let mut command = Command::new(env!("CARGO_BIN_EXE_gemel"));
         command.args(["demo", "restart", node, "--dir"]).arg(&self.dir);
         let output = finish(command);
-        // The command may have asked what was left of the node's former process: then the node is up all the same.
+        // The command can fail by reaching the node's previous process, although the node has started.
         let is_answered = || self.gemel(node, &["status"]).status.code().is_some_and(|code| code < 64);
         wait_until(&format!("it answers: {}", errors(&output)), is_answered);
     }
@@ -124,6 +124,6 @@ impl Pair {
 }
 
 pub fn is_running(pid: u32) -> bool {
-    // A killed child of the demo that it has not waited for yet has no command line.
+    // A killed child that the demo has not reaped yet has no command line.
     std::fs::read(Path::new("/proc").join(pid.to_string()).join("cmdline")).is_ok_and(|line| !line.is_empty())
 }

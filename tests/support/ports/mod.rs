@@ -1,12 +1,12 @@
-//! Ports of 127.0.0.1 for servers of tests, which run several at a time in processes of their own.
+//! Ports of 127.0.0.1 for test servers. Tests run concurrently in separate processes.
 
 use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A port that nobody listens on and that no other test is given while this process lives: servers may be stopped and
-/// started on it. It lies outside the range that the system takes ports of outgoing connections from.
+/// An unused port that no other test gets while this process lives, so servers can be restarted on it. It is outside
+/// the ephemeral port range.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     for _ in 0..COUNT {

@@ -1,5 +1,5 @@
-//! Real `gemeld` and `gemel` processes for the daemon's tests: on free ports of 127.0.0.1, in a
-//! temporary folder, ended with the test.
+//! Real `gemeld` and `gemel` processes for the daemon's tests. They use free ports of 127.0.0.1 and a temporary folder,
+//! and are stopped when the test ends.
 
 #![allow(dead_code)] // each test binary uses a part
 
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long anything may take.
+/// Timeout for any step.
 pub const LIMIT: Duration = Duration::from_secs(30);
 
 /// The folder, configuration and, while it runs, the process of a node.
@@ -22,7 +22,7 @@ pub struct Service {
     /// Lines at the end of the configuration.
     pub extra: String,
     pub disks: Vec<PathBuf>,
-    /// What the daemon is started with in its environment.
+    /// Extra environment variables of the daemon.
     pub environment: Vec<(String, String)>,
     process: Option<Child>,
 }
@@ -48,7 +48,7 @@ impl Service {
         service
     }
 
-    /// A node that serves.
+    /// A formatted and started node.
     pub fn serving() -> Self {
         let mut service = Self::new(4);
         service.format();
@@ -87,7 +87,7 @@ impl Service {
         self.folder.path().join("state")
     }
 
-    /// Runs `gemeld` with these arguments to its end.
+    /// Runs `gemeld` with these arguments until it exits.
     pub fn gemeld(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_gemeld"));
         command.arg("--config").arg(self.configuration()).args(arguments);
@@ -128,7 +128,7 @@ impl Service {
         });
     }
 
-    /// Ends the daemon with a signal; its exit code, if it ended by itself.
+    /// Sends the daemon a signal, and returns its exit code unless the signal killed it.
     pub fn end(&mut self, signal: &str) -> Option<i32> {
         let mut child = self.process.take().unwrap();
         let sent = Command::new("kill").args([signal, &child.id().to_string()]).status().unwrap();
@@ -164,20 +164,20 @@ impl Service {
         finish(self.gemel_command(arguments))
     }
 
-    /// Runs a command that has to succeed; its standard output.
+    /// Runs a command that must succeed, and returns its standard output.
     pub fn succeed(&self, arguments: &[&str]) -> String {
         let output = self.gemel(arguments);
         assert!(output.status.success(), "{arguments:?}: {}", errors(&output));
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Runs a command with `--json` that has to succeed; each line as a value.
+    /// Runs a command with `--json` that must succeed, and returns each line as a value.
     pub fn json(&self, arguments: &[&str]) -> Vec<serde_json::Value> {
         let arguments: Vec<_> = arguments.iter().copied().chain(["--json"]).collect();
         self.succeed(&arguments).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     }
 
-    /// Runs a command that has to fail; its exit code and what it says.
+    /// Runs a command that must fail, and returns its exit code and error message.
     pub fn refuse(&self, arguments: &[&str]) -> (i32, String) {
         let output = self.gemel(arguments);
         assert!(!output.status.success(), "{arguments:?} succeeded");
@@ -199,7 +199,7 @@ impl Service {
         output.stdout
     }
 
-    /// What `gemel status --json` says, whatever its exit code.
+    /// The output of `gemel status --json`, whatever its exit code.
     pub fn status(&self) -> serde_json::Value {
         serde_json::from_slice(&self.gemel(&["--json", "status"]).stdout).unwrap()
     }
@@ -247,12 +247,12 @@ pub fn errors(output: &Output) -> String {
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < LIMIT, "waited in vain until {what}");
+        assert!(started.elapsed() < LIMIT, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Runs a command to its end, within [`LIMIT`].
+/// Runs a command until it exits, and kills it after [`LIMIT`].
 pub fn finish(mut command: Command) -> Output {
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let pid = child.id();
@@ -263,7 +263,7 @@ pub fn finish(mut command: Command) -> Output {
         }
     });
     let output = child.wait_with_output().unwrap();
-    // The watchdog may be gone already, when it had to act.
+    // The watchdog has already exited if it killed the command.
     let _ = done.send(());
     watchdog.join().unwrap();
     output

@@ -1,4 +1,4 @@
-//! Three machines of a cluster on loopback addresses of their own, set up by `gemel cluster` and run as processes.
+//! Three machines of a cluster, each on its own loopback address, set up by `gemel cluster` and run as processes.
 
 #![allow(dead_code)] // each test binary uses a part
 
@@ -25,7 +25,7 @@ impl Site {
         Self { folder: tempfile::tempdir().unwrap(), network: free_network(), running: Vec::new() }
     }
 
-    /// The address of a machine; each site has others, so that all can use the usual ports.
+    /// The address of a machine. Each site has its own addresses, so all can use the default ports.
     pub fn address(&self, machine: &str) -> String {
         let (second, third) = self.network;
         let number = machine.as_bytes()[0];
@@ -47,7 +47,7 @@ impl Site {
         self.dir(machine).join(name)
     }
 
-    /// What a node has on its machine, as options.
+    /// The options for a node's directory, disks, portal and console.
     pub fn local_options(&self, machine: &str) -> Vec<String> {
         let disks = self.folder.path().join(format!("disks-{machine}"));
         std::fs::create_dir_all(&disks).unwrap();
@@ -65,7 +65,7 @@ impl Site {
         options
     }
 
-    /// Makes the cluster on machine a; its answer.
+    /// Creates the cluster on machine a, and returns the command's JSON output.
     pub fn init(&self) -> Value {
         let [a, b, w] = ["a", "b", "w"].map(|machine| self.address(machine));
         let fixed = format!("cluster init main --name a --address {a} --peer b={b} --witness w={w} --json");
@@ -106,14 +106,14 @@ impl Site {
         self.running.push((machine.to_owned(), child));
     }
 
-    /// Waits until a node answers its own administrator.
+    /// Waits until a node responds on its local socket.
     pub fn wait_for(&self, machine: &str) {
         wait_until("the node answers", || {
             self.gemel(machine, &["status"]).status.code().is_some_and(|code| code < 64)
         });
     }
 
-    /// Makes the whole cluster and waits until all three vote.
+    /// Creates the complete cluster, and waits until all three members vote.
     pub fn whole() -> Self {
         let mut site = Self::new();
         let made = site.init();
@@ -180,10 +180,10 @@ impl Drop for Site {
     }
 }
 
-/// Where machine b stands.
+/// The room of machine b.
 pub const ROOM_OF_B: &str = "Building B, basement";
 
-/// Runs the command line of somebody without a home.
+/// Runs the command line as a user without a home directory or identity.
 pub fn gemel(arguments: &[impl AsRef<str>]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_gemel"));
     command
@@ -193,19 +193,19 @@ pub fn gemel(arguments: &[impl AsRef<str>]) -> Output {
     finish(command)
 }
 
-/// The standard output of what has to succeed.
+/// Asserts success, and returns the standard output.
 pub fn succeed(output: Output) -> String {
     assert!(output.status.success(), "{:?}: {}", output.status, errors(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// What something that has to be refused says.
+/// Asserts that a command failed with this exit code and message.
 pub fn refused(output: &Output, code: i32, what: &str) {
     let text = errors(output);
     assert!(output.status.code() == Some(code) && text.contains(what), "{:?}: {text}", output.status);
 }
 
-/// The token for a member in the answer of `init`.
+/// The token for a member in the output of `init`.
 pub fn token_of(made: &Value, name: &str) -> String {
     let mut tokens = made["tokens"].as_array().unwrap().iter();
     let token = tokens.find(|token| token["name"] == name).unwrap();

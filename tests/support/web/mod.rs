@@ -1,4 +1,4 @@
-//! A small HTTPS client for the console's tests: it trusts the certificates of one file, and keeps the session's cookie.
+//! A small HTTPS client for the console's tests. It trusts the certificates in one file, and keeps the session cookie.
 
 #![allow(dead_code)] // each test binary uses a part
 
@@ -12,17 +12,17 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-/// A browser without a screen.
+/// An HTTPS client with a cookie jar of one cookie.
 #[derive(Clone)]
 pub struct Web {
     pub address: SocketAddr,
     config: Arc<ClientConfig>,
-    /// What is sent with every request besides.
+    /// Extra headers for every request.
     pub headers: Vec<(String, String)>,
     pub cookie: Option<String>,
 }
 
-/// What was answered.
+/// A response.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -31,7 +31,7 @@ pub struct Answer {
 }
 
 impl Web {
-    /// Looks at the console at `address`, and trusts what is in this file alone, as `curl --cacert` does.
+    /// A client for the console at `address` that trusts only this file, like `curl --cacert`.
     pub fn new(address: SocketAddr, trusted: &Path) -> Self {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_file_iter(trusted).unwrap() {
@@ -44,7 +44,7 @@ impl Web {
         Self { address, config, headers: Vec::new(), cookie: None }
     }
 
-    /// The same, as a script with this token.
+    /// A copy that authenticates with this API token.
     pub fn script(&self, token: &str) -> Self {
         let headers = vec![("Authorization".to_owned(), format!("Bearer {token}"))];
         Self { headers, cookie: None, ..self.clone() }
@@ -54,20 +54,20 @@ impl Web {
         self.ask("GET", path, None)
     }
 
-    /// A form.
+    /// Posts a form.
     pub fn post(&mut self, path: &str, fields: &[(&str, &str)]) -> Answer {
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
         self.ask("POST", path, Some(("application/x-www-form-urlencoded", &body)))
     }
 
-    /// A form of a page, with what every one of its forms has.
+    /// Submits a form of `page`, with the CSRF token and the return address.
     pub fn act(&mut self, page: &str, call: &str, fields: &[(&str, &str)]) -> Answer {
         let key = self.form_key(page);
         let fields = [&[("form_key", key.as_str()), ("back", page)][..], fields].concat();
         self.post(&format!("/act/{call}"), &fields)
     }
 
-    /// What the next page says of the last act.
+    /// The notice that `page` shows about the last action.
     pub fn notice(&mut self, page: &str) -> String {
         let body = self.get(page).body;
         let start = body.find("class=\"notice").unwrap_or_else(|| panic!("no notice in {body}"));
@@ -81,7 +81,7 @@ impl Web {
         value_after(&body, "name=\"form_key\" value=\"")
     }
 
-    /// Signs in, and demands that it works.
+    /// Signs in, and asserts success.
     pub fn sign_in(&mut self, name: &str, password: &str) {
         let answer = self.post("/login", &[("name", name), ("password", password), ("next", "/")]);
         assert_eq!(answer.status, 303, "{answer:?}");
@@ -118,7 +118,7 @@ impl Web {
         });
         stream.write_all(format!("{request}\r\n{body}").as_bytes()).unwrap();
         let mut text = Vec::new();
-        // Who closes without a word (no close_notify) has said everything all the same.
+        // The response is complete even if the server closes without `close_notify`.
         let read = stream.read_to_end(&mut text);
         let text = String::from_utf8(text).unwrap();
         let (head, body) = text.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{read:?} {text}"));
@@ -145,7 +145,7 @@ pub fn value_after(body: &str, before: &str) -> String {
     body[start..].split('"').next().unwrap().to_owned()
 }
 
-/// A body that was sent in chunks.
+/// Decodes a chunked body.
 fn joined(mut body: &str) -> String {
     let mut text = String::new();
     while let Some((length, rest)) = body.split_once("\r\n") {

@@ -1,4 +1,4 @@
-//! A webhook that takes the alerts of real nodes.
+//! A webhook that receives the alerts of real nodes.
 
 #![allow(dead_code)] // each test binary uses a part
 
@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// Takes what is posted to it.
+/// Records the requests that it receives.
 #[derive(Clone)]
 pub struct Webhook {
     pub url: String,
-    /// What it answers.
+    /// The HTTP status that it responds with.
     pub status: Arc<AtomicU16>,
     /// Head and body of each request.
     pub posted: Arc<Mutex<Vec<(String, Value)>>>,
@@ -52,7 +52,7 @@ impl Webhook {
         self.posted.lock().unwrap().push((head, serde_json::from_slice(&body).unwrap()));
         let status = self.status.load(Ordering::Relaxed);
         let answer = format!("HTTP/1.1 {status} So\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-        // Whoever has given up does not read it.
+        // A client that has timed out does not read it.
         let _ = reader.get_mut().write_all(answer.as_bytes());
     }
 
@@ -60,17 +60,17 @@ impl Webhook {
         self.posted.lock().unwrap().iter().map(|(_, body)| body.clone()).collect()
     }
 
-    /// The matters of all messages, in the order in which they came.
+    /// The alerts of all messages, in the order received.
     pub fn items(&self) -> Vec<Value> {
         self.bodies().iter().flat_map(|body| body["items"].as_array().unwrap().clone()).collect()
     }
 }
 
-/// Waits longer than other tests do: what lasts half a minute is told.
+/// Waits longer than other tests do, because an alert is sent only after a problem has lasted 30 s.
 pub fn wait_for(what: &str, told: impl Fn() -> bool) {
     let started = Instant::now();
     while !told() {
-        assert!(started.elapsed() < Duration::from_secs(100), "waited in vain until {what}");
+        assert!(started.elapsed() < Duration::from_secs(100), "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }

@@ -1,4 +1,4 @@
-//! The grammar of `gemel cluster`.
+//! The commands and options of `gemel cluster`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -13,55 +13,64 @@ use gemel_peer::settings::PEER_PORT;
 /// `gemel cluster`
 #[derive(Debug, Subcommand)]
 pub enum ClusterVerb {
-    /// Make a new cluster, on its first node: keys, configuration, and a join token for each other machine.
+    /// Create a cluster (run on its first node).
+    ///
+    /// Generates the keys, the configuration file, and a join token for each of the other machines.
     Init(InitArguments),
-    /// Join a cluster, on its other node or its witness, with a token of the first node.
+    /// Join a cluster with a join token (run on the second node or the witness).
     Join(JoinArguments),
-    /// Make a new join token for the other node or the witness: the old one was lost or has expired, or another
-    /// machine is to take its place.
+    /// Create a new join token for the other node or the witness.
+    ///
+    /// Use this if the token was lost or has expired, or to replace the machine.
     Token {
-        /// Its name.
+        /// Name of the node or witness.
         name: NodeName,
-        /// How long the token is good for, such as 30min or 2h.
+        /// Token lifetime, such as 30min or 2h.
         #[arg(long, default_value = "24h", value_parser = gemel_rpc::time::parse_duration)]
         valid: Duration,
     },
-    /// Identities by which administrators manage the cluster from other machines.
+    /// Manage the identity files that administrators use to connect from other machines.
     #[command(subcommand)]
     Administrator(AdministratorVerb),
-    /// Keep the cluster's configuration in a file: members, volumes' definitions, access lists, secrets and keys; no data.
+    /// Back up the cluster configuration to a file.
+    ///
+    /// The backup contains members, volume definitions, access lists, secrets and keys, but no volume data.
     Backup {
-        /// A new file. Keep it as secret as a key.
+        /// File to create. Protect it like a private key.
         file: PathBuf,
     },
-    /// Recreate a cluster from a backup, when the records of both nodes are lost. Volumes keep their data where a pool has
-    /// survived, and otherwise begin empty.
+    /// Recreate a cluster from a backup after both nodes have lost their state.
+    ///
+    /// Volumes keep their data if a pool has survived; otherwise they start empty.
     Restore(RestoreArguments),
-    /// Remove a node or witness that is gone for good: it has no vote any more, and its certificate is refused. Another
-    /// machine may take its place later, with a token.
+    /// Remove a node or witness that is permanently lost.
+    ///
+    /// The member loses its vote and its certificate is revoked. A replacement machine can join later with a new token.
     Remove {
-        /// Its name.
+        /// Name of the node or witness.
         name: String,
     },
-    /// Switch both nodes off, so that either of them can start everything again; the witness stays.
+    /// Shut down both nodes cleanly.
+    ///
+    /// Afterwards, either node can bring all volumes back online. The witness keeps running.
     Shutdown {
-        /// Although a volume is not on both nodes, or one of them cannot be reached: then only the node that has all data
-        /// can start it.
+        /// Shut down even if a volume is not in sync or a node is unreachable. Only the node with the current data can
+        /// then bring that volume online.
         #[arg(long)]
         force: bool,
     },
-    /// Show who is in it, who leads, and who can be reached.
+    /// Show the members, the leader and the state of the links.
     Show,
-    /// Change settings of the whole cluster; what is not given stays as it is.
+    /// Change cluster-wide settings; omitted settings stay unchanged.
     Set {
-        /// Most that a node copies in a second to bring replicas up to date, those of all volumes together, such as 200M; 0 for no
-        /// limit.
+        /// Maximum resync rate of a node in bytes per second, for all volumes together, such as 200M; 0 for no limit.
         #[arg(long, value_name = "SIZE", value_parser = crate::args::size)]
         resync_limit: Option<u64>,
-        /// Share of a pool in use from which hosts and administrators are warned, in percent.
+        /// Pool usage at which hosts and administrators are warned.
         #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(1..=99))]
         space_warning: Option<u32>,
-        /// Share of a pool in use from which that is an error, in percent; that of the warning where it is less.
+        /// Pool usage at which the warning becomes an error; a value below the warning threshold is treated as equal to
+        /// it.
         #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(1..=99))]
         space_error: Option<u32>,
     },
@@ -70,17 +79,19 @@ pub enum ClusterVerb {
 /// `gemel cluster administrator`
 #[derive(Debug, Subcommand)]
 pub enum AdministratorVerb {
-    /// Make an identity, as `admin.pem` is one.
+    /// Create an identity file, like `admin.pem`, for an administrator.
     Add {
-        /// The administrator's name: lower-case letters, digits and hyphens.
+        /// Administrator name: lowercase letters, digits and hyphens.
         name: String,
-        /// A new file for it. Keep it as secret as a key.
+        /// File to create. Protect it like a private key.
         file: PathBuf,
     },
-    /// Make all identities of that name void, for good: a file was lost or somebody has left. The one of `gemel cluster init` is called
-    /// admin.
+    /// Permanently revoke all identity files of an administrator.
+    ///
+    /// Use this when a file has been lost or an administrator has left. The identity created by `gemel cluster init` is
+    /// named admin.
     Revoke {
-        /// The administrator's name.
+        /// Administrator name.
         name: String,
     },
 }
@@ -88,29 +99,29 @@ pub enum AdministratorVerb {
 /// `gemel cluster init`
 #[derive(Debug, Args)]
 pub struct InitArguments {
-    /// Name of the cluster, a part of the iSCSI name of every volume.
-    // Not `cluster`, which is an option of all commands.
+    /// Cluster name; it becomes part of every volume's iSCSI name.
+    // Not named `cluster`, which is a global option.
     #[arg(value_name = "CLUSTER")]
     pub cluster_name: ClusterName,
     /// Name of this node.
     #[arg(long)]
     pub name: NodeName,
-    /// IP address of this node for the other machines; twice where there are two links.
+    /// IP address at which the other machines reach this node; repeat for a second link.
     #[arg(long, value_name = "IP[:PORT]", required_unless_present = "single")]
     pub address: Vec<MemberAddress>,
-    /// The other node and its addresses.
+    /// Name and addresses of the other node.
     #[arg(long, value_name = "NAME=IP[:PORT][,IP[:PORT]]", required_unless_present = "single")]
     pub peer: Option<SeatArgument>,
-    /// The witness and its addresses.
+    /// Name and addresses of the witness.
     #[arg(long, value_name = "NAME=IP[:PORT][,IP[:PORT]]", required_unless_present = "single")]
     pub witness: Option<SeatArgument>,
-    /// The room in which one of the three stands, such as 'b=Building B, basement'; once for each.
+    /// Room in which a member is located, such as 'b=Building B, basement'; repeat for each member.
     #[arg(long, value_name = "NAME=ROOM")]
     pub room: Vec<RoomArgument>,
-    /// A node for itself, without a mirror. It cannot become one of two later.
+    /// Create a single node without mirroring. It cannot be converted to a pair later.
     #[arg(long, conflicts_with_all = ["address", "peer", "witness", "room"])]
     pub single: bool,
-    /// What the node has on this machine.
+    /// Disks, addresses and paths of this machine.
     #[command(flatten)]
     pub local: LocalArguments,
 }
@@ -118,12 +129,12 @@ pub struct InitArguments {
 /// `gemel cluster join`
 #[derive(Debug, Args)]
 pub struct JoinArguments {
-    /// The token that `gemel cluster init` or `gemel cluster token` printed; `-` reads it from standard input.
+    /// Join token printed by `gemel cluster init` or `gemel cluster token`; `-` reads it from standard input.
     pub token: String,
-    /// Refuse a token that is not for the witness.
+    /// Fail unless the token is for the witness.
     #[arg(long)]
     pub witness: bool,
-    /// What a node has on this machine.
+    /// Disks, addresses and paths of this machine.
     #[command(flatten)]
     pub local: LocalArguments,
 }
@@ -131,37 +142,37 @@ pub struct JoinArguments {
 /// `gemel cluster restore`
 #[derive(Debug, Args)]
 pub struct RestoreArguments {
-    /// The file that `gemel cluster backup` has made.
+    /// Backup file created by `gemel cluster backup`.
     pub file: PathBuf,
-    /// Which of the cluster's nodes this machine is to be. It needs that node's addresses.
+    /// Name of the node to restore on this machine. The machine must have that node's addresses.
     #[arg(long)]
     pub name: NodeName,
-    /// What the node has on this machine.
+    /// Disks, addresses and paths of this machine.
     #[command(flatten)]
     pub local: LocalArguments,
 }
 
-/// What is this machine's own.
+/// The options that are specific to this machine.
 #[derive(Clone, Debug, Default, Args)]
 pub struct LocalArguments {
-    /// A disk of the pool, by a name that stays the same (/dev/disk/by-id/…); once for each.
+    /// Disk for the pool, by a persistent name (/dev/disk/by-id/…); repeat for each disk.
     #[arg(long, value_name = "PATH")]
     pub disk: Vec<PathBuf>,
-    /// Address and port for initiators; once for each. Default: port 3260 of all addresses.
+    /// iSCSI portal to listen on; repeat for each portal (default: port 3260 on all addresses).
     #[arg(long, value_name = "IP:PORT")]
     pub portal: Vec<SocketAddr>,
-    /// Address and port of the console. Default: 127.0.0.1:3262, for this machine only.
+    /// Address and port of the console (default: 127.0.0.1:3262, local access only).
     #[arg(long, value_name = "IP:PORT")]
     pub console: Option<SocketAddr>,
-    /// Put everything into this folder instead of /etc/gemel, /var/lib/gemel and /run/gemel.
+    /// Store all files in this directory instead of /etc/gemel, /var/lib/gemel and /run/gemel.
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Socket file for management on this machine.
+    /// Unix socket for local management.
     #[arg(long, value_name = "PATH")]
     pub socket: Option<PathBuf>,
 }
 
-/// An IP address, with the port between members when none is given.
+/// An IP address and port. The port defaults to `PEER_PORT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberAddress(pub SocketAddr);
 
@@ -171,12 +182,12 @@ impl FromStr for MemberAddress {
     fn from_str(text: &str) -> Result<Self, String> {
         let bare = text.parse::<IpAddr>().map(|address| SocketAddr::new(address, PEER_PORT));
         let address = bare.or_else(|_| text.parse::<SocketAddr>()).map_err(|_| {
-            format!("{text:?} is not an IP address: write IP or IP:PORT, as names may not be resolved when it matters")
+            format!("{text:?} is not an IP address: use IP or IP:PORT, because DNS may be unavailable during an outage")
         })?;
         if address.ip().is_unspecified() || address.ip().is_multicast() {
-            return Err(format!("{address} is not an address of one machine"));
+            return Err(format!("{address} is not a unicast address"));
         }
-        // The port for mirrors is the second one after it.
+        // The mirror port is this port plus two.
         if address.port() == 0 || address.port() > u16::MAX - 2 {
             return Err(format!("port {} cannot be used", address.port()));
         }
@@ -184,12 +195,12 @@ impl FromStr for MemberAddress {
     }
 }
 
-/// Another member and where it is.
+/// Another member and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeatArgument {
-    /// Its name.
+    /// The member's name.
     pub name: NodeName,
-    /// One address, or two where there are two links.
+    /// One address per link.
     pub addresses: Vec<MemberAddress>,
 }
 
@@ -197,17 +208,18 @@ impl FromStr for SeatArgument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (name, addresses) = text.split_once('=').ok_or("write NAME=IP, or NAME=IP,IP with two links")?;
+        let (name, addresses) =
+            text.split_once('=').ok_or("expected NAME=IP, or NAME=IP,IP for two links")?;
         let name = name.trim().parse::<NodeName>().map_err(|error| error.to_string())?;
         let addresses = addresses.split(',').map(str::trim).map(str::parse).collect::<Result<Vec<_>, _>>()?;
         Ok(Self { name, addresses })
     }
 }
 
-/// A member and the room in which it stands.
+/// A member and its room.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoomArgument {
-    /// Its name.
+    /// The member's name.
     pub member: NodeName,
     /// The room.
     pub room: RoomName,
@@ -217,7 +229,7 @@ impl FromStr for RoomArgument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (member, room) = text.split_once('=').ok_or("write NAME=ROOM")?;
+        let (member, room) = text.split_once('=').ok_or("expected NAME=ROOM")?;
         let member = member.parse::<NodeName>().map_err(|error| error.to_string())?;
         let room = room.parse::<RoomName>().map_err(|error| error.to_string())?;
         Ok(Self { member, room })

@@ -1,4 +1,4 @@
-//! `gemel cluster backup` and `restore`: the cluster without its data.
+//! `gemel cluster backup` and `restore`: the cluster configuration, without volume data.
 
 use std::fs::File;
 use std::io::Write;
@@ -13,10 +13,10 @@ use crate::error::CliError;
 use gemel_cluster::quorum::SeatKind;
 use gemel_peer::backup::Backup;
 
-/// Keeps a backup in a new file that its owner alone may read.
+/// Writes a backup to a new file that only its owner can read.
 ///
 /// # Errors
-/// [`CliError::Local`], also when there is a file already.
+/// [`CliError::Local`], also if the file exists.
 pub fn keep(path: &Path, backup: &str) -> Result<(), CliError> {
     let write = || -> std::io::Result<()> {
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
@@ -26,10 +26,10 @@ pub fn keep(path: &Path, backup: &str) -> Result<(), CliError> {
     write().map_err(|error| failed("write", path, &error))
 }
 
-/// Makes the cluster of a backup anew, on the first of its new nodes.
+/// Recreates a cluster from a backup, on the first node.
 ///
 /// # Errors
-/// [`CliError`]; then there is no configuration, and the same command may be given again.
+/// [`CliError`]. No configuration file has been written, and the command can be repeated.
 pub fn restore(arguments: &RestoreArguments) -> Result<Made, CliError> {
     let RestoreArguments { file, name, local } = arguments;
     let text = std::fs::read_to_string(file).map_err(|error| failed("read", file, &error))?;
@@ -41,7 +41,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Made, CliError> {
     let Some(own) = own.into_iter().next() else {
         let nodes = backup.members.iter().filter(|member| !member.witness);
         let nodes: Vec<_> = nodes.map(|member| member.name.to_string()).collect();
-        let reason = format!("the backup has no node {name}: --name is one of {}", nodes.join(", "));
+        let reason = format!("the backup has no node {name}: --name must be one of {}", nodes.join(", "));
         return Err(CliError::Usage(reason));
     };
     let places = Places::new(SeatKind::Node, local)?;

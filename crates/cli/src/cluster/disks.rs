@@ -1,4 +1,4 @@
-//! Disks for the pool: are they there, and which ones look unused.
+//! Validates the disks for a new pool, and suggests unused ones.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,20 +10,21 @@ use crate::error::CliError;
 use gemel_node::unused_disks;
 use gemel_rpc::size::show as show_size;
 
-/// Whether disks are named, each once, and are there. What is on them is looked at when they are formatted.
+/// Checks that at least one disk is given, and that each exists and is given only once. Their contents are checked when
+/// they are formatted.
 ///
 /// # Errors
-/// [`CliError::Usage`], with proposals where none is named.
+/// [`CliError::Usage`], with suggestions if no disk is given.
 pub fn check(disks: &[PathBuf]) -> Result<(), CliError> {
     if disks.is_empty() {
         let unused = unused_disks();
         let unused: Vec<_> =
             unused.iter().map(|(path, size)| format!("\n    --disk {path}  # {size}")).collect();
         let proposal = match unused.is_empty() {
-            true => "; no disk of this machine looks unused".to_owned(),
-            false => format!("; these look unused:{}", unused.join("")),
+            true => "; no unused disks were found on this machine".to_owned(),
+            false => format!("; these disks appear to be unused:{}", unused.join("")),
         };
-        return Err(CliError::Usage(format!("name the disks of the pool with --disk{proposal}")));
+        return Err(CliError::Usage(format!("specify the pool's disks with --disk{proposal}")));
     }
     let mut seen = BTreeSet::new();
     for disk in disks {
@@ -32,13 +33,13 @@ pub fn check(disks: &[PathBuf]) -> Result<(), CliError> {
             return Err(CliError::Usage(format!("{} is neither a block device nor a file", disk.display())));
         }
         if !seen.insert(fs::canonicalize(disk).map_err(|error| failed("find the disk", disk, &error))?) {
-            return Err(CliError::Usage(format!("the disk {} is named twice", disk.display())));
+            return Err(CliError::Usage(format!("disk {} is specified twice", disk.display())));
         }
     }
     Ok(())
 }
 
-/// Whether any of the disks is one of a pool, in the clear or encrypted (docs/on-disk-format.md).
+/// Whether any of the disks belongs to a pool, encrypted or not (docs/on-disk-format.md).
 pub fn hold_pool(disks: &[PathBuf]) -> bool {
     let has_magic = |disk: &PathBuf, offset: u64| {
         let mut head = [0; 16];
@@ -48,16 +49,16 @@ pub fn hold_pool(disks: &[PathBuf]) -> bool {
     disks.iter().any(|disk| has_magic(disk, 0) || has_magic(disk, 512 << 10))
 }
 
-/// The disks by names that hold from everywhere. Links stay links: their names are the ones that do not change.
+/// Makes the paths absolute. Symbolic links are not resolved, because they are the persistent names.
 ///
 /// # Errors
-/// [`CliError::Local`] when the present directory is not known.
+/// [`CliError::Local`] if the current directory is unknown.
 pub fn absolute(disks: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
     let absolute = |disk: &PathBuf| std::path::absolute(disk).map_err(|error| failed("find", disk, &error));
     disks.iter().map(absolute).collect()
 }
 
-/// Disks that somebody may choose from, and their sizes: those that look unused, and others that were named.
+/// The disks to offer for selection, with their sizes: those given explicitly, and those that appear unused.
 pub fn offered(named: &[PathBuf]) -> Vec<(String, String)> {
     let size =
         |path: &PathBuf| fs::metadata(path).map_or_else(|_| String::new(), |file| show_size(file.len()));
@@ -65,7 +66,7 @@ pub fn offered(named: &[PathBuf]) -> Vec<(String, String)> {
     named.chain(unused_disks()).collect()
 }
 
-/// Those that look unused, with their sizes.
+/// The disks that appear unused, with their sizes.
 fn unused_disks() -> Vec<(String, String)> {
     unused_disks::find(&[]).into_iter().map(|disk| (disk.path, show_size(disk.bytes))).collect()
 }
@@ -84,7 +85,7 @@ mod tests {
         std::os::unix::fs::symlink(&disk, &link).unwrap();
         let cases = [
             (vec![], "--disk"),
-            (vec![disk.clone(), link], "named twice"),
+            (vec![disk.clone(), link], "specified twice"),
             (vec![place.path().to_owned()], "neither"),
             (vec![place.path().join("none")], "cannot find the disk"),
         ];

@@ -1,4 +1,4 @@
-//! `gemel cluster init`: makes a cluster, on its first node.
+//! `gemel cluster init`: creates a cluster on its first node.
 
 use std::net::SocketAddr;
 use std::time::SystemTime;
@@ -20,26 +20,26 @@ use gemel_peer::joining::desk::{Desk, DeskSetup};
 use gemel_peer::quorum::{self, NODE_DIRECTORY};
 use gemel_peer::settings::{PeerAddress, PeerSettings};
 
-/// What was made, and what is to be done next.
+/// The result of creating a cluster, and the next steps.
 #[derive(Serialize)]
 pub struct Made {
     /// Name of the cluster.
     pub cluster: String,
-    /// Its identity; a single node has none before it is started.
+    /// The cluster's UUID. A single node has none until it is started.
     pub uuid: Option<String>,
     /// Name of this node.
     pub node: String,
-    /// Its configuration.
+    /// The path of its configuration file.
     pub configuration: String,
-    /// The administrator's identity.
+    /// The path of the administrator's identity file.
     pub identity: Option<String>,
-    /// For the other machines.
+    /// The join tokens for the other machines.
     pub tokens: Vec<Token>,
-    /// Commands to be given here, one after the other.
+    /// The commands to run next on this machine, in order.
     pub next: Vec<String>,
     #[serde(skip)]
     endpoints: Vec<String>,
-    /// Where the other node's console is to listen, if others reach that of this one.
+    /// The console address to suggest for the other node, if this node's console is reachable over the network.
     #[serde(skip)]
     other_console: Option<SocketAddr>,
 }
@@ -47,18 +47,18 @@ pub struct Made {
 /// A join token.
 #[derive(Clone, Debug, Serialize)]
 pub struct Token {
-    /// Whom it is for.
+    /// The member that the token is for.
     pub name: String,
     /// `node` or `witness`.
     pub kind: String,
-    /// What is to be given to `gemel cluster join`.
+    /// The argument for `gemel cluster join`.
     pub token: String,
 }
 
-/// Makes the cluster.
+/// Creates the cluster.
 ///
 /// # Errors
-/// [`CliError`]; then there is no configuration, and the same command may be given again.
+/// [`CliError`]. No configuration file has been written, and the command can be repeated.
 pub fn run(arguments: &InitArguments) -> Result<Made, CliError> {
     disks::check(&arguments.local.disk)?;
     let places = Places::new(SeatKind::Node, &arguments.local)?;
@@ -78,26 +78,26 @@ pub fn run(arguments: &InitArguments) -> Result<Made, CliError> {
     found(&places, &arguments.local, Found { cluster, uuid, authority, state, own, peers })
 }
 
-/// What a cluster begins with.
+/// The initial contents of a cluster.
 pub struct Found<'a> {
-    /// Its name.
+    /// The cluster's name.
     pub cluster: &'a ClusterName,
-    /// Its identity.
+    /// Its UUID.
     pub uuid: ClusterUuid,
-    /// Its authority.
+    /// Its certificate authority.
     pub authority: Authority,
-    /// Its state.
+    /// Its control state.
     pub state: ControlState,
     /// The node that is set up here.
     pub own: PeerAddress,
-    /// The others.
+    /// The other members.
     pub peers: Vec<PeerAddress>,
 }
 
-/// Makes keys, identity, first log, tokens and configuration of the first node.
+/// Creates the first node's keys, log and configuration file, the administrator's identity, and the join tokens.
 ///
 /// # Errors
-/// [`CliError`]; then there is no configuration, and the same may be done again.
+/// [`CliError`]. No configuration file has been written, and the call can be repeated.
 pub fn found(places: &Places, local_arguments: &LocalArguments, found: Found<'_>) -> Result<Made, CliError> {
     let Found { cluster, uuid, authority, state, own, peers } = found;
     let setting_up = places.begin(false)?;
@@ -119,7 +119,7 @@ pub fn found(places: &Places, local_arguments: &LocalArguments, found: Found<'_>
     Ok(made)
 }
 
-/// Where the other node's console is to listen when this one's does where the other machines reach it.
+/// The console address for the other node, if this node's console listens on an address that other machines reach.
 fn other_console(console: SocketAddr, own: &PeerAddress, peers: &[PeerAddress]) -> Option<SocketAddr> {
     let address = |member: &PeerAddress| Some(member.addresses.first()?.parse::<SocketAddr>().ok()?.ip());
     let is_for_others = console.ip().is_unspecified() || address(own) == Some(console.ip());
@@ -138,7 +138,7 @@ fn configuration(
     Ok(NodeConfiguration { places, name, cluster, disks, portals, console, members }.text())
 }
 
-/// This node and the others; none for a single node.
+/// Validates the members. Returns this node and its peers, or `None` for a single node.
 fn check_peers(arguments: &InitArguments) -> Result<Option<(PeerAddress, Vec<PeerAddress>)>, CliError> {
     let (Some(peer), Some(witness)) = (&arguments.peer, &arguments.witness) else { return Ok(None) };
     let plain = |addresses: &[super::args::MemberAddress]| -> Vec<SocketAddr> {
@@ -157,10 +157,12 @@ fn check_peers(arguments: &InitArguments) -> Result<Option<(PeerAddress, Vec<Pee
     let is_member = |name: &NodeName| std::iter::once(&own).chain(&peers).any(|member| member.name == *name);
     let stranger = arguments.room.iter().map(|argument| &argument.member).find(|name| !is_member(name));
     let conflict = match twice {
-        _ if !(1..=2).contains(&arguments.address.len()) => Some("a node has one address or two".to_owned()),
-        Some(twice) => Some(format!("{} is the address of two machines", twice[0])),
+        _ if !(1..=2).contains(&arguments.address.len()) => {
+            Some("a node must have one or two addresses".to_owned())
+        }
+        Some(twice) => Some(format!("two machines have the same address {}", twice[0])),
         None => match stranger {
-            Some(stranger) => Some(format!("--room names {stranger}, which is none of the three machines")),
+            Some(stranger) => Some(format!("--room names {stranger}, which is not a member of the cluster")),
             None => settings.conflict(&arguments.name, SeatKind::Node),
         },
     };
@@ -225,26 +227,27 @@ impl Made {
         }
     }
 
-    /// For people.
+    /// The human-readable output.
     pub fn text(&self) -> String {
         let Self { cluster, node, configuration, next, .. } = self;
         let mut text = format!(
-            "cluster {cluster} was made; node {node} is configured in {configuration}\n\n\
+            "created cluster {cluster}; node {node} is configured in {configuration}\n\n\
              Next, on this machine:\n{}",
             commands(next)
         );
         for Token { name, kind, token } in &self.tokens {
-            let disks = if kind == "node" { " --disk /dev/disk/by-id/… (once for each disk)" } else { "" };
+            let disks =
+                if kind == "node" { " --disk /dev/disk/by-id/… (repeat for each disk)" } else { "" };
             let console = self.other_console.filter(|_| kind == "node");
             let console = console.map_or_else(String::new, |console| format!(" --console {console}"));
             text += &format!(
-                "Then on {kind} {name}, within 24 hours, once:\n    gemel cluster join {token}{console}{disks}\n"
+                "Then on {kind} {name}, within 24 hours (the token can be used once):\n    gemel cluster join {token}{console}{disks}\n"
             );
         }
         if let Some(identity) = &self.identity {
             text += &format!(
-                "\nTo manage the cluster from another machine, take {identity} there (who has it may do \
-                 everything):\n    gemel --cluster {} --identity admin.pem status\n",
+                "\nTo manage the cluster from another machine, copy {identity} there (it grants full \
+                 access):\n    gemel --cluster {} --identity admin.pem status\n",
                 self.endpoints.join(",")
             );
         }
@@ -252,7 +255,7 @@ impl Made {
     }
 }
 
-/// Commands, one a line.
+/// Formats commands, one per line.
 pub fn commands(commands: &[String]) -> String {
     commands.iter().map(|command| format!("    {command}\n")).collect()
 }
@@ -264,7 +267,7 @@ fn local(error: &dyn std::error::Error) -> CliError {
 fn random() -> Result<[u8; 16], CliError> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)
-        .map_err(|error| CliError::Local(format!("the system gives no random bytes: {error}")))?;
+        .map_err(|error| CliError::Local(format!("cannot get random bytes: {error}")))?;
     Ok(bytes)
 }
 

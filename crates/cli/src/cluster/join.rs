@@ -1,4 +1,4 @@
-//! `gemel cluster join`: makes this machine a member, with a token of the first node.
+//! `gemel cluster join`: makes this machine a member, using a join token.
 
 use std::io::BufRead;
 
@@ -11,12 +11,13 @@ use super::init::commands;
 use super::places::Places;
 use crate::error::CliError;
 use gemel_cluster::quorum::SeatKind;
+use gemel_message::ToMessage;
 use gemel_peer::authority::{AuthorityError, MemberKeyPair, write_public, write_secret};
 use gemel_peer::joining::client::{self, JoinError};
 use gemel_peer::joining::token::JoinToken;
 use gemel_peer::tls::{CA_KEY_NAME, CA_NAME, CERTIFICATE_NAME, KEY_NAME};
 
-/// What this machine is now, and what is to be done next.
+/// The result of joining, and the next steps.
 #[derive(Serialize)]
 pub struct Became {
     /// Name of the cluster.
@@ -25,23 +26,23 @@ pub struct Became {
     pub name: String,
     /// `node` or `witness`.
     pub kind: String,
-    /// Its configuration.
+    /// The path of its configuration file.
     pub configuration: String,
-    /// Commands to be given here, one after the other.
+    /// The commands to run next on this machine, in order.
     pub next: Vec<String>,
 }
 
-/// Joins.
+/// Joins the cluster.
 ///
 /// # Errors
-/// [`CliError`]; then there is no configuration, and the same command may be given again, with the same token.
+/// [`CliError`]. No configuration file has been written, and the command can be repeated with the same token.
 pub async fn run(arguments: &JoinArguments) -> Result<Became, CliError> {
     let token = token(&arguments.token)?;
     let (name, kind) = (token.name.clone(), token.kind);
     let is_witness = kind == SeatKind::Witness;
     if arguments.witness && !is_witness {
         return Err(CliError::Usage(format!(
-            "the token is for node {name}, not for the witness: take the other one, or leave --witness out"
+            "the token is for node {name}, not for the witness: use the witness's token, or omit --witness"
         )));
     }
     let local = &arguments.local;
@@ -56,7 +57,7 @@ pub async fn run(arguments: &JoinArguments) -> Result<Became, CliError> {
     }
     let places = Places::new(kind, local)?;
     let setting_up = places.begin(true)?;
-    // Kept before it is shown: when the answer is lost, the same key asks again.
+    // The key is saved before it is sent, so that a retry after a lost response uses the same key.
     let key = MemberKeyPair::load_or_create(&places.tls_dir.join(KEY_NAME)).map_err(failed)?;
     let joined = client::join(&token, &key.public_key()).await?;
     write_public(&places.tls_dir.join(CA_NAME), &joined.authority_certificate).map_err(failed)?;
@@ -94,7 +95,7 @@ pub async fn run(arguments: &JoinArguments) -> Result<Became, CliError> {
     })
 }
 
-/// The token, or the first line of standard input.
+/// Parses the token from the argument, or from the first line of standard input.
 fn token(argument: &str) -> Result<JoinToken, CliError> {
     let mut text = argument.to_owned();
     if argument == "-" {
@@ -106,7 +107,7 @@ fn token(argument: &str) -> Result<JoinToken, CliError> {
 }
 
 impl Became {
-    /// For people.
+    /// The human-readable output.
     pub fn text(&self) -> String {
         let Self { cluster, name, kind, configuration, next } = self;
         format!(
@@ -118,7 +119,7 @@ impl Became {
 }
 
 fn failed(error: AuthorityError) -> CliError {
-    CliError::Local(error.to_string())
+    CliError::Local(error.to_message().into())
 }
 
 impl From<JoinError> for CliError {

@@ -1,7 +1,7 @@
-//! `gemel cluster`: making a cluster and joining it, on the machines themselves.
+//! `gemel cluster`: the commands that create or join a cluster, which run on the machine being set up.
 //!
-//! `init` and `join` write files of this machine; only `join` speaks to another one, the node that made the token. Both
-//! may be interrupted anywhere and given again. Everything else about the cluster asks a running node.
+//! `init` and `join` write local files. Only `join` contacts another machine: the node that issued the token. Both can
+//! be interrupted at any point and repeated. All other cluster commands send a request to a running node.
 
 pub mod args;
 pub mod backup;

@@ -1,7 +1,7 @@
-//! Where a member's files lie, and how they come to be there: all of them or, after an interruption, again.
+//! The paths of a member's files, and their creation, which can be repeated after an interruption.
 //!
-//! A marker file tells a set-up that was interrupted from one that is complete or somebody else's. The configuration is
-//! written last, so a service that finds one finds everything. What exists without the marker is never
+//! A marker file distinguishes an interrupted setup from a complete or unrelated installation. The configuration file
+//! is written last, so a service that finds it finds all other files too. Without the marker, existing files are never
 //! overwritten.
 
 use std::fs::{self, File};
@@ -12,30 +12,31 @@ use std::path::{Path, PathBuf};
 use super::args::LocalArguments;
 use crate::error::CliError;
 use gemel_cluster::quorum::SeatKind;
+use gemel_message::ToMessage;
 use gemel_peer::joining::book::BOOK_NAME;
 use gemel_peer::log_file::LOG_NAME;
 use gemel_peer::quorum::NODE_DIRECTORY;
 use gemel_peer::tls::{CA_KEY_NAME, CA_NAME, CERTIFICATE_NAME, KEY_NAME};
 use gemel_rpc::MANAGEMENT_SOCKET;
 
-/// Files of a member.
+/// The paths of a member's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Places {
-    /// Its configuration.
+    /// The path of its configuration file.
     pub configuration: PathBuf,
     /// Keys and certificates.
     pub tls_dir: PathBuf,
-    /// Its records.
+    /// The state directory.
     pub state_dir: PathBuf,
-    /// Socket for management on this machine; a witness has none.
+    /// The socket for local management; a witness has none.
     pub socket: PathBuf,
-    /// Identity of the administrator.
+    /// The administrator's identity file.
     pub identity: PathBuf,
     kind: SeatKind,
     is_standard: bool,
 }
 
-/// A set-up at work. While it lives no other one can begin in the same place.
+/// A setup in progress. Its lock keeps other setups out of the same directory.
 pub struct SettingUp<'a> {
     places: &'a Places,
     marker: PathBuf,
@@ -43,10 +44,10 @@ pub struct SettingUp<'a> {
 }
 
 impl Places {
-    /// The usual places, or all in one folder.
+    /// The standard paths, or paths inside `--dir`.
     ///
     /// # Errors
-    /// [`CliError::Local`] when the present directory is not known.
+    /// [`CliError::Local`] if the current directory is unknown.
     pub fn new(kind: SeatKind, local: &LocalArguments) -> Result<Self, CliError> {
         let configuration = if kind == SeatKind::Witness { "witness.toml" } else { "gemeld.toml" };
         let absolute = |path: &Path| std::path::absolute(path).map_err(|error| failed("find", path, &error));
@@ -91,7 +92,7 @@ impl Places {
         }
     }
 
-    /// The command that takes the disks into use.
+    /// The command that formats the disks.
     pub fn format_command(&self) -> String {
         match self.is_standard {
             true => "gemeld format".to_owned(),
@@ -99,11 +100,11 @@ impl Places {
         }
     }
 
-    /// Begins, or begins again what was interrupted. What an interrupted attempt has left is removed, but for the
-    /// key of a machine that joins, `keep_key`: the token may have been used with it.
+    /// Starts a setup, or restarts an interrupted one and removes its files. `keep_key` keeps the key of a joining
+    /// machine, because the token may already have been used with it.
     ///
     /// # Errors
-    /// [`CliError::Refused`] when there is something already; [`CliError::Local`].
+    /// [`CliError::Refused`] if files of another installation exist; [`CliError::Local`].
     pub fn begin(&self, keep_key: bool) -> Result<SettingUp<'_>, CliError> {
         let directory = self.configuration.parent().unwrap_or(Path::new("/"));
         fs::create_dir_all(directory).map_err(|error| failed("create", directory, &error))?;
@@ -112,14 +113,18 @@ impl Places {
         let lock = File::options().create(true).append(true).open(&marker);
         let lock = lock.map_err(|error| failed("create", &marker, &error))?;
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(|_| {
-            CliError::Refused(format!("another `gemel cluster` is setting up {}", directory.display()))
+            CliError::Refused(format!(
+                "another `gemel cluster` command is setting up {}",
+                directory.display()
+            ))
         })?;
         let setting_up = SettingUp { places: self, marker, _lock: lock };
         if self.configuration.exists() {
-            let (path, hint) = (self.configuration.display(), "`gemel cluster token NAME` makes join tokens");
+            let (path, hint) =
+                (self.configuration.display(), "`gemel cluster token NAME` creates a join token");
             setting_up.remove_marker();
             return Err(CliError::Refused(format!(
-                "{path} exists: this machine is a member already, and nothing is overwritten; {hint}"
+                "{path} exists: this machine is already a cluster member, and nothing was overwritten; {hint}"
             )));
         }
         if was_interrupted {
@@ -127,20 +132,20 @@ impl Places {
         } else if let Some(path) = self.made().into_iter().find(|path| path.exists()) {
             setting_up.remove_marker();
             return Err(CliError::Refused(format!(
-                "{} exists, of an earlier cluster perhaps, and nothing is overwritten: move it away if it is not \
-                 needed any more",
+                "{} already exists, possibly from an earlier cluster, and nothing was overwritten: move it away \
+                 if it is no longer needed",
                 path.display()
             )));
         }
         for directory in [&self.tls_dir, &self.state_dir] {
-            // Records hold CHAP secrets.
+            // The state contains CHAP secrets.
             let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
             created.map_err(|error| failed("create", directory, &error))?;
         }
         Ok(setting_up)
     }
 
-    /// Everything that is made but the configuration.
+    /// All files that a setup creates, except the configuration file.
     fn made(&self) -> Vec<PathBuf> {
         let tls = [CA_NAME, CA_KEY_NAME, CERTIFICATE_NAME, KEY_NAME].map(|name| self.tls_dir.join(name));
         let log = match self.kind {
@@ -168,27 +173,27 @@ impl Places {
 }
 
 impl SettingUp<'_> {
-    /// Writes the configuration: from now on this machine is set up.
+    /// Writes the configuration file, which completes the setup.
     ///
     /// # Errors
     /// [`CliError::Local`].
     pub fn finish(self, configuration: &str) -> Result<(), CliError> {
         gemel_peer::authority::write_public(&self.places.configuration, configuration)
-            .map_err(|error| CliError::Local(error.to_string()))?;
+            .map_err(|error| CliError::Local(error.to_message().into()))?;
         self.remove_marker();
         Ok(())
     }
 
     fn remove_marker(&self) {
-        // With a configuration the marker says nothing any more.
+        // A leftover marker is harmless once the configuration file exists.
         let _ = fs::remove_file(&self.marker);
     }
 }
 
-/// A file system call that failed.
+/// The error for a failed file system call.
 pub fn failed(what: &str, path: &Path, error: &io::Error) -> CliError {
     let hint = match error.kind() {
-        io::ErrorKind::PermissionDenied => "; run this as root, or name a folder of your own with --dir",
+        io::ErrorKind::PermissionDenied => "; run this as root, or choose a writable directory with --dir",
         _ => "",
     };
     CliError::Local(format!("cannot {what} {}: {error}{hint}", path.display()))

@@ -1,9 +1,9 @@
-//! The folder of a demo: disks, configuration, and what a later demo needs to continue it.
+//! A demo's directory: its disks, its configuration files, and the settings needed to resume it.
 //!
-//! `DIR/demo.json` holds the settings and exists only once everything in the folder has been made; each member
-//! has a folder of its own, `DIR/a/` and with two nodes `DIR/b/` and `DIR/w/`: its configuration, pid file and
-//! log, `state/`, `tls/`, and `disk-N.img` of a node. A lock on `DIR/demo.lock` keeps two demos apart, and `DIR/demo.begun`
-//! says that the members' folders are a demo's.
+//! `DIR/demo.json` holds the settings, and is written only after everything else has been created. Each member has a
+//! subdirectory (`DIR/a/`, and with two nodes `DIR/b/` and `DIR/w/`) with its configuration file, pid file, log,
+//! `state/`, `tls/` and, for a node, `disk-N.img`. A lock on `DIR/demo.lock` keeps a second demo out, and
+//! `DIR/demo.begun` marks the subdirectories as belonging to a demo.
 
 use std::fs::{self, File};
 use std::io;
@@ -25,15 +25,15 @@ use gemel_peer::settings::PeerAddress;
 /// A member of the demo.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Seat {
-    /// Its name, and that of its folder.
+    /// Its name, which is also the name of its directory.
     pub name: &'static str,
-    /// Where it listens.
+    /// The address that it listens on.
     pub address: &'static str,
     /// Its program.
     pub program: &'static str,
 }
 
-/// All that there can be; a single node is the first.
+/// All possible members. A single-node demo uses only the first.
 const SEATS: [Seat; 3] = [
     Seat { name: "a", address: "127.0.0.1", program: "gemeld" },
     Seat { name: "b", address: "127.0.0.2", program: "gemeld" },
@@ -43,46 +43,46 @@ const SEATS: [Seat; 3] = [
 const CLUSTER: &str = "demo";
 
 impl Seat {
-    /// Whether it holds data.
+    /// Whether it is a storage node rather than the witness.
     pub fn is_node(&self) -> bool {
         self.program == "gemeld"
     }
 
-    /// What it is, in a word.
+    /// `node` or `witness`.
     pub fn noun(&self) -> &'static str {
         if self.is_node() { "node" } else { "witness" }
     }
 }
 
-/// The members of a demo with so many nodes.
+/// The members of a demo with this number of nodes.
 pub fn seats(nodes: u32) -> &'static [Seat] {
     if nodes == 1 { &SEATS[..1] } else { &SEATS }
 }
 
-/// A demo's folder; locked when it was [prepared](Folder::prepare).
+/// A demo's directory. It is locked if it came from [`Folder::prepare`].
 pub struct Folder {
     path: PathBuf,
     _lock: Option<File>,
 }
 
-/// The ports of a node: iSCSI, and those after it for management and the other members, console, and mirrors.
+/// A node's four consecutive ports: iSCSI, management and cluster traffic, console, and mirroring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ports {
     iscsi: u16,
 }
 
-/// What is remembered of a demo.
+/// The saved settings of a demo.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Settings {
-    /// Ports of the last start.
+    /// The ports used at the last start.
     pub ports: Ports,
     /// Storage nodes.
     #[serde(default = "one")]
     pub nodes: u32,
-    /// Identity of the cluster of two nodes.
+    /// The UUID of a two-node cluster.
     #[serde(default)]
     pub cluster_uuid: Option<ClusterUuid>,
-    /// Of what is in the folder.
+    /// The version of the directory's layout.
     #[serde(default)]
     format: u32,
 }
@@ -91,7 +91,7 @@ fn one() -> u32 {
     1
 }
 
-/// Since this one, members are made by `gemel cluster`.
+/// From this version on, members are created by `gemel cluster`.
 const FORMAT: u32 = 1;
 
 impl Settings {
@@ -102,29 +102,29 @@ impl Settings {
 }
 
 impl Folder {
-    /// The folder of a demo that exists.
+    /// Opens the directory of an existing demo.
     pub fn open(path: &Path) -> Result<Self, CliError> {
         let folder = Self { path: absolute(path)?, _lock: None };
         folder.settings()?;
         Ok(folder)
     }
 
-    /// Creates or continues the demo at `path`, which no other demo may be using.
+    /// Creates or opens the directory at `path`, and locks it against other demos.
     pub fn prepare(path: &Path) -> Result<Self, CliError> {
         let path = absolute(path)?;
-        fs::create_dir_all(&path).map_err(|error| local("create the folder", &path, &error))?;
+        fs::create_dir_all(&path).map_err(|error| local("create the directory", &path, &error))?;
         let lock_path = path.join("demo.lock");
         let lock = File::create(&lock_path).map_err(|error| local("create", &lock_path, &error))?;
         rustix::fs::flock(&lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).map_err(|_| {
             CliError::Refused(format!(
-                "another demo is running in {}; stop it, or give this one another --dir",
+                "another demo is running in {}; stop it, or choose a different --dir",
                 path.display()
             ))
         })?;
         Ok(Self { path, _lock: Some(lock) })
     }
 
-    /// The folder, as an absolute path.
+    /// The directory's absolute path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -139,17 +139,17 @@ impl Folder {
         self.file(seat, if seat.is_node() { "gemeld.toml" } else { "witness.toml" })
     }
 
-    /// What is remembered of an earlier demo, where one was completed here.
+    /// The settings of an earlier demo, if one was fully created here.
     pub fn earlier(&self) -> Result<Option<Settings>, CliError> {
         if self.path.join("demo.json").exists() { self.settings().map(Some) } else { Ok(None) }
     }
 
-    /// What is remembered; an error when no demo was ever completed here.
+    /// The saved settings; an error if no demo was fully created here.
     pub fn settings(&self) -> Result<Settings, CliError> {
         let path = self.path.join("demo.json");
         let none = |reason: String| {
             CliError::Usage(format!(
-                "{} holds no demo ({reason}); start one with: gemel demo --dir DIR",
+                "there is no demo in {} ({reason}); start one with: gemel demo --dir DIR",
                 self.path.display()
             ))
         };
@@ -158,14 +158,14 @@ impl Folder {
             serde_json::from_str(&text).map_err(|error| none(format!("demo.json: {error}")))?;
         if settings.format < FORMAT && settings.nodes > 1 {
             return Err(CliError::Usage(format!(
-                "the demo in {} was made by an earlier version of gemel: give this one another --dir",
+                "the demo in {} was created by an earlier version of gemel: choose a different --dir",
                 self.path.display()
             )));
         }
         Ok(settings)
     }
 
-    /// Remembers the settings, whole or not at all.
+    /// Saves the settings atomically.
     pub fn write_settings(&self, settings: &Settings) -> Result<(), CliError> {
         let text = serde_json::to_string(settings)
             .map_err(|error| CliError::Local(format!("cannot write the demo's settings: {error}")))?;
@@ -174,12 +174,14 @@ impl Folder {
         fs::rename(&new, &path).map_err(|error| local("write", &path, &error))
     }
 
-    /// Makes the members' folders, and the sparse disks of the nodes. What an interrupted attempt has left is removed.
+    /// Creates the members' directories and the nodes' sparse disks, after removing the files of an interrupted
+    /// attempt.
     pub fn create(&self, nodes: u32, disks: u32, size_bytes: u64) -> Result<(), CliError> {
         let marker = self.path.join("demo.begun");
         let homes = seats(nodes).iter().map(|seat| self.path.join(seat.name));
         if let Some(home) = homes.into_iter().find(|home| home.exists() && !marker.exists()) {
-            let reason = format!("{} exists, and is not of a demo: name another --dir", home.display());
+            let reason =
+                format!("{} exists and is not part of a demo: choose a different --dir", home.display());
             return Err(CliError::Refused(reason));
         }
         File::create(&marker).map_err(|error| local("create", &marker, &error))?;
@@ -188,17 +190,17 @@ impl Folder {
             if home.exists() {
                 fs::remove_dir_all(&home).map_err(|error| local("remove", &home, &error))?;
             }
-            fs::create_dir_all(&home).map_err(|error| local("create the folder", &home, &error))?;
+            fs::create_dir_all(&home).map_err(|error| local("create the directory", &home, &error))?;
             for number in (1..=disks).filter(|_| seat.is_node()) {
                 let path = self.file(seat, &format!("disk-{number}.img"));
                 let file = File::create(&path).map_err(|error| local("create the disk", &path, &error))?;
-                file.set_len(size_bytes).map_err(|error| local("size the disk", &path, &error))?;
+                file.set_len(size_bytes).map_err(|error| local("resize the disk", &path, &error))?;
             }
         }
         Ok(())
     }
 
-    /// How the first node makes the cluster.
+    /// The arguments of `gemel cluster init` for the first node.
     pub fn init_arguments(&self, nodes: u32, ports: Ports) -> Result<InitArguments, CliError> {
         let first = &SEATS[0];
         let others = |seat: &Seat| -> Result<SeatArgument, CliError> {
@@ -223,7 +225,7 @@ impl Folder {
         })
     }
 
-    /// How another member joins it.
+    /// The arguments of `gemel cluster join` for another member.
     pub fn join_arguments(&self, seat: &Seat, ports: Ports, token: &str) -> Result<JoinArguments, CliError> {
         let local = match seat.is_node() {
             true => self.local_arguments(seat, ports)?,
@@ -234,7 +236,7 @@ impl Folder {
 
     fn local_arguments(&self, seat: &Seat, ports: Ports) -> Result<LocalArguments, CliError> {
         let socket = local_socket::of_own_node(address(seat, ports.members())?)
-            .map_err(|reason| CliError::Local(format!("there is no folder for socket files: {reason}")))?;
+            .map_err(|reason| CliError::Local(format!("cannot create a directory for sockets: {reason}")))?;
         Ok(LocalArguments {
             disk: self.disks(seat),
             portal: vec![address(seat, ports.iscsi())?],
@@ -254,7 +256,7 @@ impl Folder {
         (1..).map(disk).take_while(|path| path.exists()).collect()
     }
 
-    /// Writes the members' configurations again, for other ports or a folder that was moved.
+    /// Rewrites the members' configuration files, because the ports may have changed or the directory may have moved.
     pub fn write_configurations(&self, settings: &Settings) -> Result<(), CliError> {
         let Settings { nodes, ports, cluster_uuid, .. } = settings;
         let all = seats(*nodes)
@@ -286,25 +288,25 @@ impl Folder {
         Ok(())
     }
 
-    /// Deletes the folder with everything in it.
+    /// Deletes the directory and its contents.
     pub fn remove(self) -> Result<(), CliError> {
         fs::remove_dir_all(&self.path).map_err(|error| local("remove", &self.path, &error))
     }
 }
 
 impl Ports {
-    /// The ports from `iscsi` on, for so many nodes; with 0, free ones in a row.
+    /// The ports starting at `iscsi`. With 0, finds consecutive ports that are free on all members.
     pub fn choose(iscsi: u16, nodes: u32) -> Result<Self, CliError> {
         if iscsi != 0 {
             if iscsi > u16::MAX - (IN_A_ROW - 1) {
                 return Err(CliError::Usage(format!(
-                    "--port {iscsi} leaves no room for the next three ports"
+                    "--port {iscsi} is too high: the next three ports are needed too"
                 )));
             }
             return Ok(Self { iscsi });
         }
-        // Outside the range that the system takes ports of outgoing connections from, and beginning at
-        // another place in each process, so that two demos at a time do not meet.
+        // Stay below the ephemeral port range, and start at a different offset in each process so that concurrent demos
+        // do not collide.
         let start = std::process::id() % CANDIDATES;
         let candidates =
             (0..CANDIDATES).map(|step| FIRST_CANDIDATE + IN_A_ROW * ((start + step) % CANDIDATES) as u16);
@@ -312,7 +314,8 @@ impl Ports {
             |port: u16| seats(nodes).iter().all(|seat| TcpListener::bind((seat.address, port)).is_ok());
         let mut found = candidates.filter(|iscsi| (*iscsi..*iscsi + IN_A_ROW).all(is_free));
         found.next().map(|iscsi| Self { iscsi }).ok_or_else(|| {
-            let reason = format!("there are no {IN_A_ROW} free ports in a row; name the first with --port");
+            let reason =
+                format!("cannot find {IN_A_ROW} consecutive free ports; specify the first with --port");
             CliError::Local(reason)
         })
     }
@@ -322,7 +325,7 @@ impl Ports {
         self.iscsi
     }
 
-    /// Management, and between the members.
+    /// Management and cluster traffic.
     pub fn members(self) -> u16 {
         self.iscsi + 1
     }
@@ -346,9 +349,9 @@ fn address(seat: &Seat, port: u16) -> Result<SocketAddr, CliError> {
     address.parse().map_err(|error| CliError::Local(format!("{address}: {error}")))
 }
 
-/// Ports that a member has. The last one, for mirrors, follows from that of the members.
+/// The number of ports per member. The last, for mirroring, is derived from the cluster port.
 const IN_A_ROW: u16 = 4;
-/// Where ports for `--port 0` begin, and how many rows of them there are.
+/// The first port that `--port 0` tries, and the number of port ranges it tries.
 const FIRST_CANDIDATE: u16 = 20_000;
 const CANDIDATES: u32 = 3_000;
 

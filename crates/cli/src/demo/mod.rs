@@ -1,9 +1,8 @@
-//! `gemel demo`: a whole array on this machine, as real processes over sparse files.
+//! `gemel demo`: a complete array on this machine, with real processes and sparse files as disks.
 //!
-//! The demo starts the `gemeld` that lies beside this binary, creates the volume `demo`, opens it to
-//! every initiator of this machine, and says `ready` only after it has logged in itself. Everything is
-//! under one folder, which a later demo continues. A node that dies is not restarted by the demo:
-//! `gemel demo restart` does that.
+//! The demo starts the `gemeld` in the same directory as this binary, creates the volume `demo`, allows all initiators
+//! on this machine to access it, and prints `ready` only after a successful test login. All files are in one directory,
+//! from which a later demo can resume. The demo does not restart a node that dies: `gemel demo restart` does.
 
 mod folder;
 mod node;
@@ -28,11 +27,11 @@ use gemel_rpc::management::{
 use gemel_rpc::size::show as show_size;
 use node::Node;
 
-/// How long the array may take to come up; recovery after a kill is part of it.
+/// The timeout for starting the array, including crash recovery.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a waiting demo looks again.
+/// The polling interval during startup.
 const POLL: Duration = Duration::from_millis(50);
-/// How often the running demo looks whether its node lives.
+/// How often a running demo checks that its members are alive.
 const WATCH: Duration = Duration::from_millis(500);
 
 const VOLUME: &str = "demo";
@@ -65,18 +64,18 @@ async fn restart(name: &str, dir: &Path) -> Result<(), CliError> {
     let volume = client.get_volume(GetVolumeRequest { name: VOLUME.to_owned() }).await?.into_inner();
     if volume.primary != name && volume.state() == VolumeState::Offline {
         return say(&format!(
-            "node {name} is up again (pid {pid}); {VOLUME} is not served: see `gemel status`\n"
+            "node {name} is up again (pid {pid}); {VOLUME} is offline: see `gemel status`\n"
         ));
     }
     if volume.primary != name {
         return say(&format!("node {name} is up again (pid {pid}); {} serves {VOLUME}\n", volume.primary));
     }
     wait_for_login(settings.ports, &volume.target, &node).await?;
-    say(&format!("node {name} is up again (pid {pid}), {} answers logins\n", volume.target))
+    say(&format!("node {name} is up again (pid {pid}), {} accepts logins\n", volume.target))
 }
 
 async fn demo(arguments: &DemoArguments) -> Result<(), CliError> {
-    // From here on a signal ends the demo in order: nothing is left running or lying about.
+    // From here on, a signal shuts the demo down cleanly, leaving no processes or temporary files.
     let mut stop = Stop::listen()?;
     let (dir, temporary) = match &arguments.dir {
         Some(dir) => (dir.clone(), false),
@@ -95,28 +94,28 @@ async fn demo(arguments: &DemoArguments) -> Result<(), CliError> {
     drop(members);
     let keep = !temporary || arguments.keep;
     if keep {
-        say(&format!("stopped; everything is kept, go on with: gemel demo --dir {}\n", dir.display()))?;
+        say(&format!("stopped; all data is kept, resume with: gemel demo --dir {}\n", dir.display()))?;
     } else {
         folder.remove()?;
-        say("stopped; the demo's folder has been removed\n")?;
+        say("stopped; the demo directory has been removed\n")?;
     }
     result
 }
 
-/// As many as the earlier demo in the folder has, or as asked for.
+/// The number of nodes of the existing demo, or else the requested number.
 fn number_of_nodes(arguments: &DemoArguments, folder: &Folder) -> Result<u32, CliError> {
     let asked = arguments.nodes.unwrap_or(2);
     let Some(Settings { nodes: present, .. }) = folder.earlier()? else { return Ok(asked) };
     if arguments.nodes.is_some_and(|asked| asked != present) {
         return Err(CliError::Usage(format!(
-            "the demo in {} has --nodes {present}; go on with that, or give this one another --dir",
+            "the demo in {} was created with --nodes {present}; use that value, or choose a different --dir",
             folder.path().display()
         )));
     }
     Ok(present)
 }
 
-/// Brings the array up and watches over it; ends only with an error.
+/// Starts the array and monitors it. Returns only on error.
 async fn serve(
     arguments: &DemoArguments,
     folder: &Folder,
@@ -158,7 +157,7 @@ async fn serve(
     watch(members).await
 }
 
-/// The link by which the console's first user sets a password; none where there are users.
+/// Creates the first console user and returns the link for setting its password; `None` if users exist.
 async fn first_visit(client: &mut Client, seat: &Seat, ports: Ports) -> Result<Option<String>, CliError> {
     if !client.list_users(ListUsersRequest {}).await?.into_inner().users.is_empty() {
         return Ok(None);
@@ -172,7 +171,7 @@ async fn first_visit(client: &mut Client, seat: &Seat, ports: Ports) -> Result<O
     Ok(Some(format!("https://{}:{}{}", seat.address, ports.console(), access.link)))
 }
 
-/// Makes or continues what is in the folder, up to the configurations.
+/// Creates or resumes the demo's files, including the configuration files.
 async fn prepare(
     arguments: &DemoArguments,
     folder: &Folder,
@@ -180,13 +179,13 @@ async fn prepare(
     members: &[Node<'_>],
 ) -> Result<Settings, CliError> {
     let earlier = folder.earlier()?;
-    // Left over from a demo that was killed: it goes on with the ports that it has.
+    // Members left running by a killed demo keep their ports.
     let is_running = members.iter().any(|member| member.running_pid().is_some());
     match earlier {
         Some(earlier) if is_running => Ok(earlier),
         Some(_) if !folder.has_disks(nodes) => {
             let place = folder.path().display();
-            Err(CliError::Local(format!("disks of the demo are missing under {place}")))
+            Err(CliError::Local(format!("demo disks are missing in {place}")))
         }
         Some(earlier) => {
             let ports = Ports::choose(arguments.port, nodes)?;
@@ -199,7 +198,7 @@ async fn prepare(
     }
 }
 
-/// Makes a new cluster, as an administrator would on the machines.
+/// Creates a new cluster with the same commands that an administrator would use.
 async fn make(
     arguments: &DemoArguments,
     folder: &Folder,
@@ -207,7 +206,7 @@ async fn make(
     members: &[Node<'_>],
 ) -> Result<Settings, CliError> {
     for member in members {
-        // Of an attempt that was killed.
+        // It may be left over from an attempt that was killed.
         member.stop().await;
     }
     let ports = Ports::choose(arguments.port, nodes)?;
@@ -238,7 +237,7 @@ async fn make(
     Ok(settings)
 }
 
-/// Tells when a member dies and when it is back.
+/// Reports when a member dies and when it is back.
 async fn watch(members: &[Node<'_>]) -> Result<(), CliError> {
     let mut known: Vec<_> = members.iter().map(Node::running_pid).collect();
     loop {
@@ -284,16 +283,16 @@ async fn wait_for_login(ports: Ports, target: &str, node: &Node<'_>) -> Result<(
     }
 }
 
-/// Waits a moment, or gives up: when the node has ended, or after [`START_TIMEOUT`].
+/// Sleeps before the next attempt. Fails if the node has exited, or after [`START_TIMEOUT`].
 async fn wait_again(started: Instant, node: &Node<'_>, reason: &str) -> Result<(), CliError> {
     node.reap();
     if node.running_pid().is_none() {
         let program = node.seat.program;
-        return Err(CliError::Local(format!("{program} has ended; its log says:\n{}", node.end_of_log())));
+        return Err(CliError::Local(format!("{program} has exited; end of its log:\n{}", node.end_of_log())));
     }
     if started.elapsed() > START_TIMEOUT {
         return Err(CliError::Local(format!(
-            "node {} is not ready after {} s: {reason}; its log says:\n{}",
+            "node {} is not ready after {} s: {reason}; end of its log:\n{}",
             node.seat.name,
             START_TIMEOUT.as_secs(),
             node.end_of_log()
@@ -324,7 +323,7 @@ impl Stop {
     }
 }
 
-/// What a user needs to know of a running demo.
+/// The summary that a running demo prints.
 #[derive(Serialize)]
 struct Summary {
     nodes: u32,
@@ -375,13 +374,13 @@ impl Summary {
              \x20 console   {console}\n\
              {first_visit}\
              \n\
-             Try, in another terminal:\n\
+             Try these in another terminal:\n\
              \x20 iscsi-ls -s iscsi://{portal}\n\
              \x20 qemu-img convert -n -O raw disk.img {url}\n\
              \x20 {gemel} status\n\
              \x20 {gemel} volume create data --size 10G\n\
              \x20 kill -9 $(cat {dir}/{node}/gemeld.pid); gemel demo restart {node} --dir {dir}\n\
-             Ctrl-C stops it.\n",
+             Press Ctrl-C to stop the demo.\n",
             dir = self.dir.display(),
             portal = self.portal,
             size = show_size(self.size_bytes),
@@ -391,7 +390,7 @@ impl Summary {
             first_visit = match &self.first_visit {
                 Some(link) => format!(
                     "\x20 sign in   {link}\n\
-                     \x20           once, as user admin; the browser asks about the demo's own certificate\n"
+                     \x20           one-time link for user admin; the browser will warn about the demo's certificate\n"
                 ),
                 None => String::new(),
             },

@@ -1,4 +1,4 @@
-//! A member's process: started beside this binary, found again by its pid file, stopped by signal.
+//! A member's process: started from this binary's directory, tracked by its pid file, and stopped with a signal.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -18,9 +18,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node or the witness of a demo, running or not.
 pub struct Node<'a> {
     folder: &'a Folder,
-    /// Which.
+    /// The member that it runs.
     pub seat: &'static Seat,
-    /// The process, when this one started it: a child that ended must be waited for.
+    /// The child process, if this process started it and therefore has to reap it.
     child: RefCell<Option<Child>>,
 }
 
@@ -30,12 +30,12 @@ impl<'a> Node<'a> {
         Self { folder, seat, child: RefCell::new(None) }
     }
 
-    /// The demo's folder.
+    /// The demo's directory.
     pub fn folder_path(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Takes the new disks into use.
+    /// Formats the node's disks.
     pub async fn format(&self) -> Result<(), CliError> {
         let output = tokio::process::Command::new(self.program()?)
             .arg("--config")
@@ -52,21 +52,21 @@ impl<'a> Node<'a> {
         Err(CliError::Local(format!("cannot format the demo's disks: {}", text.trim())))
     }
 
-    /// Starts the process, its output going to its log, and gives its pid.
+    /// Starts the process with its output redirected to its log, and returns its pid.
     pub fn start(&self) -> Result<u32, CliError> {
         let log_path = self.log_path();
         let log = File::options().create(true).append(true).open(&log_path);
         let log =
             log.map_err(|error| CliError::Local(format!("cannot write {}: {error}", log_path.display())))?;
         let for_errors =
-            log.try_clone().map_err(|error| CliError::Local(format!("cannot share the log: {error}")))?;
+            log.try_clone().map_err(|error| CliError::Local(format!("cannot open the log: {error}")))?;
         let child = Command::new(self.program()?)
             .arg("--config")
             .arg(self.configuration())
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(for_errors)
-            // A Ctrl-C in the terminal is for the demo, which then stops its node in order.
+            // Ctrl-C must reach only the demo, which then stops its members cleanly.
             .process_group(0)
             .spawn()
             .map_err(|error| CliError::Local(format!("cannot start {}: {error}", self.seat.program)))?;
@@ -78,13 +78,12 @@ impl<'a> Node<'a> {
         Ok(pid)
     }
 
-    /// The pid of the running process, whoever started it. A pid that now belongs to something else
-    /// does not count.
+    /// The pid of the running process, whichever process started it. A pid reused by another program is ignored.
     pub fn running_pid(&self) -> Option<u32> {
         if let Some(child) = self.child.borrow_mut().as_mut()
             && matches!(child.try_wait(), Ok(None))
         {
-            // Known without its command line, which it does not have in its first moment.
+            // A process that has just started has no command line yet, so skip the check below.
             return Some(child.id());
         }
         let pid: u32 = fs::read_to_string(self.pid_file()).ok()?.trim().parse().ok()?;
@@ -96,7 +95,7 @@ impl<'a> Node<'a> {
         ours.then_some(pid)
     }
 
-    /// Takes notice of the end of a process that this one started.
+    /// Reaps the child process if it has exited.
     pub fn reap(&self) {
         let mut child = self.child.borrow_mut();
         if child.as_mut().is_some_and(|child| !matches!(child.try_wait(), Ok(None))) {
@@ -104,7 +103,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Stops the process: asks, waits, and kills it only when it does not listen.
+    /// Stops the process with SIGTERM, and kills it if it does not exit in time.
     pub async fn stop(&self) {
         let started = Instant::now();
         let Some(pid) = self.running_pid() else { return };
@@ -114,10 +113,10 @@ impl<'a> Node<'a> {
             self.reap();
         }
         if self.running_pid() == Some(pid) {
-            eprintln!("gemel: {} (pid {pid}) does not stop; killing it", self.seat.program);
+            eprintln!("gemel: {} (pid {pid}) did not stop; killing it", self.seat.program);
             self.signal(pid, Signal::KILL);
         }
-        // A pid file that is left over does no harm: its pid is checked before it is believed.
+        // A stale pid file is harmless, because its pid is verified before use.
         let _ = fs::remove_file(self.pid_file());
     }
 
@@ -127,7 +126,7 @@ impl<'a> Node<'a> {
         let text = fs::read_to_string(&path).unwrap_or_default();
         let lines: Vec<_> = text.lines().collect();
         let end = lines[lines.len().saturating_sub(8)..].join("\n");
-        format!("{end}\n(the whole log: {})", path.display())
+        format!("{end}\n(full log: {})", path.display())
     }
 
     fn signal(&self, pid: u32, signal: Signal) {
@@ -149,16 +148,16 @@ impl<'a> Node<'a> {
         self.folder.file(self.seat, &format!("{}.pid", self.seat.program))
     }
 
-    /// The program beside this one.
+    /// The member's program, in the same directory as this one.
     fn program(&self) -> Result<PathBuf, CliError> {
         let own = std::env::current_exe()
-            .map_err(|error| CliError::Local(format!("cannot find out where this program lies: {error}")))?;
+            .map_err(|error| CliError::Local(format!("cannot determine this program's path: {error}")))?;
         let program = own.with_file_name(self.seat.program);
         if program.is_file() {
             return Ok(program);
         }
         Err(CliError::Local(format!(
-            "{} is not there: the demo runs the {} beside this program; build it with: cargo build --bins",
+            "{} not found: the demo needs {} in the same directory as this program; build it with: cargo build --bins",
             program.display(),
             self.seat.program
         )))

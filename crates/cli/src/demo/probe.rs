@@ -1,4 +1,4 @@
-//! A real iSCSI login, to know that initiators can log in.
+//! A real iSCSI login, to verify that initiators can log in.
 
 use std::time::Duration;
 
@@ -13,24 +13,24 @@ use gemel_iscsi::pdu::{
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Logs in to `target` at `portal` and leaves again. The error says how far it came.
+/// Logs in to `target` at `portal`, then disconnects. The error says which step failed.
 pub async fn login(portal: (&str, u16), target: &str) -> Result<(), String> {
     match timeout(LOGIN_TIMEOUT, log_in(portal, target)).await {
         Ok(result) => result,
-        Err(_) => Err("no answer to a login".to_owned()),
+        Err(_) => Err("the login timed out".to_owned()),
     }
 }
 
 async fn log_in(portal: (&str, u16), target: &str) -> Result<(), String> {
-    let mut stream = TcpStream::connect(portal).await.map_err(|error| format!("no connection: {error}"))?;
+    let mut stream = TcpStream::connect(portal).await.map_err(|error| format!("cannot connect: {error}"))?;
     let request = LoginRequest {
         continues: false,
         current_stage: Stage::Operational,
         next_stage: Some(Stage::FullFeature),
         version_maximum: 0,
         version_minimum: 0,
-        // Format "random" (RFC 7143 section 11.12.5), with the process as the qualifier: no two
-        // probes at work reinstate each other's session.
+        // The "random" format (RFC 7143 section 11.12.5), with the pid as the qualifier, so that concurrent probes do
+        // not reinstate each other's session.
         isid: Isid(probe_isid(std::process::id())),
         tsih: 0,
         initiator_task_tag: InitiatorTaskTag(1),
@@ -47,10 +47,10 @@ async fn log_in(portal: (&str, u16), target: &str) -> Result<(), String> {
         stream.read_exact(&mut header).await.map(|_| header)
     };
     let header: [u8; BASIC_HEADER_LENGTH] =
-        exchange.await.map_err(|error: std::io::Error| format!("the login broke off: {error}"))?;
-    let header = BasicHeader::from_prefix(&header).ok_or("the answer to the login is no PDU")?;
+        exchange.await.map_err(|error: std::io::Error| format!("the login was interrupted: {error}"))?;
+    let header = BasicHeader::from_prefix(&header).ok_or("the login response is not a PDU")?;
     let response =
-        LoginResponse::parse(&header).map_err(|error| format!("the answer to the login: {error}"))?;
+        LoginResponse::parse(&header).map_err(|error| format!("invalid login response: {error}"))?;
     match response.status {
         LoginStatus::SUCCESS => Ok(()),
         LoginStatus { class, detail } => Err(format!("the login was refused with status {class}/{detail}")),

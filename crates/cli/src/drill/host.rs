@@ -1,5 +1,5 @@
-//! The host of a drill: an initiator with a path to each node, that writes and reads all the time and checks what it
-//! reads. It goes over to the other path as a multipath driver does, and never gives up.
+//! The drill's test host: an initiator with a path to each node that continuously writes, reads and verifies data. It
+//! switches paths like a multipath driver, and retries without limit.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,20 +17,20 @@ use gemel_iscsi::initiator::{
 };
 use gemel_iscsi::pdu::Isid;
 
-/// What the host has seen.
+/// The test host's statistics.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// Commands that were executed.
+    /// Commands completed.
     pub operations: u64,
-    /// The longest that one of them took, with all attempts.
+    /// The longest time that a command took, including retries.
     pub longest: Duration,
-    /// Reads that gave something else than what was written.
+    /// Reads that returned data other than what was written.
     pub wrong: u64,
-    /// Why a path was of no use the last time that one was not.
+    /// The most recent path error.
     pub trouble: String,
 }
 
-/// A host at work.
+/// A running test host.
 pub struct Host {
     seen: Arc<Mutex<Seen>>,
     ends: Arc<AtomicBool>,
@@ -38,10 +38,10 @@ pub struct Host {
 }
 
 impl Host {
-    /// Lets a host of this name, which is its user name too, work on `target` by these portals.
+    /// Starts I/O to `target` through these portals. The initiator's name is also its CHAP user name.
     ///
     /// # Errors
-    /// When there can be no thread for it.
+    /// If the thread cannot be started.
     pub fn start(target: String, initiator: ChapSecret, portals: Vec<SocketAddr>) -> io::Result<Self> {
         let (seen, ends) = (Arc::<Mutex<Seen>>::default(), Arc::<AtomicBool>::default());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -51,12 +51,12 @@ impl Host {
         Ok(Self { seen, ends, thread: Some(thread) })
     }
 
-    /// What was seen so far.
+    /// The statistics so far.
     pub fn seen(&self) -> Seen {
         self.lock().clone()
     }
 
-    /// The longest command since this was asked last.
+    /// Returns and resets the longest command time.
     pub fn take_longest(&self) -> Duration {
         std::mem::take(&mut self.lock().longest)
     }
@@ -69,7 +69,7 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         self.ends.store(true, Ordering::Relaxed);
-        // One that has panicked has said so.
+        // A panic has already been printed.
         let _ = self.thread.take().map(std::thread::JoinHandle::join);
     }
 }
@@ -99,7 +99,7 @@ impl Work {
         let mut turn = 0u64;
         while !ends.load(Ordering::Relaxed) {
             turn += 1;
-            // Every block in turn, in an order of its own.
+            // Visits every block, in a scattered order.
             let block = turn.wrapping_mul(0x9e37_79b9_7f4a_7c15) % BLOCKS;
             let began = Instant::now();
             let data = contents(turn, block);
@@ -134,16 +134,16 @@ impl Work {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Executes a command on whichever path takes it, until it is done or the drill ends.
+    /// Executes a command, alternating between the paths until it succeeds or the drill ends.
     async fn execute(&mut self, command: impl Fn() -> Command, ends: &AtomicBool) -> Option<Outcome> {
         while !ends.load(Ordering::Relaxed) {
             let tried = tokio::time::timeout(COMMAND_LIMIT, self.attempt(command())).await;
             match tried {
                 Ok(Ok(outcome)) if outcome.is_good() => return Some(outcome),
-                // A unit attention, or NOT READY: the path lives, and does not serve now.
+                // A unit attention or NOT READY: the path is up, but cannot serve the command now.
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => self.lose_path(&error.to_string()),
-                Err(_) => self.lose_path("no answer"),
+                Err(_) => self.lose_path("timed out"),
             }
             self.active = (self.active + 1) % self.paths.len();
             tokio::time::sleep(BETWEEN_ATTEMPTS).await;
@@ -216,7 +216,7 @@ impl Path {
     }
 }
 
-/// A 16-byte CDB on a block of 4 KiB, in sectors of 512 bytes (SBC-3).
+/// A 16-byte CDB for one 4 KiB block, addressed in 512-byte sectors (SBC-3).
 fn cdb(operation: u8, block: u64) -> [u8; 16] {
     let mut cdb = [0; 16];
     cdb[0] = operation;
@@ -225,7 +225,7 @@ fn cdb(operation: u8, block: u64) -> [u8; 16] {
     cdb
 }
 
-/// Every eight bytes say what was written, and where.
+/// A block's test pattern: its write stamp and block number, repeated.
 fn contents(stamp: u64, block: u64) -> Bytes {
     let words = (0..u64::from(BLOCK_BYTES) / 16).flat_map(|_| [stamp.to_le_bytes(), block.to_le_bytes()]);
     words.flatten().collect()
@@ -237,7 +237,7 @@ const BLOCK_BYTES: u32 = 4096;
 const SECTORS: u64 = 8;
 /// Blocks that are written.
 const BLOCKS: u64 = 2048;
-/// How long a command may take on one path before the other one is tried, as open-iscsi with the settings of the guide.
+/// The command timeout before the other path is tried, as in the open-iscsi settings that the guide recommends.
 const COMMAND_LIMIT: Duration = Duration::from_secs(5);
 const LOGIN_LIMIT: Duration = Duration::from_secs(2);
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(20);

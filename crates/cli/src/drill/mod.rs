@@ -1,9 +1,9 @@
-//! `gemel drill`: a fire drill. Volumes are moved, nodes drained and, on request, stopped and killed, one after the other,
-//! while a host works on a volume of its own; how long it had to wait is reported against what real hosts bear.
+//! `gemel drill`: a failover test. It moves a volume, drains each node and optionally stops and kills each node, while
+//! a test host does I/O on a dedicated volume. The report compares the I/O pauses with the timeouts of real hosts.
 //!
-//! Only what is whole is drilled: nothing begins before everything is in sync, and each step waits until it is so again.
-//! Hosts of other volumes notice a drained or stopped node as a short pause. What the drill has made or taken out of service is as
-//! before at the end, also when something fails or the drill is interrupted (`traces`).
+//! The drill starts only if the cluster is healthy and in sync, and each step waits until it is in sync again. Hosts of
+//! other volumes see a short pause when a node is drained or stopped. At the end the drill undoes its changes
+//! (`traces`), even after a failure or an interruption.
 
 mod host;
 mod portals;
@@ -32,44 +32,46 @@ use gemel_rpc::management::{
 /// `gemel drill`
 #[derive(Debug, Args)]
 pub struct DrillArguments {
-    /// A node's portal, ADDRESS:PORT, once for each node; when not given, as the nodes say, or where --cluster reaches them.
+    /// iSCSI portal of a node, as ADDRESS:PORT; repeat for each node (default: the portals that the nodes report, or
+    /// the addresses in --cluster).
     #[arg(long, value_name = "PORTAL")]
     portal: Vec<SocketAddr>,
-    /// How often the drill's volume is moved.
+    /// Number of times to move the test volume.
     #[arg(long, default_value_t = 4)]
     moves: u32,
-    /// Drain no nodes: the drill's own volume is moved, and nothing else touched.
+    /// Only move the test volume; do not drain the nodes.
     #[arg(long)]
     only_moves: bool,
-    /// Command that stops a node in order; {node} stands for its name. Each node is stopped, and started again.
+    /// Command that stops a node cleanly; {node} is replaced by the node's name. Each node is stopped and restarted in
+    /// turn.
     #[arg(long, value_name = "COMMAND", requires = "start")]
     stop: Option<String>,
-    /// Command that kills a node, as a power cut does.
+    /// Command that kills a node, simulating a power failure.
     #[arg(long, value_name = "COMMAND", requires = "start")]
     kill: Option<String>,
-    /// Command that starts a node again.
+    /// Command that restarts a node.
     #[arg(long, value_name = "COMMAND")]
     start: Option<String>,
-    /// File for the report, in Markdown.
+    /// Write the report to this file, in Markdown.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }
 
-/// A drill at work.
+/// A running drill.
 struct Drill<'a> {
     arguments: &'a DrillArguments,
     endpoints: &'a [String],
     identity: Option<&'a std::path::Path>,
     volume: String,
-    /// Name and secret of its host.
+    /// The test host's name and CHAP secret.
     initiator: ChapSecret,
     nodes: Vec<String>,
     acts: Vec<Act>,
-    /// What is to be in service again when the drill ends here.
+    /// The node to return to service if the drill ends now.
     out_of_service: Option<OutOfService>,
 }
 
-/// Runs a drill. The report also says whether it was passed.
+/// Runs a drill. Returns the report, and whether the drill passed.
 pub async fn run(
     arguments: &DrillArguments,
     endpoints: &[String],
@@ -91,7 +93,7 @@ pub async fn run(
     let (operations, wrong) = match (drilled, drill.remove_traces().await) {
         (Ok(seen), Ok(())) => seen,
         (Ok(_), Err(error)) | (Err(error), Ok(())) => return Err(error),
-        (Err(error), Err(left)) => return Err(CliError::Refused(format!("{error}. Besides, {left}"))),
+        (Err(error), Err(left)) => return Err(CliError::Refused(format!("{error}. In addition, {left}"))),
     };
     let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let report = Report { cluster: status.cluster, time, acts: drill.acts, operations, wrong };
@@ -103,13 +105,13 @@ pub async fn run(
     Ok((report, is_passed))
 }
 
-/// The report for people.
+/// The human-readable report.
 pub fn text(report: &Report) -> String {
     report.text()
 }
 
 impl Drill<'_> {
-    /// A client of a node that answers: which one may change in the middle.
+    /// Connects to any node that responds, which may change during the drill.
     async fn client(&self) -> Result<ManagementClient<Channel>, CliError> {
         client::connect(self.endpoints, self.identity).await
     }
@@ -117,28 +119,29 @@ impl Drill<'_> {
     fn check(&mut self, status: &Status) -> Result<(), CliError> {
         if status.health() != Health::Ok {
             return Err(CliError::Refused(
-                "the cluster is not whole: a drill begins when `gemel status` says that it is".to_owned(),
+                "the cluster is not healthy: fix the problems shown by `gemel status` before a drill"
+                    .to_owned(),
             ));
         }
         self.nodes = status.nodes.iter().map(|node| node.name.clone()).collect();
         if self.nodes.len() < 2 {
-            return Err(CliError::Refused("a single node has nobody to hand over to".to_owned()));
+            return Err(CliError::Refused("a drill requires two nodes".to_owned()));
         }
         if (self.arguments.stop.is_some() || self.arguments.kill.is_some()) && self.endpoints.len() < 2 {
             return Err(CliError::Usage(
-                "name both nodes with --cluster A,B: the one that is asked may be the one that is stopped"
+                "specify both nodes with --cluster A,B, because the drill stops each of them in turn"
                     .to_owned(),
             ));
         }
         Ok(())
     }
 
-    /// All of it; commands that were executed, and wrong reads.
+    /// Runs all steps. Returns the number of commands completed and the number of incorrect reads.
     async fn drill(&mut self, portals: Vec<SocketAddr>) -> Result<(u64, u64), CliError> {
         let target = self.make_volume().await?;
         self.wait_whole().await?;
         let host = Host::start(target, self.initiator.clone(), portals)
-            .map_err(|error| CliError::Local(format!("cannot start a host: {error}")))?;
+            .map_err(|error| CliError::Local(format!("cannot start the test host: {error}")))?;
         self.settle(&host).await?;
         for _ in 0..self.arguments.moves {
             let from = self.volume().await?.primary;
@@ -146,7 +149,7 @@ impl Drill<'_> {
             let (name, what) = (self.volume.clone(), format!("volume moved from {from} to {to}"));
             let request = MoveVolumeRequest { name, to };
             let mut client = self.client().await?;
-            self.act(&host, what, async || {
+            self.act(&host, (what.clone(), what), async || {
                 client.move_volume(request).await.map(drop).map_err(CliError::from)
             })
             .await?;
@@ -158,7 +161,9 @@ impl Drill<'_> {
             let set = |on| SetMaintenanceRequest { node: node.clone(), on };
             let (drain, back) = (set(true), set(false));
             self.out_of_service = Some(OutOfService::Drained(node.clone()));
-            self.act(&host, format!("node {node} drained, and taken back"), async || {
+            let what = format!("node {node} drained, and taken back");
+            let title = format!("node {node} drained and returned to service");
+            self.act(&host, (what, title), async || {
                 client.set_maintenance(drain).await?;
                 client.set_maintenance(back).await?;
                 Ok(())
@@ -166,15 +171,19 @@ impl Drill<'_> {
             .await?;
             self.out_of_service = None;
         }
-        for (command, verb) in [(&self.arguments.stop, "stopped in order"), (&self.arguments.kill, "killed")]
-        {
+        for (command, json_verb, verb) in [
+            (&self.arguments.stop, "stopped in order", "stopped cleanly"),
+            (&self.arguments.kill, "killed", "killed"),
+        ] {
             let (Some(command), Some(start)) = (command, &self.arguments.start) else { continue };
             for node in &nodes {
                 self.bring_to(node).await?;
                 let (command, start) = (command.replace("{node}", node), start.replace("{node}", node));
                 self.out_of_service = Some(OutOfService::Stopped(start.clone()));
                 let settling = &host;
-                self.act(&host, format!("node {node} {verb}, and started again"), async || {
+                let what = format!("node {node} {json_verb}, and started again");
+                let title = format!("node {node} {verb} and restarted");
+                self.act(&host, (what, title), async || {
                     shell(&command).await?;
                     progress(settling).await?;
                     shell(&start).await
@@ -187,7 +196,7 @@ impl Drill<'_> {
         Ok((seen.operations, seen.wrong))
     }
 
-    /// Has a node serve the drill's volume, so that its loss is felt.
+    /// Moves the test volume to `node`, so that losing the node causes a failover.
     async fn bring_to(&self, node: &str) -> Result<(), CliError> {
         if self.volume().await?.primary != *node {
             let request = MoveVolumeRequest { name: self.volume.clone(), to: node.to_owned() };
@@ -196,11 +205,11 @@ impl Drill<'_> {
         self.wait_whole().await
     }
 
-    /// Does something, and notes how long the host had to wait and when everything was whole again.
+    /// Runs one step, and records the longest I/O pause and the time until the cluster was in sync again.
     async fn act(
         &mut self,
         host: &Host,
-        what: String,
+        (what, title): (String, String),
         act: impl AsyncFnOnce() -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         self.settle(host).await?;
@@ -210,12 +219,12 @@ impl Drill<'_> {
         let healed_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         progress(host).await?;
         let stall_ms = u64::try_from(host.take_longest().as_millis()).unwrap_or(u64::MAX);
-        eprintln!("{what}: the host waited {stall_ms} ms at most");
-        self.acts.push(Act { what, stall_ms, healed_ms });
+        eprintln!("{title}: longest I/O pause {stall_ms} ms");
+        self.acts.push(Act { what, title, stall_ms, healed_ms });
         Ok(())
     }
 
-    /// Waits until the host works, and forgets how long it waited before.
+    /// Waits until the host is doing I/O, and resets its longest pause.
     async fn settle(&self, host: &Host) -> Result<(), CliError> {
         progress(host).await?;
         host.take_longest();
@@ -227,7 +236,7 @@ impl Drill<'_> {
         Ok(self.client().await?.get_volume(request).await?.into_inner())
     }
 
-    /// Waits until every volume is on both nodes.
+    /// Waits until the cluster is healthy and every volume is in sync.
     async fn wait_whole(&self) -> Result<(), CliError> {
         let began = Instant::now();
         loop {
@@ -244,7 +253,7 @@ impl Drill<'_> {
             }
             if began.elapsed() > LONGEST_HEALING {
                 return Err(CliError::Refused(
-                    "the cluster is not whole again in time: the drill ends here; `gemel status` says why"
+                    "the cluster did not recover in time, so the drill was stopped; see `gemel status`"
                         .to_owned(),
                 ));
             }
@@ -253,10 +262,10 @@ impl Drill<'_> {
     }
 }
 
-/// Waits until the host has done a good deal more.
+/// Waits until the host has completed `ENOUGH` more commands.
 async fn progress(host: &Host) -> Result<(), CliError> {
     let (before, began) = (host.seen().operations, Instant::now());
-    // Who has never been served waits for no failover.
+    // Before the first command, there is no failover to wait for.
     let limit = if before == 0 { LONGEST_LOGIN } else { LONGEST_PAUSE };
     loop {
         let seen = host.seen();
@@ -265,8 +274,8 @@ async fn progress(host: &Host) -> Result<(), CliError> {
         }
         if began.elapsed() > limit {
             return Err(CliError::Refused(format!(
-                "the host of the drill is not served ({}). It is this machine, which has to reach the iSCSI port of both nodes; \
-                 --portal names others of their portals",
+                "the test host cannot access its volume ({}). It runs on this machine, which must be able to reach the \
+                 iSCSI port of both nodes; use --portal to choose other portals",
                 seen.trouble
             )));
         }
@@ -286,13 +295,13 @@ async fn shell(command: &str) -> Result<(), CliError> {
     }
 }
 
-/// Commands that show that the host works.
+/// The number of commands that shows that the host is doing I/O.
 const ENOUGH: u64 = 20;
-/// Longest that a node may take to come back and be brought up to date.
+/// The timeout for a node to come back and resync.
 const LONGEST_HEALING: Duration = Duration::from_secs(600);
-/// Longest that the host may take to be served for the first time.
+/// The timeout for the host's first commands.
 const LONGEST_LOGIN: Duration = Duration::from_secs(30);
-/// Longest that the host may be without service before the drill is given up.
+/// The longest I/O pause before the drill is aborted.
 const LONGEST_PAUSE: Duration = Duration::from_secs(150);
-/// Between two looks.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(100);

@@ -1,7 +1,7 @@
-//! Where the host of a drill logs in: one portal of each node.
+//! Chooses the portals for the drill's test host: one per node.
 //!
-//! A node that listens on all its addresses names none of them. Then the host takes the address at which the command line reaches
-//! that node, or else the one at which the other node does.
+//! A node that listens on a wildcard address reports no specific address. The host then uses the address at which the
+//! command line reaches that node, or else the address at which the other node reaches it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,7 +16,7 @@ use gemel_rpc::management::{GetClusterRequest, Status};
 /// A portal of each node.
 ///
 /// # Errors
-/// When none is known of one of them.
+/// If no portal address is known for a node.
 pub(super) async fn find(
     status: &Status,
     endpoints: &[String],
@@ -27,8 +27,8 @@ pub(super) async fn find(
         let known = addresses.get(&node.name).map_or(&[][..], Vec::as_slice);
         choose(&node.portals, known).ok_or_else(|| {
             CliError::Usage(format!(
-                "node {} listens on all its addresses, and none of them is known here: name both nodes with --cluster A,B, or a \
-                 portal of each with --portal",
+                "node {} listens on all its addresses, and none of them is known here: specify both nodes with \
+                 --cluster A,B, or a portal for each with --portal",
                 node.name
             ))
         })
@@ -40,7 +40,7 @@ pub(super) async fn find(
 async fn addresses(endpoints: &[String], identity: Option<&Path>) -> BTreeMap<String, Vec<IpAddr>> {
     let (mut reached, mut told) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
     for endpoint in endpoints {
-        // A node that is not reached by this is none that the host would reach.
+        // If the command line cannot reach this endpoint, the test host cannot either.
         let Ok(mut client) = client::connect(std::slice::from_ref(endpoint), identity).await else {
             continue;
         };
@@ -62,7 +62,7 @@ async fn addresses(endpoints: &[String], identity: Option<&Path>) -> BTreeMap<St
     reached
 }
 
-/// The addresses that an endpoint stands for.
+/// Resolves an endpoint to its IP addresses.
 async fn resolve(endpoint: &str) -> Vec<IpAddr> {
     if endpoint.starts_with("unix:") {
         return vec![Ipv4Addr::LOCALHOST.into()];
@@ -71,13 +71,13 @@ async fn resolve(endpoint: &str) -> Vec<IpAddr> {
     found.map_or_else(|_| Vec::new(), |found| found.map(|address| address.ip()).collect())
 }
 
-/// A portal that a node names, or else one that is on all its addresses, at the first of these that it can have.
+/// Picks a portal with a specific address, or else combines a wildcard portal with the first compatible address.
 fn choose(portals: &[String], addresses: &[IpAddr]) -> Option<SocketAddr> {
     let portals: Vec<SocketAddr> = portals.iter().filter_map(|portal| portal.parse().ok()).collect();
     let named = portals.iter().find(|portal| !portal.ip().is_unspecified()).copied();
     named.or_else(|| {
         portals.iter().find_map(|portal| {
-            // [::] takes IPv4 as well.
+            // [::] accepts IPv4 as well.
             let address = addresses.iter().find(|address| portal.is_ipv6() || address.is_ipv4())?;
             Some(SocketAddr::new(*address, portal.port()))
         })

@@ -1,45 +1,48 @@
-//! What a drill has shown, as Markdown.
+//! The drill report, in Markdown.
 
 use std::fmt::Write;
 use std::time::Duration;
 
 use serde::Serialize;
 
-/// What hosts can bear, by what gives up first.
+/// The I/O timeouts of common hosts in seconds, shortest first.
 const LIMITS: [(&str, u64); 3] = [
     ("XenServer / XCP-ng HA", 30),
     ("open-iscsi, without queueing", 120),
     ("VMware ESX (all paths down)", 140),
 ];
 
-/// What was shown.
+/// The results of a drill.
 #[derive(Debug, Serialize)]
 pub struct Report {
     /// The cluster.
     pub cluster: String,
-    /// When, in RFC 3339.
+    /// The time of the drill, in RFC 3339 format.
     pub time: String,
-    /// What was done, in this order.
+    /// The steps, in order.
     pub acts: Vec<Act>,
     /// Commands that the host executed.
     pub operations: u64,
-    /// Reads that gave something else than what was written.
+    /// Reads that returned data other than what was written.
     pub wrong: u64,
 }
 
-/// One thing that was done.
+/// One step of a drill.
 #[derive(Debug, Serialize)]
 pub struct Act {
-    /// What.
+    /// The step as named in JSON output. Scripts compare it, so the wording must not change.
     pub what: String,
-    /// The longest that a command of the host took meanwhile.
+    /// The step as named in the report.
+    #[serde(skip)]
+    pub title: String,
+    /// The longest time that a host command took during the step.
     pub stall_ms: u64,
-    /// After how long everything was as before.
+    /// The time until the cluster was in sync again.
     pub healed_ms: u64,
 }
 
 impl Report {
-    /// Whether hosts would have noticed nothing worse than a pause.
+    /// Whether all data was correct and every pause was shorter than the shortest host timeout.
     pub fn is_passed(&self) -> bool {
         self.wrong == 0 && self.worst() < Duration::from_secs(LIMITS[0].1)
     }
@@ -47,7 +50,7 @@ impl Report {
     /// As Markdown.
     pub fn text(&self) -> String {
         let mut text = format!(
-            "# Drill of cluster {}, {}\n\n{}\n\n| what was done | longest pause of the host | whole again after |\n|---|---|---|\n",
+            "# Drill of cluster {}, {}\n\n{}\n\n| Step | Longest I/O pause | Time to recover |\n|---|---|---|\n",
             self.cluster,
             self.time,
             self.verdict(),
@@ -55,7 +58,7 @@ impl Report {
         // Writing to a string does not fail.
         for act in &self.acts {
             let (stall, healed) = (seconds(act.stall_ms), seconds(act.healed_ms));
-            let _ = writeln!(text, "| {} | {stall} s | {healed} s |", act.what);
+            let _ = writeln!(text, "| {} | {stall} s | {healed} s |", act.title);
         }
         let mut stalls: Vec<u64> = self.acts.iter().map(|act| act.stall_ms).collect();
         stalls.sort_unstable();
@@ -64,8 +67,7 @@ impl Report {
         let at = |percent| seconds(at(percent).unwrap_or(0));
         let _ = write!(
             text,
-            "\nPauses: half of them at most {} s, nine of ten at most {} s, all at most {} s.\n\n| who | gives up after | \
-             left of that |\n|---|---|---|\n",
+            "\nI/O pauses: median {} s, 90th percentile {} s, maximum {} s.\n\n| Host | Timeout | Margin |\n|---|---|---|\n",
             at(50),
             at(90),
             at(100)
@@ -77,7 +79,7 @@ impl Report {
         }
         let _ = write!(
             text,
-            "\nThe host executed {} commands on a volume of its own, by a path to each node, and read {} wrong blocks.\n",
+            "\nThe test host ran {} commands on a dedicated volume, with a path to each node, and read {} incorrect blocks.\n",
             self.operations, self.wrong
         );
         text
@@ -85,10 +87,10 @@ impl Report {
 
     fn verdict(&self) -> &'static str {
         match (self.wrong, self.is_passed()) {
-            (0, true) => "**Passed.** A host would have noticed a pause, and nothing else.",
-            (0, false) => "**Not passed.** A pause was longer than a host bears.",
+            (0, true) => "**Passed.** Hosts would have seen only a pause in I/O.",
+            (0, false) => "**Failed.** An I/O pause exceeded a host timeout.",
             _ => {
-                "**Not passed. Wrong data was read:** keep this report, make a support bundle of both nodes, and ask for help."
+                "**Failed. Incorrect data was read:** keep this report, create a support bundle on both nodes, and ask for help."
             }
         }
     }
@@ -108,7 +110,12 @@ mod tests {
 
     #[test]
     fn a_report_says_how_it_went() {
-        let act = |what: &str, stall_ms| Act { what: what.to_owned(), stall_ms, healed_ms: 4000 };
+        let act = |title: &str, stall_ms| Act {
+            what: String::new(),
+            title: title.to_owned(),
+            stall_ms,
+            healed_ms: 4000,
+        };
         let mut report = Report {
             cluster: "main".to_owned(),
             time: "2026-11-22T12:00:00Z".to_owned(),
@@ -118,13 +125,13 @@ mod tests {
         };
         let text = report.text();
         for part in
-            ["**Passed.**", "| node a killed | 2.51 s | 4.00 s |", "all at most 2.51 s", "| 30 s | 27.49 s |"]
+            ["**Passed.**", "| node a killed | 2.51 s | 4.00 s |", "maximum 2.51 s", "| 30 s | 27.49 s |"]
         {
             assert!(text.contains(part), "{part} in {text}");
         }
         report.acts.push(act("node b killed", 31_000));
-        assert!(!report.is_passed() && report.text().contains("longer than a host bears"));
+        assert!(!report.is_passed() && report.text().contains("exceeded a host timeout"));
         report.wrong = 1;
-        assert!(report.text().contains("Wrong data was read"));
+        assert!(report.text().contains("Incorrect data was read"));
     }
 }

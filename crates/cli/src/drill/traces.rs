@@ -1,5 +1,5 @@
-//! What a drill leaves in the cluster while it runs: a volume, the secret of the one host that may use it, and a node that it has
-//! taken out of service. All of it is taken away, or put back, in the end.
+//! Setup and cleanup of a drill: the test volume, the test host's CHAP secret, and any node that was taken out of
+//! service. All of these are removed or restored at the end.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ use gemel_rpc::management::{
     SetChapRequest, SetMaintenanceRequest,
 };
 
-/// A node that does not serve as before yet.
+/// A node that the drill has taken out of service.
 pub(super) enum OutOfService {
     /// In maintenance.
     Drained(String),
@@ -22,27 +22,26 @@ pub(super) enum OutOfService {
     Stopped(String),
 }
 
-/// A name for the drill's volume that no other one has, and its host: iSCSI name and secret.
+/// Generates a unique name for the test volume, and the test host's iSCSI name and secret.
 pub(super) fn names() -> Result<(String, ChapSecret), CliError> {
     let mut random = [0; 20];
     getrandom::fill(&mut random)
-        .map_err(|error| CliError::Local(format!("the system gives no random bytes: {error}")))?;
-    let hexadecimal = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let volume = format!("drill-{}", hexadecimal(&random[..4]));
+        .map_err(|error| CliError::Local(format!("cannot get random bytes: {error}")))?;
+    let volume = format!("drill-{}", hex::encode(&random[..4]));
     let name = format!("iqn.2026-11.io.gemel:{volume}");
-    Ok((volume, ChapSecret { name, secret: hexadecimal(&random[4..]).into_bytes() }))
+    Ok((volume, ChapSecret { name, secret: hex::encode(&random[4..]).into_bytes() }))
 }
 
-/// Comes with Ctrl-C.
+/// Completes on Ctrl-C.
 pub(super) async fn interruption() {
-    // Where there is no such signal to wait for, the drill ends by itself.
+    // If the signal cannot be handled, the drill runs to its end.
     if tokio::signal::ctrl_c().await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
 impl Drill<'_> {
-    /// Makes the drill's volume, for its host alone; the name of its target.
+    /// Creates the test volume, accessible only to the test host. Returns the name of its target.
     pub(super) async fn make_volume(&self) -> Result<String, CliError> {
         let mut client = self.client().await?;
         let ChapSecret { name: initiator, secret } = self.initiator.clone();
@@ -50,7 +49,7 @@ impl Drill<'_> {
         let request =
             CreateVolumeRequest { name, size_bytes: VOLUME_BYTES, ..CreateVolumeRequest::default() };
         let made = client.create_volume(request).await?.into_inner();
-        // A cluster may let in nobody who has none (`iscsi.require_chap`).
+        // The cluster may require CHAP (`iscsi.require_chap`).
         let secret = String::from_utf8_lossy(&secret).into_owned();
         let incoming = Some(ChapCredential { user: initiator.clone(), secret });
         client
@@ -60,7 +59,7 @@ impl Drill<'_> {
         Ok(made.target)
     }
 
-    /// Has everything be as it was before the drill. Ctrl-C ends this too, and says what is left.
+    /// Undoes the drill's changes. If this fails or is interrupted, the error says what is left to clean up.
     pub(super) async fn remove_traces(&mut self) -> Result<(), CliError> {
         let out_of_service = self.out_of_service.take();
         let removed = tokio::select! {
@@ -70,8 +69,8 @@ impl Drill<'_> {
         removed.map_err(|error| {
             let (volume, initiator) = (&self.volume, &self.initiator.name);
             CliError::Refused(format!(
-                "not everything that the drill has made was removed ({error}). See with `gemel status` that both nodes are in service, \
-                 then: gemel volume delete {volume} --force; gemel access chap clear {initiator}"
+                "the drill could not clean up completely ({error}). Check with `gemel status` that both nodes are in \
+                 service, then run: gemel volume delete {volume} --force; gemel access chap clear {initiator}"
             ))
         })
     }
@@ -79,10 +78,10 @@ impl Drill<'_> {
     async fn try_to_remove(&self, out_of_service: Option<OutOfService>) -> Result<(), CliError> {
         match &out_of_service {
             None => {}
-            // It may run already: then that is all that the command says.
+            // The command may fail only because the node is already running.
             Some(OutOfService::Stopped(start)) => {
                 if let Err(error) = shell(start).await {
-                    eprintln!("starting the node again: {error}");
+                    eprintln!("cannot restart the node: {error}");
                 }
             }
             Some(OutOfService::Drained(node)) => {
@@ -96,7 +95,7 @@ impl Drill<'_> {
         self.insist(async |mut client| client.clear_chap(request()).await.map(drop)).await
     }
 
-    /// Has a node do this, as soon as one can. What is not there is removed already.
+    /// Retries a request until a node carries it out. `NotFound` counts as success.
     async fn insist(
         &self,
         act: impl AsyncFn(ManagementClient<Channel>) -> Result<(), tonic::Status>,
@@ -119,5 +118,5 @@ impl Drill<'_> {
     }
 }
 
-/// Size of the drill's volume.
+/// The size of the test volume.
 const VOLUME_BYTES: u64 = 64 << 20;

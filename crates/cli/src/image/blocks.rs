@@ -1,4 +1,4 @@
-//! Turns the ranges of an image, which come in ascending order at any alignment, into whole 4 KiB blocks.
+//! Converts an image's ranges, which arrive in ascending order at any alignment, into whole 4 KiB blocks.
 
 use std::io;
 
@@ -8,16 +8,16 @@ use super::refused;
 
 /// Bytes of a block.
 pub const BLOCK_BYTES: u64 = 4096;
-/// The most data in one change.
+/// The maximum data in one change.
 pub const PIECE_BYTES: u64 = 1 << 20;
 
 /// Collects ranges, and passes them on as changes.
 pub struct Blocks<'a> {
     put: &'a mut dyn FnMut(Change) -> io::Result<()>,
-    /// Whether gaps keep what they held. Otherwise they are zeros, and zeros are left out.
+    /// Whether gaps keep their old contents. Otherwise gaps are zeros, and blocks of zeros are skipped.
     is_increment: bool,
     progress: Progress,
-    /// Where `buffer` begins; a whole number of blocks.
+    /// The offset of `buffer`, aligned to a block.
     start: u64,
     buffer: Vec<u8>,
 }
@@ -32,7 +32,7 @@ impl<'a> Blocks<'a> {
         Self { put, is_increment, progress, start: 0, buffer: Vec::new() }
     }
 
-    /// Whether zeros have to be told from gaps.
+    /// Whether zeros must be distinguished from gaps.
     pub fn is_increment(&self) -> bool {
         self.is_increment
     }
@@ -67,7 +67,7 @@ impl<'a> Blocks<'a> {
         self.data(last, &ZEROS[..(end - last) as usize])
     }
 
-    /// Passes the rest on. Where the last range ended, in whole blocks, and how much data there was.
+    /// Flushes the rest. Returns the block-aligned end of the last range, and the bytes of data.
     pub fn finish(mut self) -> io::Result<(u64, u64)> {
         self.flush()?;
         Ok((self.start, self.progress.done()))
@@ -83,7 +83,7 @@ impl<'a> Blocks<'a> {
         }
         if self.is_increment && !(end.is_multiple_of(BLOCK_BYTES) && offset.is_multiple_of(BLOCK_BYTES)) {
             return Err(refused(
-                "it changes parts of 4 KiB blocks: import it with its backing file, without --incremental",
+                "it changes partial 4 KiB blocks: import it with its backing file, without --incremental",
             ));
         }
         let block = offset / BLOCK_BYTES * BLOCK_BYTES;

@@ -1,26 +1,27 @@
-//! What changed between two snapshots, as a stream that can go through a pipe and be put on a volume which has the
-//! older one's contents.
+//! The change stream: the differences between two snapshots, in a form that can be piped and applied to a volume that
+//! has the contents of the older one.
 //!
-//! Format 2, little-endian: the 8 bytes `gemelchg`; format, and zero, as u32; the size of the volume in bytes as u64; the
-//! digest of the older contents ([`gemel_volume::digest`]) as u64, which format 1 lacks. Then
-//! records in ascending order: offset in bytes as u64; length in bytes as u32, a multiple of 4096 but at the end, 1 MiB at
-//! most when there is data; and as u32 zero for a range that reads as zeros, or one for data, which follows. A range of
-//! zeros that is longer has several records. At the end a record with the offset 2^64 - 1, whose length is the CRC-32 of
-//! everything before it. So a stream that was cut short, or damaged, shows.
+//! Format 2, little-endian. The header: the 8 bytes `gemelchg`; the format and a zero, each as u32; the volume size in
+//! bytes as u64; the digest of the older contents ([`gemel_volume::digest`]) as u64, which format 1 lacks.
+//!
+//! Records follow in ascending order: the offset in bytes as u64; the length in bytes as u32, a multiple of 4096 except
+//! at the end of the volume, and at most 1 MiB for data; and a u32 that is zero for a range of zeros, or one for data,
+//! which follows. A long range of zeros takes several records. The last record has the offset 2^64 - 1, and its length
+//! is the CRC-32 of everything before it, so truncation and damage are detected.
 
 use std::io::{self, Read, Write};
 
-/// Makes a stream.
+/// Writes a change stream.
 pub struct ChangeWriter<W> {
     output: W,
     checksum: crc32fast::Hasher,
 }
 
 impl<W: Write> ChangeWriter<W> {
-    /// Begins one for a volume of this size; of format 1 without the digest of its base.
+    /// Writes the header for a volume of this size. Without a base digest, the stream has format 1.
     ///
     /// # Errors
-    /// Those of the output.
+    /// If writing fails.
     pub fn new(output: W, size_bytes: u64, base: Option<u64>) -> io::Result<Self> {
         let mut writer = Self { output, checksum: crc32fast::Hasher::new() };
         writer.put(MAGIC)?;
@@ -36,7 +37,7 @@ impl<W: Write> ChangeWriter<W> {
     /// Data at an offset.
     ///
     /// # Errors
-    /// Those of the output.
+    /// If writing fails.
     pub fn data(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.put(&record(offset, data.len() as u32, 1))?;
         self.put(data)
@@ -45,7 +46,7 @@ impl<W: Write> ChangeWriter<W> {
     /// Zeros at an offset.
     ///
     /// # Errors
-    /// Those of the output.
+    /// If writing fails.
     pub fn zeros(&mut self, mut offset: u64, mut length: u64) -> io::Result<()> {
         while length > 0 {
             let part = length.min(LONGEST_ZEROS);
@@ -55,10 +56,10 @@ impl<W: Write> ChangeWriter<W> {
         Ok(())
     }
 
-    /// Ends it.
+    /// Writes the final record.
     ///
     /// # Errors
-    /// Those of the output.
+    /// If writing fails.
     pub fn finish(mut self) -> io::Result<()> {
         let checksum = self.checksum.clone().finalize();
         self.put(&record(u64::MAX, checksum, 0))?;
@@ -71,7 +72,7 @@ impl<W: Write> ChangeWriter<W> {
     }
 }
 
-/// Reads a stream.
+/// Reads a change stream.
 pub struct ChangeReader<R> {
     input: R,
     checksum: crc32fast::Hasher,
@@ -85,22 +86,22 @@ pub struct ChangeReader<R> {
 pub enum Change {
     /// Data at an offset.
     Data(u64, Vec<u8>),
-    /// So many zeros at an offset.
+    /// An offset and a length of zeros.
     Zeros(u64, u64),
 }
 
 impl<R: Read> ChangeReader<R> {
-    /// Reads the beginning.
+    /// Reads the header.
     ///
     /// # Errors
-    /// When it is none, or can't be read.
+    /// If the input is not a change stream, or cannot be read.
     pub fn new(input: R) -> io::Result<Self> {
         let mut reader =
             Self { input, checksum: crc32fast::Hasher::new(), size_bytes: 0, base: None, through: 0 };
         let head = reader.take::<24>()?;
         if head[..8] != *MAGIC {
             return Err(io::Error::other(
-                "it is no stream of changes as `gemel volume export --since` makes them",
+                "it is not a change stream created by `gemel volume export --since`",
             ));
         }
         reader.base = match u64_of(&head[8..12]) {
@@ -108,7 +109,7 @@ impl<R: Read> ChangeReader<R> {
             2 => Some(u64_of(&reader.take::<8>()?)),
             _ => {
                 return Err(io::Error::other(
-                    "it is of a format that this gemel does not know: use a newer one",
+                    "its format is not supported by this version of gemel: use a newer version",
                 ));
             }
         };
@@ -121,15 +122,15 @@ impl<R: Read> ChangeReader<R> {
         self.size_bytes
     }
 
-    /// The digest of the contents that it changes.
+    /// The digest of the contents that the stream applies to.
     pub fn base(&self) -> Option<u64> {
         self.base
     }
 
-    /// The next change; none at the end, if everything was as it was written.
+    /// The next change, or `None` at the end once the checksum has been verified.
     ///
     /// # Errors
-    /// When it is damaged or was cut short, or can't be read.
+    /// If the stream is damaged or truncated, or cannot be read.
     pub fn next(&mut self) -> io::Result<Option<Change>> {
         let checksum = self.checksum.clone().finalize();
         let head = self.take::<16>()?;
@@ -175,7 +176,7 @@ fn cut_short(error: io::Error) -> io::Error {
 }
 
 fn damaged() -> io::Error {
-    io::Error::other("the stream of changes is damaged")
+    io::Error::other("the change stream is damaged")
 }
 
 const MAGIC: &[u8; 8] = b"gemelchg";

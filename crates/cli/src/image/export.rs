@@ -24,33 +24,33 @@ use gemel_rpc::size::show as show_size;
 /// `gemel volume export`
 #[derive(Debug, Args)]
 pub struct ExportArguments {
-    /// The volume, as it was at a snapshot; without one it is exported as it is now, by a snapshot for that time.
+    /// Volume or snapshot to export. A volume is exported from a temporary snapshot.
     #[arg(value_name = "VOLUME[@SNAPSHOT]")]
     source: String,
-    /// The file; '-' is standard output. With .gz, .xz, .zst or .bz2 at its end it is compressed.
+    /// Output file, or '-' for standard output. A name ending in .gz, .xz, .zst or .bz2 is compressed.
     file: PathBuf,
-    /// What it becomes; by default what its extension says, or else raw. `raw` writes plain bytes, whatever the name.
+    /// Image format (default: from the file extension, otherwise raw). `raw` writes plain bytes whatever the file name.
     #[arg(long)]
     format: Option<ImageFormat>,
-    /// Only what changed after this older snapshot of the volume: as qcow2 an image on top of another one, as raw a
-    /// stream for `gemel volume import --incremental`.
+    /// Export only the changes since this older snapshot: as a qcow2 overlay, or with the raw format as a change stream
+    /// for `gemel volume import --incremental`.
     #[arg(long, value_name = "SNAPSHOT")]
     since: Option<String>,
-    /// The file name of the image below, which holds that older snapshot; VOLUME@SNAPSHOT.qcow2 when not given.
+    /// Name of the backing file, which contains the older snapshot (default: VOLUME@SNAPSHOT.qcow2).
     #[arg(long, value_name = "FILE", requires = "since")]
     backing: Option<String>,
-    /// The image below is raw, and not qcow2.
+    /// Record the backing file's format as raw instead of qcow2.
     #[arg(long, requires = "backing")]
     backing_raw: bool,
-    /// Do not record which state the increment applies to. That takes a pass over the volume's map.
+    /// Do not record a digest of the base that the increment applies to. This saves a pass over the volume's map.
     #[arg(long, requires = "since")]
     no_base_check: bool,
-    /// Replace a file that is there.
+    /// Overwrite an existing file.
     #[arg(long)]
     force: bool,
 }
 
-/// What an export made.
+/// The result of an export.
 #[derive(Serialize)]
 struct Exported {
     volume: String,
@@ -70,7 +70,7 @@ pub async fn export(
 ) -> Result<(), CliError> {
     let (volume, snapshot) = match arguments.source.split_once('@') {
         Some((volume, name)) if !name.is_empty() => (volume.to_owned(), Some(name.to_owned())),
-        Some(_) => return Err(CliError::Usage("a snapshot is named VOLUME@NAME".to_owned())),
+        Some(_) => return Err(CliError::Usage("specify a snapshot as VOLUME@NAME".to_owned())),
         None => (arguments.source.clone(), None),
     };
     let size_bytes =
@@ -132,11 +132,14 @@ impl ExportArguments {
         let refusal = if format == ImageFormat::Ova {
             "an OVA describes a whole machine, and cannot be exported: use vmdk for its disk".to_owned()
         } else if self.since.is_some() && !matches!(format, ImageFormat::Raw | ImageFormat::Qcow2) {
-            "an increment is exported as qcow2, or with --format raw as a stream of changes".to_owned()
+            "an incremental export must be qcow2, or a change stream (--format raw)".to_owned()
         } else if self.backing.as_ref().is_some_and(|name| name.is_empty() || name.len() > LONGEST_NAME) {
-            format!("the name of the image below has 1 to {LONGEST_NAME} bytes")
+            format!("the backing file name must be 1 to {LONGEST_NAME} bytes long")
         } else if !self.force && self.file != Path::new("-") && self.file.symlink_metadata().is_ok() {
-            format!("{} is there already: name another file, or replace it with --force", self.file.display())
+            format!(
+                "{} already exists: choose another name, or overwrite it with --force",
+                self.file.display()
+            )
         } else {
             return Ok((format, compression.filter(|_| self.format != Some(ImageFormat::Raw))));
         };
@@ -144,7 +147,7 @@ impl ExportArguments {
     }
 }
 
-/// Completes with Ctrl-C or SIGTERM, which then no longer end the process.
+/// Completes on Ctrl-C or SIGTERM, which from then on no longer terminate the process.
 async fn interrupted() -> Option<()> {
     let (mut interrupt, mut terminate) =
         (signal(SignalKind::interrupt()).ok()?, signal(SignalKind::terminate()).ok()?);
@@ -161,7 +164,7 @@ pub async fn diff(
     DiffArguments { older, newer }: DiffArguments,
 ) -> Result<(), CliError> {
     if newer.as_ref().is_some_and(|newer| newer.volume != older.volume) {
-        return Err(CliError::Usage("both snapshots are to be of one volume".to_owned()));
+        return Err(CliError::Usage("both snapshots must belong to the same volume".to_owned()));
     }
     let request = ReadVolumeRequest {
         volume: older.volume,
@@ -180,7 +183,7 @@ pub async fn diff(
     Ok(())
 }
 
-/// What is exported.
+/// The snapshot being exported.
 struct Source {
     client: ManagementClient<Channel>,
     volume: String,
@@ -190,7 +193,7 @@ struct Source {
 }
 
 impl Source {
-    /// Bytes of data that were written.
+    /// Writes the image, and returns the bytes of data written.
     async fn write(
         &self,
         mut sink: Sink,
@@ -221,7 +224,7 @@ impl Source {
             let is_raw_head = format == ImageFormat::Raw && piece.offset == 0;
             if is_raw_head && format::signature(&piece.data) != Signature::Image(ImageFormat::Raw) {
                 eprintln!(
-                    "warning: the volume begins like an image or archive: import this file with --format raw"
+                    "warning: the volume starts with the signature of an image or archive: import this file with --format raw"
                 );
             }
             sink.put_at(piece.offset, &piece.data).map_err(|error| self.failed(error))?;
@@ -272,14 +275,14 @@ impl Source {
             for (cluster, data) in
                 (piece.offset / CLUSTER_BYTES..).zip(piece.data.chunks(CLUSTER_BYTES as usize))
             {
-                // A hole that the node does not remember as a change any more: its cluster is as it is.
+                // A hole that the node no longer reports as a change: read the cluster's current contents.
                 while let Some(missing) = next.filter(|next| *next < cluster) {
                     writer.write_all(&self.cluster(missing).await?).map_err(failed)?;
                     next = layout.mapped().next(missing + 1);
                 }
                 if next != Some(cluster) {
                     return Err(CliError::Local(format!(
-                        "what {}@{} holds has changed while it was exported: try again",
+                        "the contents of {}@{} changed during the export: try again",
                         self.volume, self.snapshot
                     )));
                 }
@@ -297,7 +300,7 @@ impl Source {
         Ok(progress.done())
     }
 
-    /// One cluster, as it is at the snapshot.
+    /// Reads one cluster of the snapshot.
     async fn cluster(&self, cluster: u64) -> Result<Vec<u8>, CliError> {
         let mut request = self.request("", CLUSTER_BYTES, false);
         (request.from, request.end) = (cluster * CLUSTER_BYTES, (cluster + 1) * CLUSTER_BYTES);
@@ -324,7 +327,7 @@ impl Source {
         }
     }
 
-    /// Name and format of the image below. A name with a colon would be taken for a protocol.
+    /// The backing file's name and format. QEMU would take a name with a colon for a protocol.
     fn backing(&self, since: &str, digest: Option<u64>, arguments: &ExportArguments) -> Backing {
         let name = arguments.backing.clone().unwrap_or_else(|| format!("{}@{since}.qcow2", self.volume));
         let name = if name.contains(':') && !name.contains('/') { format!("./{name}") } else { name };
@@ -336,5 +339,5 @@ impl Source {
     }
 }
 
-/// As the format has it.
+/// The limit of the qcow2 format.
 const LONGEST_NAME: usize = 1023;

@@ -1,5 +1,5 @@
-//! An image in a file, and the other files that it names. Those are opened only inside the image's folder: an image from
-//! elsewhere could otherwise copy any file of this machine into a volume.
+//! An image file, and the files that it refers to. Those must be inside the image's directory: otherwise an untrusted
+//! image could copy any local file into a volume.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -17,7 +17,7 @@ pub struct ImageFile {
     /// Where the image begins in the file.
     pub offset: u64,
     pub length: u64,
-    /// None where it has no neighbours: in an archive, on a device, unpacked.
+    /// `None` if the image cannot refer to other files: it is in an archive, on a device, or unpacked.
     path: Option<PathBuf>,
 }
 
@@ -31,13 +31,13 @@ impl ImageFile {
         Ok(Self { file, offset: 0, length, path })
     }
 
-    /// A stream, copied to a temporary file that has no name.
+    /// Copies a stream to an unnamed temporary file.
     pub fn unpacked(mut input: impl Read) -> io::Result<Self> {
-        // /tmp is often memory.
+        // /tmp is often in memory.
         let folder = std::env::var_os("TMPDIR").map_or_else(|| PathBuf::from("/var/tmp"), PathBuf::from);
         let no_room = |error| {
             io::Error::other(format!(
-                "cannot unpack it into {}: {error}; set TMPDIR to another folder",
+                "cannot unpack it into {}: {error}; set TMPDIR to another directory",
                 folder.display()
             ))
         };
@@ -54,7 +54,7 @@ impl ImageFile {
         }
     }
 
-    /// The disk image of an OVA: the one that is named, or the only one.
+    /// Selects a disk image from an OVA: the named one, or the only one.
     pub fn disk_of_appliance(self, wanted: Option<&str>) -> io::Result<Self> {
         let mut members = Vec::new();
         (&self.file).rewind()?;
@@ -94,18 +94,18 @@ impl ImageFile {
         Ok(bytes)
     }
 
-    /// Its first bytes.
+    /// The first bytes, for recognizing the format.
     pub fn head(&self) -> io::Result<Vec<u8>> {
         self.bytes(0, HEAD_BYTES)
     }
 
-    /// All of it.
+    /// Reads the whole image as a stream.
     pub fn into_stream(mut self) -> io::Result<Box<dyn Read + Send>> {
         self.file.seek(SeekFrom::Start(self.offset))?;
         Ok(Box::new(self.file.take(self.length)))
     }
 
-    /// QEMU's options for it.
+    /// QEMU's block device options for the image.
     pub fn options(&self) -> io::Result<serde_json::Value> {
         let by_descriptor = || format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd());
         let name = self.path.as_deref().and_then(Path::to_str).map_or_else(by_descriptor, str::to_owned);
@@ -120,9 +120,9 @@ impl ImageFile {
         })
     }
 
-    /// Opens a file that the image names.
+    /// Opens a file that the image refers to.
     pub fn neighbour(&self, name: &str) -> io::Result<Self> {
-        let outside = || refused(format!("it needs the file {name:?}, which is not in its folder"));
+        let outside = || refused(format!("it needs the file {name:?}, which is not in its directory"));
         let folder = self.path.as_deref().and_then(Path::parent).ok_or_else(outside)?;
         // QEMU takes what comes before a colon for a protocol.
         let has_protocol = name.split('/').next().is_some_and(|first| first.contains(':'));
@@ -133,7 +133,7 @@ impl ImageFile {
         Self::new(File::open(&path)?, &path)
     }
 
-    /// Checks the extents of a VMDK before QEMU opens them. Whether it has any outside its own file.
+    /// Checks the extents of a VMDK before QEMU opens them. Returns whether it has any in other files.
     pub fn check_vmdk_extents(&self) -> io::Result<bool> {
         let Some(descriptor) = self.vmdk_descriptor()? else { return Ok(false) };
         for extent in extents(&descriptor) {
@@ -143,7 +143,7 @@ impl ImageFile {
                     return Err(io::Error::other(format!("its extent {:?} is truncated", extent.name)));
                 }
                 None if file.vmdk_descriptor()?.is_some() => {
-                    return Err(refused(format!("its extent {:?} names further files", extent.name)));
+                    return Err(refused(format!("its extent {:?} refers to further files", extent.name)));
                 }
                 _ => {}
             }
@@ -151,7 +151,7 @@ impl ImageFile {
         Ok(true)
     }
 
-    /// The text from which QEMU takes extents: a sparse file without capacity stands for the descriptor in it.
+    /// The descriptor from which QEMU reads the extents. A sparse file with zero capacity only wraps a descriptor.
     fn vmdk_descriptor(&self) -> io::Result<Option<String>> {
         let mut head = self.head()?;
         head.resize(HEAD_BYTES as usize, 0);
@@ -173,11 +173,11 @@ pub fn truncated() -> io::Error {
 #[derive(Debug, PartialEq, Eq)]
 struct Extent<'a> {
     name: &'a str,
-    /// How long the file has to be, unless it is sparse.
+    /// The minimum length of the file, unless it is sparse.
     flat_bytes: Option<u64>,
 }
 
-/// Everything that could be read as `SECTORS TYPE "NAME" OFFSET`. Lines are ignored, as QEMU ignores them there.
+/// Finds everything that could be parsed as `SECTORS TYPE "NAME" OFFSET`. Like QEMU, it ignores line breaks.
 fn extents(descriptor: &str) -> impl Iterator<Item = Extent<'_>> {
     descriptor.match_indices('"').filter_map(|(at, _)| {
         let mut before = descriptor[..at].split_whitespace().rev();
@@ -219,7 +219,10 @@ mod tests {
             assert!(image.neighbour(name).is_ok(), "{name}");
         }
         for name in ["../private", "link", "file:base", "disks", "missing", at("private").to_str().unwrap()] {
-            assert!(image.neighbour(name).err().unwrap().to_string().contains("not in its folder"), "{name}");
+            assert!(
+                image.neighbour(name).err().unwrap().to_string().contains("not in its directory"),
+                "{name}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Recognises image formats: by signature when a file is read, by name when one is written.
+//! Recognizes image formats: by signature when a file is read, by name when one is written.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use clap::ValueEnum;
 /// The format of a disk image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ImageFormat {
-    /// The bytes of the volume as they are.
+    /// Raw disk image.
     Raw,
     /// QEMU, KVM, Proxmox.
     Qcow2,
@@ -25,7 +25,7 @@ pub enum ImageFormat {
 }
 
 impl ImageFormat {
-    /// As on the command line, and as a file's extension.
+    /// The name on the command line, which is also the file extension.
     pub fn name(self) -> &'static str {
         match self {
             Self::Raw => "raw",
@@ -38,7 +38,7 @@ impl ImageFormat {
         }
     }
 
-    /// What QEMU calls it.
+    /// The name of QEMU's block driver.
     pub fn driver(self) -> &'static str {
         if self == Self::Vhd { "vpc" } else { self.name() }
     }
@@ -54,7 +54,7 @@ pub enum Compression {
 }
 
 impl Compression {
-    /// The program, and the Debian package that has it.
+    /// The program, and the Debian package that provides it.
     pub fn program(self) -> (&'static str, &'static str) {
         match self {
             Self::Gzip => ("gzip", "gzip"),
@@ -65,24 +65,24 @@ impl Compression {
     }
 }
 
-/// What the first bytes of a file say.
+/// The file type, according to the first bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signature {
-    /// [`ImageFormat::Raw`] where nothing is recognised, and [`ImageFormat::Ova`] for any tar archive.
+    /// [`ImageFormat::Raw`] where nothing is recognized, and [`ImageFormat::Ova`] for any tar archive.
     Image(ImageFormat),
     Compressed(Compression),
     /// gemel's own change stream.
     Changes,
-    /// Not a raw disk, and not read here: what it is.
+    /// A recognized but unsupported type, with its description.
     Unsupported(&'static str),
 }
 
-/// How many bytes [`signature`] looks at.
+/// How many bytes [`signature`] examines.
 pub const HEAD_BYTES: u64 = 1024;
 /// Bytes of a VHD's footer.
 pub const VHD_FOOTER_BYTES: usize = 512;
 
-/// Recognises a file by its first [`HEAD_BYTES`].
+/// Recognizes a file by its first [`HEAD_BYTES`].
 pub fn signature(head: &[u8]) -> Signature {
     use Signature::{Changes, Compressed, Image, Unsupported};
     const KNOWN: [(usize, &[u8], Signature); 24] = [
@@ -138,12 +138,12 @@ pub fn is_fixed_vhd_footer(footer: &[u8], data_bytes: u64) -> bool {
         && footer[60..64] == 2u32.to_be_bytes()
 }
 
-/// Whether a VHD that begins like this holds only changes. QEMU would read it as if it were whole.
+/// Whether this is the header of a differencing VHD. QEMU would read one as if it were a full image.
 pub fn is_differencing_vhd(head: &[u8]) -> bool {
     head.get(60..64) == Some(&4u32.to_be_bytes())
 }
 
-/// What a name such as `db.qcow2.zst` stands for.
+/// The format and compression implied by a name such as `db.qcow2.zst`.
 pub fn by_name(path: &Path) -> (Option<ImageFormat>, Option<Compression>) {
     let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
     let mut extensions = name.split('.').skip(1).collect::<Vec<_>>().into_iter().rev().peekable();

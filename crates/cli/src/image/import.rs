@@ -25,41 +25,42 @@ use gemel_rpc::size::show as show_size;
 /// `gemel volume import`
 #[derive(Debug, Args)]
 pub struct ImportArguments {
-    /// The file or device, also compressed with gzip, xz, zstd or bzip2; '-' is standard input.
+    /// Image file or device, optionally compressed with gzip, xz, zstd or bzip2; '-' for standard input.
     file: PathBuf,
-    /// The volume. One that is not there is created, as large as what the file holds.
+    /// Volume name. If the volume does not exist, it is created with the size of the image.
     volume: String,
-    /// What the file has to be; by default its signature tells. `raw` stores its bytes, whatever they look like.
+    /// Expected image format (default: detected from the contents). `raw` imports the bytes unchanged, whatever they
+    /// contain.
     #[arg(long)]
     format: Option<ImageFormat>,
-    /// Which disk of an OVA that has several.
+    /// Disk to import from an OVA that has several.
     #[arg(long, value_name = "NAME")]
     disk: Option<String>,
-    /// The file holds what changed after an older state, which the volume is at: made by `gemel volume export --since`.
+    /// Apply an incremental export (from `gemel volume export --since`) to a volume that contains its base.
     #[arg(long, requires = "confirm")]
     incremental: bool,
-    /// Apply an increment although the volume is not at the state that it was made from.
+    /// Apply the increment even if the volume does not match its base.
     #[arg(long, requires = "incremental")]
     no_base_check: bool,
-    /// Do not keep the old contents until the import is complete. This needs less space, but a failure leaves the volume
-    /// half written.
+    /// Overwrite the volume directly, without keeping the old contents until the import completes. This needs less
+    /// space, but a failure leaves the volume partly written.
     #[arg(long, requires = "confirm")]
     in_place: bool,
-    /// The volume's name once more: overwrite it, although it is there.
+    /// Repeat the volume name to confirm overwriting an existing volume.
     #[arg(long, value_name = "VOLUME")]
     confirm: Option<String>,
-    /// Of a new volume: bytes in a sector, as for `gemel volume create`.
+    /// Sector size of a new volume, as for `gemel volume create`.
     #[arg(long, default_value = "512", value_parser = sector)]
     sector: Sector,
-    /// Of a new volume: on the node that is asked alone.
+    /// Create a new volume on the connected node only, without a mirror.
     #[arg(long)]
     local: bool,
-    /// Of a new volume: the node that serves it at first.
+    /// Initial primary node of a new volume.
     #[arg(long, value_name = "NODE")]
     primary: Option<String>,
 }
 
-/// What an import did.
+/// The result of an import.
 #[derive(Serialize)]
 struct Imported {
     volume: String,
@@ -79,7 +80,7 @@ pub async fn import(
     let existing_bytes = match client.get_volume(GetVolumeRequest { name: volume.clone() }).await {
         Ok(_) if arguments.confirm.as_ref() != Some(volume) => {
             return Err(CliError::Usage(format!(
-                "volume {volume} is there already, and would be overwritten: say --confirm {volume}"
+                "volume {volume} already exists: to overwrite it, add --confirm {volume}"
             )));
         }
         Ok(known) => Some(known.into_inner().size_bytes),
@@ -101,7 +102,7 @@ pub async fn import(
     };
     let sent = send(client, &arguments, first, source, size_bytes).await;
     if sent.is_err() && is_new_volume {
-        // The node has done so, unless the import never began there.
+        // The node has already deleted it, unless the import never started there.
         let _ = client.delete_volume(DeleteVolumeRequest { name: volume.clone(), force: false }).await;
     }
     let file = arguments.file.display().to_string();
@@ -119,7 +120,7 @@ impl ImportArguments {
     }
 }
 
-/// Refuses a file that is too large for the volume, and an increment of another state.
+/// Rejects an image that is too large for the volume, and an increment with a different base.
 async fn check_fit(
     client: &ManagementClient<Channel>,
     arguments: &ImportArguments,
@@ -130,7 +131,7 @@ async fn check_fit(
     let wanted = source.size_bytes().unwrap_or(0);
     if wanted > size_bytes {
         return Err(CliError::Usage(format!(
-            "the file holds {}, and volume {volume} has {}: resize it first (gemel volume resize {volume} --size {wanted})",
+            "the image is {}, but volume {volume} is only {}: resize it first (gemel volume resize {volume} --size {wanted})",
             show_size(wanted),
             show_size(size_bytes)
         )));
@@ -142,20 +143,20 @@ async fn check_fit(
     let found = if base.is_some() { pieces::digest(client, (volume, ""), wanted).await? } else { None };
     match found {
         None => {
-            eprintln!("warning: cannot check that volume {volume} is at the state that {file} was made from")
+            eprintln!("warning: cannot verify that volume {volume} matches the base of {file}")
         }
         Some(_) if found == base => {}
         Some(_) => {
             return Err(CliError::Refused(format!(
-                "volume {volume} is not at the state that {file} was made from: an increment was skipped or already \
-                 applied, or the volume was written to. Nothing was changed; apply the increments in their order"
+                "volume {volume} does not match the base of {file}: an increment was skipped or already \
+                 applied, or the volume was written to. Nothing was changed; apply the increments in order"
             )));
         }
     }
     Ok(())
 }
 
-/// Creates the volume. Its size.
+/// Creates the volume and returns its size.
 async fn create(
     client: &mut ManagementClient<Channel>,
     arguments: &ImportArguments,
@@ -165,7 +166,7 @@ async fn create(
     let size_bytes = match source.size_bytes() {
         _ if source.is_increment => {
             return Err(CliError::Usage(format!(
-                "{} holds only changes: import the older state into {volume} first",
+                "{} is an incremental image: import its base into {volume} first",
                 arguments.file.display()
             )));
         }
@@ -176,7 +177,7 @@ async fn create(
         }
         None => {
             return Err(CliError::Usage(format!(
-                "the size of a stream is not known: create the volume first (gemel volume create {volume} --size …)"
+                "the size of a stream is unknown: create the volume first (gemel volume create {volume} --size …)"
             )));
         }
     };
@@ -191,7 +192,7 @@ async fn create(
     Ok(client.create_volume(request).await?.into_inner().size_bytes)
 }
 
-/// Sends what the source has, and commits if all of it could be read. Bytes of data.
+/// Sends the source's data, and commits if all of it could be read. Returns the bytes of data.
 async fn send(
     client: &mut ManagementClient<Channel>,
     arguments: &ImportArguments,
@@ -201,11 +202,11 @@ async fn send(
 ) -> Result<u64, CliError> {
     let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
     let (result_sender, mut result) = tokio::sync::oneshot::channel();
-    // Not joined: it may wait for a pipe for ever.
+    // Not joined, because it may block on a pipe forever.
     std::thread::spawn(move || {
         let put =
             |message| sender.blocking_send(message).map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe));
-        // Before the stream ends, and so before the node answers to that.
+        // The result is sent before the stream ends, and thus before the node's final response.
         let _ = result_sender.send(put(first).and_then(|()| read(source, size_bytes, &put)));
     });
     let answered = async {
@@ -223,7 +224,7 @@ async fn send(
         (Err(error), _) => Err(error),
         (Ok(through), Ok(Ok(data_bytes))) if through == size_bytes => Ok(data_bytes),
         (Ok(_), _) => {
-            Err(CliError::Unreachable("the node has not confirmed the import: run it again".to_owned()))
+            Err(CliError::Unreachable("the node did not confirm the import: run it again".to_owned()))
         }
     }
 }
@@ -233,8 +234,9 @@ fn read(
     size_bytes: u64,
     put: &dyn Fn(WriteVolumeRequest) -> io::Result<()>,
 ) -> io::Result<u64> {
-    let too_large =
-        || refused(format!("it is larger than the volume ({}): resize that first", show_size(size_bytes)));
+    let too_large = || {
+        refused(format!("it is larger than the volume ({}): resize the volume first", show_size(size_bytes)))
+    };
     let (end, data_bytes) =
         source.read(Progress::new("importing:", size_bytes), &mut |change| match change {
             Change::Data(offset, data) if offset + data.len() as u64 > size_bytes => Err(too_large()),

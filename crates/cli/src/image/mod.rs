@@ -1,7 +1,7 @@
 //! `gemel volume export` and `import`, and `gemel snapshot diff`: the contents of volumes as files and streams.
 //!
-//! A node sends ranges and their contents, as they are at a snapshot, and takes them; what becomes of them here, in which
-//! format, is decided here. Memory is bounded, whatever the size of the volume.
+//! A node sends the ranges of a snapshot with their data, and accepts ranges to write. All handling of image formats is
+//! done here, on the client. Memory use is bounded, whatever the size of the volume.
 
 mod blocks;
 mod changes;
@@ -35,15 +35,15 @@ pub(super) use import::{ImportArguments, import};
 /// `gemel snapshot diff`
 #[derive(Debug, Args)]
 pub struct DiffArguments {
-    /// The older one.
+    /// Older snapshot.
     #[arg(value_name = "VOLUME@OLDER")]
     pub older: super::snapshot::SnapshotName,
-    /// The newer one, of the same volume; without it, the volume as it is now.
+    /// Newer snapshot of the same volume (default: the volume's current contents).
     #[arg(value_name = "VOLUME@NEWER")]
     pub newer: Option<super::snapshot::SnapshotName>,
 }
 
-/// A snapshot for the time that something takes.
+/// A snapshot that exists for the duration of an operation.
 struct Temporary {
     volume: String,
     name: String,
@@ -58,13 +58,13 @@ impl Temporary {
         let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let now_ms = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
         let now = gemel_rpc::time::show_seconds(now_ms);
-        // Two at a time have names of their own.
+        // The pid keeps the names of concurrent operations apart.
         let name = format!("{what}-{now}-{}", std::process::id());
         let request = CreateSnapshotRequest {
             volume: volume.to_owned(),
             name: name.clone(),
             protected_until_ms: None,
-            // A snapshot that hosts were asked for is exported by its name.
+            // For an application-consistent export, the user takes a snapshot and exports it by name.
             crash_consistent: true,
         };
         client.create_snapshot(request).await?;
@@ -80,12 +80,12 @@ impl Temporary {
     }
 }
 
-/// An error for a file that is not what the command needs.
+/// The error for unsuitable input, which is reported as a usage error.
 fn refused(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason.into())
 }
 
-/// Something about a file on this machine.
+/// Converts an I/O error on a local file.
 fn local(what: &str, file: &std::path::Path) -> impl Fn(io::Error) -> CliError + use<> {
     let text = format!("cannot {what} {}", file.display());
     move |error| match error.kind() {

@@ -1,4 +1,4 @@
-//! Reads and writes an image through `qemu-nbd`, with the least of the NBD protocol: one request at a time, simple replies.
+//! Reads and writes an image through `qemu-nbd`, with a minimal NBD client: one request at a time, simple replies.
 
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
@@ -14,7 +14,7 @@ pub struct NbdImage {
 }
 
 impl NbdImage {
-    /// Starts `qemu-nbd` with these arguments, for this process alone.
+    /// Starts a private `qemu-nbd` with these arguments.
     pub fn open(arguments: &[&str]) -> io::Result<Self> {
         // Not under TMPDIR: the path of a socket has to be short.
         let folder = tempfile::tempdir_in("/tmp")?;
@@ -41,7 +41,7 @@ impl NbdImage {
         self.request(WRITE, offset, data.len(), data).map_err(|error| self.server.failure(&error))
     }
 
-    /// Makes what was written durable, and has the image closed.
+    /// Flushes and closes the image.
     pub fn close(mut self) -> io::Result<()> {
         let closed = self.request(FLUSH, 0, 0, &[]).and_then(|()| self.send(DISCONNECT, 0, 0));
         closed.map_err(|error| self.server.failure(&error))?;

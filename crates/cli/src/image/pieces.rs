@@ -1,4 +1,4 @@
-//! Pieces of a volume as a node sends them, over a move of the volume or the loss of the node that sends them.
+//! Reads a volume's ranges from a node, and resumes after a volume move or a failover.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::progress::Progress;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{ReadVolumeRequest, VolumePiece};
 
-/// A stream of pieces, which goes on behind the last one when it breaks off.
+/// A stream of ranges that resumes after the last one received if it is interrupted.
 pub struct Pieces {
     client: ManagementClient<Channel>,
     request: ReadVolumeRequest,
@@ -19,7 +19,7 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    /// What `request` asks for.
+    /// The ranges that `request` asks for.
     pub fn new(client: &ManagementClient<Channel>, request: ReadVolumeRequest) -> Self {
         Self { client: client.clone(), request, stream: None, failures: 0 }
     }
@@ -56,7 +56,7 @@ impl Pieces {
     }
 }
 
-/// The digest of the first `size_bytes` of a volume, at a snapshot or now. None from a node of an older release.
+/// The digest of the first `size_bytes` of a snapshot or of the live volume. `None` if the node's release is too old.
 pub async fn digest(
     client: &ManagementClient<Channel>,
     (volume, snapshot): (&str, &str),
@@ -80,6 +80,6 @@ pub async fn digest(
     Ok(Some(sum))
 }
 
-/// A take-over is waited for, and not much longer.
+/// Enough retries to outlast a failover.
 const MOST_FAILURES: u32 = 20;
 const BETWEEN_TRIES: Duration = Duration::from_millis(500);

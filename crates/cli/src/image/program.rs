@@ -19,14 +19,14 @@ impl Program {
         let messages = tempfile::tempfile()?;
         let child = command.stderr(messages.try_clone()?).spawn().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => {
-                io::Error::other(format!("this needs {name}: install the package {package}"))
+                io::Error::other(format!("{name} is required: install the package {package}"))
             }
             _ => io::Error::other(format!("cannot start {name}: {error}")),
         })?;
         Ok(Self { name, child, messages })
     }
 
-    /// Waits for its end, which has to be with one of these exit codes.
+    /// Waits for the program to exit with one of the accepted codes.
     pub fn finish(&mut self, accepted: &[i32]) -> io::Result<()> {
         let status = self.child.wait()?;
         match status.code() {
@@ -35,7 +35,7 @@ impl Program {
         }
     }
 
-    /// An error in the program's own words, or else with `cause`.
+    /// An error with the program's own error message, or else with `cause`.
     pub fn failure(&mut self, cause: &dyn std::fmt::Display) -> io::Error {
         let mut bytes = Vec::new();
         let _ = self.messages.rewind().and_then(|()| (&self.messages).take(4096).read_to_end(&mut bytes));
@@ -59,7 +59,7 @@ impl Drop for Program {
     }
 }
 
-/// What a program writes. It ends with an error if the program fails.
+/// A program's output. Reading ends with an error if the program fails.
 pub struct ProgramOutput {
     program: Program,
     output: ChildStdout,
@@ -85,7 +85,7 @@ pub fn decompress(compression: Compression, mut input: Box<dyn Read + Send>) -> 
     let mut pipe = program.child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
     std::thread::spawn(move || {
         if io::copy(&mut input, &mut pipe).is_err() {
-            // So that the program fails, even if the input broke off between two of its streams.
+            // Make the program fail, even if the input ended between two compressed streams.
             let _ = io::Write::write_all(&mut pipe, b"the input could not be read");
         }
     });

@@ -1,11 +1,11 @@
-//! How far an export or import is, on standard error: a line that changes on a terminal, else one now and then.
+//! Export and import progress on standard error: one updating line on a terminal, or else a line every few seconds.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use gemel_rpc::size::show as show_size;
 
-/// Tells how far something is.
+/// Reports the progress of an operation.
 pub struct Progress {
     what: &'static str,
     total_bytes: u64,
@@ -16,13 +16,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Something that goes through a volume of so many bytes begins; zero where that is not known.
+    /// Starts an operation on `total_bytes`; zero if the size is unknown.
     pub fn new(what: &'static str, total_bytes: u64) -> Self {
         let is_terminal = std::io::stderr().is_terminal();
         Self { what, total_bytes, moved_bytes: 0, began: Instant::now(), told: Instant::now(), is_terminal }
     }
 
-    /// It is at this offset, and so many bytes of data more have been moved.
+    /// Records the current offset, and the bytes of data transferred since the last call.
     pub fn at(&mut self, offset: u64, moved_bytes: u64) {
         self.moved_bytes += moved_bytes;
         let period = if self.is_terminal { ON_TERMINAL } else { ELSEWHERE };
@@ -36,7 +36,7 @@ impl Progress {
         }
     }
 
-    /// It is done. Bytes of data that were moved.
+    /// Finishes, and returns the bytes of data transferred.
     pub fn done(self) -> u64 {
         if self.is_terminal {
             self.tell(&self.moved(), true);
@@ -56,7 +56,7 @@ impl Progress {
             (true, true) => ("\r\x1b[K", "\n"),
             (false, _) => ("", "\n"),
         };
-        // Who does not listen misses nothing that matters.
+        // Progress is not essential, so write errors are ignored.
         let _ = write!(output, "{begin}{} {text}{end}", self.what).and_then(|()| output.flush());
     }
 }

@@ -1,9 +1,8 @@
-//! Images in the format of QEMU, version 3 ("qcow2", docs/interop/qcow2.txt of QEMU): made front to back, so that they
-//! can go to a pipe, and read.
+//! Reads and writes QEMU's qcow2 format (docs/interop/qcow2.txt of QEMU). Images are written in version 3,
+//! sequentially, so that they can go to a pipe.
 //!
-//! What is allocated is known before anything is written; so the tables come first and the data behind them, in the
-//! order of the guest's clusters, without a gap. All numbers are big-endian. Compressed clusters and subclusters are left
-//! to QEMU's tools.
+//! The allocation is known before anything is written, so the tables come first, followed by the data in guest cluster
+//! order, without gaps. All numbers are big-endian. Compressed clusters and subclusters are left to QEMU's tools.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -11,10 +10,10 @@ use std::os::unix::fs::FileExt;
 
 use super::file::ImageFile;
 
-/// Bytes of a cluster in images that are made here: the usual ones.
+/// The cluster size of written images, which is QEMU's default.
 pub const CLUSTER_BYTES: u64 = 1 << CLUSTER_BITS;
 
-/// A set of clusters: 2 MiB for each TiB of a volume.
+/// A bitmap of clusters. It takes 2 MiB per TiB of the volume.
 #[derive(Clone, Debug, Default)]
 pub struct Clusters {
     words: Vec<u64>,
@@ -22,14 +21,14 @@ pub struct Clusters {
 }
 
 impl Clusters {
-    /// None of those that a volume of so many bytes has.
+    /// An empty set for a volume of this size.
     #[must_use]
     pub fn none(size_bytes: u64) -> Self {
         let words = size_bytes.div_ceil(CLUSTER_BYTES).div_ceil(64);
         Self { words: vec![0; usize::try_from(words).unwrap_or(usize::MAX)], count: 0 }
     }
 
-    /// Adds those of a range of bytes, which are in the volume.
+    /// Adds the clusters of a byte range, which must be within the volume.
     pub fn add(&mut self, offset: u64, length: u64) {
         for cluster in offset / CLUSTER_BYTES..(offset + length).div_ceil(CLUSTER_BYTES) {
             let word = &mut self.words[(cluster / 64) as usize];
@@ -38,19 +37,19 @@ impl Clusters {
         }
     }
 
-    /// Whether one is among them.
+    /// Whether the set contains `cluster`.
     #[must_use]
     pub fn has(&self, cluster: u64) -> bool {
         self.words.get((cluster / 64) as usize).is_some_and(|word| word & 1 << (cluster % 64) != 0)
     }
 
-    /// How many there are.
+    /// The number of clusters in the set.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// The first of them from `cluster` on.
+    /// The first cluster in the set at or after `cluster`.
     #[must_use]
     pub fn next(&self, cluster: u64) -> Option<u64> {
         let mut index = (cluster / 64) as usize;
@@ -65,7 +64,7 @@ impl Clusters {
     }
 }
 
-/// The image that another one lies on top of.
+/// The backing file of an overlay.
 pub struct Backing {
     /// Its file.
     pub name: String,
@@ -75,14 +74,14 @@ pub struct Backing {
     pub digest: Option<u64>,
 }
 
-/// Where everything is in an image.
+/// The layout of an image to be written.
 pub struct Layout {
     size_bytes: u64,
     mapped: Clusters,
-    /// Those that read as zeros whatever is in the image behind.
+    /// The clusters that read as zeros, whatever the backing file contains.
     zeros: Clusters,
     backing: Option<Backing>,
-    /// Clusters of each table, in their order.
+    /// The size in clusters of the refcount table, refcount blocks, L1 table and L2 tables, in file order.
     reference_table: u64,
     reference_blocks: u64,
     first_level: u64,
@@ -90,7 +89,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// An image with these clusters; `zeros` are not among `mapped`.
+    /// The layout for these clusters. `zeros` and `mapped` must be disjoint.
     #[must_use]
     pub fn new(size_bytes: u64, mapped: Clusters, zeros: Clusters, backing: Option<Backing>) -> Self {
         let tables = size_bytes.div_ceil(TABLE_SPAN);
@@ -105,7 +104,7 @@ impl Layout {
             second_level: 0,
         };
         layout.second_level = (0..tables).filter(|table| layout.has_table(*table)).count() as u64;
-        // More of the image needs more to count it: until it is enough.
+        // The refcount structures count themselves too, so iterate until their size is stable.
         loop {
             let blocks = layout.clusters().div_ceil(REFERENCES_IN_CLUSTER);
             let table = (blocks * ENTRY_BYTES).div_ceil(CLUSTER_BYTES);
@@ -131,7 +130,7 @@ impl Layout {
     /// Writes everything before the data.
     ///
     /// # Errors
-    /// Those of the writer.
+    /// If writing fails.
     pub fn write_tables(&self, output: &mut impl Write) -> io::Result<()> {
         self.write_header(output)?;
         let mut table = Table::default();
@@ -204,7 +203,7 @@ impl Layout {
         output.write_all(&header)
     }
 
-    /// Each cluster of the image is referred to once.
+    /// Writes the refcount blocks. Every cluster has a refcount of one.
     fn write_references(&self, output: &mut impl Write) -> io::Result<()> {
         let mut left = self.clusters();
         for _ in 0..self.reference_blocks {
@@ -217,7 +216,7 @@ impl Layout {
         Ok(())
     }
 
-    /// Whether a part of the volume has anything of its own.
+    /// Whether the range of this L2 table contains any allocated or zero cluster.
     fn has_table(&self, table: u64) -> bool {
         let (first, end) = (table * ENTRIES_IN_CLUSTER, (table + 1) * ENTRIES_IN_CLUSTER);
         [&self.mapped, &self.zeros].iter().any(|set| set.next(first).is_some_and(|next| next < end))
@@ -269,20 +268,20 @@ impl Table {
     }
 }
 
-/// Why a file can't be read as an image.
+/// Why a file cannot be read as a qcow2 image.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageError {
     /// Reading failed.
     #[error("{0}")]
     File(#[from] io::Error),
-    /// It is none.
-    #[error("it is no qcow2 image")]
+    /// The file is not a qcow2 image.
+    #[error("it is not a qcow2 image")]
     NoImage,
-    /// It is one, and damaged.
-    #[error("the image is damaged or truncated: {0}; `qemu-img check` says more")]
+    /// The image is damaged.
+    #[error("the image is damaged or truncated: {0}; run `qemu-img check` for details")]
     Damaged(&'static str),
-    /// It uses what is not known here.
-    #[error("it {0}: make a plain image of it with `qemu-img convert -O qcow2`")]
+    /// The image uses an unsupported feature.
+    #[error("it {0}: convert it to a plain image with `qemu-img convert -O qcow2`")]
     Unknown(&'static str),
     /// It has compressed clusters or subclusters.
     #[error("it can only be read with qemu-img")]
@@ -298,17 +297,17 @@ impl From<ImageError> for io::Error {
     }
 }
 
-/// What a part of an image says about a part of the volume.
+/// The contents of one guest cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// So many bytes of data, at this place in the file.
+    /// Data stored in the file.
     Data {
         /// Offset in the file.
         at: u64,
         /// Bytes.
         length: u64,
     },
-    /// So many zeros.
+    /// Zeros.
     Zeros {
         /// Bytes.
         length: u64,
@@ -317,7 +316,7 @@ pub enum Part {
     Compressed,
 }
 
-/// An image that is read.
+/// An image opened for reading.
 pub struct Image {
     file: File,
     /// Where the image begins in the file.
@@ -333,10 +332,10 @@ pub struct Image {
 }
 
 impl Image {
-    /// Looks at a file.
+    /// Reads the header and the L1 table.
     ///
     /// # Errors
-    /// When it is no image that can be read here.
+    /// If the file is not a supported qcow2 image.
     pub fn open(file: &ImageFile) -> Result<Self, ImageError> {
         let mut header = file.bytes(0, CLUSTER_BYTES)?;
         let length = header.len();
@@ -353,7 +352,7 @@ impl Image {
         for (is_so, what) in [
             (u32_at(32) != 0, "is encrypted"),
             (features & 1 << 2 != 0, "has its data in another file"),
-            (features >> 5 != 0, "uses features that are not known here"),
+            (features >> 5 != 0, "uses unsupported features"),
         ] {
             if is_so {
                 return Err(ImageError::Unknown(what));
@@ -361,7 +360,7 @@ impl Image {
         }
         let size_bytes = u64_at(24);
         if features & 1 << 1 != 0 {
-            return Err(ImageError::Damaged("it says so itself"));
+            return Err(ImageError::Damaged("it is marked as corrupt"));
         }
         if !(9..=21).contains(&cluster_bits) || size_bytes > MOST_BYTES {
             return Err(ImageError::Damaged("its sizes are out of bounds"));
@@ -369,7 +368,7 @@ impl Image {
         let has_subclusters = features & 1 << 4 != 0;
         let span = 1u64 << (2 * cluster_bits - 3);
         if u64::from(first_level_entries) < size_bytes.div_ceil(span) {
-            return Err(ImageError::Damaged("its first table is too short"));
+            return Err(ImageError::Damaged("its L1 table is too short"));
         }
         let name =
             (u64_at(8) != 0).then(|| file.bytes(u64_at(8), u64::from(u32_at(16).min(1023)))).transpose()?;
@@ -394,7 +393,7 @@ impl Image {
         Ok(image)
     }
 
-    /// Checks that everything it refers to is in the file, and that it can be read here.
+    /// Checks that every cluster is within the file, and that the image can be read without QEMU.
     ///
     /// # Errors
     /// [`ImageError::NeedsQemu`] if nothing worse was found.
@@ -413,19 +412,19 @@ impl Image {
         self.size_bytes
     }
 
-    /// The file that has what this one says nothing of.
+    /// The name of the backing file.
     #[must_use]
     pub fn backing(&self) -> Option<&str> {
         self.backing.as_deref()
     }
 
-    /// The digest of the contents of that file, if gemel has exported this one.
+    /// The digest of the backing file's contents, if gemel exported this image.
     #[must_use]
     pub fn base(&self) -> Option<u64> {
         self.base
     }
 
-    /// Calls `found` for whatever the image says something of, in ascending order, until that fails.
+    /// Calls `found` for each allocated or zero cluster, in ascending order, until it fails.
     ///
     /// # Errors
     /// When the image is damaged, or `found` fails.
@@ -463,7 +462,7 @@ impl Image {
                     continue;
                 };
                 if end > self.file_bytes {
-                    return Err(ImageError::Damaged("data lies behind the end of the file").into());
+                    return Err(ImageError::Damaged("data lies beyond the end of the file").into());
                 }
                 found(offset, part)?;
             }
@@ -471,7 +470,7 @@ impl Image {
         Ok(())
     }
 
-    /// Reads the data of a part.
+    /// Reads the data of a cluster.
     ///
     /// # Errors
     /// When the file can't be read.
@@ -484,7 +483,7 @@ impl Image {
     fn entries(&self, at: u64, count: u64) -> Result<Vec<u64>, ImageError> {
         let length = count.saturating_mul(ENTRY_BYTES);
         if at.checked_add(length).is_none_or(|end| end > self.file_bytes) {
-            return Err(ImageError::Damaged("a table lies behind the end of the file"));
+            return Err(ImageError::Damaged("a table lies beyond the end of the file"));
         }
         let bytes = self.read(at, length)?;
         Ok(bytes.as_chunks::<8>().0.iter().map(|entry| u64::from_be_bytes(*entry)).collect())
@@ -495,19 +494,19 @@ const MAGIC: [u8; 4] = *b"QFI\xfb";
 const CLUSTER_BITS: u32 = 16;
 const ENTRY_BYTES: u64 = 8;
 const ENTRIES_IN_CLUSTER: u64 = CLUSTER_BYTES / ENTRY_BYTES;
-/// Bytes of a volume that one table of the second level is about.
+/// The bytes of the volume that one L2 table covers.
 const TABLE_SPAN: u64 = ENTRIES_IN_CLUSTER * CLUSTER_BYTES;
-/// References are counted in 2^4 bits.
+/// Refcounts have 2^4 bits.
 const REFERENCE_ORDER: u32 = 4;
 const REFERENCES_IN_CLUSTER: u64 = CLUSTER_BYTES / 2;
 const HEADER_BYTES: u32 = 104;
-/// Of version 2.
+/// The header size of version 2.
 const OLD_HEADER_BYTES: usize = 72;
-/// Header extension: the format of the image behind.
+/// Header extension: the format of the backing file.
 const BACKING_FORMAT: u32 = 0xe279_2aca;
-/// Header extension of gemel's own: the digest of the contents of the image behind.
+/// Header extension specific to gemel: the digest of the backing file's contents.
 const BASE_DIGEST: u32 = u32::from_be_bytes(*b"geml");
-/// What an entry refers to is referred to by nothing else.
+/// The entry's cluster has a refcount of exactly one.
 const ONLY_HERE: u64 = 1 << 63;
 const COMPRESSED: u64 = 1 << 62;
 const READS_AS_ZEROS: u64 = 1;
@@ -570,7 +569,7 @@ mod tests {
         assert_eq!(parts(&image).unwrap(), expected);
     }
 
-    /// QEMU itself finds nothing wrong with them.
+    /// `qemu-img check` accepts the written images.
     #[test]
     fn qemu_takes_them() {
         for (size, data) in

@@ -1,4 +1,5 @@
-//! Reads and creates images with QEMU's tools. QEMU is told every format and backing file: it guesses none and follows none.
+//! Reads and creates images with QEMU's tools. Every format and backing file is passed explicitly, so QEMU never probes
+//! a format or follows a backing file by itself.
 
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
@@ -15,7 +16,7 @@ use super::program::{Program, ProgramOutput};
 use super::qcow2::{Image, ImageError};
 use super::refused;
 
-/// An image, and those below it that were added.
+/// An image, and the part of its backing chain that has been added.
 pub struct QemuImage {
     /// From the top down.
     layers: Vec<Layer>,
@@ -67,7 +68,7 @@ impl QemuImage {
         Ok(self)
     }
 
-    /// What the image lies on top of, if it names that and the file is in its folder.
+    /// The image's backing chain, if it has one and the files are in its directory.
     pub fn base(&self) -> Option<Self> {
         Self { layers: vec![self.layers[0].backing().ok()??] }.with_backing_files().ok()
     }
@@ -77,12 +78,12 @@ impl QemuImage {
         self.layers[0].info.virtual_size
     }
 
-    /// Gives what the layers hold to `blocks`.
+    /// Passes the contents of the layers to `blocks`.
     pub fn read(&self, blocks: &mut Blocks<'_>) -> io::Result<()> {
         let name = self.name()?;
         let (mut image, mut buffer) =
             (NbdImage::open(&["--read-only", &name])?, vec![0; PIECE_BYTES as usize]);
-        // One entry a line. Of a large image there are millions.
+        // One entry per line. A large image has millions.
         for line in BufReader::new(qemu_img_output(&["map", "--output=json", &name])?).lines() {
             let line = line?;
             let line = line.trim_matches(['[', ']', ',', ' ']);
@@ -149,9 +150,7 @@ impl Layer {
     fn backing(&self) -> io::Result<Option<Self>> {
         let Some(name) = &self.info.backing_filename else { return Ok(None) };
         let file = self.file.neighbour(name).map_err(|error| {
-            refused(format!(
-                "it lies on top of another image, and {error}: put that there, or use --incremental"
-            ))
+            refused(format!("it has a backing file, and {error}: copy the file there, or use --incremental"))
         })?;
         let format = match (self.info.backing_filename_format.as_deref(), format::signature(&file.head()?)) {
             (Some("raw"), _) => ImageFormat::Raw,

@@ -1,4 +1,5 @@
-//! Where an export goes. A file appears under its name only when it is complete, and what it replaces stays until then.
+//! The destination of an export. A file gets its name only when it is complete, and an existing file is kept until
+//! then.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -16,9 +17,9 @@ use super::{qemu, refused};
 /// An export that is being written.
 pub struct Sink {
     writer: Writer,
-    /// Of a file: the folder in which it is made, and where it goes then.
+    /// For a file: the staging directory, and the final path.
     staging: Option<(TempDir, PathBuf)>,
-    /// Where a stream is.
+    /// The current offset of a stream.
     position: u64,
 }
 
@@ -32,7 +33,7 @@ enum Writer {
 }
 
 impl Sink {
-    /// Prepares `path`; `-` is standard output. What is there is replaced.
+    /// Opens `path`, or standard output for `-`. An existing file will be replaced.
     pub fn open(
         path: &Path,
         (format, compression): (ImageFormat, Option<Compression>),
@@ -67,7 +68,7 @@ impl Sink {
         self.staging.is_some()
     }
 
-    /// Data of a disk, in ascending order.
+    /// Writes disk data. Offsets must be ascending.
     pub fn put_at(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         match &mut self.writer {
             Writer::File(file) => file.write_all_at(data, offset),
@@ -78,7 +79,7 @@ impl Sink {
         }
     }
 
-    /// Zeros up to this offset of a disk.
+    /// Fills with zeros up to this disk offset.
     pub fn end_at(&mut self, offset: u64) -> io::Result<()> {
         match &self.writer {
             Writer::File(file) => file.set_len(offset),
@@ -93,7 +94,7 @@ impl Sink {
         }
     }
 
-    /// Makes it durable, and gives a file its name.
+    /// Syncs the output, and renames a file to its final name.
     pub fn finish(self) -> io::Result<()> {
         match self.writer {
             Writer::File(file) => file.sync_all()?,
@@ -108,7 +109,7 @@ impl Sink {
             std::fs::set_permissions(&staged, replaced.permissions())?;
         }
         std::fs::rename(staged, &target)?;
-        // Not every file system can sync a folder.
+        // Not every file system can sync a directory.
         let _ = target.parent().map(|parent| File::open(parent)?.sync_all());
         Ok(())
     }
@@ -133,7 +134,7 @@ impl Write for Sink {
     }
 }
 
-/// A folder, and not a temporary name: a VMDK records the name of its own file.
+/// Stages in a directory rather than under a temporary name, because a VMDK records its own file name.
 fn stage(path: &Path) -> io::Result<(TempDir, PathBuf)> {
     let target = path.canonicalize().or_else(|_| std::path::absolute(path))?;
     let parent = target.parent().ok_or(io::ErrorKind::NotFound)?;

@@ -1,4 +1,4 @@
-//! The input of an import: finds out what it is, unwraps it, and reads it.
+//! The input of an import: detects its format, unpacks it and reads it.
 
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, Read};
@@ -14,7 +14,7 @@ use super::qcow2::{Image, ImageError, Part};
 use super::qemu::QemuImage;
 use super::{program, refused};
 
-/// What the user has said of the input.
+/// The user's options for the input.
 #[derive(Clone, Copy)]
 pub struct Wanted<'a> {
     pub format: Option<ImageFormat>,
@@ -27,7 +27,7 @@ pub struct Wanted<'a> {
 pub struct Source {
     pub format: ImageFormat,
     pub is_increment: bool,
-    /// Of an increment: the digest of the contents that it was made from, if it records that.
+    /// For an increment: the digest of its base, if recorded.
     recorded_base: Option<u64>,
     contents: Contents,
 }
@@ -35,7 +35,7 @@ pub struct Source {
 type Stream = Box<dyn Read + Send>;
 
 enum Contents {
-    /// Raw bytes, of which a fixed VHD's footer at the end is no part if `may_be_vhd`.
+    /// Raw bytes. If `may_be_vhd` is set, a trailing fixed VHD footer is dropped.
     Stream {
         input: Stream,
         may_be_vhd: bool,
@@ -64,24 +64,24 @@ impl Source {
         let is_named_vhd = wanted.format.is_none() && format::by_name(path) == (Some(ImageFormat::Vhd), None);
         match wanted.format {
             Some(format) if format != source.format => Err(refused(format!(
-                "it is no {} image, but looks like {}",
+                "its format is not {}; it appears to be {}",
                 format.name(),
                 source.format.name()
             ))),
             None if is_named_vhd && source.format == ImageFormat::Raw => {
-                Err(refused("it lacks the footer of a VHD: it is truncated, or is raw (--format raw)"))
+                Err(refused("it has no VHD footer: it is truncated, or is raw (--format raw)"))
             }
-            _ if wanted.is_increment && !source.is_increment => Err(io::Error::other(
-                "it is a whole image, and no stream of changes: leave out --incremental",
-            )),
+            _ if wanted.is_increment && !source.is_increment => {
+                Err(io::Error::other("it is a full image, not a change stream: omit --incremental"))
+            }
             _ if wanted.disk.is_some() && source.format != ImageFormat::Ova => {
-                Err(refused("--disk is for an OVA"))
+                Err(refused("--disk applies only to an OVA"))
             }
             _ => Ok(source),
         }
     }
 
-    /// Bytes of the disk, in whole blocks; none where only reading tells.
+    /// The disk size, rounded up to whole blocks; `None` if it is known only after reading.
     pub fn size_bytes(&self) -> Option<u64> {
         let size_bytes = match &self.contents {
             Contents::Stream { .. } => return None,
@@ -93,7 +93,7 @@ impl Source {
         size_bytes.checked_next_multiple_of(BLOCK_BYTES).or(Some(u64::MAX))
     }
 
-    /// The digest of what an increment has to be applied to: as recorded, or that of its backing file.
+    /// The digest of an increment's base: as recorded, or computed from its backing file.
     pub fn base_digest(&self) -> io::Result<Option<u64>> {
         let (None, Contents::Qemu(image)) = (self.recorded_base, &self.contents) else {
             return Ok(self.recorded_base);
@@ -114,7 +114,7 @@ impl Source {
         Ok(Some(digest))
     }
 
-    /// Gives everything to `put`. Where the last range ended, and how much data there was.
+    /// Passes all contents to `put`. Returns the end of the last range, and the bytes of data.
     pub fn read(
         self,
         progress: Progress,
@@ -158,9 +158,7 @@ impl Source {
             Signature::Changes => {
                 let reader = ChangeReader::new(BufReader::new(input))?;
                 if reader.base().is_none() && !wanted.is_increment {
-                    return Err(refused(
-                        "it holds only changes: apply it to the older state with --incremental",
-                    ));
+                    return Err(refused("it is a change stream: apply it to its base with --incremental"));
                 }
                 let (recorded_base, contents) = (reader.base(), Contents::Changes(reader));
                 Ok(Self { format: ImageFormat::Raw, is_increment: true, recorded_base, contents })
@@ -169,7 +167,7 @@ impl Source {
                 ImageFormat::Raw,
                 Contents::Stream { input, may_be_vhd: wanted.format.is_none() },
             )),
-            // The others are not read from front to back.
+            // The other formats need random access.
             _ => Self::of_file(ImageFile::unpacked(input)?, wanted, depth),
         }
     }
@@ -190,7 +188,7 @@ impl Source {
                 file.length = data_bytes;
                 Ok(Self::whole(ImageFormat::Vhd, Contents::Raw(file)))
             }
-            ImageFormat::Ova if file.offset > 0 => Err(refused("it holds another archive")),
+            ImageFormat::Ova if file.offset > 0 => Err(refused("it contains another archive")),
             ImageFormat::Ova => {
                 let inner = Wanted { format: None, is_increment: false, disk: None };
                 let disk = Self::of_file(file.disk_of_appliance(wanted.disk)?, inner, depth + 1)?;
@@ -236,9 +234,11 @@ impl Wanted<'_> {
             _ if self.format == Some(ImageFormat::Raw) && !self.is_increment => {
                 Ok(Signature::Image(ImageFormat::Raw))
             }
-            _ if depth > MAX_WRAPPINGS => Err(refused("it is packed too many times over: unpack it first")),
+            _ if depth > MAX_WRAPPINGS => {
+                Err(refused("it has too many layers of compression or archiving: unpack it first"))
+            }
             Signature::Unsupported(what) => Err(refused(format!(
-                "it is {what}: unpack or convert it first, or store its bytes with --format raw"
+                "it is {what}: unpack or convert it first, or import its bytes unchanged with --format raw"
             ))),
             signature => Ok(signature),
         }
@@ -248,7 +248,7 @@ impl Wanted<'_> {
 fn read_stream(mut input: Stream, may_be_vhd: bool, blocks: &mut Blocks<'_>) -> io::Result<()> {
     let (mut offset, mut buffer) = (0, Vec::new());
     while input.by_ref().take(PIECE_BYTES).read_to_end(&mut buffer)? > 0 {
-        // The last bytes wait until it is known whether they are a footer.
+        // Hold back the last bytes until it is known whether they are a footer.
         let ready = buffer.len().saturating_sub(VHD_FOOTER_BYTES);
         blocks.data(offset, &buffer[..ready])?;
         buffer.drain(..ready);
@@ -266,7 +266,7 @@ fn read_raw(image: &ImageFile, blocks: &mut Blocks<'_>) -> io::Result<()> {
     let (mut at, end) = (image.offset, image.offset + image.length);
     let mut buffer = vec![0; PIECE_BYTES as usize];
     while at < end {
-        // Where holes are not known, everything is data.
+        // If the file system does not report holes, everything is data.
         at = match seek(&image.file, SeekFrom::Data(at)) {
             Err(rustix::io::Errno::NXIO) => break,
             found => found.unwrap_or(at),
@@ -282,5 +282,5 @@ fn read_raw(image: &ImageFile, blocks: &mut Blocks<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// As in a compressed OVA with a compressed disk.
+/// The maximum nesting, as in a compressed OVA with a compressed disk.
 const MAX_WRAPPINGS: u32 = 3;

@@ -1,10 +1,10 @@
-//! Disks that stand still, fail or are gone.
+//! Disks that stall, fail or disappear.
 
 use super::snapshots::heals_with_snapshots;
 use super::*;
 use gemel_array::{SegmentIndex, Slot};
 
-/// Scenario 24 on one disk is the store's; here all disks of the replica stand still.
+/// The store's tests cover scenario 24 for one disk. Here all disks of the replica stall.
 #[test]
 fn scenario_24_a_replica_whose_disks_stand_still_is_left_behind() {
     scenario(|cluster| async move {
@@ -15,7 +15,7 @@ fn scenario_24_a_replica_whose_disks_stand_still_is_left_behind() {
         let waited = cluster.clock.now().since(began);
         assert!(
             waited < Duration::from_millis(40),
-            "a host waited for {waited:?}, of which 10 ms are a second"
+            "a host waited for {waited:?} (10 ms are one second of cluster time)"
         );
         assert_eq!(cluster.in_sync(VOLUME), 1);
         heals(&cluster).await;
@@ -29,7 +29,7 @@ fn a_primary_whose_disks_are_gone_is_replaced() {
         assert!(one.write(P, sectors(0)).await);
         cluster.rooms[P].set_disks(false);
         let during = begin_write(&cluster, &one, P, 1);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         assert_ne!(during.get(), Some(true));
         assert!(!cluster.serves(P, VOLUME));
         assert!(other.read(S, sectors(0)).await.is_some());
@@ -58,7 +58,7 @@ fn scenario_20_blocks_that_two_disks_have_lost_come_from_the_other_node() {
         for block in 0..12 {
             assert!(one.write(P, sectors(block)).await);
         }
-        // First of the one that serves, then of the other one.
+        // First on the primary, then on the replica.
         for node in [P, S] {
             lose_disk_and_rot(&cluster, node).await;
             if node == S {
@@ -71,12 +71,12 @@ fn scenario_20_blocks_that_two_disks_have_lost_come_from_the_other_node() {
         }
         pass(&cluster, 50).await;
         let (came, went) = cluster.life(P).and_then(|life| life.data()).unwrap().node.healed()[&VOLUME];
-        assert!(came > 0 && went > 0, "{came} blocks came, {went} went");
+        assert!(came > 0 && went > 0, "{came} blocks received, {went} sent");
         heals(&cluster).await;
     });
 }
 
-/// Nobody writes these again, so each scrub would find them, and whoever reads the snapshot on that node.
+/// These blocks are never overwritten, so without a repair every scrub and every read of the snapshot would hit them.
 #[test]
 fn scenario_20_what_only_snapshots_show_comes_from_the_other_node_too() {
     scenario(|cluster| async move {
@@ -91,13 +91,13 @@ fn scenario_20_what_only_snapshots_show_comes_from_the_other_node_too() {
             lose_disk_and_rot(&cluster, node).await;
             assert!(scrub_and_heal(&cluster, node).await > 5);
             pass(&cluster, 50).await;
-            assert_eq!(scrub_and_heal(&cluster, node).await, 0, "of {node}");
+            assert_eq!(scrub_and_heal(&cluster, node).await, 0, "node {node}");
         }
         heals_with_snapshots(&cluster).await;
     });
 }
 
-/// A disk of a node is dead, and another one has lost all that it had.
+/// Fails one disk of a node and corrupts all data on another.
 async fn lose_disk_and_rot(cluster: &Cluster, node: usize) {
     let data = cluster.life(node).and_then(|life| life.data()).unwrap();
     data.store.array().fail(Slot(0), "the disk is dead").await.unwrap();
@@ -105,7 +105,7 @@ async fn lose_disk_and_rot(cluster: &Cluster, node: usize) {
     medium.rot(1 << 20..medium.size_bytes() - (1 << 20));
 }
 
-/// Scrubs a node, and has what it finds brought from the other one: how many blocks parity could not give back.
+/// Scrubs a node and repairs damaged blocks from the other node. Returns how many blocks parity could not recover.
 async fn scrub_and_heal(cluster: &Cluster, node: usize) -> usize {
     let data = cluster.life(node).and_then(|life| life.data()).unwrap();
     let mut lost = 0;

@@ -1,4 +1,4 @@
-//! Primaries that die, are cut off, stand still or hand over: who goes on, and with what.
+//! Primaries that crash, are partitioned, stall or hand over: which node continues, and with which data.
 
 use super::*;
 use gemel_volume::device::BlockDevice;
@@ -14,7 +14,7 @@ fn scenario_01_a_primary_dies_with_a_write_in_flight() {
         assert_eq!(second.get(), None, "the replica has not answered");
         cluster.crash(P);
         cluster.set_paused(S, false);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         for block in [0, 1, 1] {
             assert!(other.read(S, sectors(block)).await.is_some());
         }
@@ -28,9 +28,9 @@ fn scenario_02_the_link_is_cut_and_one_proposal_wins() {
         let one = host(&cluster, 0);
         cluster.set_link(P, S, false);
         let during = begin_write(&cluster, &one, P, 0);
-        until(&cluster, "one is alone", || cluster.in_sync(VOLUME) == 1).await;
+        until(&cluster, "one node runs solo", || cluster.in_sync(VOLUME) == 1).await;
         until(&cluster, "it serves", || cluster.server(VOLUME).is_some()).await;
-        until(&cluster, "the write is over", || during.get().is_some()).await;
+        until(&cluster, "the write has ended", || during.get().is_some()).await;
         heals(&cluster).await;
     });
 }
@@ -42,7 +42,7 @@ fn scenario_03_a_primary_alone_in_the_world_acknowledges_nothing() {
         assert!(attached.write(P, sectors(1)).await);
         cluster.set_isolated(P, false, false);
         let during = begin_write(&cluster, &attached, P, 0);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         assert!(other.write(S, sectors(1)).await);
         attached.patience.set(Some(Duration::from_millis(60)));
         assert_eq!(attached.read(P, sectors(1)).await, None, "nothing is read without a lease");
@@ -55,15 +55,18 @@ fn scenario_03_a_primary_alone_in_the_world_acknowledges_nothing() {
 fn scenario_04_a_shrink_that_commits_late_acknowledges_nothing_before() {
     scenario(|cluster| async move {
         lead(&cluster, P).await;
-        until(&cluster, "all is well", || cluster.serves(P, VOLUME) && cluster.in_sync(VOLUME) == 2).await;
+        until(&cluster, "the volume is served and in sync", || {
+            cluster.serves(P, VOLUME) && cluster.in_sync(VOLUME) == 2
+        })
+        .await;
         let one = host(&cluster, 0);
-        // The leader gets the proposal, and reaches nobody with it.
+        // The leader receives the proposal but cannot replicate it.
         cluster.cut_after_proposal.set(&[(P, WITNESS)]);
         cluster.set_paused(S, true);
         let during = begin_write(&cluster, &one, P, 0);
         until(&cluster, "the shrink is proposed", || cluster.cut_after_proposal.get().is_empty()).await;
         pass(&cluster, 300).await;
-        // The host is told to try the other node, and is never told that its write is done.
+        // The host is redirected to the other node, and its write is never acknowledged.
         assert_eq!((during.get(), cluster.in_sync(VOLUME)), (Some(false), 2));
         cluster.mend_network();
         until(&cluster, "the set is smaller", || cluster.in_sync(VOLUME) == 1).await;
@@ -82,8 +85,8 @@ fn scenario_05_an_expansion_of_which_the_primary_never_hears() {
         cluster.start(S).unwrap();
         until(&cluster, "the expansion is committed", || cluster.in_sync(VOLUME) == 2).await;
         let alone = begin_write(&cluster, &one, P, 1);
-        until(&cluster, "the other one takes over", || cluster.serves(S, VOLUME)).await;
-        assert_ne!(alone.get(), Some(true), "the first one needs both");
+        until(&cluster, "the other node takes over", || cluster.serves(S, VOLUME)).await;
+        assert_ne!(alone.get(), Some(true), "the first node needs both replicas");
         for block in [0, 1] {
             assert!(other.read(S, sectors(block)).await.is_some());
         }
@@ -105,7 +108,7 @@ pub(crate) async fn a_write_while_an_expansion_is_proposed(cluster: Rc<Cluster>)
     begin_write(&cluster, &one, P, 0);
     until(&cluster, "it is committed", || cluster.in_sync(VOLUME) == 2).await;
     cluster.crash(P);
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(other.read(S, sectors(0)).await.is_some());
 }
 
@@ -114,19 +117,19 @@ fn a_write_needs_both_from_the_proposal_of_an_expansion_on() {
     scenario(a_write_while_an_expansion_is_proposed);
 }
 
-/// A primary that stood still has a write in its queue, and finds that it was replaced: it ends its service.
+/// A paused primary with a queued write resumes, finds that it was replaced, and stops serving.
 pub(crate) async fn a_paused_primary(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     assert!(one.write(P, sectors(3)).await);
     cluster.set_paused(P, true);
     let queued = begin_write(&cluster, &one, P, 0);
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(other.write(S, sectors(0)).await);
     pass(&cluster, 600).await;
     cluster.set_paused(P, false);
     one.patience.set(Some(Duration::from_millis(40)));
     assert_eq!(one.read(P, sectors(0)).await, None);
-    until(&cluster, "the queued write is over", || queued.get().is_some()).await;
+    until(&cluster, "the queued write has ended", || queued.get().is_some()).await;
     assert_eq!(queued.get(), Some(false));
     heals(&cluster).await;
 }
@@ -136,7 +139,7 @@ fn scenario_06_a_paused_primary_is_replaced_and_its_writes_are_undone() {
     scenario(a_paused_primary);
 }
 
-/// What the old primary has on its way to its disks arrives when the new one has written the same block.
+/// The old primary's local writes reach its disks after the new primary has written the same blocks.
 async fn a_late_local_write(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     assert!(one.write(P, sectors(0)).await);
@@ -144,7 +147,7 @@ async fn a_late_local_write(cluster: Rc<Cluster>) {
     let late: Vec<_> = (0..4).map(|block| begin_write(&cluster, &one, P, block)).collect();
     pass(&cluster, 1).await;
     cluster.set_isolated(P, false, false);
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     for block in 0..4 {
         assert!(other.write(S, sectors(block)).await);
     }
@@ -160,14 +163,14 @@ fn scenario_07_a_deposed_primarys_local_writes_end_before_anything_newer() {
     scenario(a_late_local_write);
 }
 
-/// The other node has promised the next epoch, and falls over; the first one is there again.
+/// The secondary promises the next epoch and crashes. Then the primary becomes reachable again.
 pub(crate) async fn a_promise_and_a_crash(cluster: Rc<Cluster>) {
     let one = host(&cluster, 0);
     assert!(one.write(P, sectors(0)).await);
     let epoch = cluster.record(VOLUME).unwrap().epoch;
     cluster.hold_next_proposal[S].set(Some(Duration::from_millis(500)));
     cluster.set_isolated(P, false, false);
-    until(&cluster, "the other one promises", || cluster.oracle.promised_by(S, VOLUME) > epoch).await;
+    until(&cluster, "the other node promises", || cluster.oracle.promised_by(S, VOLUME) > epoch).await;
     cluster.crash(S);
     cluster.set_isolated(WITNESS, false, false);
     cluster.set_link(P, S, true);
@@ -176,7 +179,7 @@ pub(crate) async fn a_promise_and_a_crash(cluster: Rc<Cluster>) {
     pass(&cluster, 8).await;
     cluster.mend_network();
     until(&cluster, "another epoch", || cluster.record(VOLUME).unwrap().epoch > epoch).await;
-    until(&cluster, "the write is over", || during.get().is_some()).await;
+    until(&cluster, "the write has ended", || during.get().is_some()).await;
     heals(&cluster).await;
 }
 
@@ -195,7 +198,7 @@ fn scenario_14_a_restarted_primary_begins_an_epoch() {
         cluster.clock.sleep(micros(200)).await;
         cluster.crash(P);
         cluster.start(P).unwrap();
-        until(&cluster, "somebody serves", || cluster.server(VOLUME).is_some()).await;
+        until(&cluster, "a node serves", || cluster.server(VOLUME).is_some()).await;
         assert!(cluster.record(VOLUME).unwrap().epoch > before);
         assert_ne!(in_doubt.get(), Some(true));
         let server = cluster.server(VOLUME).unwrap();
@@ -209,18 +212,18 @@ fn a_node_in_maintenance_is_left_and_a_volume_comes_home() {
     scenario(|cluster| async move {
         let propose = |command: Command| drop(cluster.life(S).unwrap().member.propose(command));
         propose(Command::SetMaintenance { node: name(P), is_on: true });
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         let volume = cluster.record(VOLUME).unwrap().name;
         propose(Command::SetHome { volume, home: Some(name(P)) });
         pass(&cluster, 200).await;
-        assert!(cluster.serves(S, VOLUME), "somebody works on its home");
+        assert!(cluster.serves(S, VOLUME), "its home node is in maintenance");
         propose(Command::SetMaintenance { node: name(P), is_on: false });
         until(&cluster, "it is at home", || cluster.serves(P, VOLUME)).await;
         heals(&cluster).await;
     });
 }
 
-/// The replica's disks stand still while the volume is drained. Until it is tried again the node has other things to do.
+/// The replica's disks stall while the volume is drained. The node keeps serving until the move is retried.
 #[test]
 fn a_node_in_maintenance_that_is_not_left_at_once_goes_on_serving() {
     scenario(|cluster| async move {
@@ -231,8 +234,8 @@ fn a_node_in_maintenance_that_is_not_left_at_once_goes_on_serving() {
         let during = begin_write(&cluster, &one, P, 1);
         pass(&cluster, 1).await;
         drop(cluster.life(S).unwrap().member.propose(Command::SetMaintenance { node: name(P), is_on: true }));
-        until(&cluster, "the write is over", || during.get().is_some()).await;
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the write has ended", || during.get().is_some()).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         heals(&cluster).await;
     });
 }
@@ -243,9 +246,11 @@ fn a_move_whose_replica_goes_away_does_not_wait_for_ever() {
         let one = host(&cluster, 0);
         cluster.set_paused(S, true);
         let during = begin_write(&cluster, &one, P, 0);
-        assert!(cluster.life(P).unwrap().data().unwrap().node.hand_over(VOLUME, "it was asked for"));
-        until(&cluster, "it is alone", || cluster.in_sync(VOLUME) == 1 && cluster.serves(P, VOLUME)).await;
-        until(&cluster, "the write is over", || during.get().is_some()).await;
+        assert!(
+            cluster.life(P).unwrap().data().unwrap().node.hand_over(VOLUME, "an administrator requested it")
+        );
+        until(&cluster, "it runs solo", || cluster.in_sync(VOLUME) == 1 && cluster.serves(P, VOLUME)).await;
+        until(&cluster, "the write has ended", || during.get().is_some()).await;
         assert!(one.write(P, sectors(1)).await);
         heals(&cluster).await;
     });
@@ -257,19 +262,21 @@ fn a_begin_that_comes_while_a_node_drains_waits_for_the_drain() {
     scenario(|cluster| async move {
         let (one, other) = (host(&cluster, 0), host(&cluster, 1));
         assert!(one.write(P, sectors(0)).await);
-        // What P has on its way takes long; it is to hand over, and is cut off in the middle of its drain.
+        // P's writes in flight are slow. It is asked to hand over, and is partitioned in the middle of the drain.
         cluster.rooms[P].stall(Instant(cluster.clock.now().0 + 80_000_000));
         let late: Vec<_> = (0..3).map(|block| begin_write(&cluster, &one, P, block)).collect();
         pass(&cluster, 1).await;
-        assert!(cluster.life(P).unwrap().data().unwrap().node.hand_over(VOLUME, "it was asked for"));
+        assert!(
+            cluster.life(P).unwrap().data().unwrap().node.hand_over(VOLUME, "an administrator requested it")
+        );
         cluster.set_isolated(P, false, false);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         for block in 0..3 {
             assert!(other.write(S, sectors(block)).await);
         }
         let newer = cluster.record(VOLUME).unwrap().epoch;
         cluster.mend_network();
-        // The stream begins while the disks still stand.
+        // The stream begins while the disks are still stalled.
         until(&cluster, "P takes the newer epoch", || cluster.oracle.promised_by(P, VOLUME) >= newer).await;
         assert!(
             cluster.clock.now() >= cluster.rooms[P].stalled_until(),
@@ -280,7 +287,7 @@ fn a_begin_that_comes_while_a_node_drains_waits_for_the_drain() {
     });
 }
 
-/// What a primary alone had when it fell over is in doubt: it is not read before it is settled.
+/// After a crash, writes that only the primary has are in doubt and must not be read before they are settled.
 pub(crate) async fn a_read_of_what_is_in_doubt(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     assert!(one.write(P, sectors(0)).await);
@@ -289,14 +296,14 @@ pub(crate) async fn a_read_of_what_is_in_doubt(cluster: Rc<Cluster>) {
     pass(&cluster, 1).await;
     cluster.kill(P);
     cluster.start(P).unwrap();
-    until(&cluster, "the first one serves", || cluster.serves(P, VOLUME)).await;
+    until(&cluster, "the first node serves", || cluster.serves(P, VOLUME)).await;
     let is_both = cluster.in_sync(VOLUME) == 2;
     assert!(other.read(P, sectors(0)).await.is_some());
     cluster.crash(P);
     assert_ne!(in_doubt.get(), Some(true));
     cluster.mend_network();
     if is_both {
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         assert!(other.read(S, sectors(0)).await.is_some());
     }
     heals(&cluster).await;
@@ -307,15 +314,15 @@ fn what_is_in_doubt_is_settled_before_it_is_read() {
     scenario(a_read_of_what_is_in_doubt);
 }
 
-/// A volume is to move while the one that serves it has a write on its way, which only the other one gets to its disks.
+/// A move is requested while a write is in flight that only the replica gets onto its disks.
 pub(crate) async fn a_move_with_a_write_on_its_way(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     assert!(one.write(P, sectors(0)).await);
     cluster.rooms[P].stall(Instant(cluster.clock.now().0 + 100_000_000));
     let on_its_way = begin_write(&cluster, &one, P, 0);
     pass(&cluster, 1).await;
-    assert!(cluster.life(P).unwrap().data().unwrap().node.hand_over(VOLUME, "it was asked for"));
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    assert!(cluster.life(P).unwrap().data().unwrap().node.hand_over(VOLUME, "an administrator requested it"));
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(other.read(S, sectors(0)).await.is_some());
     cluster.crash(P);
     cluster.crash(S);
@@ -333,8 +340,7 @@ fn nothing_is_on_its_way_when_a_volume_moves() {
     scenario(a_move_with_a_write_on_its_way);
 }
 
-/// A primary that goes on into an epoch, and takes long over it, is deposed meanwhile. It learns that at the moment at which
-/// it has a lease again.
+/// A primary is deposed while it is slowly entering a new epoch. It learns this at the same time as it regains a lease.
 pub(crate) async fn a_lease_that_comes_with_the_deposition(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     lose_replica(&cluster).await;
@@ -345,16 +351,16 @@ pub(crate) async fn a_lease_that_comes_with_the_deposition(cluster: Rc<Cluster>)
     assert!(one.write(P, sectors(0)).await, "it serves the epoch");
     assert!(cluster.hold_next_promise[P].take().is_none());
     cluster.set_isolated(P, false, false);
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(other.write(S, sectors(0)).await);
     cluster.mend_network();
     one.patience.set(Some(Duration::from_millis(2)));
     let epoch = cluster.record(VOLUME).unwrap().epoch;
     let knows =
         || cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME)).map(|report| report.epoch);
-    until(&cluster, "it has heard of it", || knows() == Some(epoch)).await;
+    until(&cluster, "it has seen the new epoch", || knows() == Some(epoch)).await;
     for _ in 0..20 {
-        // What it gave out now would be old.
+        // Any data that it returned would be stale.
         assert_eq!(one.read(P, sectors(0)).await, None);
     }
     heals(&cluster).await;
@@ -370,10 +376,10 @@ fn what_came_during_a_lapse_of_the_lease_goes_on_when_it_is_back() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         assert!(one.write(P, sectors(1)).await);
-        // Too short for the other one to take over: it has no majority either.
+        // The other node cannot take over, because it has no quorum either.
         cluster.set_isolated(P, false, false);
         cluster.set_isolated(S, false, false);
-        until(&cluster, "the lease is over", || !cluster.serves(P, VOLUME)).await;
+        until(&cluster, "the lease has expired", || !cluster.serves(P, VOLUME)).await;
         let held = begin_write(&cluster, &one, P, 0);
         pass(&cluster, 20).await;
         assert_eq!(held.get(), None);
@@ -385,23 +391,22 @@ fn what_came_during_a_lapse_of_the_lease_goes_on_when_it_is_back() {
     });
 }
 
-/// Something reads a volume past its logical unit, as whoever exports it does, at a primary that has been replaced and does
-/// not know.
+/// A read bypasses the logical unit, as an export does, on a primary that does not know yet that it was replaced.
 pub(crate) async fn a_read_past_the_unit(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     assert!(one.write(P, sectors(0)).await);
     let served = cluster.served(VOLUME).unwrap();
     cluster.set_isolated(P, false, false);
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(other.write(S, sectors(0)).await);
     let outcome = Rc::new(Cell::new(None));
     let told = outcome.clone();
     let world = cluster.life(P).unwrap().world.clone();
     world.spawn(Box::pin(async move { told.set(Some(served.volume.read(0, 8).await.is_ok())) }));
     pass(&cluster, 20).await;
-    assert_ne!(outcome.get(), Some(true), "what it read is old");
+    assert_ne!(outcome.get(), Some(true), "it read stale data");
     cluster.mend_network();
-    until(&cluster, "the read is over", || outcome.get().is_some()).await;
+    until(&cluster, "the read has ended", || outcome.get().is_some()).await;
     assert_eq!(outcome.get(), Some(false));
     heals(&cluster).await;
 }
@@ -411,9 +416,9 @@ fn what_is_read_counts_only_while_its_node_may_serve() {
     scenario(a_read_past_the_unit);
 }
 
-/// What a deposed primary alone has on its way to its disks when the new one's stream begins: a snapshot, as commands of hosts
-/// are waited for by their unit already. If the node said what it has before that arrives, the next write would hide that it
-/// has more.
+/// A deposed primary still has a local write in flight when the new primary's stream begins. It is a snapshot, because
+/// the logical unit already waits for host commands. If the node reported its newest version before the snapshot is on
+/// disk, the next write would hide the divergence.
 pub(crate) async fn a_late_local_snapshot(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     assert!(one.write(P, sectors(0)).await);
@@ -422,19 +427,19 @@ pub(crate) async fn a_late_local_snapshot(cluster: Rc<Cluster>) {
     cluster.rooms[P].stall(arrives_at);
     cluster.set_isolated(P, false, false);
     let taking = snapshots::begin_take(&cluster);
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(other.read(S, sectors(0)).await.is_some());
-    // The first stream is to begin before the disks go on, and no second one.
+    // The first stream must begin before the disks resume, and no second stream may follow.
     let left = arrives_at.since(cluster.clock.now());
     cluster.clock.sleep(left - Duration::from_millis(5)).await;
     cluster.hold_next_of_first[S].set(Some(Duration::from_millis(10)));
     cluster.mend_network();
     let is_level =
         || cluster.life(S).and_then(|life| life.data()).is_some_and(|data| data.node.is_level(VOLUME));
-    until(&cluster, "both have the same", is_level).await;
+    until(&cluster, "both replicas have the same version", is_level).await;
     assert!(other.write(S, sectors(5)).await);
     until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
-    assert_eq!(taking.get(), Some(None), "nobody was told that there is one");
+    assert_eq!(taking.get(), Some(None), "the snapshot was not acknowledged");
     heals(&cluster).await;
     assert_eq!([P, S].map(|node| snapshots::count(&cluster, node)), [0, 0]);
 }
@@ -444,14 +449,14 @@ fn a_late_local_snapshot_is_over_before_a_node_says_what_it_has() {
     scenario(a_late_local_snapshot);
 }
 
-/// The file system of its log is full or read-only: it takes no part in decisions any more, and gets no lease.
+/// The file system of the primary's log is full or read-only, so the node loses its vote and gets no lease.
 #[test]
 fn a_primary_whose_log_of_consensus_fails_is_replaced_and_stays_a_replica() {
     scenario(|cluster| async move {
         let (one, other) = (host(&cluster, 0), host(&cluster, 1));
         assert!(one.write(P, sectors(0)).await);
         cluster.rooms[P].file.set_broken(true);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         assert!(other.read(S, sectors(0)).await.is_some());
         assert!(other.write(S, sectors(1)).await);
         until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;

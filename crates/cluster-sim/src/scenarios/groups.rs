@@ -1,4 +1,4 @@
-//! Groups of snapshots: one cut through volumes that one node serves, or both.
+//! Group snapshots: one consistent cut across volumes served by one node or by both.
 
 use futures::StreamExt;
 use futures::channel::mpsc::unbounded;
@@ -10,15 +10,26 @@ use gemel_store::Store;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 use gemel_volume::{Lead, Volume, in_step, lead_group, take_group_snapshot};
 
-/// A host writes to one volume, and then, when that is acknowledged, to the other one; again and again. One node serves
-/// both, or each serves one.
+/// A host writes to the two volumes alternately, each time after the previous write was acknowledged. Either one node
+/// serves both volumes, or each node serves one.
 async fn take_groups(cluster: Rc<Cluster>, is_apart: bool) {
     let second = VOLUMES[1];
-    until(&cluster, "the other one is well", || cluster.serves(S, second) && cluster.in_sync(second) == 2)
-        .await;
+    until(&cluster, "the second volume is served and in sync", || {
+        cluster.serves(S, second) && cluster.in_sync(second) == 2
+    })
+    .await;
     pass(&cluster, 20).await;
     let at = if is_apart { S } else { P };
-    assert!(is_apart || cluster.life(S).unwrap().data().unwrap().node.hand_over(second, "it was asked for"));
+    assert!(
+        is_apart
+            || cluster
+                .life(S)
+                .unwrap()
+                .data()
+                .unwrap()
+                .node
+                .hand_over(second, "an administrator requested it")
+    );
     until(&cluster, "they are served", || cluster.serves(P, VOLUME) && cluster.serves(at, second)).await;
     let hosts = [(P, host(&cluster, 0)), (at, Host::new(&cluster, 0, second))];
     let writing = async {
@@ -64,7 +75,8 @@ async fn take_groups(cluster: Rc<Cluster>, is_apart: bool) {
             let numbers = crate::command::numbers_in(volume, 0, &view).unwrap();
             shown.push(numbers.into_iter().max().unwrap());
         }
-        // Numbers of commands: the second volume's latest was sent when the first one's before it was acknowledged.
+        // These are command numbers. Each write to the second volume was sent after the preceding write to the first
+        // was acknowledged.
         assert!(shown[0] + 1 == shown[1] || shown[0] > shown[1], "{shown:?} is not one cut");
         assert!(shown[0] <= shown[1] + 1, "{shown:?} is not one cut");
         cuts += u32::from(shown[0] > shown[1]);
@@ -74,14 +86,15 @@ async fn take_groups(cluster: Rc<Cluster>, is_apart: bool) {
     cluster.compare_snapshots(second).await.unwrap();
 }
 
-/// Takes the snapshot of each volume by itself, in step; the second one's steps come over a network.
+/// Takes each volume's snapshot separately, coordinated by a barrier. The second volume's barrier messages are delayed
+/// as on a network.
 async fn take_apart(
     cluster: &Rc<Cluster>,
     members: &[(Volume<ServedStore<Store>>, SnapshotRecord); 2],
 ) -> Vec<Version> {
     let ((here, near), (there, mut far)) = (in_step(), in_step());
     let ((arrived, arrivals), (go_on, mut goings)) = (unbounded(), unbounded());
-    // Longer than a write of each volume takes.
+    // Longer than one write to each volume takes.
     let delay = || cluster.clock.sleep(micros(3000 + cluster.clock.random() % 3000));
     let arriving = async {
         while far.arrived.next().await.is_some() {

@@ -1,4 +1,4 @@
-//! Hosts that preempt each other and come again.
+//! Hosts that preempt each other and log in again.
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn scenario_26_a_preemption_outlives_its_primary() {
         }
         assert!(old.take_reservation(P).await);
         assert!(old.write(P, sectors(0)).await);
-        // The control state has it; the answer does not get out.
+        // The preemption is committed to the control state, but its response is lost.
         let key = old.read_keys(P).await.unwrap()[0];
         let preempted = Rc::new(Cell::new(false));
         let (told, preempting) = (preempted.clone(), new.clone());
@@ -23,9 +23,9 @@ fn scenario_26_a_preemption_outlives_its_primary() {
             cluster.clock.sleep(micros(5)).await;
         }
         cluster.crash(P);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
-        assert!(!preempted.get(), "nobody has heard of it");
-        assert!(!old.write(S, sectors(0)).await, "the old holder is out");
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
+        assert!(!preempted.get(), "the response was lost");
+        assert!(!old.write(S, sectors(0)).await, "the old holder is fenced");
         assert!(new.write(S, sectors(2)).await);
         let seen = new.read(S, sectors(1)).await;
         assert!(seen.is_some());
@@ -36,7 +36,7 @@ fn scenario_26_a_preemption_outlives_its_primary() {
     });
 }
 
-/// The primary has gone on without its replica, by its own proposal, and its data has not heard that this is decided.
+/// The primary has proposed to run solo. The proposal is committed, but its data plane has not seen that yet.
 #[test]
 fn a_reservation_is_taken_while_the_replica_is_left_behind() {
     scenario(|cluster| async move {
@@ -44,21 +44,21 @@ fn a_reservation_is_taken_while_the_replica_is_left_behind() {
         one.register(P).await;
         pass(&cluster, 30).await;
         cluster.crash(S);
-        until(&cluster, "it is decided", || {
+        until(&cluster, "the change is committed", || {
             cluster.hold_next_state[P].set(Some(Duration::from_millis(10)));
             cluster.in_sync(VOLUME) == 1
         })
         .await;
         let known = || cluster.life(P).unwrap().data().unwrap().node.report(VOLUME).unwrap().epoch;
         let epoch = cluster.record(VOLUME).unwrap().epoch;
-        assert!(known() < epoch, "the data knows it already");
+        assert!(known() < epoch, "the data plane has already seen the new epoch");
         assert!(one.take_reservation(P).await);
         heals(&cluster).await;
     });
 }
 
-/// Between a preemption and the next reservation nobody holds one: the preempted host may write. What it has under way when
-/// the next one is made ends before that is answered, and not before it can be seen (I17).
+/// Between a preemption and the next RESERVE there is no reservation, so the preempted host may write. Its writes in
+/// flight must end before the RESERVE completes, but the reservation may be visible earlier (I17).
 #[test]
 fn a_reservation_is_answered_behind_the_writes_that_it_forbids() {
     scenario(|cluster| async move {
@@ -85,7 +85,7 @@ fn a_reservation_is_answered_behind_the_writes_that_it_forbids() {
             "it is in force for new commands, and drains"
         );
         until(&cluster, "it is answered", || reserved.get()).await;
-        assert_eq!(late.get(), Some(true), "behind the write that it forbids");
+        assert_eq!(late.get(), Some(true), "the forbidden write ends first");
         assert!(new.look_at_fence(P, &preempt).await.is_some());
         assert!(!old.write(P, sectors(0)).await);
         assert!(new.write(P, sectors(1)).await);

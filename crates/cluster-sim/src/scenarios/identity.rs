@@ -61,7 +61,7 @@ fn the_newest_copy_is_served_after_all_state_directories_were_rolled_back() {
             heals(&cluster).await;
             write_some(&cluster, &one).await;
             cluster.crash(behind);
-            until(&cluster, "one is alone", || {
+            until(&cluster, "one node runs solo", || {
                 cluster.in_sync(VOLUME) == 1 && cluster.serves(1 - behind, VOLUME)
             })
             .await;

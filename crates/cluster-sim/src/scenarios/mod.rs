@@ -1,6 +1,6 @@
-//! Failures that the cluster has to survive, one by one, with the numbers that the project's list of failures gives
-//! them (the table in docs/simulator.md says where the others are). The volume's home is the first node. Here is what they have
-//! in common.
+//! Named failure scenarios that the cluster must survive, and their shared helpers. The numbers are those of the
+//! project's list of scenarios; docs/simulator.md says where the others are tested. The volume's home is the first
+//! node.
 
 mod disks;
 mod failover;
@@ -48,11 +48,11 @@ use gemel_store_api::BlockStore;
 use gemel_testkit::fault::{Effect, Fault};
 
 const VOLUME: VolumeId = VOLUMES[0];
-/// The node that serves at first, and the other one.
+/// The initial primary and the initial secondary.
 const P: usize = 0;
 const S: usize = 1;
 
-/// Runs a scenario on a cluster that is up, with the volume served and both in sync.
+/// Runs a scenario on a running cluster whose volume is served and in sync.
 fn scenario<F: Future<Output = ()>>(run: impl FnOnce(Rc<Cluster>) -> F) {
     try_scenario(1, run).unwrap_or_else(|problem| panic!("{problem}"));
 }
@@ -81,7 +81,7 @@ async fn pass(cluster: &Cluster, millis: u64) {
     cluster.clock.sleep(Duration::from_millis(millis)).await;
 }
 
-/// A host that waits for long.
+/// A host with a long timeout.
 fn host(cluster: &Rc<Cluster>, index: usize) -> Rc<Host> {
     let host = Host::new(cluster, index, VOLUME);
     host.patience.set(Some(Duration::from_secs(2)));
@@ -92,7 +92,7 @@ fn sectors(block: u64) -> (u64, u64) {
     (block * 8, 8)
 }
 
-/// Begins a write beside everything else.
+/// Starts a write in the background.
 fn begin_write(cluster: &Cluster, host: &Rc<Host>, node: usize, block: u64) -> Rc<Cell<Option<bool>>> {
     let outcome = Rc::new(Cell::new(None));
     let (told, host) = (outcome.clone(), host.clone());
@@ -107,13 +107,13 @@ async fn heals(cluster: &Rc<Cluster>) {
     compare(cluster, VOLUME).await.unwrap();
 }
 
-/// Makes `member` lead.
+/// Makes `member` the consensus leader.
 async fn lead(cluster: &Rc<Cluster>, member: usize) {
     let leads =
         |member: usize| cluster.life(member).is_some_and(|life| life.member.view().leadership.may_decide);
     for _ in 0..40 {
         if leads(member) {
-            // And everybody has heard of it.
+            // Let all members learn of the new leader.
             return pass(cluster, 30).await;
         }
         for other in (0..3).filter(|other| *other != member && leads(*other)) {
@@ -123,17 +123,17 @@ async fn lead(cluster: &Rc<Cluster>, member: usize) {
         cluster.mend_network();
         pass(cluster, 30).await;
     }
-    panic!("the wanted member never leads");
+    panic!("the member never became the leader");
 }
 
-/// The other node loses its power, and the first one goes on alone.
+/// Cuts the secondary's power and waits until the primary runs solo.
 async fn lose_replica(cluster: &Rc<Cluster>) {
     cluster.crash(S);
-    until(cluster, "the first one is alone", || cluster.in_sync(VOLUME) == 1 && cluster.serves(P, VOLUME))
+    until(cluster, "the first node runs solo", || cluster.in_sync(VOLUME) == 1 && cluster.serves(P, VOLUME))
         .await;
 }
 
-/// What has been acknowledged goes on record within a second.
+/// Waits for the watermark of acknowledged writes, which is recorded within a second.
 async fn record_watermarks(cluster: &Rc<Cluster>) {
     pass(cluster, 40).await;
     assert_ne!(cluster.record(VOLUME).unwrap().watermark, Watermark::default());

@@ -1,13 +1,13 @@
-//! Retention windows: through a failover, for a replica that was away for long, when the primary dies while it drops moments,
-//! and switched off. When a moment is due and which ones may go is decided by a node's control, which this world does not
-//! have: here the scenario says it.
+//! Retention windows: across a failover, after a long replica outage, when the primary crashes while dropping recovery
+//! points, and when the window is turned off. In production the node's control plane decides when to take and drop
+//! recovery points. This simulator lacks it, so each scenario decides.
 
 use super::snapshots::{count, heals_with_snapshots};
 use super::*;
 use gemel_base::units::Version;
 use gemel_volume::{Moment, Surplus, moment_at};
 
-/// Writes, and takes a moment behind that, so many times.
+/// Writes a block and takes a recovery point, `moments` times.
 async fn keep(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u64) -> Vec<Moment> {
     let mut kept = Vec::new();
     for index in 0..moments {
@@ -17,7 +17,7 @@ async fn keep(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u64) -> 
     kept
 }
 
-/// Which moments tell what the volume was at the times of these, by whoever serves it.
+/// For the time of each given recovery point, the point that the serving node resolves that time to.
 async fn told(cluster: &Rc<Cluster>, at: &[Moment]) -> Vec<Option<Version>> {
     until(cluster, "it is served", || cluster.served(VOLUME).is_some()).await;
     let window = cluster.served(VOLUME).unwrap().volume.window().unwrap();
@@ -29,7 +29,8 @@ fn versions(moments: &[Moment]) -> Vec<Option<Version>> {
     moments.iter().map(|moment| Some(moment.version)).collect()
 }
 
-/// What was kept is told by the other node, and by the first one again, but for what that had taken alone.
+/// Both nodes resolve the same recovery points after a failover and a failback. A point that only the old primary took
+/// is discarded.
 pub(in super::super) async fn a_window_through_a_failover(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     let mut kept = keep(&cluster, &one, P, 12).await;
@@ -37,22 +38,22 @@ pub(in super::super) async fn a_window_through_a_failover(cluster: Rc<Cluster>) 
     cluster.set_isolated(P, false, false);
     let late = begin_write(&cluster, &one, P, 0);
     let has_write = || cluster.served(VOLUME).is_some_and(|served| served.volume.latest_version() > newest);
-    until(&cluster, "it has a write, alone", has_write).await;
+    until(&cluster, "only the primary has a write", has_write).await;
     let taker = cluster.clone();
     cluster.clock.spawn(Box::pin(async move {
         taker.take_moment(VOLUME).await;
     }));
-    until(&cluster, "it has a moment, alone", || count(&cluster, P) == 13).await;
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "only the primary has a recovery point", || count(&cluster, P) == 13).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert_eq!(told(&cluster, &kept).await, versions(&kept));
     kept.extend(keep(&cluster, &other, S, 4).await);
-    assert_eq!(told(&cluster, &kept).await, versions(&kept), "the window goes on");
+    assert_eq!(told(&cluster, &kept).await, versions(&kept), "the window continues");
     cluster.mend_network();
     heals_with_snapshots(&cluster).await;
     assert_ne!(late.get(), Some(true));
     assert_eq!((count(&cluster, P), count(&cluster, S)), (16, 16));
     cluster.crash(S);
-    until(&cluster, "the first one serves", || cluster.serves(P, VOLUME)).await;
+    until(&cluster, "the first node serves", || cluster.serves(P, VOLUME)).await;
     assert_eq!(told(&cluster, &kept).await, versions(&kept));
     heals_with_snapshots(&cluster).await;
 }
@@ -62,7 +63,7 @@ fn a_window_goes_on_through_a_failover() {
     scenario(a_window_through_a_failover);
 }
 
-/// As a node's control does it: few are left of the moments that a replica lacks, and all of those that it has.
+/// Thins the window as the control plane does: few of the points that the replica lacks remain, and all that it has.
 #[test]
 fn a_replica_that_was_away_for_long_gets_a_coarser_window() {
     scenario(|cluster| async move {
@@ -79,22 +80,23 @@ fn a_replica_that_was_away_for_long_gets_a_coarser_window() {
         heals_with_snapshots(&cluster).await;
         assert_eq!((count(&cluster, P), count(&cluster, S)), (left, left));
         cluster.crash(P);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         let mut told = told(&cluster, &kept).await;
         let is_not_younger =
             |(told, moment): (&Option<Version>, &Moment)| told.is_some_and(|told| told <= moment.version);
-        assert!(told.iter().zip(&kept).all(is_not_younger), "it goes back as far");
-        assert_eq!(told[..40], versions(&kept[..40]), "what both had is as fine as it was");
+        assert!(told.iter().zip(&kept).all(is_not_younger), "the window reaches as far back");
+        assert_eq!(told[..40], versions(&kept[..40]), "the common part is not thinned");
         told.dedup();
-        assert_eq!(told.len(), left, "each is told for its time");
+        assert_eq!(told.len(), left, "each point is used for its own time");
         heals_with_snapshots(&cluster).await;
     });
 }
 
-/// The replica has heard of a part of the drops. What is left tells of no time but its own, and the rest goes later.
+/// The replica has received only some of the drops. No remaining point may be used for the time of a dropped one, and
+/// the rest are dropped later.
 pub(in super::super) async fn a_crash_while_moments_are_dropped(cluster: Rc<Cluster>) {
     let one = host(&cluster, 0);
-    // More than a volume drops together.
+    // More than a volume drops in one batch.
     let kept = keep(&cluster, &one, P, 600).await;
     let past = 588;
     let surplus = Surplus::Before(kept[past].times.taken_unix_ms);
@@ -106,11 +108,11 @@ pub(in super::super) async fn a_crash_while_moments_are_dropped(cluster: Rc<Clus
         cluster.clock.sleep(micros(5)).await;
     }
     cluster.crash(P);
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(cluster.check_list(VOLUME).await);
     let left = told(&cluster, &kept).await;
     let gone = left.iter().take_while(|told| told.is_none()).count();
-    assert_eq!(left[gone..], versions(&kept[gone..]), "another moment is told for one that is gone");
+    assert_eq!(left[gone..], versions(&kept[gone..]), "another point is used for the time of a dropped one");
     assert!((1..past).contains(&gone), "{gone} of {past} were dropped");
     assert_eq!(cluster.drop_moments(VOLUME, surplus).await, Some(past - gone));
     heals_with_snapshots(&cluster).await;
@@ -139,7 +141,7 @@ fn a_window_that_is_switched_off_leaves_no_moment_on_either_node() {
             heals_with_snapshots(&cluster).await;
             assert_eq!((count(&cluster, P), count(&cluster, S)), (1, 1), "the snapshot stays");
             cluster.crash(P);
-            until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+            until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
             let anew = keep(&cluster, &other, S, 2).await;
             assert_eq!(told(&cluster, &kept).await, [None; 12]);
             assert_eq!(told(&cluster, &anew).await, versions(&anew), "a new window has begun");

@@ -1,4 +1,4 @@
-//! Replicas that were away, or have new disks, and are brought up to date.
+//! Resync of replicas that were offline or have new disks.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn scenario_15_what_the_old_primary_alone_has_is_overwritten() {
         let lost: Vec<_> = (0..4).map(|block| begin_write(&cluster, &one, P, block)).collect();
         pass(&cluster, 2).await;
         cluster.crash(P);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         for block in 0..2 {
             assert!(other.write(S, sectors(block)).await);
         }
@@ -37,7 +37,7 @@ fn scenario_16_the_source_of_a_resync_dies() {
         }
         cluster.crash(P);
         pass(&cluster, 300).await;
-        assert!(!cluster.serves(S, VOLUME), "it does not have everything");
+        assert!(!cluster.serves(S, VOLUME), "its replica is incomplete");
         cluster.start(P).unwrap();
         while cursor().unwrap_or(0) == 0 {
             cluster.clock.sleep(micros(20)).await;
@@ -65,7 +65,7 @@ fn scenario_17_a_write_behind_the_cursor_while_the_link_flaps() {
         cluster.start(S).unwrap();
         until(&cluster, "half is copied", || cursor().is_some_and(|cursor| cursor * 2 > SIZE_BLOCKS)).await;
         cluster.set_link(P, S, false);
-        // Acknowledged by one alone, behind the cursor.
+        // These writes are behind the resync cursor, and only the primary has them.
         for block in 0..8 {
             assert!(one.write(P, sectors(block)).await);
         }
@@ -75,7 +75,7 @@ fn scenario_17_a_write_behind_the_cursor_while_the_link_flaps() {
         until_level(&cluster, VOLUME).await.unwrap();
         compare(&cluster, VOLUME).await.unwrap();
         cluster.crash(P);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         heals(&cluster).await;
     });
 }
@@ -107,7 +107,7 @@ fn scenario_21_rot_at_the_source_of_a_resync_reaches_nobody() {
         let before = good(S).await.unwrap();
         lose_replica(&cluster).await;
         assert!(one.write(P, (1500 * 8, 8)).await);
-        // Everything that one disk of the source holds.
+        // Corrupt all data on one disk of the source.
         let medium = &cluster.rooms[P].media[1];
         medium.rot(1 << 20..medium.size_bytes() - (1 << 20));
         heals(&cluster).await;
@@ -126,10 +126,10 @@ fn scenario_29_what_was_unmapped_while_a_node_was_away_stays_so() {
         assert!(one.unmap(P, (0, 64)).await);
         cluster.crash(P);
         cluster.start(P).unwrap();
-        until(&cluster, "the first one serves", || cluster.serves(P, VOLUME)).await;
+        until(&cluster, "the first node serves", || cluster.serves(P, VOLUME)).await;
         heals(&cluster).await;
         cluster.crash(P);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         for block in 0..8 {
             assert_eq!(other.read(S, sectors(block)).await, Some(vec![0; 8]));
         }
@@ -145,14 +145,14 @@ fn a_node_with_new_disks_gets_everything_from_its_peer() {
             assert!(one.write(P, sectors(block)).await);
         }
         cluster.crash(S);
-        until(&cluster, "the first one is alone", || cluster.in_sync(VOLUME) == 1).await;
+        until(&cluster, "the first node runs solo", || cluster.in_sync(VOLUME) == 1).await;
         cluster.rooms[S].replace_disks();
         heals(&cluster).await;
     });
 }
 
-/// The last Passed of a resync is saved in its turn, behind the record of Whole: it must not take its place. Which comes first
-/// is the scheduler's choice.
+/// The last `Passed` record of a resync may be saved after the `Whole` record, and must not replace it. The scheduler
+/// chooses their order.
 #[test]
 fn a_replica_that_was_brought_up_to_date_serves_when_it_has_to() {
     for seed in 0..8 {
@@ -166,14 +166,14 @@ fn a_replica_that_was_brought_up_to_date_serves_when_it_has_to() {
             until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
             pass(&cluster, 3).await;
             cluster.crash(P);
-            until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+            until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
             heals(&cluster).await;
         });
         outcome.unwrap();
     }
 }
 
-/// Who serves alone needs no lease, unless it proposes something of which it can't learn what came of it.
+/// A solo primary needs no lease, unless it makes a proposal whose outcome it cannot learn.
 #[test]
 fn a_sole_server_without_a_lease_goes_on_when_its_replica_is_whole_again() {
     scenario(|cluster| async move {

@@ -6,19 +6,19 @@ use gemel_base::units::Version;
 use gemel_store_api::SnapshotStore;
 use gemel_volume::snapshot::SnapshotKind;
 
-/// Writes so much, all over the used blocks and between them.
+/// Writes across the used blocks and the gap between them.
 async fn fill(host: &Rc<Host>, node: usize, step: usize) {
     for block in (0..1512).step_by(step) {
         assert!(host.write(node, (block * 8, 64.min((1512 - block) * 8))).await);
     }
 }
 
-/// Whether a rollback is under way where the volume is served.
+/// Whether a rollback is in progress on the serving node.
 fn is_rolling_back(cluster: &Cluster) -> bool {
     cluster.served(VOLUME).is_some_and(|served| matches!(served.volume.rollback(), Ok(Some(_))))
 }
 
-/// Begins a rollback beside everything else.
+/// Starts a rollback in the background.
 fn begin_rollback(cluster: &Rc<Cluster>, to: Version) -> Rc<Cell<Option<bool>>> {
     let outcome = Rc::new(Cell::new(None));
     let (told, whoever) = (outcome.clone(), cluster.clone());
@@ -26,9 +26,9 @@ fn begin_rollback(cluster: &Rc<Cluster>, to: Version) -> Rc<Cell<Option<bool>>> 
     outcome
 }
 
-/// Everything is well, during the rollback and when it has ended.
+/// Lets the cluster recover, and checks the volume both during and after the rollback.
 async fn heals_rolled_back(cluster: &Rc<Cluster>) {
-    // Both are not compared before that: it may end at any moment.
+    // The replicas are compared only afterwards, because the rollback may finish at any time.
     heal(cluster).await.unwrap();
     look_at_all(cluster, &Host::new(cluster, 8, VOLUME)).await.unwrap();
     cluster.look_into_all(VOLUME).await.unwrap();
@@ -48,7 +48,7 @@ fn a_volume_is_what_it_was_and_what_it_was_before_that_again() {
         }
         assert!(one.unmap(P, (64, 24)).await);
         assert!(cluster.roll_back(VOLUME, first).await);
-        // Hosts go on at once.
+        // Hosts can write immediately.
         assert!(one.write(P, sectors(5)).await);
         assert!(one.write(P, (6 * 8 + 3, 2)).await);
         heals_rolled_back(&cluster).await;
@@ -56,16 +56,16 @@ fn a_volume_is_what_it_was_and_what_it_was_before_that_again() {
         let listed = served.volume.snapshots().await.unwrap();
         let before = listed.last().unwrap().0;
         assert_eq!(listed.len(), 2, "{listed:?}");
-        // And back.
+        // Undo the rollback.
         assert!(cluster.roll_back(VOLUME, before).await);
         heals_rolled_back(&cluster).await;
         cluster.crash(P);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         heals_rolled_back(&cluster).await;
     });
 }
 
-/// At each of several moments: the volume is what it was at the snapshot, on both nodes, or none of it.
+/// For a failover at each of several times, the rollback takes effect completely on both nodes or not at all.
 #[test]
 fn a_rollback_races_a_failover() {
     let (done, undone, resumed) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
@@ -84,7 +84,7 @@ fn a_rollback_races_a_failover() {
                 1 => cluster.set_isolated(P, false, false),
                 _ => cluster.set_paused(P, true),
             }
-            until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+            until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
             resumed.set(resumed.get() + u32::from(is_rolling_back(&cluster)));
             assert!(other.write(S, sectors(3)).await);
             let is_done = rolling.get() == Some(true);
@@ -93,13 +93,14 @@ fn a_rollback_races_a_failover() {
             heals_rolled_back(&cluster).await;
             drop(during);
         });
-        outcome.unwrap_or_else(|problem| panic!("moment {moment}: {problem}"));
+        outcome.unwrap_or_else(|problem| panic!("timing {moment}: {problem}"));
     }
     assert!(done.get() > 2 && undone.get() > 2, "{} before the failover, {} not", done.get(), undone.get());
-    assert!(resumed.get() > 2, "{} gone on with by the other node", resumed.get());
+    assert!(resumed.get() > 2, "{} were resumed by the other node", resumed.get());
 }
 
-/// At each of several moments the replica hears no more of a rollback, a host reads, and the replica takes over.
+/// At each of several times during a rollback: the link to the replica is cut, a host reads, and the replica takes
+/// over.
 pub(crate) fn reads_while_a_rollback_is_on_its_way() -> Result<(), String> {
     (0..20).try_for_each(|moment| {
         try_scenario(1, |cluster| async move {
@@ -114,7 +115,7 @@ pub(crate) fn reads_while_a_rollback_is_on_its_way() -> Result<(), String> {
             cluster.clock.spawn(Box::pin(async move { drop(one.read(P, sectors(0)).await) }));
             pass(&cluster, 3).await;
             cluster.crash(P);
-            until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+            until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
             assert!(other.read(S, sectors(0)).await.is_some());
         })
     })
@@ -125,7 +126,7 @@ fn no_host_sees_a_rollback_before_both_have_it() {
     reads_while_a_rollback_is_on_its_way().unwrap();
 }
 
-/// A replica that was away is brought up to date in the middle of a rollback, takes over, and its former primary returns.
+/// A replica is resynced in the middle of a rollback and takes over. Then the former primary returns.
 async fn a_rollback_over_a_resync(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     fill(&one, P, 8).await;
@@ -133,25 +134,25 @@ async fn a_rollback_over_a_resync(cluster: Rc<Cluster>) {
     for block in 0..12 {
         assert!(one.write(P, sectors(block)).await);
     }
-    // The replica alone has taken these when it becomes primary; they are void at the other one.
+    // Only the isolated primary gets these writes, so the failover invalidates them.
     cluster.set_isolated(P, false, false);
     let late: Vec<_> = (2..8).map(|block| begin_write(&cluster, &one, P, block)).collect();
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     fill_beyond(&other, S).await;
     let rolling = begin_rollback(&cluster, first);
-    until(&cluster, "it is under way", || is_rolling_back(&cluster)).await;
+    until(&cluster, "the rollback is in progress", || is_rolling_back(&cluster)).await;
     cluster.mend_network();
     until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
     cluster.crash(S);
-    until(&cluster, "the first one serves", || cluster.serves(P, VOLUME)).await;
+    until(&cluster, "the first node serves", || cluster.serves(P, VOLUME)).await;
     heals_rolled_back(&cluster).await;
     cluster.crash(P);
-    until(&cluster, "the other one serves again", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves again", || cluster.serves(S, VOLUME)).await;
     heals_rolled_back(&cluster).await;
     drop((late, rolling));
 }
 
-/// So that there is much to put back.
+/// Writes enough to make the rollback take a while.
 async fn fill_beyond(host: &Rc<Host>, node: usize) {
     for block in (40..1400).step_by(8) {
         assert!(host.write(node, (block * 8, 64)).await);
@@ -166,8 +167,9 @@ fn a_resync_in_the_middle_of_a_rollback_leaves_both_the_same() {
     }
 }
 
-/// A resync passes a rollback that stands still, and undoes a write that the former primary alone has. So that one has a copy
-/// that is newer than the mark, of what the other one shows only by the mark; then it takes over again and drops that.
+/// A resync overtakes a stalled rollback and undoes a write that only the former primary has. That node then has a copy
+/// newer than the rollback marker, of data that its peer shows only through the marker. It takes over again and drops
+/// the marker.
 pub(in super::super) async fn a_resync_that_passes_a_rollback(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     let stop_rollback = async || cluster.served(VOLUME).unwrap().volume.hold(900..1100).await;
@@ -184,19 +186,19 @@ pub(in super::super) async fn a_resync_that_passes_a_rollback(cluster: Rc<Cluste
     pass(&cluster, 3).await;
     cluster.crash(P);
     drop(held);
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     let held = stop_rollback().await;
     cluster.mend_network();
     cluster.start(P).unwrap();
     until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
-    // What was copied is in no doubt after the next crash.
+    // These writes ensure that the copied blocks are not in doubt after the next crash.
     for block in 0..2 {
         assert!(other.write(S, sectors(block)).await);
     }
     assert!(is_rolling_back(&cluster));
     cluster.crash(S);
     drop(held);
-    until(&cluster, "the first one serves", || cluster.serves(P, VOLUME)).await;
+    until(&cluster, "the first node serves", || cluster.serves(P, VOLUME)).await;
     cluster.until_restored(VOLUME).await.unwrap();
     heals_rolled_back(&cluster).await;
 }
@@ -206,7 +208,7 @@ fn what_a_resync_has_copied_is_rolled_back_on_both() {
     scenario(a_resync_that_passes_a_rollback);
 }
 
-/// The replica is away while the volume is rolled back and that ends; it is brought up to date without the mark.
+/// The replica is offline during the whole rollback, and is resynced without the rollback marker.
 #[test]
 fn a_replica_that_has_missed_a_rollback_has_its_outcome() {
     scenario(|cluster| async move {
@@ -222,20 +224,20 @@ fn a_replica_that_has_missed_a_rollback_has_its_outcome() {
         heals_rolled_back(&cluster).await;
         assert_eq!((count(&cluster, P), count(&cluster, S)), (2, 2));
         cluster.crash(P);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         heals_rolled_back(&cluster).await;
     });
 }
 
-/// The replica goes away in the middle of a rollback: what it has is no state that anybody would want, since only the mark
-/// says what it shows, and that goes.
+/// The replica goes offline in the middle of a rollback. Its state must not be kept as a pre-resync snapshot: it is
+/// consistent only together with the rollback marker, which the resync removes.
 pub(in super::super) async fn a_kept_state_in_a_rollback(cluster: Rc<Cluster>) {
     let one = host(&cluster, 0);
     fill(&one, P, 8).await;
     let first = cluster.take_snapshot(VOLUME).await.unwrap();
     fill(&one, P, 8).await;
     let rolling = begin_rollback(&cluster, first);
-    until(&cluster, "it is under way", || is_rolling_back(&cluster)).await;
+    until(&cluster, "the rollback is in progress", || is_rolling_back(&cluster)).await;
     lose_replica(&cluster).await;
     let has_mark = |node: usize| {
         let data = cluster.life(node).and_then(|life| life.data());
@@ -251,7 +253,7 @@ pub(in super::super) async fn a_kept_state_in_a_rollback(cluster: Rc<Cluster>) {
         let report = cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME));
         report.and_then(|report| report.resync).map_or(0, |resync| resync.copied_blocks)
     };
-    until(&cluster, "it copies", || resync() > 100).await;
+    until(&cluster, "the resync is copying", || resync() > 100).await;
     assert!(!has_mark(S), "the source has none");
     let listed = cluster.life(S).unwrap().data().unwrap().store.snapshots(VOLUME).unwrap();
     let is_kept = |record: &bytes::Bytes| {
@@ -259,7 +261,7 @@ pub(in super::super) async fn a_kept_state_in_a_rollback(cluster: Rc<Cluster>) {
             .is_ok_and(|record| record.kind == SnapshotKind::BeforeResync)
     };
     if listed.iter().any(|entry| is_kept(&entry.record)) {
-        cluster.fail("what is neither the one nor the other is kept as a state".to_owned());
+        cluster.fail("a partly rolled back state is kept as a snapshot".to_owned());
     }
     limit_resync(&cluster, None);
     heals_rolled_back(&cluster).await;

@@ -1,11 +1,11 @@
-//! Schedules of snapshots over failovers, with clocks that are set forward. What is let go is checked whenever that happens
-//! (`snapshots/schedules`).
+//! Snapshot schedules across failovers, with clocks that jump forward. `snapshots/schedules` checks every expiry.
 
 use super::snapshots::{count, heals_with_snapshots};
 use super::*;
 use crate::snapshots::YEAR_MS;
 
-/// Whoever serves follows the schedules for so many of their seconds. How many snapshots they have then.
+/// Runs the schedules on the serving node for `seconds` of schedule time. Returns the number of scheduled snapshots
+/// left.
 async fn follow(cluster: &Rc<Cluster>, seconds: u64) -> usize {
     let mut left = 0;
     for _ in 0..seconds / 5 {
@@ -24,7 +24,7 @@ async fn set_schedules(cluster: &Rc<Cluster>, schedules: &[(u64, u32, u64)]) {
     until(cluster, "the schedules are set", are_set).await;
 }
 
-/// The clock jumps on the node that serves, and is put right, again and again; the other one takes over, with a wrong clock too.
+/// The primary's clock jumps and is corrected, repeatedly. Then the other node takes over, also with a wrong clock.
 pub(in super::super) async fn schedules_and_clocks_that_jump(cluster: Rc<Cluster>) {
     set_schedules(&cluster, &[(60, 3, 0)]).await;
     follow(&cluster, 300).await;
@@ -38,13 +38,13 @@ pub(in super::super) async fn schedules_and_clocks_that_jump(cluster: Rc<Cluster
         cluster.set_clock_ahead(S, YEAR_MS);
         if node == P {
             cluster.crash(P);
-            until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+            until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
             follow(&cluster, 20).await;
         }
     }
     cluster.set_clock_ahead(S, 0);
     heals_with_snapshots(&cluster).await;
-    assert_eq!(follow(&cluster, 900).await, 3, "what was taken by wrong clocks goes, too");
+    assert_eq!(follow(&cluster, 900).await, 3, "snapshots dated by a wrong clock expire too");
     assert_eq!((count(&cluster, P), count(&cluster, S)), (3, 3));
 }
 
@@ -53,16 +53,16 @@ fn a_clock_that_jumps_has_no_schedule_drop_a_snapshot_early() {
     scenario(schedules_and_clocks_that_jump);
 }
 
-/// Each keeps its own, and one that is protected is there though it would be too many.
+/// Each schedule keeps its own snapshots, and a protected snapshot stays even beyond the keep count.
 pub(in super::super) async fn several_schedules(cluster: Rc<Cluster>) {
     set_schedules(&cluster, &[(60, 3, 0), (180, 2, 0), (240, 1, 700)]).await;
-    // Of the last one two or three are protected at a time.
+    // The last schedule has two or three protected snapshots at any time.
     let left = follow(&cluster, 1500).await;
-    assert!((3 + 2 + 2..=3 + 2 + 4).contains(&left), "{left} are there");
+    assert!((3 + 2 + 2..=3 + 2 + 4).contains(&left), "{left} are left");
     cluster.crash(P);
-    until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+    until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     let left = follow(&cluster, 1500).await;
-    assert!((3 + 2 + 2..=3 + 2 + 4).contains(&left), "{left} are there");
+    assert!((3 + 2 + 2..=3 + 2 + 4).contains(&left), "{left} are left");
     heals_with_snapshots(&cluster).await;
     assert_eq!(count(&cluster, P), count(&cluster, S));
 }

@@ -1,5 +1,5 @@
-//! Snapshots that race failovers, are taken and dropped while a replica is away, are void, and what a replica keeps of
-//! itself while it is brought up to date.
+//! Snapshots that race a failover, are taken or dropped while a replica is offline, or are invalidated; and the
+//! snapshot that a replica keeps during a resync.
 
 use super::rooms::force_who_was_left_behind;
 use super::*;
@@ -7,7 +7,7 @@ use gemel_base::units::Version;
 use gemel_store_api::SnapshotStore;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
-/// Begins to take a snapshot beside everything else.
+/// Starts taking a snapshot in the background.
 pub(super) fn begin_take(cluster: &Rc<Cluster>) -> Rc<Cell<Option<Option<Version>>>> {
     let outcome = Rc::new(Cell::new(None));
     let (told, taker) = (outcome.clone(), cluster.clone());
@@ -15,7 +15,7 @@ pub(super) fn begin_take(cluster: &Rc<Cluster>) -> Rc<Cell<Option<Option<Version
     outcome
 }
 
-/// Everything is well again, and every snapshot is what it was, on both nodes.
+/// Lets the cluster recover, and checks that every snapshot is unchanged on both nodes.
 pub(super) async fn heals_with_snapshots(cluster: &Rc<Cluster>) {
     heals(cluster).await;
     cluster.look_into_all(VOLUME).await.unwrap();
@@ -33,7 +33,7 @@ pub(super) fn limit_resync(cluster: &Cluster, bytes_per_second: Option<u64>) {
     drop(cluster.life(P).unwrap().member.propose(Command::ChangeSettings { settings }));
 }
 
-/// At each of several moments: the snapshot is there on both nodes, with the same cut, or on none.
+/// For a failover at each of several times, the snapshot exists on both nodes with the same contents, or on neither.
 #[test]
 fn scenario_28_a_snapshot_races_a_failover() {
     let (taken, there) = (Rc::new(Cell::new(0)), Rc::new(Cell::new(0)));
@@ -51,7 +51,7 @@ fn scenario_28_a_snapshot_races_a_failover() {
                 1 => cluster.set_isolated(P, false, false),
                 _ => cluster.set_paused(P, true),
             }
-            until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+            until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
             assert!(other.write(S, sectors(0)).await);
             assert!(cluster.check_list(VOLUME).await);
             taken.set(taken.get() + u32::from(matches!(taking.get(), Some(Some(_)))));
@@ -59,13 +59,13 @@ fn scenario_28_a_snapshot_races_a_failover() {
             heals_with_snapshots(&cluster).await;
             drop((during, late));
         });
-        outcome.unwrap_or_else(|problem| panic!("moment {moment}: {problem}"));
+        outcome.unwrap_or_else(|problem| panic!("timing {moment}: {problem}"));
     }
     assert!((1..24).contains(&taken.get()), "{} were acknowledged before the failover", taken.get());
-    assert!((1..24).contains(&there.get()), "{} were there behind it", there.get());
+    assert!((1..24).contains(&there.get()), "{} existed after the failover", there.get());
 }
 
-/// Only the replica has heard of it, when its primary dies.
+/// The primary crashes after the replica has received the snapshot, but before it is acknowledged.
 #[test]
 fn a_snapshot_without_an_acknowledgement_may_be_there_and_then_stays() {
     scenario(|cluster| async move {
@@ -75,14 +75,14 @@ fn a_snapshot_without_an_acknowledgement_may_be_there_and_then_stays() {
         let taking = begin_take(&cluster);
         pass(&cluster, 2).await;
         cluster.crash(P);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         assert_ne!(taking.get().flatten(), Some(Version::default()));
         assert_eq!(count(&cluster, S), 1, "the replica has it");
         assert!(cluster.check_list(VOLUME).await);
         assert!(other.write(S, sectors(0)).await);
         heals_with_snapshots(&cluster).await;
         cluster.crash(S);
-        until(&cluster, "the first one serves", || cluster.serves(P, VOLUME)).await;
+        until(&cluster, "the first node serves", || cluster.serves(P, VOLUME)).await;
         heals_with_snapshots(&cluster).await;
     });
 }
@@ -95,8 +95,8 @@ fn a_void_snapshot_of_a_deposed_primary_is_gone_when_that_returns() {
         cluster.set_isolated(P, false, false);
         let taking = begin_take(&cluster);
         let late = begin_write(&cluster, &one, P, 0);
-        until(&cluster, "it has it, alone", || count(&cluster, P) == 1).await;
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "only the primary has the snapshot", || count(&cluster, P) == 1).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         assert!(cluster.check_list(VOLUME).await);
         assert!(cluster.take_snapshot(VOLUME).await.is_some());
         assert!(other.write(S, sectors(0)).await);
@@ -104,7 +104,11 @@ fn a_void_snapshot_of_a_deposed_primary_is_gone_when_that_returns() {
         heals_with_snapshots(&cluster).await;
         assert_ne!(late.get(), Some(true));
         assert_eq!(taking.get(), Some(None));
-        assert_eq!((count(&cluster, P), count(&cluster, S)), (1, 1), "another one");
+        assert_eq!(
+            (count(&cluster, P), count(&cluster, S)),
+            (1, 1),
+            "only the new primary's snapshot is left"
+        );
     });
 }
 
@@ -132,12 +136,12 @@ fn snapshots_taken_and_dropped_while_a_replica_is_away_are_the_same_on_both() {
         heals_with_snapshots(&cluster).await;
         assert_eq!((count(&cluster, P), count(&cluster, S)), (6, 6));
         cluster.crash(P);
-        until(&cluster, "the other one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         heals_with_snapshots(&cluster).await;
     });
 }
 
-/// The replica, or the source, or the link between them is gone in the middle of the copying of what snapshots show.
+/// The replica, the source or the link between them fails while snapshot data is being copied.
 #[test]
 fn a_resync_that_is_interrupted_in_its_history_goes_on() {
     for seed in 0..9u64 {
@@ -158,7 +162,7 @@ fn a_resync_that_is_interrupted_in_its_history_goes_on() {
                 let report = cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME));
                 report.and_then(|report| report.resync).is_some_and(|resync| resync.copied_blocks > seed * 12)
             };
-            until(&cluster, "it copies", is_copying).await;
+            until(&cluster, "the resync is copying", is_copying).await;
             match seed % 3 {
                 0 => cluster.crash(S),
                 1 => cluster.crash(P),
@@ -166,7 +170,7 @@ fn a_resync_that_is_interrupted_in_its_history_goes_on() {
             }
             pass(&cluster, 20).await;
             cluster.start(P).unwrap();
-            until(&cluster, "the first one serves", || cluster.serves(P, VOLUME)).await;
+            until(&cluster, "the first node serves", || cluster.serves(P, VOLUME)).await;
             assert!(one.write(P, sectors(1)).await);
             assert!(cluster.take_snapshot(VOLUME).await.is_some());
             limit_resync(&cluster, None);
@@ -176,7 +180,7 @@ fn a_resync_that_is_interrupted_in_its_history_goes_on() {
     }
 }
 
-/// A replica in the middle of its resync has its last consistent state still; an operator who forces it finds that
+/// During a resync the replica keeps its last consistent state. An operator who forces the replica finds that state
 /// among its snapshots.
 #[test]
 fn a_replica_keeps_its_last_consistent_state_until_it_has_another_one() {
@@ -197,23 +201,23 @@ fn a_replica_keeps_its_last_consistent_state_until_it_has_another_one() {
             let resync = report(P).and_then(|report| report.resync);
             resync.is_some_and(|resync| resync.copied_blocks > 100)
         };
-        until(&cluster, "it copies", is_copying).await;
+        until(&cluster, "the resync is copying", is_copying).await;
         let (version, record) = report(S).unwrap().kept_state.unwrap();
         assert_eq!(record.kind, SnapshotKind::BeforeResync);
-        assert_eq!(cluster.in_sync(VOLUME), 1, "and is not done");
+        assert_eq!(cluster.in_sync(VOLUME), 1, "the resync is not complete");
         cluster.crash(P);
         pass(&cluster, 30).await;
         force(&cluster, S).await.unwrap();
         until(&cluster, "it serves", || cluster.serves(S, VOLUME)).await;
         let served = cluster.served(VOLUME).unwrap();
         let listed = served.volume.snapshots().await.unwrap();
-        assert_eq!(listed, [(version, record)], "it is one of the volume's now");
+        assert_eq!(listed, [(version, record)], "it has become a snapshot of the volume");
         let view = served.volume.read_at(version, 0, 96).await.unwrap().concat();
         let numbers = crate::command::numbers_in(VOLUME, 0, &view).unwrap();
         let expected: Vec<u64> = (1..=12).flat_map(|number| [number; 8]).collect();
         assert_eq!(numbers, expected, "as it was when the replica went away");
         drop((one, other));
-        // What was forced away is lost, so sectors have no history that fits; but both nodes are equal again.
+        // Forcing loses data, so sector histories are not linearizable. The replicas must still become equal.
         heal(&cluster).await.unwrap();
         until_level(&cluster, VOLUME).await.unwrap();
         compare(&cluster, VOLUME).await.unwrap();
@@ -221,12 +225,12 @@ fn a_replica_keeps_its_last_consistent_state_until_it_has_another_one() {
     });
 }
 
-/// An operator forces a node that lacks a snapshot which nobody may delete yet.
+/// An operator forces a node that lacks a protected snapshot.
 pub(in super::super) async fn a_protected_snapshot_and_a_force(cluster: Rc<Cluster>) {
     forced_without_protected(cluster, false).await;
 }
 
-/// The same in the middle of a resync that has brought the snapshot, but not what it shows.
+/// The same during a resync that has copied the snapshot's record but not its data.
 pub(in super::super) async fn a_protected_snapshot_and_a_force_in_a_resync(cluster: Rc<Cluster>) {
     forced_without_protected(cluster, true).await;
 }
@@ -251,7 +255,7 @@ async fn forced_without_protected(cluster: Rc<Cluster>, is_resyncing: bool) {
     assert!(one.unmap(P, (8, 16)).await);
     lose_replica(&cluster).await;
     let store = |node: usize| cluster.life(node).unwrap().data().unwrap().store.clone();
-    // From here on the first node is alone.
+    // From here on the first node runs solo.
     let dropped = cluster.served(VOLUME).unwrap().volume.drop_snapshot(common, 0).await;
     assert_eq!(dropped, Ok(()));
     for block in 3..9 {
@@ -260,7 +264,7 @@ async fn forced_without_protected(cluster: Rc<Cluster>, is_resyncing: bool) {
     for block in (0..1512).rev().step_by(8).filter(|_| is_resyncing) {
         assert!(one.write(P, (block / 8 * 64, 64)).await);
     }
-    // The last thing that it does.
+    // The first node's last change.
     let taken = take("hold", Some(2)).await;
     let view = async || store(P).read_at(VOLUME, taken, BlockAddress(0), 1512).await.unwrap().concat();
     let shown = view().await;
@@ -269,7 +273,10 @@ async fn forced_without_protected(cluster: Rc<Cluster>, is_resyncing: bool) {
         pass(&cluster, 5).await;
         cluster.start(S).unwrap();
         let report = || cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME)?.resync);
-        until(&cluster, "it copies", || report().is_some_and(|resync| resync.copied_blocks > 100)).await;
+        until(&cluster, "the resync is copying", || {
+            report().is_some_and(|resync| resync.copied_blocks > 100)
+        })
+        .await;
         assert!(store(S).snapshots(VOLUME).unwrap().iter().any(|entry| entry.version == taken));
         cluster.crash(P);
         pass(&cluster, 30).await;
@@ -278,7 +285,7 @@ async fn forced_without_protected(cluster: Rc<Cluster>, is_resyncing: bool) {
     } else {
         force_who_was_left_behind(&cluster).await;
     }
-    // What was forced away is lost: all of it is written anew, so that sectors have histories that fit.
+    // Forcing loses data. Overwrite all of it, so that sector histories stay linearizable.
     for block in 0..if is_resyncing { 1512 } else { 12 } {
         if block < 12 || block % 8 == 0 {
             assert!(other.write(S, (block * 8, if block < 12 { 8 } else { 64 })).await);
@@ -292,7 +299,7 @@ async fn forced_without_protected(cluster: Rc<Cluster>, is_resyncing: bool) {
         assert_eq!(aside.iter().map(|entry| entry.version).collect::<Vec<_>>(), [taken]);
         let kept = SnapshotRecord::decode_aside(&aside[0].record).unwrap();
         assert!(kept.name.ends_with("-hold") && kept.protected_until_unix_ms == Some(2), "{kept:?}");
-        assert!(view().await == shown, "it is not what it was");
+        assert!(view().await == shown, "the snapshot has changed");
         assert!(store(S).set_aside(VOLUME).is_empty());
     }
 }
@@ -307,7 +314,7 @@ fn a_protected_snapshot_outlives_a_force_in_a_resync() {
     scenario(a_protected_snapshot_and_a_force_in_a_resync);
 }
 
-/// The last thing that the replica has of a volume is a snapshot, and that is dropped while the replica is brought up to date.
+/// The replica's newest version is a snapshot, which is dropped during the resync.
 #[test]
 fn a_snapshot_that_is_dropped_stays_while_it_is_the_last_consistent_state() {
     dropped_in_resync(false);
@@ -335,13 +342,13 @@ fn dropped_in_resync(is_broken_off: bool) {
             let resync = report(P).and_then(|report| report.resync);
             resync.is_some_and(|resync| resync.copied_blocks > 100)
         };
-        until(&cluster, "it copies", is_copying).await;
+        until(&cluster, "the resync is copying", is_copying).await;
         if is_broken_off {
             cluster.crash(S);
             pass(&cluster, 5).await;
             cluster.start(S).unwrap();
             until(&cluster, "it is back", || report(S).is_some()).await;
-            until(&cluster, "it copies again", is_copying).await;
+            until(&cluster, "the resync is copying again", is_copying).await;
         }
         assert!(report(S).unwrap().kept_state.is_none(), "it is the source's snapshot too");
         assert!(cluster.drop_snapshot(VOLUME, taken).await);

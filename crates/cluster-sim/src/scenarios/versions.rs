@@ -1,9 +1,9 @@
-//! Members that run different releases, in the middle of an upgrade or for too long.
+//! Members that run different releases, during an upgrade or for too long.
 
 use super::*;
 use gemel_cluster::versions::Spoken;
 
-/// A release that speaks `versions` of both the control protocol and the mirror's.
+/// A release that supports `versions` of both the control protocol and the mirror protocol.
 fn release(versions: &str) -> Spoken {
     let claim = |protocol: &str| format!("{protocol}={versions}").parse().unwrap();
     Spoken::default().with(&["control", "mirror"].map(claim))
@@ -20,9 +20,9 @@ fn primary(cluster: &Cluster) -> Option<usize> {
     [P, S].into_iter().find(|node| cluster.serves(*node, VOLUME))
 }
 
-/// Writes and reads by whichever node serves.
+/// Writes and reads through the serving node.
 async fn work(cluster: &Rc<Cluster>, host: &Rc<Host>, block: u64) {
-    until(cluster, "somebody serves", || primary(cluster).is_some()).await;
+    until(cluster, "a node serves", || primary(cluster).is_some()).await;
     let node = primary(cluster).unwrap();
     assert!(host.write(node, sectors(block)).await);
     assert!(host.read(node, sectors(block)).await.is_some());
@@ -34,22 +34,22 @@ fn scenario_30_a_rolling_upgrade_meets_a_crash_and_is_rolled_back() {
         let host = host(&cluster, 0);
         let newer = release("1..100");
         work(&cluster, &host, 0).await;
-        // The replica and the witness are upgraded; they still speak what the primary does.
+        // The replica and the witness are upgraded. They still support the primary's versions.
         for (number, member) in [S, WITNESS].into_iter().enumerate() {
             install(&cluster, member, newer);
             until(&cluster, "both are in sync again", || cluster.in_sync(VOLUME) == 2).await;
             work(&cluster, &host, 1 + number as u64).await;
         }
-        // The primary of the old release loses its power with a write on its way, and comes back as it was.
+        // The primary loses power with a write in flight, and returns with the old release.
         let in_flight = begin_write(&cluster, &host, P, 3);
         cluster.clock.sleep(micros(30)).await;
         cluster.crash(P);
-        until(&cluster, "the upgraded one serves", || cluster.serves(S, VOLUME)).await;
+        until(&cluster, "the upgraded node serves", || cluster.serves(S, VOLUME)).await;
         work(&cluster, &host, 4).await;
         cluster.start(P).unwrap();
         until(&cluster, "both are in sync again", || cluster.in_sync(VOLUME) == 2).await;
         drop(in_flight);
-        // The upgrade is given up: the node that serves, too, gets the old release again.
+        // The upgrade is abandoned: the old release is reinstalled, also on the serving node.
         for (number, member) in [S, WITNESS].into_iter().enumerate() {
             install(&cluster, member, Spoken::default());
             work(&cluster, &host, 5 + number as u64).await;
@@ -65,22 +65,22 @@ fn scenario_30_a_release_that_does_not_fit_is_left_out_and_loses_nothing() {
         let host = host(&cluster, 0);
         work(&cluster, &host, 0).await;
         install(&cluster, S, release("100..101"));
-        until(&cluster, "the first one is alone", || {
+        until(&cluster, "the first node runs solo", || {
             cluster.in_sync(VOLUME) == 1 && cluster.serves(P, VOLUME)
         })
         .await;
         work(&cluster, &host, 1).await;
-        // Nobody but the first one has that, whatever the other one speaks.
+        // Only the first node has that write, whichever versions the other node supports.
         cluster.crash(P);
         for _ in 0..60 {
             pass(&cluster, 5).await;
-            assert_eq!(primary(&cluster), None, "it serves what it does not have");
+            assert_eq!(primary(&cluster), None, "a stale replica is served");
         }
         cluster.start(P).unwrap();
         work(&cluster, &host, 2).await;
         assert_eq!(cluster.in_sync(VOLUME), 1);
         assert!(cluster.met.borrow().contains_key("refused releases"));
-        // Now everybody gets what it speaks; the last one is the one that serves.
+        // The other members get a compatible release, the serving node last.
         for member in [WITNESS, P] {
             install(&cluster, member, release("2..100"));
         }
@@ -101,7 +101,7 @@ fn a_resync_that_its_source_could_not_end_is_tried_again() {
             }
         };
         write_all().await;
-        // Beyond what parity can give back; and the other node's release can't be told of such blocks.
+        // Parity cannot repair this, and the other node's release cannot be sent unreadable blocks.
         for medium in &cluster.rooms[P].media[..2] {
             medium.rot(1 << 20..medium.size_bytes() - (1 << 20));
         }

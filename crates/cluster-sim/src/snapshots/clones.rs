@@ -1,7 +1,7 @@
-//! Clones in the world: made of snapshots while everything goes wrong, read and written through whoever serves them.
+//! The clone workload and its oracle. Clones are created during faults, and read and written through the serving node.
 //!
-//! What nobody has written to a clone is what its snapshot shows, so looking at it is looking into that one. What was written
-//! and acknowledged stays, in the clone alone; what was not acknowledged is there or not.
+//! An unwritten sector of a clone must match the origin snapshot, so reading it counts as reading the snapshot. An
+//! acknowledged write persists and affects only the clone. An unacknowledged write may or may not take effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -16,24 +16,24 @@ use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_volume::device::BlockDevice;
 
-/// What has been written to a sector of a clone.
+/// The writes to one sector of a clone.
 #[derive(Default)]
 struct Written {
-    /// What was acknowledged last.
+    /// The last acknowledged write.
     last: Option<u64>,
-    /// What was not.
+    /// The unacknowledged writes.
     in_doubt: BTreeSet<u64>,
 }
 
-/// What has been written to clones, by volume and sector.
+/// The writes to clones, by volume and sector.
 #[derive(Default)]
 pub(super) struct Writes(BTreeMap<(VolumeId, u64), Written>);
 
-/// Most of a volume.
+/// The maximum number of clones per volume.
 const MOST_CLONES: usize = 2;
 
 impl Cluster {
-    /// The clones of a volume that are known, each with the snapshot that it is of.
+    /// The known clones of a volume, each with its origin snapshot.
     fn clones_of(&self, volume: VolumeId) -> Vec<(VolumeRecord, Rc<Known>)> {
         let state = self.newest_state.borrow();
         let all = self.snapshots.known.borrow();
@@ -45,7 +45,7 @@ impl Cluster {
         state.clones(volume).filter_map(|record| Some((record.clone(), of(record)?))).collect()
     }
 
-    /// Does something with the clones of a volume, or makes one more.
+    /// Reads or writes a random clone of a volume, or creates another.
     pub(super) async fn work_on_clones(&self, volume: VolumeId) {
         let clones = self.clones_of(volume);
         let there = self.snapshots.of(volume, State::There);
@@ -66,8 +66,7 @@ impl Cluster {
         }
     }
 
-    /// The node that serves a volume makes a clone of one of its snapshots, which stays from now on, also when nobody hears what
-    /// came of it.
+    /// Asks the serving node to clone a snapshot. The snapshot is kept from then on, even if the outcome is unknown.
     async fn make_clone(&self, known: &Known) {
         let (Some(served), Some(record)) = (self.served(known.volume), self.record(known.volume)) else {
             return;
@@ -82,7 +81,7 @@ impl Cluster {
             snapshot_name: known.name.clone(),
             created_unix_ms: 1,
         };
-        self.tell(|| format!("a clone of snapshot {} of volume {} is asked for", known.name, known.volume.0));
+        self.tell(|| format!("cloning snapshot {} of volume {}", known.name, known.volume.0));
         life.world.clone().spawn(Box::pin(async move { drop(life.propose(clone).await) }));
         self.clock.sleep(micros(2000)).await;
     }
@@ -144,7 +143,7 @@ impl Cluster {
         }
     }
 
-    /// When all faults are over: every clone is served, whole, and the same on both nodes.
+    /// After all faults are removed, checks that every clone is served, in sync and equal on both nodes.
     pub(in super::super) async fn check_clones(self: &Rc<Self>, volume: VolumeId) -> Result<(), String> {
         for (record, known) in self.clones_of(volume) {
             let clone = record.id;

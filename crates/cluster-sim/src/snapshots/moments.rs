@@ -1,5 +1,5 @@
-//! Retention windows in the world: moments that are taken and dropped while everything goes wrong. To the oracle a moment is a
-//! snapshot: it shows what was there between the question and the answer, on both nodes, until somebody wants it dropped.
+//! The retention workload: recovery points are taken and dropped during faults. The oracle treats a recovery point as a
+//! snapshot: it shows the volume at some time between request and response, on both nodes, until it is dropped.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{Moment, SnapshotError, Surplus, Volume};
 
 impl Cluster {
-    /// Takes a moment of a volume, if there is anything new in it. Whether one is known to be there.
+    /// Takes a recovery point if the volume has changed. Returns the point if it was acknowledged.
     pub(in super::super) async fn take_moment(&self, volume: VolumeId) -> Option<Moment> {
         let served = self.served(volume)?;
         let (asked, now_ms) = (self.oracle.tick(), self.clock.now().0 / 1000);
@@ -22,7 +22,7 @@ impl Cluster {
             Ok(volume.moments()?.last().copied().filter(|_| is_taken))
         });
         let moment = taking.await?.ok()??;
-        self.meet("moments taken");
+        self.meet("recovery points taken");
         let name = record(moment).name;
         self.tell(|| format!("{name} of volume {} is taken: {:?}", volume.0, moment.version));
         self.snapshots.known.borrow_mut().push(Rc::new(Known {
@@ -42,21 +42,21 @@ impl Cluster {
         Some(moment)
     }
 
-    /// Drops moments of a volume that no clone needs. How many it were, when that was acknowledged.
+    /// Drops recovery points that no clone needs. Returns their number if the request was acknowledged.
     pub(in super::super) async fn drop_moments(&self, volume: VolumeId, surplus: Surplus) -> Option<usize> {
         let served = self.served(volume)?;
         let all = self.snapshots.known.borrow().clone();
         let own = || all.iter().filter(|known| known.volume == volume);
         let needed: Vec<Version> =
             own().filter(|known| known.is_cloned.get()).filter_map(|known| known.version.get()).collect();
-        // Also those that an earlier request may have dropped: a look at the list can find them before this one has its turn.
+        // Include points that an earlier request may have dropped: a list check can find them before this request runs.
         let may_be_there = |known: &Known| matches!(known.state.get(), State::There | State::DropAsked);
         let may_go = own().filter(|known| known.name.starts_with("moment") && may_be_there(known));
-        self.tell(|| format!("moments of volume {} are to be dropped: {surplus:?}", volume.0));
+        self.tell(|| format!("dropping recovery points of volume {}: {surplus:?}", volume.0));
         let under_way: Vec<UnderWay> = may_go
             .filter(|known| !known.is_cloned.get())
             .map(|known| {
-                // Which of them it was shows the next time that somebody looks.
+                // The next list check shows which of them were dropped.
                 known.state.set(State::DropAsked);
                 UnderWay::new(known, &served)
             })
@@ -66,15 +66,15 @@ impl Cluster {
             volume.drop_moments(surplus, &needed).await
         });
         let dropped = dropping.await?.ok()?;
-        self.tell(|| format!("{dropped} moments of volume {} are dropped", volume.0));
+        self.tell(|| format!("{dropped} recovery points of volume {} are dropped", volume.0));
         if dropped > 0 {
-            self.meet("moments dropped");
+            self.meet("recovery points dropped");
         }
         Some(dropped)
     }
 }
 
-/// All snapshots of a volume, moments included.
+/// All snapshots of a volume, including recovery points.
 pub(super) async fn list<S: SnapshotStore + 'static>(
     volume: Volume<S>,
 ) -> Result<Vec<(Version, SnapshotRecord)>, SnapshotError> {
@@ -88,5 +88,5 @@ pub(super) async fn list<S: SnapshotStore + 'static>(
 }
 
 fn record(moment: Moment) -> SnapshotRecord {
-    SnapshotRecord::decode(&moment_record(moment.times)).expect("a moment's record is one")
+    SnapshotRecord::decode(&moment_record(moment.times)).expect("a valid recovery point record")
 }

@@ -1,8 +1,8 @@
-//! Schedules in the world: whoever serves a volume follows them, by clocks that are set forward and put right again. A second of theirs
-//! is a millisecond here.
+//! The schedule workload and its oracle. The serving node runs a volume's snapshot schedules while clocks jump forward
+//! and are corrected. One second of schedule time is one millisecond here.
 //!
-//! Checked by the time that has passed in truth, whenever a schedule is to let a snapshot go: as many newer ones of its own are there as it
-//! keeps, the snapshot is as old as that many periods, and it is not protected any more.
+//! Whenever a schedule expires a snapshot, the oracle checks against true time that the schedule has at least its keep
+//! count of newer snapshots, that the snapshot is at least that many periods old, and that its protection has ended.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -16,30 +16,30 @@ use gemel_cluster::rotation::{self, Taken};
 use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
-/// What is known of schedules, and of the clocks by which they are followed.
+/// The state of the schedules and of the clocks that drive them.
 #[derive(Default)]
 pub(super) struct Schedules {
-    /// By how much the clock of each node is ahead.
+    /// How far each node's clock is ahead.
     ahead_ms: [Cell<u64>; 2],
-    /// The steady clock of each node, and in which of its lives that was read.
+    /// Each node's steady clock, and the incarnation that read it.
     steady: [Cell<Option<(u64, SteadyTime)>>; 2],
-    /// What is old for certain to who serves a volume, in this turn of service.
+    /// By volume: the service period, and what the serving node knows for certain about elapsed time.
     pasts: RefCell<BTreeMap<VolumeId, (u64, CertainPast)>>,
-    /// When each snapshot was taken by a schedule, in truth, and by which, by its name.
+    /// By snapshot name: the true time at which it was taken, and its schedule.
     taken: RefCell<BTreeMap<String, (u64, SnapshotSchedule)>>,
 }
 
 impl Cluster {
-    /// Sets the clock of a node that runs so far ahead of the right time.
+    /// Sets a running node's clock `ahead_ms` ahead of the true time.
     pub(in super::super) fn set_clock_ahead(&self, node: usize, ahead_ms: u64) {
-        // It has been right before.
+        // Read the clock first, so that it was correct before the jump.
         if self.clocks(node).is_some() {
             self.tell(|| format!("the clock of {} is {ahead_ms} ms ahead", NAMES[node]));
             self.snapshots.schedules.ahead_ms[node].set(ahead_ms);
         }
     }
 
-    /// Asks for this schedule, beside those that the volume has.
+    /// Proposes an additional schedule for the volume.
     pub(in super::super) fn add_schedule(
         &self,
         volume: VolumeId,
@@ -56,7 +56,8 @@ impl Cluster {
         drop(life.member.propose(state.schedule_command(record.name, ScheduleChange::Set(schedule))));
     }
 
-    /// Does what is due by a volume's schedules, as the control of the node that serves it does. How many snapshots they have then.
+    /// Takes and expires the snapshots that are due, as the serving node's control plane does. Returns the number of
+    /// scheduled snapshots left.
     pub(in super::super) async fn follow_schedules(&self, volume: VolumeId) -> Option<usize> {
         let schedules = self.record(volume)?.snapshot_schedules;
         for schedule in rotation::due(&schedules, &self.listed(volume).await?.0, self.wall_ms(volume)?) {
@@ -80,7 +81,7 @@ impl Cluster {
             self.check_may_go(&taken, record);
             let time_ms = record.protected_until_unix_ms.unwrap_or(0);
             if self.drop_snapshot_at(volume, *version, time_ms).await {
-                self.meet("snapshots let go by schedule");
+                self.meet("snapshots expired by schedule");
                 left -= 1;
             }
         }
@@ -104,9 +105,9 @@ impl Cluster {
         Some(())
     }
 
-    /// The volume's snapshots, and the turn of service in which they were listed.
+    /// The volume's snapshots, and the service period in which they were listed.
     async fn listed(&self, volume: VolumeId) -> Option<(Vec<Taken>, u64)> {
-        // Those in doubt are there or not from now on.
+        // This settles the snapshots that are in doubt.
         if !self.check_list(volume).await {
             return None;
         }
@@ -117,11 +118,11 @@ impl Cluster {
         Some((taken, served.turn))
     }
 
-    /// The oracle: `taken` are all that the volume has, the oldest first.
+    /// The expiry oracle. `taken` lists all snapshots of the volume, oldest first.
     fn check_may_go(&self, taken: &[Taken], record: &SnapshotRecord) {
         let name = &record.name;
         let Some((taken_ms, schedule)) = self.snapshots.schedules.taken.borrow().get(name).copied() else {
-            return self.fail(format!("a schedule drops snapshot {name}, which none has taken"));
+            return self.fail(format!("a schedule drops snapshot {name}, which no schedule took"));
         };
         let newer = taken.iter().skip_while(|(_, other)| other.name != *name).skip(1);
         let newer = newer.filter(|(_, other)| every(other) == Some(schedule.every_seconds)).count();
@@ -137,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// The clocks of a node that runs.
+    /// The clocks of a running node.
     fn clocks(&self, node: usize) -> Option<Clocks> {
         let life = self.life(node)?.number;
         let Schedules { ahead_ms, steady, .. } = &self.snapshots.schedules;
@@ -145,7 +146,7 @@ impl Cluster {
         let unix_ms = BEGIN_MS + uptime_ms + ahead_ms[node].get();
         let now = match steady[node].get() {
             Some((of, last)) if of == life => last,
-            // Nothing tells how long it was off.
+            // The node cannot know how long it was down.
             Some((_, last)) => SteadyTime { uptime_ms, ..last },
             None => SteadyTime { unix_ms, uptime_ms, began_ms: unix_ms },
         };
@@ -154,7 +155,7 @@ impl Cluster {
         Some(Clocks { unix_ms, steady_ms: now.unix_ms, uptime_ms })
     }
 
-    /// What the node that serves a volume takes for the time.
+    /// The wall clock of the node that serves a volume.
     fn wall_ms(&self, volume: VolumeId) -> Option<u64> {
         Some(self.clocks(self.server(volume)?)?.unix_ms)
     }
@@ -164,7 +165,7 @@ impl Cluster {
     }
 }
 
-/// Which schedule took it.
+/// The interval of the schedule that took the snapshot.
 fn every(record: &SnapshotRecord) -> Option<u64> {
     match record.kind {
         SnapshotKind::Schedule { every_seconds } => Some(every_seconds),
@@ -172,7 +173,7 @@ fn every(record: &SnapshotRecord) -> Option<u64> {
     }
 }
 
-/// Follows the schedules of a volume until `is_ending`, while clocks jump.
+/// Runs a volume's schedules until `is_ending`, while clocks jump.
 pub(super) async fn keep(cluster: &Rc<Cluster>, volume: VolumeId, is_ending: &Cell<bool>) {
     for (every_seconds, keep, protect_seconds) in [(60, 3, 0), (120, 1, 300)] {
         cluster.add_schedule(volume, every_seconds, keep, protect_seconds);

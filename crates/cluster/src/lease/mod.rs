@@ -1,18 +1,19 @@
-//! Leases: a node may serve while it holds one, and who replaces it waits until it can't any more (I5).
+//! Leases: a node may serve while it holds one, and its replacement must wait until that lease has expired (I5).
 //!
-//! Three roles, each a pure state machine. A [`Holder`] asks the leader; the leader's [`Granter`] has a
-//! majority of [`Voter`]s confirm, then grants. To depose the holder, the granter asks a majority
-//! whether they are bound. Two majorities share a voter, so no lease is left when all of one are free.
+//! There are three roles, each a pure state machine. A [`Holder`] asks the leader for a lease. The leader's [`Granter`]
+//! grants it once a majority of [`Voter`]s has confirmed. A voter that confirms is *bound* to the holder until the
+//! lease expires. To depose (replace) the holder, the granter asks the voters whether they are bound. Any two
+//! majorities share a voter, so no lease remains once a majority is unbound.
 //!
-//! Guarantees: a lease counts from the moment of asking; voters are bound for longer by what two clocks
-//! may drift apart. A restarted voter is bound for one lease, as it may have confirmed one. A voter
-//! answers only the leader of its own present term, which is durable: else one that has told a new leader
-//! that it is free, and restarts, confirms what the old leader asked. A give-back releases what its holder
-//! asked for before it, and nothing newer: it may arrive late.
+//! Guarantees: a lease starts when it is requested. Voters stay bound longer, by the maximum drift between two clocks.
+//! A restarted voter is bound for one lease period, because it may have confirmed a lease. A voter answers only the
+//! leader of its own current term, which is durable; otherwise a voter could tell a new leader that it is unbound,
+//! restart, and confirm a request of the old leader. A release may arrive late, so it covers only the holder's earlier
+//! requests.
 //!
-//! Left to others: messages; a new leader makes a granter only once nothing of earlier terms is
-//! undecided ([`super::raft::Leadership::may_decide`]) and proposes a deposition in the same term. Times are
-//! milliseconds of a clock that runs through suspend (`CLOCK_BOOTTIME`), each machine its own.
+//! The caller delivers messages. A new leader creates a granter only when no entry of an earlier term is undecided
+//! ([`super::raft::Leadership::may_decide`]), and proposes a deposition in that same term. Times are milliseconds on
+//! each machine's own clock, which keeps running during suspend (`CLOCK_BOOTTIME`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,22 +21,22 @@ use super::mutant::{self, Mutant};
 use super::name::NodeName;
 use super::raft::MemberId;
 
-/// How long leases last.
+/// Lease timing.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseTerms {
-    /// From asking to the end, by the holder's clock.
+    /// Time from request to expiry, on the holder's clock.
     pub duration_ms: u64,
     /// Time between two renewals.
     pub renewal_ms: u64,
-    /// Any clock here gains or loses less than one part in so many.
+    /// Maximum clock drift: every clock gains or loses less than one part in this many.
     pub drift_parts: u64,
 }
 
 impl LeaseTerms {
-    /// Two seconds, renewed every 0.3 s; clocks off by less than one percent.
+    /// Two seconds, renewed every 0.3 s, with clock drift below one percent.
     pub const LAN: Self = Self { duration_ms: 2000, renewal_ms: 300, drift_parts: 100 };
 
-    /// How long a voter is bound, by its own clock: the holder's may be slow and the voter's fast.
+    /// How long a voter is bound, on its own clock. Allows for a slow holder clock and a fast voter clock.
     #[must_use]
     pub fn bound_ms(&self) -> u64 {
         let margin = if mutant::is(Mutant::NoDriftMargin) {
@@ -47,29 +48,29 @@ impl LeaseTerms {
     }
 }
 
-/// How the store of a node is, for itself and for the others.
+/// The health of a node's store, as used locally and reported to the other members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StoreHealth {
-    /// It serves.
+    /// The store is serving.
     #[default]
     Well,
-    /// It has left undone for a while what it was asked, or its node takes no part in decisions any more: no lease is asked
-    /// for, and somebody else may serve.
+    /// The store has not completed requests for some time, or its node has dropped out of the quorum. The node requests
+    /// no lease, and the other node may serve.
     Stuck,
-    /// It serves no more in this life of the node, which has failed or is about to stop.
+    /// The store will not serve again until the node restarts: the node has failed or is about to stop.
     Gone,
 }
 
 /// A request for a lease, or its renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseRequest {
-    /// Random number of the holder's process.
+    /// The holder's incarnation: a random number of its process.
     pub life: u64,
-    /// Grows with each request of that life.
+    /// Increases with each request of that incarnation.
     pub number: u64,
 }
 
-/// The node that serves.
+/// The lease state of a node that serves volumes.
 #[derive(Debug)]
 pub struct Holder {
     terms: LeaseTerms,
@@ -83,7 +84,7 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// A holder without a lease, in a life that no holder had before.
+    /// A holder without a lease. `life` must be a new incarnation number.
     #[must_use]
     pub fn new(terms: LeaseTerms, life: u64) -> Self {
         Self {
@@ -97,7 +98,7 @@ impl Holder {
         }
     }
 
-    /// A request to send to the leader, when one is due. A node whose store is stuck asks for nothing.
+    /// Returns a request to send to the leader, when one is due. A node whose store is stuck requests nothing.
     pub fn poll_request(&mut self, now_ms: u64, is_store_healthy: bool) -> Option<LeaseRequest> {
         if self.has_stopped || !is_store_healthy || now_ms < self.next_request_ms {
             return None;
@@ -111,7 +112,7 @@ impl Holder {
         Some(LeaseRequest { life: self.life, number: self.last_number })
     }
 
-    /// Takes a grant, however late it comes.
+    /// Handles a grant, however late it arrives.
     pub fn handle_grant(&mut self, now_ms: u64, grant: LeaseRequest) {
         let asked = self.asked.iter().find(|(number, _)| *number == grant.number);
         let Some((_, asked_ms)) = asked.filter(|_| grant.life == self.life && !self.has_stopped) else {
@@ -121,19 +122,19 @@ impl Holder {
         self.held_until_ms = self.held_until_ms.max(from_ms + self.terms.duration_ms);
     }
 
-    /// Whether it may serve at this moment.
+    /// Whether the node may serve now.
     #[must_use]
     pub fn is_held(&self, now_ms: u64) -> bool {
         !self.has_stopped && now_ms < self.held_until_ms
     }
 
-    /// Until when it is held, as far as has been granted; zero when it is not.
+    /// When the lease granted so far expires; zero if there is none.
     #[must_use]
     pub fn held_until_ms(&self) -> u64 {
         if self.has_stopped { 0 } else { self.held_until_ms }
     }
 
-    /// Stops serving until [`Self::resume`]. The value releases the voters at once.
+    /// Releases the lease until [`Self::resume`]. Sending the returned value to the voters unbinds them immediately.
     pub fn give_back(&mut self) -> LeaseRequest {
         self.has_stopped = true;
         self.held_until_ms = 0;
@@ -141,18 +142,18 @@ impl Holder {
         LeaseRequest { life: self.life, number: self.last_number }
     }
 
-    /// Asks again after a give-back; nothing granted before counts.
+    /// Resumes requests after a release. Earlier grants no longer count.
     pub fn resume(&mut self) {
         self.has_stopped = false;
     }
 }
 
-/// One of the three that confirm leases.
+/// One of the three members that confirm leases.
 #[derive(Debug)]
 pub struct Voter {
     terms: LeaseTerms,
     term: u64,
-    /// Until when leases of an earlier life of this voter may last.
+    /// Latest expiry of a lease that an earlier incarnation of this voter may have confirmed.
     bound_by_past_ms: u64,
     bindings: BTreeMap<NodeName, Binding>,
 }
@@ -164,7 +165,7 @@ struct Binding {
 }
 
 impl Voter {
-    /// A voter that has just started, with the term that its Raft log has.
+    /// A voter that has just started, with the term from its Raft log.
     #[must_use]
     pub fn new(terms: LeaseTerms, now_ms: u64, term: u64) -> Self {
         let term = if mutant::is(Mutant::TermForgotten) { 0 } else { term };
@@ -173,18 +174,18 @@ impl Voter {
         Self { terms, term, bound_by_past_ms, bindings: BTreeMap::new() }
     }
 
-    /// Raft has made a new term durable here.
+    /// Records a new term that Raft has made durable on this member.
     pub fn handle_term(&mut self, term: u64) {
         self.term = self.term.max(term);
     }
 
-    /// The voters changed here. A majority of the new ones need not have a voter in common with one of the
-    /// old ones that confirmed a lease, so this voter counts as bound once more, for one lease.
+    /// Handles a change of voters. A majority of the new voters may not overlap the majority that confirmed a lease, so
+    /// this voter is bound again for one lease period.
     pub fn handle_voters_changed(&mut self, now_ms: u64) {
         self.bound_by_past_ms = self.bound_by_past_ms.max(now_ms + self.terms.bound_ms());
     }
 
-    /// Confirms a lease for the leader of `term`; false when this voter is in another term.
+    /// Confirms a lease for the leader of `term`. Returns false if this voter is in another term.
     pub fn confirm(&mut self, now_ms: u64, term: u64, holder: &NodeName, request: LeaseRequest) -> bool {
         let is_old = term < self.term && mutant::is(Mutant::ConfirmForOldTerms);
         if term != self.term && !is_old {
@@ -192,7 +193,7 @@ impl Voter {
         }
         let until_ms = now_ms + self.terms.bound_ms();
         let binding = self.bindings.entry(holder.clone()).or_insert(Binding { request, until_ms });
-        // A late request of the same life must not hide a newer one from a give-back.
+        // A late request of the same incarnation must not hide a newer one from a release.
         let is_older = binding.request.life == request.life && binding.request.number > request.number;
         if !is_older {
             binding.request = request;
@@ -201,7 +202,7 @@ impl Voter {
         true
     }
 
-    /// For how long this voter is bound to `holder`, for the leader of `term`; none when it is in another
+    /// Tells the leader of `term` how long this voter remains bound to `holder`. `None` if the voter is in another
     /// term.
     #[must_use]
     pub fn bound_for(&self, now_ms: u64, term: u64, holder: &NodeName) -> Option<u64> {
@@ -212,7 +213,7 @@ impl Voter {
         Some(until_ms.max(self.bound_by_past_ms).saturating_sub(now_ms))
     }
 
-    /// The holder has stopped serving by everything up to `given_back`.
+    /// Records that the holder has released all its requests up to `given_back`.
     pub fn release(&mut self, holder: &NodeName, given_back: LeaseRequest) {
         let is_covered = |binding: &Binding| {
             binding.request.life == given_back.life && binding.request.number <= given_back.number
@@ -224,7 +225,7 @@ impl Voter {
     }
 }
 
-/// The leader's part, for one term.
+/// The leader's lease state for one term.
 #[derive(Debug)]
 pub struct Granter {
     term: u64,
@@ -234,27 +235,27 @@ pub struct Granter {
 }
 
 impl Granter {
-    /// For the leader of `term`, with nothing of earlier terms undecided.
+    /// A granter for the leader of `term`. No entry of an earlier term may be undecided.
     #[must_use]
     pub fn new(term: u64, voters: BTreeSet<MemberId>) -> Self {
         Self { term, voters, confirming: BTreeMap::new(), deposing: BTreeMap::new() }
     }
 
-    /// Goes on with other voters. What the former ones said no longer counts.
+    /// Switches to a new set of voters and discards the answers received so far.
     pub fn handle_voters_changed(&mut self, voters: BTreeSet<MemberId>) {
         self.voters = voters;
         self.confirming.clear();
         self.deposing.values_mut().for_each(BTreeSet::clear);
     }
 
-    /// The term in which voters are to be asked.
+    /// The term to use in requests to voters.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// Takes a request; true when the voters are to be asked to confirm it. A holder that is being deposed
-    /// gets nothing.
+    /// Handles a request. Returns true if the voters should be asked to confirm it. A holder that is being deposed gets
+    /// no lease.
     pub fn handle_request(&mut self, holder: &NodeName, request: LeaseRequest) -> bool {
         if self.deposing.contains_key(holder) {
             return false;
@@ -267,7 +268,7 @@ impl Granter {
         true
     }
 
-    /// Takes a voter's confirmation; true when the lease is to be granted now.
+    /// Handles a voter's confirmation. Returns true if the lease should be granted now.
     pub fn handle_confirmed(&mut self, voter: MemberId, holder: &NodeName, request: LeaseRequest) -> bool {
         let (majority, is_voter) = (self.majority(), self.voters.contains(&voter));
         let Some(requests) = self.confirming.get_mut(holder) else { return false };
@@ -282,7 +283,7 @@ impl Granter {
         is_granted
     }
 
-    /// Begins to depose a holder: the voters are to be asked how long they are bound.
+    /// Starts deposing a holder. The caller then asks the voters how long they are bound.
     pub fn depose(&mut self, holder: &NodeName) {
         if !mutant::is(Mutant::GrantWhileDeposing) {
             self.confirming.remove(holder);
@@ -290,8 +291,8 @@ impl Granter {
         self.deposing.entry(holder.clone()).or_default();
     }
 
-    /// Takes a voter's answer; true when the deposition is to be proposed now, in this term. A voter that
-    /// is bound is to be asked again when the time it named is over.
+    /// Handles a voter's answer. Returns true if the deposition should be proposed now, in this term. The caller asks a
+    /// bound voter again after the time that it reported.
     pub fn handle_bound(&mut self, voter: MemberId, holder: &NodeName, bound_ms: u64) -> bool {
         let (majority, is_voter) = (self.majority(), self.voters.contains(&voter));
         let Some(free) = self.deposing.get_mut(holder) else { return false };
@@ -301,7 +302,7 @@ impl Granter {
         free.len() >= majority
     }
 
-    /// The deposition is decided, one way or the other, or given up before it was proposed.
+    /// Ends a deposition that was accepted, rejected, or abandoned before it was proposed.
     pub fn end_deposing(&mut self, holder: &NodeName) {
         self.deposing.remove(holder);
     }
@@ -311,7 +312,7 @@ impl Granter {
     }
 }
 
-/// Requests that may be under way at a time.
+/// Maximum number of outstanding requests.
 const MOST_ASKED: usize = 16;
 
 #[cfg(test)]

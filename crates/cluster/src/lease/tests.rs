@@ -1,4 +1,4 @@
-//! Leases in a world of clocks that drift, and messages that are lost, late, doubled and reordered.
+//! Simulates leases with drifting clocks, and messages that are lost, delayed, duplicated and reordered.
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -24,7 +24,7 @@ struct World {
     rates: [u64; 4],
     holder: Holder,
     voters: [Voter; 3],
-    /// The present leader's, and that of its predecessor, which may not know yet.
+    /// The granters of the current leader and of its predecessor, which may not know that it was replaced.
     granter: Granter,
     former: Option<Granter>,
     network: Vec<Message>,
@@ -40,7 +40,7 @@ impl World {
     fn new(seed: u64) -> Self {
         let mut random = ChaCha8Rng::seed_from_u64(seed);
         let rates = [(); 4].map(|()| random.random_range(951..1050));
-        // Voters that have run for long, so that the start is not a wait.
+        // The voters have been running for a long time, so the test does not begin with a wait.
         let mut voters = [(); 3].map(|()| Voter::new(TERMS, 0, 1));
         voters.iter_mut().for_each(|voter| voter.bound_by_past_ms = 0);
         let members = (0..3).map(MemberId).collect();
@@ -95,7 +95,7 @@ impl World {
                 }
                 let granter = Granter::new(term, (0..3).map(MemberId).collect());
                 self.former = Some(std::mem::replace(&mut self.granter, granter));
-                // What the former one had not committed yet never will be.
+                // The former leader's uncommitted proposals will never commit.
                 self.is_deposed = false;
             }
             986..990 if self.random.random_ratio(1, 3) => {

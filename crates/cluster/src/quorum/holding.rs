@@ -1,6 +1,6 @@
-//! This node's own lease: asking for it, counting it, and giving it back.
+//! This node's own lease: requesting, activating and releasing it.
 //!
-//! Invariant: a grant counts once everything is known here that was decided before it.
+//! Invariant: a grant takes effect only after this member has applied everything that was decided before it.
 
 use super::{Effect, Message, Quorum, SeatKind, Setup};
 use crate::lease::{Holder, LeaseRequest};
@@ -9,14 +9,14 @@ use crate::raft::log::Medium;
 /// The lease of this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lease {
-    /// Until when; zero without one.
+    /// Expiry time; zero without a lease.
     pub held_until_ms: u64,
-    /// It is for those who have seen the control state through this index.
+    /// The lease is valid only for callers that have seen the control state through this index.
     pub from_index: u64,
 }
 
 impl Lease {
-    /// Whether who has seen the control state through `seen_index` may serve at this moment.
+    /// Whether a caller that has seen the control state through `seen_index` may serve now.
     #[must_use]
     pub fn is_held(&self, now_ms: u64, seen_index: u64) -> bool {
         now_ms < self.held_until_ms && seen_index >= self.from_index
@@ -27,10 +27,10 @@ impl Lease {
 pub(super) struct Holding {
     holder: Holder,
     is_store_healthy: bool,
-    /// Granted, but this member does not know yet what it presupposes.
+    /// A grant that waits until this member has applied the log through the given index.
     pub(super) granted: Option<(LeaseRequest, u64)>,
     from_index: u64,
-    /// What was given back last, said again for a while.
+    /// The last release, which is repeated for a while.
     given_back: Option<(LeaseRequest, u64)>,
     published: Lease,
 }
@@ -49,12 +49,12 @@ impl Holding {
 }
 
 impl<M: Medium> Quorum<M> {
-    /// Whether the node's store is well: while it is not, the lease is not renewed.
+    /// Sets whether the node's store is healthy. The lease is not renewed while it is not.
     pub fn set_store_health(&mut self, is_healthy: bool) {
         self.holding.is_store_healthy = is_healthy;
     }
 
-    /// Gives the lease back: this node has stopped serving.
+    /// Releases the lease, after this node has stopped serving.
     pub fn give_back(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         let given_back = self.holding.holder.give_back();
@@ -64,7 +64,7 @@ impl<M: Medium> Quorum<M> {
         self.settle();
     }
 
-    /// Asks for leases again after [`Self::give_back`].
+    /// Resumes lease requests after [`Self::give_back`].
     pub fn resume(&mut self) {
         self.holding.holder.resume();
         self.holding.given_back = None;
@@ -87,7 +87,7 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// Counts a grant once everything is known here that was decided before it.
+    /// Activates a grant once everything decided before it has been applied here.
     pub(super) fn count_grant(&mut self) {
         let holding = &mut self.holding;
         if let Some((request, from_index)) = holding.granted

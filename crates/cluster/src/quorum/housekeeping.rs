@@ -1,5 +1,5 @@
-//! What is done unasked: seats and names for newcomers, a seat for who lost its log, the lead where it belongs, and a log
-//! that stays short.
+//! Background work of a member: adding new members, replacing a member that lost its log, moving leadership to the
+//! right member, and compacting the log.
 
 use super::{PeerInfo, Quorum, SeatKind};
 use crate::mutant::{self, Mutant};
@@ -11,7 +11,7 @@ use crate::state::format::NEWEST_FORMAT;
 use crate::state::node::Description;
 
 impl<M: Medium> Quorum<M> {
-    /// What a leader does unasked: seats for those who have none yet, and their names in the control state.
+    /// On the leader, makes new members voters and adds their names to the control state.
     pub(super) fn keep_house(&mut self) {
         if self.leading.is_none() || self.member.is_changing_voters() {
             return;
@@ -44,9 +44,10 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// Hands the lead to whom it belongs. That is a node: while the witness leads, a node that loses only its link to it gets no
-    /// lease, and nobody takes its place, as its peer finds it well; whom a leading node does not hear, it can replace. But
-    /// while the nodes are apart it is the witness: else one of them hears no leader, and can't begin to serve what it alone has.
+    /// Transfers leadership to the preferred member, normally a node. If the witness leads, a node that loses only its
+    /// link to the witness gets no lease, and its peer does not take over because the node looks healthy. A leading
+    /// node, in contrast, can replace a peer that it cannot reach. While the nodes are partitioned from each other, the
+    /// witness is preferred: otherwise one node would have no leader and could not start volumes that only it has.
     pub(super) fn hand_over_lead(&mut self) {
         let (now_ms, are_apart) = (self.now_ms, self.are_nodes_apart());
         let Some(leading) = &mut self.leading else { return };
@@ -67,9 +68,9 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// Whether the nodes have no link to each other, and the witness has one to both. Where any of the three has an older
-    /// program, which does not say what it sees, the lead stays with a node, or goes to one, as it always did: an older node
-    /// that the witness leads would take the other one for lost, as it does not hear that the witness sees it.
+    /// Whether the nodes have no link to each other while the witness has a link to both. False if any member runs an
+    /// older release that does not report its links, so that a node leads. An older node led by the witness would
+    /// consider its peer lost, because it ignores the witness's report that the peer is up.
     fn are_nodes_apart(&self) -> bool {
         let said_by = |kind: SeatKind| -> Vec<Option<bool>> {
             let others = self.peers.iter().filter(|(_, peer)| peer.kind == kind);
@@ -86,7 +87,8 @@ impl<M: Medium> Quorum<M> {
         peer.newest_format >= self.state.format()
     }
 
-    /// The newest format that everybody knows, when it is newer than the present one: all voters are there, and who else is.
+    /// The newest format that all connected members support, if it is newer than the current one. All voters must be
+    /// connected.
     fn format_to_raise(&self) -> Option<u32> {
         let is_there = |(member, _): (&MemberId, &String)| {
             *member == self.own() || self.peers.values().any(|peer| peer.member == *member)
@@ -104,12 +106,12 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// The identity that has the vote of a seat.
+    /// The identity that currently votes under this member name.
     fn voter_of(&self, seat: &NodeName) -> Option<MemberId> {
         self.member.voters().iter().find(|(_, name)| *name == seat.as_str()).map(|(id, _)| *id)
     }
 
-    /// Puts the present identity of the member in `seat` in the place of the one that is lost.
+    /// Replaces the lost identity of the member named `seat` with its current one.
     pub(super) fn replace(&mut self, seat: &NodeName) {
         let newcomer = self.peers.get(seat).filter(|peer| self.knows_format(peer));
         let Some(present) = newcomer.map(|peer| peer.member) else { return };
@@ -120,7 +122,7 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// Takes the vote of the member in `seat`, while nobody is there who has it.
+    /// Removes the vote of the member named `seat`, unless that member is connected.
     pub(super) fn remove(&mut self, seat: &NodeName) {
         let lost = self.voter_of(seat);
         let is_there = self.peers.contains_key(seat) || *seat == self.setup.name;
@@ -130,7 +132,7 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// Cuts a log that has become long, or that a newcomer needs a snapshot of.
+    /// Compacts the log when it is long, or when a new member needs a snapshot.
     pub(super) fn compact(&mut self) {
         let is_long =
             self.member.log_length() >= MOST_LOG_ENTRIES || self.bytes_since_snapshot >= MOST_LOG_BYTES;
@@ -145,6 +147,6 @@ impl<M: Medium> Quorum<M> {
     }
 }
 
-/// Where the log is cut off by a snapshot.
+/// Log length at which a snapshot is taken.
 const MOST_LOG_ENTRIES: usize = 10_000;
 const MOST_LOG_BYTES: usize = 8 << 20;

@@ -1,8 +1,8 @@
-//! The leader's part, for one term: taking proposals, granting leases, deposing.
+//! The leader's state for one term: accepting proposals, granting leases and deposing lease holders.
 //!
-//! Invariants: an entry that deposes a holder is proposed only when a majority of the voters is bound to the
-//! holder no more, and from the wish to depose until the entry is applied no lease is granted to it. What is
-//! asked on an epoch that is not known here yet is not proposed: its primary would be another one.
+//! Invariants: an entry that deposes a holder is proposed only when a majority of voters is no longer bound to that
+//! holder. The holder gets no lease from the request to depose it until the entry is applied. A command about an epoch
+//! that is not known here yet is not proposed, because that epoch may have another primary.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,23 +15,23 @@ use crate::raft::MemberId;
 use crate::state::volume::Transition;
 use crate::state::{Command, ControlState};
 
-/// A leader that may decide.
+/// The state of a leader that may decide.
 pub(super) struct Leading {
     pub(super) granter: Granter,
     since_ms: u64,
     terms: LeaseTerms,
-    /// What this leader has proposed, so that nothing is proposed twice.
+    /// Proposals that this leader has accepted, so that none is proposed twice.
     taken: BTreeSet<ProposalId>,
     taken_in_order: VecDeque<ProposalId>,
     depositions: BTreeMap<ProposalId, Deposition>,
-    /// When each holder asked last.
+    /// When each holder last requested a lease.
     asked_ms: BTreeMap<NodeName, u64>,
-    /// To whom the lead was to be handed last, and when it may be tried next.
+    /// Target of the last leadership transfer, and the earliest time for the next attempt.
     successor: Option<MemberId>,
     next_hand_over_ms: u64,
-    /// Since when the nodes are apart, for a leading node.
+    /// On a leading node: since when the nodes have been partitioned.
     apart_since_ms: Option<u64>,
-    /// The control state when this leader began, and when each holder was deposed.
+    /// The applied index when this leadership began, and the index at which each holder was deposed.
     began_at_index: u64,
     deposed_at_index: BTreeMap<NodeName, u64>,
 }
@@ -50,15 +50,15 @@ impl Deposition {
     }
 }
 
-/// What becomes of a proposal.
+/// What to do with a proposal.
 pub(super) enum Answer {
-    /// It is taken already.
+    /// It was already accepted.
     Ignore,
-    /// Not now, or not here.
+    /// It cannot be accepted now, or by this member.
     Refuse,
-    /// At once.
+    /// Propose it immediately.
     Propose,
-    /// When this holder has no lease.
+    /// Propose it once this holder has no lease.
     Depose(NodeName),
 }
 
@@ -100,7 +100,7 @@ impl Leading {
             return Answer::Refuse;
         }
         let Some(holder) = deposed_by(state, command) else { return Answer::Propose };
-        // Who asks for leases is well: its place is not taken.
+        // A node that requests leases is healthy and is not deposed.
         let is_early = now_ms < self.since_ms + self.patience_ms();
         let is_well = self.is_well(now_ms, &holder);
         let is_released = self.asked_ms.get(&holder) == Some(&0);
@@ -118,26 +118,26 @@ impl Leading {
         2 * self.terms.renewal_ms
     }
 
-    /// Whether a node asks for leases: so it hears this leader, and serves or could do so.
+    /// Whether a node is requesting leases. If so, it reaches this leader and is able to serve.
     pub(super) fn is_well(&self, now_ms: u64, holder: &NodeName) -> bool {
         self.asked_ms.get(holder).is_some_and(|asked_ms| now_ms < asked_ms + self.patience_ms())
     }
 
-    /// Whether the lead may go to another member without keeping a take-over waiting: leases of earlier terms are over,
-    /// and nobody is being deposed.
+    /// Whether leadership can be transferred without delaying a failover: leases of earlier terms have expired, and no
+    /// holder is being deposed.
     pub(super) fn may_hand_over(&self, now_ms: u64) -> bool {
         now_ms >= self.next_hand_over_ms && self.depositions.is_empty()
     }
 
-    /// Whether the nodes have been apart for longer than one that starts takes for its second link, or the witness to notice
-    /// that one is gone.
+    /// Whether the partition has lasted longer than a starting node needs to open its second link, or the witness needs
+    /// to notice that a node is down.
     pub(super) fn have_been_apart(&mut self, now_ms: u64, are_apart: bool) -> bool {
         let since_ms = self.apart_since_ms.unwrap_or(now_ms);
         self.apart_since_ms = are_apart.then_some(since_ms);
         are_apart && now_ms >= since_ms + APART_MS
     }
 
-    /// Chooses who is to lead: another one than the last time, if there is one.
+    /// Chooses the next leader, preferring a different member than last time.
     pub(super) fn choose_successor(&mut self, now_ms: u64, able: &[MemberId]) -> Option<MemberId> {
         let successor = able.iter().copied().min_by_key(|member| self.successor == Some(*member))?;
         self.successor = Some(successor);
@@ -156,7 +156,7 @@ impl Leading {
         }
     }
 
-    /// Whether the voters are to be asked about the holder: not when that was done for another volume.
+    /// Returns whether to ask the voters about the holder: false if they were already asked for another volume.
     pub(super) fn begin_deposition(
         &mut self,
         now_ms: u64,
@@ -173,7 +173,7 @@ impl Leading {
         !is_asked
     }
 
-    /// Holders about whom the voters are to be asked, and proposals that have been given up.
+    /// Returns the holders to ask the voters about, and the proposals that have timed out.
     pub(super) fn poll_depositions(
         &mut self,
         now_ms: u64,
@@ -204,7 +204,7 @@ impl Leading {
         }
     }
 
-    /// An entry was applied; `deposed` lost a volume by it.
+    /// Handles an applied entry. `deposed` is the node that lost a volume through it.
     pub(super) fn handle_applied(&mut self, proposal: ProposalId, deposed: Option<NodeName>, index: u64) {
         if let Some(holder) = deposed {
             self.deposed_at_index.insert(holder, index);
@@ -228,7 +228,7 @@ impl Leading {
         self.asked_ms.insert(holder.clone(), 0);
     }
 
-    /// What a holder has to know for a lease to count.
+    /// The index that a holder must have applied before a lease is valid.
     pub(super) fn grants_from(&self, holder: &NodeName) -> u64 {
         if mutant::is(Mutant::GrantFromAnyIndex) {
             return 0;
@@ -243,7 +243,7 @@ impl Leading {
     }
 }
 
-/// Whose place as a primary the command takes without its help, by this state.
+/// The primary that the command would replace without its cooperation, according to `state`.
 pub(super) fn deposed_by(state: &ControlState, command: &Command) -> Option<NodeName> {
     let (volume, expected_epoch, primary) = match command {
         Command::BeginEpoch { volume, expected_epoch, transition: Transition::TakeOver, primary, .. }
@@ -254,7 +254,7 @@ pub(super) fn deposed_by(state: &ControlState, command: &Command) -> Option<Node
     (record.epoch == *expected_epoch && record.primary != *primary).then(|| record.primary.clone())
 }
 
-/// Whether the command is about an epoch that this state does not have yet.
+/// Whether the command refers to an epoch that this state does not have yet.
 fn is_ahead(state: &ControlState, command: &Command) -> bool {
     let (Command::BeginEpoch { volume, expected_epoch, .. }
     | Command::ForcePrimary { volume, expected_epoch, .. }) = command
@@ -264,10 +264,10 @@ fn is_ahead(state: &ControlState, command: &Command) -> bool {
     state.volume_by_id(*volume).is_none_or(|record| *expected_epoch > record.epoch)
 }
 
-/// Shorter than a node waits before it takes over from the other one: that keeps what it serves, by a lease of the witness.
+/// Shorter than the failover timeout, so that the other node gets a lease from the witness and keeps its volumes.
 const APART_MS: u64 = 1_000;
-/// A leader gives up sooner than the proposer does, so that the outcome is known to the latter.
+/// The leader times out before the proposer does, so that the proposer learns the outcome.
 const PATIENCE_MS: u64 = 8_000;
-/// As many as a node has proposals at once.
+/// Matches the maximum number of pending proposals of a node.
 const MOST_DEPOSITIONS: usize = MOST_PROPOSALS;
 const MOST_TAKEN: usize = MOST_PROPOSALS;

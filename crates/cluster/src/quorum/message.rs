@@ -1,7 +1,7 @@
-//! What members say to each other, and what stands in an entry of the log, as bytes.
+//! Encoding of messages between members, and of log entries.
 //!
-//! Guarantees: every byte string is a message or an error; nothing is allocated beyond what the bytes hold.
-//! Both encodings have a version of their own.
+//! Guarantees: any byte string decodes to a message or an error, and decoding allocates no more than the input holds.
+//! Each of the two encodings has its own version.
 
 use crate::lease::LeaseRequest;
 use crate::name::NodeName;
@@ -11,106 +11,106 @@ use gemel_base::codec::{CutShort, Reader, Writer};
 /// One message between two members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Of [`crate::raft`].
+    /// A message of [`crate::raft`].
     Raft(Vec<u8>),
-    /// To the leader: propose an entry, as [`encode_entry`] makes it.
+    /// To the leader: propose an entry encoded by [`encode_entry`].
     Propose {
         /// The entry.
         entry: Vec<u8>,
     },
-    /// Of the leader: an entry of this number was not proposed, so nothing came of it.
+    /// From the leader: the entry was not proposed and had no effect.
     NotProposed {
-        /// Which of the receiver's proposals.
+        /// The receiver's proposal.
         proposal: ProposalId,
     },
-    /// To the leader: put the present identity of a member in the place of the one that is lost.
+    /// To the leader: replace a member's lost identity with its current one.
     Replace {
-        /// Its seat.
+        /// The member's name.
         seat: NodeName,
     },
-    /// To the leader: take the vote of a member that is gone for good.
+    /// To the leader: remove the vote of a permanently lost member.
     Remove {
-        /// Its seat.
+        /// The member's name.
         seat: NodeName,
     },
-    /// To the leader: the sender asks for a lease.
+    /// To the leader: the sender requests a lease.
     LeaseRequest(LeaseRequest),
-    /// Of the leader, to a voter: confirm a lease.
+    /// From the leader to a voter: confirm a lease.
     LeaseConfirm {
         /// The leader's term.
         term: u64,
-        /// Who asks.
+        /// The requesting node.
         holder: NodeName,
-        /// What was asked.
+        /// The request.
         request: LeaseRequest,
     },
-    /// The answer to that.
+    /// A voter's reply to [`Self::LeaseConfirm`].
     LeaseConfirmed {
         /// The leader's term.
         term: u64,
-        /// Who asks.
+        /// The requesting node.
         holder: NodeName,
-        /// What was asked.
+        /// The request.
         request: LeaseRequest,
     },
-    /// Of the leader: the lease is granted.
+    /// From the leader: the lease is granted.
     LeaseGrant {
-        /// What was asked.
+        /// The request.
         request: LeaseRequest,
-        /// Counts from the moment on at which the holder has applied the log through here.
+        /// The lease is valid once the holder has applied the log through this index.
         from_index: u64,
     },
-    /// To all: the sender has stopped serving by what it asked for up to here.
+    /// To all members: the sender releases its leases up to this request.
     LeaseGivenBack(LeaseRequest),
-    /// Of the leader, to a voter: how long is it bound to this holder?
+    /// From the leader to a voter: how long is it bound to this holder?
     LeaseAsk {
         /// The leader's term.
         term: u64,
-        /// Who is to be deposed.
+        /// The node to depose.
         holder: NodeName,
     },
-    /// The answer to that.
+    /// A voter's reply to [`Self::LeaseAsk`].
     LeaseBound {
         /// The leader's term.
         term: u64,
-        /// Who is to be deposed.
+        /// The node to depose.
         holder: NodeName,
-        /// For so long, in milliseconds.
+        /// How long the voter remains bound, in milliseconds.
         bound_ms: u64,
     },
 }
 
-/// Names a proposal for all time.
+/// The unique identifier of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId {
-    /// Random number of the proposer's process.
+    /// The proposer's incarnation: a random number of its process.
     pub life: u64,
-    /// Grows with each proposal of that life.
+    /// Increases with each proposal of that incarnation.
     pub number: u64,
 }
 
-/// Why bytes are not a message, or not an entry.
+/// Why a message or an entry cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum MessageError {
-    /// They end too early.
-    #[error("it is cut short")]
+    /// The input is truncated.
+    #[error("the data is truncated")]
     CutShort(#[from] CutShort),
-    /// A version or kind that this program does not know.
-    #[error("it is of a kind that this program does not know: {0}")]
+    /// An unknown version or message type.
+    #[error("unknown version or message type {0}")]
     Unknown(u8),
-    /// A name that can't be one.
-    #[error("it names nobody")]
+    /// An invalid node name.
+    #[error("invalid node name")]
     Name,
-    /// More bytes than the message has.
-    #[error("bytes follow its end")]
+    /// The input has trailing bytes.
+    #[error("unexpected trailing bytes")]
     Trailing,
-    /// A command that this program does not know.
-    #[error("its command cannot be read")]
+    /// An unknown or malformed command.
+    #[error("unknown or malformed command")]
     Command(#[source] serde_json::Error),
 }
 
 impl Message {
-    /// As bytes.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = vec![MESSAGE_VERSION];
@@ -172,7 +172,7 @@ impl Message {
         bytes
     }
 
-    /// The message that [`Self::encode`] made these bytes of.
+    /// Decodes the output of [`Self::encode`].
     ///
     /// # Errors
     /// [`MessageError`].
@@ -213,7 +213,7 @@ impl Message {
     }
 }
 
-/// An entry of the log: who proposed what.
+/// Encodes a log entry: a command and its proposal identifier.
 ///
 /// # Panics
 /// Never: commands always encode.
@@ -226,10 +226,10 @@ pub fn encode_entry(proposal: ProposalId, command: &Command) -> Vec<u8> {
     bytes
 }
 
-/// What [`encode_entry`] made these bytes of.
+/// Decodes the output of [`encode_entry`].
 ///
 /// # Errors
-/// [`MessageError`], also when a newer program made them.
+/// [`MessageError`], also for an entry written by a newer release.
 pub fn decode_entry(bytes: &[u8]) -> Result<(ProposalId, Command), MessageError> {
     let mut reader = Reader::new(bytes);
     let version = reader.u8()?;

@@ -1,19 +1,19 @@
-//! One member of the cluster's quorum: consensus, the control state, and leases, as one state machine.
+//! One member of the cluster's quorum: consensus, control state and leases in one state machine.
 //!
-//! Events in (`handle_*`), effects out ([`Quorum::poll_effect`]); no clock, no socket, no thread. Times are
-//! milliseconds of a clock that runs through suspend, and each call has the present one.
+//! Events go in (`handle_*`) and effects come out ([`Quorum::poll_effect`]); it uses no clock, socket or thread. Each
+//! call passes the current time, in milliseconds on a clock that keeps running during suspend.
 //!
-//! Guarantees: a proposal of this process is decided once, by what the state machine said when its entry was
-//! applied *here*; one whose fate is unknown is never called undone. A proposal that takes the place of a
-//! primary is committed only when no lease of that primary can be left (docs/protocol.md, rule 10). A lease
-//! counts at its holder only once the holder knows of every deposition that was decided before it.
+//! Guarantees: a proposal of this process is decided once, with the result of applying its entry on *this* member. A
+//! proposal with an unknown outcome is never reported as having had no effect. A proposal that replaces a primary is
+//! committed only when that primary can no longer hold a lease (docs/protocol.md, rule 10). A lease takes effect only
+//! after its holder has seen every deposition decided before it.
 //!
-//! Proposals and messages are only taken in; what follows from them is done when effects are asked for. So all that comes
-//! together shares one sync of the log: a node that takes over has a proposal for each volume. To the others that is as if
-//! the messages had been later.
+//! Proposals and messages are queued, and processed when effects are polled. Everything that arrives together therefore
+//! shares one log sync, which matters in a failover, where a node makes one proposal per volume. To the other members
+//! this looks like message delay.
 //!
-//! Left to others: carrying messages, authenticating the sender included; when to propose what
-//! ([`super::role`]); serving only while [`Lease::is_held`] says so for the state that the server has seen.
+//! The caller delivers messages and authenticates their senders, decides what to propose and when ([`super::role`]),
+//! and serves only while [`Lease::is_held`] is true for the state that it has seen.
 
 mod holding;
 mod housekeeping;
@@ -39,8 +39,9 @@ use super::raft::{self, Consensus, ConsensusError, Leadership, MemberId, Voters}
 use super::state::secret::SEALING_FORMAT;
 use super::state::volume::MOST_VOLUMES;
 use super::state::{Command, ControlState, DecodeError, Outcome, Rejection};
+use gemel_message::{ToMessage, message};
 
-/// Proposals of one member whose fate is open, at most: that of each volume, and another one that takes its place when it is late.
+/// Maximum pending proposals of one member: one per volume, and a second one that supersedes it if it is late.
 pub const MOST_PROPOSALS: usize = 2 * MOST_VOLUMES;
 
 /// A member of the quorum.
@@ -48,48 +49,48 @@ pub struct Quorum<M: Medium> {
     member: Member<M>,
     setup: Setup,
     state: Arc<ControlState>,
-    /// The others, while there is a link to them.
+    /// The other members that are currently connected.
     peers: BTreeMap<NodeName, PeerInfo>,
-    /// Whether each of them has a link to a node other than this member, where it says so.
+    /// Whether each of them has a link to a node other than this member, if it reports that.
     sights: BTreeMap<NodeName, bool>,
     leadership: Leadership,
     proposals: Proposals,
     voter: Voter,
     holding: Holding,
-    /// The leader's part, while this member may decide.
+    /// The leader's state, while this member may decide.
     leading: Option<Leading>,
-    /// Messages to itself.
+    /// Messages from this member to itself.
     inbox: VecDeque<Message>,
     effects: VecDeque<Effect>,
-    /// Something was taken in, and what follows from it is not done yet.
+    /// Input has been queued but not yet processed.
     is_unsettled: bool,
     now_ms: u64,
     bytes_since_snapshot: usize,
-    /// Voters have changed: `raft` gives a newcomer only a snapshot that names it.
+    /// A snapshot is needed, e.g. after a change of voters: `raft` sends a new member only a snapshot that lists it.
     is_snapshot_due: bool,
     housekeeping: Option<u64>,
-    failure: Option<String>,
+    failure: Option<gemel_message::Message>,
 }
 
-/// Who a member is.
+/// The identity and settings of a member.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// Its name, also that of its seat.
+    /// The member's name.
     pub name: NodeName,
-    /// What it is.
+    /// Node or witness.
     pub kind: SeatKind,
-    /// Random number of this process.
+    /// The incarnation: a random number of this process.
     pub life: u64,
-    /// How long leases last.
+    /// Lease timing.
     pub terms: LeaseTerms,
-    /// The newest format of the control state that its program knows.
+    /// The newest control state format that its release supports.
     pub newest_format: u32,
 }
 
-/// What sits in a seat.
+/// The kind of a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeatKind {
-    /// A node: it holds data, and asks for leases.
+    /// A node, which stores data and requests leases.
     Node,
     /// The witness.
     Witness,
@@ -104,96 +105,101 @@ impl std::fmt::Display for SeatKind {
     }
 }
 
-/// Another member as its link knows it.
+/// What the link to another member knows about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// Its identity in its present life.
+    /// The identity of its current incarnation.
     pub member: MemberId,
-    /// What it is.
+    /// Node or witness.
     pub kind: SeatKind,
-    /// The newest format of the control state that its program knows.
+    /// The newest control state format that its release supports.
     pub newest_format: u32,
 }
 
-/// What a member wants done.
+/// An action for the caller to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Carry a message; it may be lost, but not be doubled.
+    /// Send a message. It may be lost, but must not be duplicated.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeName,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// The control state is another one.
+    /// The control state has changed.
     StateChanged(Arc<ControlState>),
-    /// The lease of this node is another one.
+    /// This node's lease has changed.
     LeaseChanged(Lease),
-    /// A proposal is decided; also for some that this member has made by itself.
+    /// A proposal was decided. Also reported for some of the member's internal proposals.
     Decided {
-        /// As [`Quorum::propose`] named it.
+        /// The number that [`Quorum::propose`] returned.
         number: u64,
-        /// What came of it.
+        /// The result.
         result: Result<Outcome, ProposalError>,
     },
 }
 
-/// Why a proposal had no outcome.
+/// Why a proposal failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum ProposalError {
-    /// The control state does not allow it; nothing was changed.
-    #[error(transparent)]
+    /// The control state rejected it; nothing was changed.
     Rejected(Rejection),
-    /// Nothing was changed, and nothing will be.
-    #[error("no majority of the cluster could be asked in time: nothing was changed")]
+    /// It was not proposed; nothing was or will be changed.
     NotProposed,
-    /// It may be decided later, or never: the control state will show it.
-    #[error(
-        "the majority of the cluster was lost while it was asked, so it is not known whether the change was made: \
-         look before trying again"
-    )]
+    /// It may be decided later, or never. The control state will show which.
     Unknown,
-    /// It is larger than any entry may be; nothing was changed.
-    #[error("the command is larger than the log takes: nothing was changed")]
+    /// It exceeds the maximum entry size; nothing was changed.
     TooLarge,
     /// This member's log has failed; nothing was changed.
-    #[error("this machine takes no part in the cluster: {0}")]
     Failed(String),
 }
 
-/// What there is to see of a member.
+impl ToMessage for ProposalError {
+    fn to_message(&self) -> gemel_message::Message {
+        match self {
+            Self::Rejected(rejection) => rejection.to_message(),
+            Self::NotProposed => message!("proposal-no-quorum"),
+            Self::Unknown => message!("proposal-outcome-unknown"),
+            Self::TooLarge => message!("proposal-too-large"),
+            Self::Failed(reason) => message!("proposal-member-failed", reason),
+        }
+    }
+}
+
+/// The status of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
-    /// Who this is in its present life.
+    /// The identity of its current incarnation.
     pub member: MemberId,
-    /// Who leads. Without a leader there is no majority, as far as this member knows.
+    /// The leader. Without one there is no quorum, as far as this member knows.
     pub leadership: Leadership,
-    /// Voters and their seats.
+    /// The voters and their names.
     pub voters: Voters,
     /// Whether voters are being changed.
     pub is_changing_voters: bool,
     /// Index of the last entry applied.
     pub applied_index: u64,
-    /// Why this member takes part no more.
+    /// Why this member has dropped out of the quorum.
     pub failure: Option<String>,
-    /// The witness leads, and says that the other node is there and could serve, whether or not this one has a link to it.
+    /// The witness leads and reports that the other node is up and able to serve, even if this node has no link to it.
     pub is_told_of_other_node: bool,
 }
 
 impl View {
-    /// Whether this member has a vote, in its present life.
+    /// Whether this member's current incarnation has a vote.
     #[must_use]
     pub fn is_voter(&self) -> bool {
         self.voters.contains_key(&self.member)
     }
 
-    /// Whether there is a majority, as far as this member knows.
+    /// Whether the cluster has quorum, as far as this member knows.
     #[must_use]
     pub fn has_majority(&self) -> bool {
         self.leadership.leader.is_some() && self.failure.is_none()
     }
 
-    /// The name of who leads.
+    /// The leader's name.
     #[must_use]
     pub fn leader(&self) -> Option<&str> {
         self.leadership.leader.and_then(|leader| self.voters.get(&leader)).map(String::as_str)
@@ -201,7 +207,7 @@ impl View {
 }
 
 impl<M: Medium> Quorum<M> {
-    /// Goes on with a member that was just opened, joined or founded.
+    /// Wraps a Raft member that was just opened, joined or founded.
     pub fn new(member: Member<M>, setup: Setup, now_ms: u64) -> Self {
         let leadership = member.leadership();
         let holding = Holding::new(&setup);
@@ -229,7 +235,7 @@ impl<M: Medium> Quorum<M> {
         quorum
     }
 
-    /// Lets a tick of consensus pass, a tenth of a second.
+    /// Advances consensus by one tick, a tenth of a second.
     pub fn handle_tick(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         if self.failure.is_none() {
@@ -241,11 +247,11 @@ impl<M: Medium> Quorum<M> {
             self.keep_house();
             self.hand_over_lead();
         }
-        self.proposals.expire(now_ms, self.failure.as_deref(), &mut self.effects);
+        self.proposals.expire(now_ms, self.failure.as_ref(), &mut self.effects);
         self.settle();
     }
 
-    /// A link to another member is there, or it is gone.
+    /// Records that the link to another member is up (`Some`) or down (`None`).
     pub fn handle_peer(&mut self, name: NodeName, info: Option<PeerInfo>) {
         if info.is_none() {
             self.sights.remove(&name);
@@ -257,9 +263,9 @@ impl<M: Medium> Quorum<M> {
         self.settle();
     }
 
-    /// Whether this member has a link to a node other than `beside`, to which it is to be said. A witness that leads says
-    /// it only of one that could serve; one that does not, and may be given the lead for it, only of one that says such
-    /// things itself.
+    /// Whether this member has a link to a node other than `beside`, for reporting to `beside`. A leading witness
+    /// counts only a node that is able to serve. A witness that does not lead may be made leader because of this
+    /// report, so it counts only a node that reports its own links.
     #[must_use]
     pub fn sees_node_beside(&self, beside: &NodeName) -> bool {
         let counts = |name: &NodeName| match (self.setup.kind, &self.leading) {
@@ -278,7 +284,8 @@ impl<M: Medium> Quorum<M> {
         self.sights.iter().any(|(name, sees)| *sees && self.peers.get(name).is_some_and(is_leading_witness))
     }
 
-    /// Another member has said that of itself, or nothing, as older programs do: these pass the lead by other rules.
+    /// Records another member's report of [`Self::sees_node_beside`]. `None` comes from older releases, which transfer
+    /// leadership by other rules.
     pub fn handle_sight(&mut self, name: &NodeName, sees_other_node: Option<bool>) {
         match sees_other_node.filter(|_| self.peers.contains_key(name)) {
             Some(sees) => self.sights.insert(name.clone(), sees),
@@ -286,10 +293,10 @@ impl<M: Medium> Quorum<M> {
         };
     }
 
-    /// Takes a message of another member, which its link has authenticated.
+    /// Handles a message from another member, which the link has authenticated.
     ///
     /// # Errors
-    /// When it is none of this protocol: the link should be closed.
+    /// If the message is malformed. The caller should close the link.
     pub fn handle_message(
         &mut self,
         now_ms: u64,
@@ -304,22 +311,22 @@ impl<M: Medium> Quorum<M> {
         self.take(from.clone(), peer.member, message)
     }
 
-    /// Proposes a command and gives the number under which [`Effect::Decided`] will speak of it.
+    /// Proposes a command and returns the number that [`Effect::Decided`] will carry.
     ///
-    /// What is safe to propose twice is sent again when the leader changes: every change of an epoch is a
-    /// compare-and-swap. Anything else is sent once.
+    /// A command that is safe to propose twice is resent when the leader changes; for example, every epoch change is a
+    /// compare-and-swap. Other commands are sent once.
     pub fn propose(&mut self, now_ms: u64, command: &Command) -> u64 {
         self.now_ms = now_ms;
         self.is_unsettled = true;
         match self.state.check_format(command) {
             Ok(()) => self.proposals.open(now_ms, command, &mut self.effects),
-            // Nothing that some voter can't read comes into the log.
+            // A command that some voter cannot read must not enter the log.
             Err(rejection) => self.proposals.reject(rejection, &mut self.effects),
         }
     }
 
-    /// Puts the present identity of the member in `seat` in the place of the one that is lost. It may come to
-    /// nothing; the voters show it.
+    /// Replaces the lost identity of the member named `seat` with its current one. The request may have no effect;
+    /// check the voters afterwards.
     pub fn replace_member(&mut self, seat: NodeName) {
         if let Some(leader) = self.leadership.leader {
             self.send(leader, Message::Replace { seat });
@@ -327,7 +334,7 @@ impl<M: Medium> Quorum<M> {
         self.settle();
     }
 
-    /// Takes the vote of a member that is gone for good.
+    /// Removes the vote of a permanently lost member.
     pub fn remove_member(&mut self, seat: NodeName) {
         if let Some(leader) = self.leadership.leader {
             self.send(leader, Message::Remove { seat });
@@ -335,7 +342,7 @@ impl<M: Medium> Quorum<M> {
         self.settle();
     }
 
-    /// The next thing to do; none until something happens.
+    /// The next effect, or `None` until there is new input.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         if self.is_unsettled {
             self.settle();
@@ -343,13 +350,13 @@ impl<M: Medium> Quorum<M> {
         self.effects.pop_front()
     }
 
-    /// The control state as applied here.
+    /// The control state as applied on this member.
     #[must_use]
     pub fn state(&self) -> &Arc<ControlState> {
         &self.state
     }
 
-    /// What there is to see.
+    /// The member's status.
     #[must_use]
     pub fn view(&self) -> View {
         View {
@@ -358,13 +365,13 @@ impl<M: Medium> Quorum<M> {
             voters: self.member.voters().clone(),
             is_changing_voters: self.member.is_changing_voters(),
             applied_index: self.member.applied_index(),
-            failure: self.failure.clone(),
+            failure: self.failure.clone().map(String::from),
             is_told_of_other_node: self.is_told_of_other_node(),
         }
     }
 
-    /// What the others are to be told of this node's store, which is like this. Who takes no part any more gets no lease:
-    /// somebody else has to serve. As a replica it goes on, so it is not gone.
+    /// The store health to report to the other members, given the actual one. A node that has dropped out of the quorum
+    /// gets no lease, so its peer must serve. It still works as a replica, so it reports `Stuck` rather than `Gone`.
     #[must_use]
     pub fn told_health(&self, store: StoreHealth) -> StoreHealth {
         match store {
@@ -377,7 +384,7 @@ impl<M: Medium> Quorum<M> {
         self.member.identity().member
     }
 
-    /// Does everything that follows from what has just happened.
+    /// Processes all pending input.
     fn settle(&mut self) {
         let (before, begin) = (self.state.clone(), self.effects.len());
         self.is_unsettled = false;
@@ -390,7 +397,7 @@ impl<M: Medium> Quorum<M> {
             if let Some(effect) = self.member.poll_effect() {
                 self.handle_effect(effect);
             } else if let Some(message) = self.inbox.pop_front() {
-                // A member has no bad messages for itself.
+                // Messages that a member sends to itself are always valid.
                 let _ = self.take(self.setup.name.clone(), self.own(), message);
             } else if !self.send_proposals() {
                 let synced = self.member.sync();
@@ -403,7 +410,7 @@ impl<M: Medium> Quorum<M> {
             }
         }
         if !Arc::ptr_eq(&before, &self.state) {
-            // Before what was decided by it is told.
+            // The new state must come before the decisions that produced it.
             self.effects.insert(begin, Effect::StateChanged(self.state.clone()));
         }
         self.count_grant();
@@ -416,13 +423,13 @@ impl<M: Medium> Quorum<M> {
             raft::Effect::Committed { place, entry } => self.apply(place, &entry),
             raft::Effect::Restored { snapshot, .. } => match ControlState::decode(&snapshot) {
                 Ok(state) if state.format() > self.setup.newest_format => {
-                    self.failure = Some(DecodeError::Newer { format: state.format() }.to_string());
+                    self.failure = Some(DecodeError::Newer { format: state.format() }.to_message());
                 }
                 Ok(state) => {
                     self.state = Arc::new(state);
                     self.proposals.handle_restored();
                 }
-                Err(error) => self.failure = Some(error.to_string()),
+                Err(error) => self.failure = Some(error.to_message()),
             },
             raft::Effect::BarrierReached { .. } => {}
             raft::Effect::LeadershipChanged(leadership) => self.handle_leadership(leadership),
@@ -438,17 +445,16 @@ impl<M: Medium> Quorum<M> {
 
     fn apply(&mut self, place: raft::Place, entry: &[u8]) {
         self.bytes_since_snapshot += entry.len();
-        let known = message::decode_entry(entry).map_err(|error| error.to_string());
+        let known = message::decode_entry(entry).map_err(gemel_message::Message::plain);
         let known = known.and_then(|(proposal, command)| match command.format() {
             needed if needed <= self.setup.newest_format => Ok((proposal, command)),
-            needed => Err(format!("it is of format {needed}")),
+            needed => Err(message!("raft-entry-format", needed)),
         });
         let (proposal, command) = match known {
             Ok(decoded) => decoded,
             Err(error) => {
-                // Passing it over would make this state another one than that of the others.
-                self.failure =
-                    Some(format!("an entry of the log cannot be read, use the newer program: {error}"));
+                // Skipping the entry would make this state diverge from that of the other members.
+                self.failure = Some(message!("raft-entry-unreadable", error));
                 return;
             }
         };
@@ -460,7 +466,7 @@ impl<M: Medium> Quorum<M> {
         };
         let result = Arc::make_mut(&mut self.state).apply_proposed(place.index, proposal.life, command);
         if is_sealing && result.is_ok() && !self.state.has_secrets_to_seal() {
-            // Earlier entries may hold secrets in clear text: they go when nothing else needs them.
+            // Earlier entries may contain unencrypted secrets. Compact them away once they are no longer needed.
             self.is_snapshot_due = true;
         }
         if let Some(leading) = &mut self.leading {
@@ -483,7 +489,7 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// Takes a message of a member, this one included.
+    /// Handles a message from any member, including this one.
     fn take(
         &mut self,
         from: NodeName,
@@ -549,7 +555,7 @@ impl<M: Medium> Quorum<M> {
         Ok(())
     }
 
-    /// A proposal for the leader, which this member may be or not.
+    /// Handles a proposal addressed to the leader, whether or not this member leads.
     fn take_proposal(&mut self, member: MemberId, entry: Vec<u8>) {
         let Ok((proposal, command)) = message::decode_entry(&entry) else { return };
         let answer = match &mut self.leading {
@@ -584,7 +590,7 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// No voter of a majority is bound to `holder` any more.
+    /// Proposes the waiting depositions, once a majority of voters is no longer bound to `holder`.
     fn propose_depositions(&mut self, holder: &NodeName) {
         let waiting = self.leading.as_ref().map(|leading| leading.waiting_depositions(holder));
         for (proposal, entry) in waiting.unwrap_or_default() {
@@ -594,7 +600,7 @@ impl<M: Medium> Quorum<M> {
                         leading.handle_deposition_proposed(proposal);
                     }
                 }
-                // When it was only busy, the next tick asks again.
+                // If Raft was only busy, the next tick retries.
                 Err(error) => return self.note(Err(error)),
             }
         }
@@ -612,7 +618,7 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    /// Hands out the proposals that wait for a leader; false when there is nothing to hand out.
+    /// Sends the proposals that are waiting for a leader. Returns false if none was sent.
     fn send_proposals(&mut self) -> bool {
         let Some(leader) = self.leadership.leader else { return false };
         let may_take =
@@ -653,10 +659,10 @@ impl<M: Medium> Quorum<M> {
         self.peers.iter().find(|(_, peer)| peer.member == member).map(|(name, _)| name)
     }
 
-    /// Notes a failure of the log, which is for good; what else consensus refuses is tried again later.
+    /// Records a log failure, which is permanent. Other consensus errors are ignored; the operation is retried later.
     fn note(&mut self, result: Result<(), ConsensusError>) {
         if let Err(ConsensusError::Failed(error)) = result {
-            self.failure = Some(error.to_string());
+            self.failure = Some(error.to_message());
         }
     }
 }

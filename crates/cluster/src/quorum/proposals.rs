@@ -1,7 +1,7 @@
-//! The proposer's part: commands from being asked for to being decided.
+//! The proposer's state: tracks commands from submission to decision.
 //!
-//! Invariant: a command that is not safe to propose twice is handed to one leader only, and again only when it
-//! is certain that nothing came of the first time.
+//! Invariant: a command that is not safe to propose twice is sent to one leader only. It is resent only when the first
+//! attempt is known to have had no effect.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -9,13 +9,14 @@ use super::message::{ProposalId, encode_entry};
 use super::{Effect, MOST_PROPOSALS, ProposalError};
 use crate::raft::{Leadership, MOST_ENTRY_BYTES, MemberId, Place};
 use crate::state::{Command, Outcome, Rejection};
+use gemel_message::Message;
 
-/// Commands of this process whose fate is open.
+/// The pending commands of this process.
 pub(super) struct Proposals {
     life: u64,
     last_number: u64,
     open: BTreeMap<u64, Open>,
-    /// Numbers of proposals by the index at which this member has put them into its log as the leader.
+    /// Log index and number of each proposal that this member appended to its own log as leader.
     placed: BTreeSet<(u64, u64)>,
 }
 
@@ -25,17 +26,17 @@ struct Open {
     deadline_ms: u64,
     not_before_ms: u64,
     phase: Phase,
-    /// To how many leaders it was handed of which none has said that it came to nothing.
+    /// Number of leaders that were sent the command and have not reported that it had no effect.
     handed_out: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// To be handed to the leader.
+    /// Waiting to be sent to the leader.
     Waiting,
-    /// With that leader, or on the way there.
+    /// Sent to this leader.
     Sent(MemberId),
-    /// In the log of this member as the leader.
+    /// Appended to this member's log while it was leader.
     Placed(Place),
 }
 
@@ -67,7 +68,7 @@ impl Proposals {
         number
     }
 
-    /// A command that the state as it is known here does not allow, and none that is not older than it.
+    /// Rejects a command that neither the local state nor any newer one allows.
     pub(super) fn reject(&mut self, rejection: Rejection, effects: &mut VecDeque<Effect>) -> u64 {
         self.last_number += 1;
         let (number, result) = (self.last_number, Err(ProposalError::Rejected(rejection)));
@@ -79,7 +80,7 @@ impl Proposals {
         self.open.contains_key(&number)
     }
 
-    /// The entries to hand to this leader.
+    /// The entries to send to this leader.
     pub(super) fn send_due(&mut self, now_ms: u64, leader: MemberId) -> Vec<Vec<u8>> {
         let is_due = |open: &&mut Open| open.phase == Phase::Waiting && open.not_before_ms <= now_ms;
         let send = |open: &mut Open| {
@@ -90,7 +91,7 @@ impl Proposals {
         self.open.values_mut().filter(is_due).map(send).collect()
     }
 
-    /// A leader has not taken it.
+    /// Handles a leader's refusal of a proposal.
     pub(super) fn handle_not_proposed(&mut self, now_ms: u64, proposal: ProposalId, leader: MemberId) {
         let open = self.open.get_mut(&proposal.number).filter(|_| proposal.life == self.life);
         let Some(open) = open.filter(|open| open.phase == Phase::Sent(leader)) else { return };
@@ -106,12 +107,12 @@ impl Proposals {
         }
     }
 
-    /// A snapshot has taken the place of entries: whether what this member had placed was among them is not known.
+    /// A snapshot has replaced log entries, so it is unknown whether this member's appended proposals were among them.
     pub(super) fn handle_restored(&mut self) {
         self.placed.clear();
     }
 
-    /// An entry has been applied here.
+    /// Handles an entry that was applied on this member.
     pub(super) fn handle_applied(
         &mut self,
         proposal: ProposalId,
@@ -123,7 +124,7 @@ impl Proposals {
             let result = result.map_err(ProposalError::Rejected);
             effects.push_back(Effect::Decided { number: proposal.number, result });
         }
-        // Where another entry stands, what was to stand there is lost.
+        // A proposal whose index holds another entry is lost.
         while let Some((index, number)) =
             self.placed.first().copied().filter(|(index, _)| *index <= place.index)
         {
@@ -137,7 +138,7 @@ impl Proposals {
         }
     }
 
-    /// What may be proposed twice is handed to the new leader at once.
+    /// Resends repeatable commands to the new leader immediately.
     pub(super) fn handle_leadership(&mut self, before: Leadership, now: Leadership) {
         if (before.term, before.leader) == (now.term, now.leader) {
             return;
@@ -147,15 +148,15 @@ impl Proposals {
         }
     }
 
-    /// Ends what has taken too long, or everything after a failure of the log.
-    pub(super) fn expire(&mut self, now_ms: u64, failure: Option<&str>, effects: &mut VecDeque<Effect>) {
+    /// Fails the proposals that have timed out, or all of them after a log failure.
+    pub(super) fn expire(&mut self, now_ms: u64, failure: Option<&Message>, effects: &mut VecDeque<Effect>) {
         let is_over = |open: &Open| failure.is_some() || now_ms >= open.deadline_ms;
         let over = self.open.iter().filter(|(_, open)| is_over(open)).map(|(number, _)| *number);
         for number in over.collect::<Vec<_>>() {
             let Some(open) = self.open.remove(&number) else { continue };
             let error = match failure {
                 _ if open.handed_out > 0 => ProposalError::Unknown,
-                Some(reason) => ProposalError::Failed(reason.to_owned()),
+                Some(reason) => ProposalError::Failed(reason.clone().into()),
                 None => ProposalError::NotProposed,
             };
             effects.push_back(Effect::Decided { number, result: Err(error) });
@@ -163,14 +164,15 @@ impl Proposals {
     }
 }
 
-/// Whether the command may come twice, the second time late, without doing more than once.
+/// Whether a late duplicate of the command has no further effect.
 fn is_repeatable(command: &Command) -> bool {
     match command {
         // Compare-and-swap on the epoch.
         Command::BeginEpoch { .. } | Command::ForcePrimary { .. } => true,
-        // On how often they have been saved.
+        // Compare-and-swap on the revision.
         Command::SaveReservations { expected_revision, .. } => expected_revision.is_some(),
-        // They only grow, or are about a number that is never given again, or say what is so already, or are put right within a minute.
+        // These only increase a value, use a number that is never reused, restate a fact, or are corrected within a
+        // minute.
         Command::RecordWatermarks { .. }
         | Command::SetPortals { .. }
         | Command::VolumePurged { .. }
@@ -182,7 +184,7 @@ fn is_repeatable(command: &Command) -> bool {
     }
 }
 
-/// How long a proposal may take: an election, a lease, and some more.
+/// Covers an election, a lease period and a margin.
 const PATIENCE_MS: u64 = 10_000;
-/// When a leader that has not taken it is asked again.
+/// Delay before retrying with a leader that refused a proposal.
 const RETRY_MS: u64 = 100;

@@ -1,8 +1,8 @@
-//! Three members in one world: crashes, lost and late messages, changes of leader under forwarded proposals.
+//! Simulates three members with crashes, lost and late messages, and leader changes during forwarded proposals.
 //!
-//! Oracle: states with the same index are equal; what was decided is in the state; what may come only once came
-//! at most once, and a proposal that is said to have come to nothing came to nothing; when a primary has been
-//! deposed it holds no lease for any state in which it does not know.
+//! Oracle: states with the same index are equal. Decided commands are in the state. A non-repeatable command is applied
+//! at most once, and a proposal reported as having no effect had none. A deposed primary holds no lease for any state
+//! that predates its deposition.
 
 mod faults;
 mod lead;
@@ -70,9 +70,9 @@ struct World {
     links: BTreeSet<(usize, usize)>,
     lossy: bool,
     next_life: u64,
-    /// The newest format that the program of each knows.
+    /// The newest format that each member supports.
     formats: [u32; 3],
-    /// Whose program says what it sees, and heeds what others say of that.
+    /// Which members report their links and use the reports of others.
     say: [bool; 3],
     /// State by index, encoded.
     states: BTreeMap<u64, Vec<u8>>,
@@ -124,12 +124,12 @@ fn begin(transition: Transition, expected_epoch: u32, primary: &str, in_sync: &[
 }
 
 impl World {
-    /// Founded by a, joined by the others, settled.
+    /// A cluster founded by node a, after the others have joined and it has stabilized.
     fn new(seed: u64) -> Self {
         Self::of_format(seed, NEWEST_FORMAT)
     }
 
-    /// The same, of programs that know no newer format than this.
+    /// The same, with members that support formats only up to this one.
     fn of_format(seed: u64, format: u32) -> Self {
         let mut world = Self {
             random: ChaCha8Rng::seed_from_u64(seed),
@@ -188,7 +188,7 @@ impl World {
         }
     }
 
-    /// What is on the way is lost with the link.
+    /// Messages in flight are lost with the link.
     fn unlink(&mut self, one: usize, other: usize) {
         self.links.remove(&(one.min(other), one.max(other)));
         self.network.retain(|(from, to, _)| (*from, *to) != (one, other) && (*to, *from) != (one, other));
@@ -254,7 +254,7 @@ impl World {
         }
     }
 
-    /// I5: whoever is not the primary in this committed state does not hold a lease for an older one.
+    /// I5: a node that is not primary in this committed state holds no lease for an older one.
     fn check_deposed(&self, state: &ControlState) {
         for record in state.volumes().filter(|record| record.began_by == Some(Transition::TakeOver)) {
             for seat in (0..2).filter(|seat| NAMES[*seat] != record.primary.as_str()) {
@@ -287,7 +287,7 @@ impl World {
                 self.ping(other, one);
             });
         }
-        // Links keep the order of each direction; what is under way between different ones is mixed.
+        // Each direction of a link keeps its order; messages on different links are interleaved.
         let mut delayed = Vec::new();
         for _ in 0..200 {
             if self.network.is_empty() {
@@ -387,7 +387,7 @@ fn a_take_over_waits_for_the_lease_and_not_much_longer() {
             Ok(Outcome::EpochBegun { epoch: 1 })
         );
         world.wait("a lease", |world| world.holds(0));
-        // While it is renewed nobody takes over.
+        // There is no failover while the lease is renewed.
         let number = world.propose(1, &begin(Transition::TakeOver, 1, "b", &["b"]));
         let until_ms = world.now_ms + 2000;
         world.wait("time passes", |world| world.now_ms >= until_ms);
@@ -435,12 +435,12 @@ fn a_lease_given_back_is_not_waited_for() {
     assert!(world.seats[1].decided[&number].is_ok() && waited_ms < 600, "after {waited_ms} ms");
     world.seats[0].quorum.as_mut().unwrap().resume();
     world.wait("a lease", |world| world.holds(0));
-    // A store that is stuck is not served from.
+    // A node with a stuck store does not serve.
     world.seats[0].quorum.as_mut().unwrap().set_store_health(false);
     world.wait("the end of the lease", |world| !world.holds(0));
 }
 
-/// The leader dies while it has a forwarded proposal. Whether that was done; none when it is not known.
+/// The leader dies while it has a forwarded proposal. Returns whether that was applied, or `None` if unknown.
 fn leader_dies_under_a_proposal(seed: u64) -> Option<bool> {
     let mut world = World::new(seed);
     world.decide(1, &create("v", "b")).unwrap();
@@ -504,7 +504,7 @@ fn a_blank_member_has_no_vote_until_it_is_replaced() {
     let until_ms = world.now_ms + 5000;
     world.wait("time passes", |world| world.now_ms >= until_ms);
     assert!(!world.view(2).is_voter() && !world.view(0).voters.contains_key(&MemberId(99)));
-    // With the blank one alone there is no majority.
+    // The blank member alone does not make a majority.
     world.crash(0);
     let number = world.propose(1, &create("alone", "b"));
     world.wait("refused", |world| world.seats[1].decided.contains_key(&number));
@@ -570,7 +570,7 @@ fn a_newer_format_waits_for_the_last_voter() {
     stays(&mut world);
     upgrade(&mut world, 2);
     stays(&mut world);
-    // Those that know it are a majority, without the one that does not.
+    // The members that support the format are a majority without the one that does not.
     world.crash(0);
     stays(&mut world);
     world.restart(0);
@@ -578,7 +578,7 @@ fn a_newer_format_waits_for_the_last_voter() {
     upgrade(&mut world, 0);
     world.wait("all have gone over", |world| (0..3).all(|seat| world.state(seat).format() == newest));
     assert_eq!(world.decide(0, &newest_command(92)), Ok(Outcome::Changed));
-    // Who goes back takes part no more, and harms nobody.
+    // A downgraded member drops out of the quorum without affecting the others.
     world.crash(2);
     world.formats[2] = older;
     world.restart(2);

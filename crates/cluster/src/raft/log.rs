@@ -1,19 +1,18 @@
-//! A member's log on its medium: votes, entries and the snapshot before them.
+//! A member's on-disk Raft log: votes, entries and the snapshot that precedes them.
 //!
-//! Format, version 1, all numbers little-endian. A header, written only as part of a whole new file:
-//! magic, version, member id, cluster id, sequence numbers of the first record and of the last one written
-//! together with the header, CRC-32C of these. Then records: length of the payload, CRC-32C, sequence number, *synced-through*, payload. The CRC covers
-//! the member id too, so no record of another life or another member passes. Synced-through is the
-//! greatest sequence number that was known to be on stable media when the record was written; a seal,
-//! a record that says nothing else, follows the last record after a tick.
+//! Format, version 1, all numbers little-endian. The header is written only as part of a complete new file. It holds
+//! the magic, version, member id, cluster id, the sequence numbers of the first and last record written with it, and a
+//! CRC-32C of these. Records follow: payload length, CRC-32C, sequence number, *synced-through*, payload. The CRC also
+//! covers the member id, so records of another incarnation or member are invalid. Synced-through is the highest
+//! sequence number known to be durable when the record was written. One tick after the last record comes a *seal*, a
+//! record that carries only synced-through.
 //!
-//! Invariants: a record that synced-through covers was acknowledged. So a bad record that a later good one
-//! covers is damage: the log is not whole, and its member must not vote (I13). A bad record that none
-//! covers, and that was not written with the header, is the torn end of what was never synced; it is cut
-//! off before anything is appended.
+//! Invariants: a record covered by synced-through was acknowledged. A bad record that a later valid record covers is
+//! therefore damage: the log is incomplete, and its member must not vote (I13). A bad record that is not covered and
+//! was not written with the header is a torn tail that was never synced. It is truncated before anything is appended.
 //!
-//! Not detected: damage to what was synced last, until the next tick has sealed it; and a medium put
-//! back to an older state as a whole; the leader's heartbeats betray the latter (`member`).
+//! Not detected here: damage to the last synced records before the next tick seals them, and a rollback of the whole
+//! file to an older state. `member` detects the latter from the leader's heartbeats.
 
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, StorageError};
@@ -23,97 +22,105 @@ use super::wire::{self, WireError};
 use crate::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32c;
 use gemel_base::codec::{Reader, Writer};
+use gemel_message::{Message, ToMessage, message};
 
-/// One small file, or what simulates it.
+/// Storage for the log: one small file, or a simulation of one.
 pub trait Medium {
-    /// All of it; empty when there is none.
+    /// Reads the whole file; empty if it does not exist.
     fn read(&mut self) -> Result<Vec<u8>, LogError>;
-    /// Adds bytes at the end. They may be lost, in part or as a whole, until [`Self::sync`].
+    /// Appends bytes. They may be partly or completely lost until [`Self::sync`].
     fn append(&mut self, bytes: &[u8]) -> Result<(), LogError>;
-    /// Everything appended is on stable media when this returns.
+    /// Makes everything appended durable.
     fn sync(&mut self) -> Result<(), LogError>;
-    /// Puts `bytes` in the place of everything: a crash leaves the old or the new, and after the return the
-    /// new.
+    /// Atomically replaces the contents with `bytes`. They are durable on return.
     fn replace(&mut self, bytes: &[u8]) -> Result<(), LogError>;
 }
 
-/// Why a log can't be used.
+/// Why a log is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum LogError {
-    /// The medium failed. It is not tried again (I21).
-    #[error("the medium of the log failed: {0}")]
+    /// An I/O error. The operation is not retried (I21).
     Medium(String),
-    /// Something that was on stable media is not readable.
-    #[error("record {sequence} of the log, at byte {offset}, is damaged although it was synced")]
+    /// A record that was durable is unreadable.
     Damaged {
         /// Its sequence number.
         sequence: u64,
-        /// Where it begins.
+        /// Its offset in the file.
         offset: usize,
     },
-    /// It is not a log.
-    #[error("the file is not a log of this product")]
+    /// The file is not a Raft log.
     NotALog,
-    /// A newer program made it.
-    #[error("the log has version {0}, newer than this program knows")]
+    /// A newer release wrote the log.
     Newer(u32),
-    /// It belongs to another cluster.
-    #[error("the log belongs to another cluster")]
+    /// The log belongs to another cluster.
     OtherCluster,
-    /// Its records do not fit each other.
-    #[error("the log contradicts itself at record {0}")]
+    /// The records are inconsistent.
     Contradiction(u64),
     /// The leader knows that this member had acknowledged more than it has.
-    #[error("this log lacks entries that it had acknowledged: {has} of {acknowledged}")]
     LostEntries {
-        /// Last index that it has.
+        /// The last index in the log.
         has: u64,
-        /// What it had acknowledged.
+        /// The index that the member had acknowledged.
         acknowledged: u64,
     },
 }
 
-/// Whose log it is.
+impl ToMessage for LogError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Medium(error) => message!("raft-log-io-failed", error),
+            Self::Damaged { sequence, offset } => message!("raft-log-damaged", sequence, offset),
+            Self::NotALog => message!("raft-log-unrecognized"),
+            Self::Newer(version) => message!("raft-log-too-new", version),
+            Self::OtherCluster => message!("raft-log-foreign"),
+            Self::Contradiction(sequence) => message!("raft-log-inconsistent", sequence),
+            Self::LostEntries { has, acknowledged } => message!("raft-log-entries-lost", has, acknowledged),
+        }
+    }
+}
+
+/// The owner of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The member in its present life.
+    /// The member's current incarnation.
     pub member: MemberId,
     /// The cluster.
     pub cluster: [u8; 16],
 }
 
-/// What was found on a medium.
+/// The result of reading a log.
 pub enum Recovered<M> {
-    /// Nothing: whoever this was, it is a stranger now.
+    /// There is no log. The member must join with a new identity.
     Blank(M),
-    /// A whole log.
+    /// An intact log.
     Whole(Log<M>, Image),
 }
 
-/// Everything in the log, in memory, as the `raft` crate wants to read it.
+/// The contents of the log in memory, in the form that the `raft` crate reads.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Image {
-    /// Whose it is.
+    /// The log's owner.
     pub identity: Identity,
     pub(super) hard_state: HardState,
     pub(super) snapshot: Snapshot,
     pub(super) entries: Vec<Entry>,
 }
 
-/// The log's end, where records are added.
+/// The writer that appends records to the log.
 pub struct Log<M> {
     medium: M,
     member: MemberId,
     next_sequence: u64,
     synced_through: u64,
-    /// What was synced last is covered by a later record that is synced too.
+    /// The last synced records are covered by a later record that is also synced.
     is_sealed: bool,
 }
 
-/// Reads what is on the medium, and repairs a torn end.
+/// Reads the log and truncates a torn tail.
 ///
 /// # Errors
-/// [`LogError`] when it is not whole: then its member must not take part.
+/// [`LogError`] if the log is not intact. Its member must then stay out of the quorum.
 pub fn recover<M: Medium>(mut medium: M) -> Result<Recovered<M>, LogError> {
     let bytes = medium.read()?;
     if bytes.is_empty() {
@@ -140,7 +147,7 @@ pub fn recover<M: Medium>(mut medium: M) -> Result<Recovered<M>, LogError> {
     if !rest.is_empty() {
         medium.replace(&bytes[..offset])?;
     }
-    // What was read may be in a cache only; votes were cast by it.
+    // The data read may exist only in the page cache, and votes depend on it.
     medium.sync()?;
     let log = Log {
         medium,
@@ -153,7 +160,7 @@ pub fn recover<M: Medium>(mut medium: M) -> Result<Recovered<M>, LogError> {
 }
 
 impl<M: Medium> Log<M> {
-    /// Begins the log of a new life, of a member that is in no cluster yet, or founds one.
+    /// Creates the log of a new incarnation: a member that has not joined a cluster yet, or that founds one.
     ///
     /// # Errors
     /// [`LogError::Medium`].
@@ -192,7 +199,7 @@ impl<M: Medium> Log<M> {
         Ok(())
     }
 
-    /// Says in the log what has been synced, so that damage to it is told from a torn end.
+    /// Records what has been synced, so that damage to it can be distinguished from a torn tail.
     pub(super) fn seal(&mut self) -> Result<(), LogError> {
         if self.is_sealed {
             return Ok(());
@@ -205,7 +212,7 @@ impl<M: Medium> Log<M> {
         Ok(())
     }
 
-    /// Writes the log anew, without what the image no longer holds.
+    /// Rewrites the log from the image, dropping compacted entries.
     pub(super) fn rewrite(&mut self, image: &Image) -> Result<(), LogError> {
         let first_sequence = self.next_sequence;
         let last_sequence = first_sequence + image.entries.len() as u64 + 1;
@@ -215,7 +222,7 @@ impl<M: Medium> Log<M> {
             self.put_record(&mut bytes, &entry_payload(entry));
         }
         self.put_record(&mut bytes, &hard_state_payload(&image.hard_state));
-        assert_eq!(self.next_sequence, last_sequence + 1, "the header speaks of other records");
+        assert_eq!(self.next_sequence, last_sequence + 1, "the header does not match the records");
         self.medium.replace(&bytes)?;
         self.synced_through = self.next_sequence - 1;
         self.is_sealed = true;
@@ -238,7 +245,7 @@ impl<M: Medium> Log<M> {
 }
 
 impl Image {
-    /// Nothing yet.
+    /// An empty log.
     pub(super) fn empty(identity: Identity) -> Self {
         Self {
             identity,
@@ -256,7 +263,7 @@ impl Image {
         self.snapshot.get_metadata().index + self.entries.len() as u64
     }
 
-    /// Adds entries; those that it has from their index on are replaced.
+    /// Adds entries, replacing existing ones from their index on.
     pub(super) fn add(&mut self, entries: &[Entry]) -> Result<(), WireError> {
         for entry in entries {
             let position = entry.index.checked_sub(self.first_index()).ok_or(WireError::Value)? as usize;
@@ -273,7 +280,7 @@ impl Image {
         Ok(())
     }
 
-    /// Forgets the entries up to the snapshot's; all of them when it goes beyond the last.
+    /// Drops the entries up to the snapshot's index, or all of them if the snapshot is past the last one.
     pub(super) fn start_from(&mut self, snapshot: Snapshot) {
         let index = snapshot.get_metadata().index;
         let follows = raft::Storage::term(self, index) == Ok(snapshot.get_metadata().term);
@@ -306,7 +313,7 @@ impl Image {
 impl raft::Storage for Image {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let mut hard_state = self.hard_state.clone();
-        // The commit index is written along, but not synced for its own sake.
+        // The commit index is written with other records but never triggers a sync itself.
         hard_state.commit = hard_state.commit.clamp(self.first_index() - 1, self.last_index());
         let members: ConfState = self.snapshot.get_metadata().get_conf_state().clone();
         Ok(RaftState::new(hard_state, members))
@@ -386,7 +393,7 @@ fn take_record(member: MemberId, bytes: &[u8]) -> Option<(Record<'_>, &[u8])> {
     Some((Record { sequence, synced_through, payload }, &bytes[24 + length..]))
 }
 
-/// Whether any record in `bytes`, at any place, says that `sequence` had been synced.
+/// Whether a record at any offset in `bytes` shows that `sequence` was synced.
 fn covers(member: MemberId, bytes: &[u8], sequence: u64) -> bool {
     (0..bytes.len()).any(|start| {
         let record = take_record(member, &bytes[start..]);
@@ -406,8 +413,7 @@ fn header(identity: Identity, first_sequence: u64, last_sequence: u64) -> Vec<u8
     bytes
 }
 
-/// Whose log it is, the sequence number of its first record, that of the last which was written together
-/// with the header, and the records.
+/// Returns the log's owner, the sequence numbers of the first and last record written with the header, and the records.
 fn take_header(bytes: &[u8]) -> Result<(Identity, u64, u64, &[u8]), LogError> {
     let (head, records) = bytes.split_at_checked(HEADER_BYTES).ok_or(LogError::NotALog)?;
     let fields = || -> Result<_, gemel_base::codec::CutShort> {
@@ -454,7 +460,7 @@ fn snapshot_payload(snapshot: &Snapshot) -> Vec<u8> {
 const MAGIC: &[u8; 8] = b"gemelRLG";
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 8 + 4 + 8 + 16 + 8 + 8 + 4;
-/// A snapshot of the control state with all its reservations fits.
+/// Large enough for a snapshot of the control state with all its reservations.
 const MOST_PAYLOAD_BYTES: usize = 1 << 30;
 
 const HARD_STATE: u8 = 1;

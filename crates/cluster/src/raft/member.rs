@@ -1,8 +1,8 @@
-//! A member of the consensus: the `raft` crate's state machine, its log, and nothing else.
+//! A Raft member: the `raft` crate's state machine combined with its log.
 //!
-//! Guarantees: votes and entries are on stable media before a message that promises them is given out.
-//! Elections have fixed time-outs, distinct by seat, so that equal inputs give equal runs. A member whose
-//! log fails, or turns out to lack what it had acknowledged, stops at once and for good.
+//! Guarantees: votes and entries are durable before any message that depends on them is sent. Election timeouts are
+//! fixed and differ per member, so equal inputs give equal runs. A member stops immediately and permanently if its log
+//! fails or lacks entries that it had acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,28 +18,28 @@ use super::{Consensus, ConsensusError, Effect, Leadership, MOST_ENTRY_BYTES, Mem
 use crate::mutant::{self, Mutant};
 use gemel_base::codec::{Reader, Writer};
 
-/// How long things take, in ticks.
+/// Raft timing, in ticks.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Ticks without a leader after which this member asks for votes. Distinct for each seat.
+    /// Ticks without a leader before this member starts an election. Different for each member.
     pub election_ticks: usize,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
 }
 
-/// A voter, or one that waits to become one.
+/// A voter, or a member waiting to become one.
 pub struct Member<M: Medium> {
     identity: Identity,
     log: Log<M>,
     node: RawNode<Image>,
-    /// Voters by the entries applied so far.
+    /// The voters according to the entries applied so far.
     voters: Voters,
     members: ConfState,
     applied: Place,
     leadership: Leadership,
-    /// Index that has to be given out before each barrier.
+    /// Pending read barriers: the index that must be delivered first, and the token.
     barriers: Vec<(u64, u64)>,
-    /// Ticks since a snapshot was sent to a member; nothing else is sent to it until it has it.
+    /// Ticks since a snapshot was sent to each member. Nothing else is sent to that member until it has the snapshot.
     snapshots_sent: BTreeMap<u64, usize>,
     patience_ticks: usize,
     effects: VecDeque<Effect>,
@@ -47,7 +47,7 @@ pub struct Member<M: Medium> {
 }
 
 impl<M: Medium> Member<M> {
-    /// Founds a cluster whose only voter this is, with a first snapshot of the state machine.
+    /// Founds a cluster with this member as its only voter, from an initial snapshot of the state machine.
     ///
     /// # Errors
     /// [`ConsensusError::Failed`].
@@ -69,7 +69,7 @@ impl<M: Medium> Member<M> {
         Self::open(log, image, timing)
     }
 
-    /// Begins a life in which the others still have to accept this member as a voter.
+    /// Starts a new incarnation, which the other members must still accept as a voter.
     ///
     /// # Errors
     /// [`ConsensusError::Failed`].
@@ -79,7 +79,7 @@ impl<M: Medium> Member<M> {
         Self::open(log, image, timing)
     }
 
-    /// Goes on with a whole log, as [`super::log::recover`] gave it.
+    /// Opens an intact log returned by [`super::log::recover`].
     ///
     /// # Errors
     /// [`ConsensusError::Failed`].
@@ -126,31 +126,31 @@ impl<M: Medium> Member<M> {
         Ok(member)
     }
 
-    /// Who this is in its present life.
+    /// The identity of the current incarnation.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.identity
     }
 
-    /// The voters, by what has been applied.
+    /// The voters according to the applied entries.
     #[must_use]
     pub fn voters(&self) -> &Voters {
         &self.voters
     }
 
-    /// Whether a change of voters has begun and not ended: losing another log now may lose the majority.
+    /// Whether a change of voters is in progress. Losing another log during it may cost the quorum.
     #[must_use]
     pub fn is_changing_voters(&self) -> bool {
         self.node.raft.has_pending_conf() || !self.members.voters_outgoing.is_empty()
     }
 
-    /// Index of the last entry given out.
+    /// Index of the last entry delivered.
     #[must_use]
     pub fn applied_index(&self) -> u64 {
         self.applied.index
     }
 
-    /// Whether nothing is undecided in this leader's log, and that voter has all of it.
+    /// Whether this leader's whole log is committed and `voter` has all of it.
     #[must_use]
     pub fn is_level_with(&self, voter: MemberId) -> bool {
         let raft = &self.node.raft;
@@ -159,13 +159,13 @@ impl<M: Medium> Member<M> {
             && raft.prs().get(voter.0).is_some_and(|progress| progress.matched == last)
     }
 
-    /// Entries that a snapshot would make superfluous.
+    /// Number of entries that a snapshot would replace.
     #[must_use]
     pub fn log_length(&self) -> usize {
         self.node.store().entries.len()
     }
 
-    /// Persists, then gives out, all that the `raft` crate has ready.
+    /// Persists and then delivers everything that the `raft` crate has ready.
     fn pump(&mut self) -> Result<(), ConsensusError> {
         match self.try_pump() {
             Ok(()) => Ok(()),
@@ -242,7 +242,7 @@ impl<M: Medium> Member<M> {
         self.effects.extend(sends);
     }
 
-    /// A snapshot that is not answered in time was lost, as any message may be: it is sent again.
+    /// Treats a snapshot that is not acknowledged in time as lost, so that it is sent again.
     fn give_up_snapshots(&mut self) {
         self.snapshots_sent.values_mut().for_each(|ticks| *ticks += 1);
         let patience = self.patience_ticks;
@@ -294,7 +294,7 @@ impl<M: Medium> Member<M> {
         Ok(())
     }
 
-    /// Gives out the barriers whose entries have all been given out.
+    /// Completes the barriers whose entries have all been delivered.
     fn reach_barriers(&mut self) {
         let applied = self.applied.index;
         let is_reached = |index: u64| index <= applied || mutant::is(Mutant::BarrierAtOnce);
@@ -316,7 +316,7 @@ impl<M: Medium> Member<M> {
         }
     }
 
-    /// Whether the leader's message shows that this log lacks what it had acknowledged.
+    /// Checks whether the leader's message shows that this log lacks entries that it had acknowledged.
     fn lost_entries(&self, message: &Message) -> Option<LogError> {
         if message.term < self.node.raft.term {
             return None;
@@ -324,9 +324,9 @@ impl<M: Medium> Member<M> {
         let log = &self.node.raft.raft_log;
         let has = log.last_index();
         let acknowledged = match message.get_msg_type() {
-            // A leader says in a heartbeat only what this member has told it to have.
+            // A heartbeat's commit index never exceeds what this member has acknowledged.
             MessageType::MsgHeartbeat if message.commit > has => message.commit,
-            // Committed entries are the same everywhere; ours were never chosen by a majority.
+            // Committed entries are identical everywhere, so ours were never chosen by a majority.
             MessageType::MsgAppend => {
                 let differs = |entry: &&Entry| {
                     let is_here = (log.first_index()..=log.committed).contains(&entry.index);
@@ -376,14 +376,14 @@ impl<M: Medium> Consensus for Member<M> {
     fn handle_message(&mut self, message: &[u8]) -> Result<(), ConsensusError> {
         self.check_alive()?;
         let message = wire::decode_message(message)?;
-        // For another life of this member: its log, and its promises, are not ours.
+        // Addressed to another incarnation of this member, whose log and promises are not ours.
         if message.to != self.identity.member.0 {
             return Ok(());
         }
         if let Some(error) = self.lost_entries(&message) {
             return Err(self.fail(error));
         }
-        // An error here is a message that came too late to matter.
+        // An error here means that the message is stale.
         let _ = self.node.step(message);
         Ok(())
     }
@@ -447,7 +447,7 @@ impl<M: Medium> Consensus for Member<M> {
 
     fn compact(&mut self, applied_index: u64, snapshot: Vec<u8>) -> Result<(), ConsensusError> {
         self.check_alive()?;
-        // Voters and members below are those of everything applied, so the snapshot has to be so too.
+        // The voters and members below reflect all applied entries, so the snapshot must too.
         if applied_index != self.applied.index || !self.members.voters_outgoing.is_empty() {
             return Err(ConsensusError::Busy);
         }
@@ -474,7 +474,7 @@ impl<M: Medium> Consensus for Member<M> {
     }
 }
 
-/// A change of voters as it stands in an entry's context.
+/// A change of voters, as stored in an entry's context.
 struct Change {
     add: Option<(MemberId, String)>,
     remove: Option<MemberId>,

@@ -1,15 +1,15 @@
-//! Consensus over the two nodes and the witness: one log of entries, the same on all three.
+//! Raft consensus among the two nodes and the witness: one log, identical on all three.
 //!
-//! [`Consensus`] is all that the rest of the product knows of it; [`member::Member`] implements it on
-//! the `raft` crate. Bytes and ticks in, effects out: no clock, no socket, no thread. What must not be
-//! lost goes through [`log::Medium`], synced before any message leaves.
+//! [`Consensus`] is the interface to the rest of the product; [`member::Member`] implements it with the `raft` crate.
+//! Bytes and ticks go in and effects come out; it uses no clock, socket or thread. Durable state goes through
+//! [`log::Medium`] and is synced before any message is sent.
 //!
-//! Guarantees: committed entries are given out in order, the same on every member, each once since the
-//! last start. A member whose log is not provably whole never votes (I13): its identity is a random
-//! number kept in the log, so without the log it is a stranger until the others have replaced it.
+//! Guarantees: committed entries are delivered in order, identically on every member, and once each since the last
+//! start. A member whose log is not provably intact never votes (I13). Its identity is a random number stored in the
+//! log, so without the log it has no vote until the other members have replaced the old identity.
 //!
-//! Left to others: what entries mean, compare-and-swap included ([`crate::state`]); leases;
-//! carrying messages, by mutual TLS; random numbers and time.
+//! The caller provides the meaning of entries, including compare-and-swap ([`crate::state`]), and leases, message
+//! transport over mutual TLS, random numbers and time.
 
 pub mod log;
 pub mod member;
@@ -19,45 +19,44 @@ pub mod wire;
 
 use std::collections::BTreeMap;
 
-/// A member of the cluster's consensus, in one of its lives: random, never zero, lost with its log.
+/// The identity of one incarnation of a member: random, never zero, and lost with its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
-/// Voters and the seat of each: the name of the node, or of the witness.
+/// The voters, each with the name of its node or witness.
 pub type Voters = BTreeMap<MemberId, String>;
 
 /// A replicated log.
 pub trait Consensus {
-    /// Lets one tick pass.
+    /// Advances time by one tick.
     ///
     /// # Errors
     /// [`ConsensusError::Failed`].
     fn handle_tick(&mut self) -> Result<(), ConsensusError>;
 
-    /// Takes a message of another member. Nothing follows from it before [`Self::sync`].
+    /// Queues a message from another member. It has no effect before [`Self::sync`].
     ///
     /// # Errors
-    /// [`ConsensusError::BadMessage`] when it is none; the link should be closed.
-    /// [`ConsensusError::Failed`].
+    /// [`ConsensusError::BadMessage`] if it is malformed; the caller should close the link. [`ConsensusError::Failed`].
     fn handle_message(&mut self, message: &[u8]) -> Result<(), ConsensusError>;
 
-    /// Proposes an entry; only the leader may. It is committed when [`Effect::Committed`] has the place
-    /// that is returned here, and lost when another entry comes at its index or beyond. It is sent by [`Self::sync`].
+    /// Proposes an entry; only the leader may. [`Self::sync`] sends it. The entry is committed when
+    /// [`Effect::Committed`] has the position returned here, and lost when another entry commits at or after its index.
     ///
     /// # Errors
     /// [`ConsensusError::NotLeader`], [`ConsensusError::Busy`], [`ConsensusError::TooLarge`],
     /// [`ConsensusError::Failed`].
     fn propose(&mut self, entry: Vec<u8>) -> Result<Place, ConsensusError>;
 
-    /// Puts on stable media what was proposed and received, with one sync however much it is (group commit), and gives out
-    /// what follows from it. A tick does that too.
+    /// Makes everything proposed and received durable with a single sync (group commit), and produces the resulting
+    /// effects. A tick does the same.
     ///
     /// # Errors
     /// [`ConsensusError::Failed`].
     fn sync(&mut self) -> Result<(), ConsensusError>;
 
-    /// Asks for [`Effect::BarrierReached`]: all that was committed when this was called is applied
-    /// by whoever has handled the effects up to then. It may never come: ask again after a while.
+    /// Requests [`Effect::BarrierReached`]. A caller that has handled all effects before it has applied everything that
+    /// was committed at the time of this call. The effect may never come; retry after a while.
     ///
     /// # Errors
     /// [`ConsensusError::Failed`].
@@ -66,118 +65,119 @@ pub trait Consensus {
     /// Adds a voter, removes one, or replaces one in a single change.
     ///
     /// # Errors
-    /// As [`Self::propose`]; [`ConsensusError::BadChange`] when it leaves no voter, adds a present one, or
-    /// seats two in one place.
+    /// As [`Self::propose`]; [`ConsensusError::BadChange`] if the change leaves no voter, adds an existing one, or
+    /// gives two voters the same name.
     fn change_voters(
         &mut self,
         add: Option<(MemberId, String)>,
         remove: Option<MemberId>,
     ) -> Result<Place, ConsensusError>;
 
-    /// Hands leadership to another voter. It may come to nothing, and until then nothing can be proposed.
+    /// Transfers leadership to another voter. The transfer may fail, and nothing can be proposed while it is in
+    /// progress.
     ///
     /// # Errors
     /// [`ConsensusError::NotLeader`], [`ConsensusError::Failed`].
     fn transfer_leadership(&mut self, to: MemberId) -> Result<(), ConsensusError>;
 
-    /// Replaces everything up to `applied_index` by a snapshot of the state machine at that index.
+    /// Replaces the log up to `applied_index` with a snapshot of the state machine at that index.
     ///
     /// # Errors
     /// [`ConsensusError::Busy`] while voters change; [`ConsensusError::Failed`].
     fn compact(&mut self, applied_index: u64, snapshot: Vec<u8>) -> Result<(), ConsensusError>;
 
-    /// The next thing to do; none until something happens.
+    /// The next effect, or `None` until there is new input.
     fn poll_effect(&mut self) -> Option<Effect>;
 
-    /// Who leads, and since which term.
+    /// The current leader and term.
     fn leadership(&self) -> Leadership;
 }
 
-/// What a member wants done.
+/// An action for the caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Carry a message; it may be lost.
+    /// Send a message; it may be lost.
     Send {
-        /// To whom.
+        /// The recipient.
         to: MemberId,
-        /// What.
+        /// The message.
         message: Vec<u8>,
     },
     /// Apply an entry.
     Committed {
-        /// Where it stands.
+        /// Its position in the log.
         place: Place,
-        /// What was proposed.
+        /// The proposed entry.
         entry: Vec<u8>,
     },
-    /// Replace the state machine by this snapshot.
+    /// Replace the state machine with this snapshot.
     Restored {
         /// Index of the last entry that it contains.
         index: u64,
-        /// As it was given to [`Consensus::compact`].
+        /// The snapshot, as passed to [`Consensus::compact`].
         snapshot: Vec<u8>,
     },
-    /// All that was committed before the barrier was asked for has been given out.
+    /// Everything committed before the barrier was requested has been delivered.
     BarrierReached {
-        /// As it was asked for.
+        /// The token passed to [`Consensus::read_barrier`].
         token: u64,
     },
-    /// Leader, term, or right to decide changed.
+    /// The leader, the term or the right to decide has changed.
     LeadershipChanged(Leadership),
     /// Voters changed.
     VotersChanged(Voters),
 }
 
-/// Where an entry stands in the log. Two entries with one index have different terms.
+/// The position of an entry in the log. Two different entries with the same index have different terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
-    /// Index, from one.
+    /// Index, starting at one.
     pub index: u64,
     /// Term of the leader that proposed it.
     pub term: u64,
 }
 
-/// Who leads, as far as this member knows.
+/// The leader, as far as this member knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leadership {
-    /// Present term.
+    /// The current term.
     pub term: u64,
-    /// Leader of the term, when it is known.
+    /// The leader of that term, if known.
     pub leader: Option<MemberId>,
-    /// This member leads, and nothing of older terms is undecided: it may grant leases.
+    /// This member leads and no entry of an older term is undecided, so it may grant leases.
     pub may_decide: bool,
 }
 
 /// Why a call had no effect.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
-    /// Another member leads, or none does.
-    #[error("this member does not lead")]
+    /// This member is not the leader.
+    #[error("this member is not the Raft leader")]
     NotLeader {
-        /// Who does, when it is known.
+        /// The leader, if known.
         leader: Option<MemberId>,
     },
-    /// Too much is undecided, or voters are being changed.
-    #[error("the log cannot take more at the moment")]
+    /// Too many entries are uncommitted, or voters are being changed.
+    #[error("the Raft log is busy")]
     Busy,
-    /// An entry above the limit.
-    #[error("an entry of {size_bytes} bytes is larger than {limit_bytes}")]
+    /// The entry is too large.
+    #[error("an entry of {size_bytes} bytes exceeds the limit of {limit_bytes} bytes")]
     TooLarge {
         /// Its size.
         size_bytes: usize,
         /// The limit.
         limit_bytes: usize,
     },
-    /// A change of voters that makes no sense.
-    #[error("the voters cannot be changed in that way")]
+    /// An invalid change of voters.
+    #[error("invalid change of voters")]
     BadChange,
-    /// Bytes that are no message.
-    #[error("a message cannot be read")]
+    /// A malformed message.
+    #[error("malformed Raft message")]
     BadMessage(#[from] wire::WireError),
-    /// The log failed, or proved to be incomplete. This member takes part no more; a restart looks again.
-    #[error("this member's log has failed")]
+    /// The log failed or proved incomplete. This member leaves the quorum; a restart checks the log again.
+    #[error("this member's Raft log has failed")]
     Failed(#[source] log::LogError),
 }
 
-/// Largest entry: the largest reservations, in hexadecimal, fit twice.
+/// Maximum entry size: twice the largest reservations in hexadecimal.
 pub const MOST_ENTRY_BYTES: usize = 4 << 20;

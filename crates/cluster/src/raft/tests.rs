@@ -1,9 +1,9 @@
-//! Three members in one deterministic world: crashes, torn logs, lost logs, and a network that loses,
-//! doubles, delays and reorders.
+//! Deterministic simulation of three members with crashes, torn logs, lost logs, and a network that loses, duplicates,
+//! delays and reorders messages.
 //!
-//! Oracle: at every index all members give out the same entry, in order, each once; a snapshot stands for
-//! exactly the entries before it; what a proposer saw committed is never lost; a barrier waits for all
-//! that was committed before it. A run heals at its end and must then commit again.
+//! Oracle: all members deliver the same entry at every index, in order and once each. A snapshot represents exactly the
+//! entries before it. An entry that a proposer saw committed is never lost. A barrier waits for everything committed
+//! before it. All faults are repaired at the end of a run, which must then commit again.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,12 +19,12 @@ use super::*;
 use crate::mutant::{self, Mutant};
 use gemel_test_support::mutant_search::{self as search, Found};
 
-/// What a simulated medium holds: durable bytes, and those that a crash may take.
+/// The contents of a simulated medium: durable bytes, and those that a crash may lose.
 #[derive(Default)]
 struct Contents {
     durable: Vec<u8>,
     unsynced: Vec<u8>,
-    /// How much of what is durable is proven to have been: all but what came with the last sync.
+    /// How many durable bytes are provably durable: all except those of the last sync.
     proven: usize,
 }
 
@@ -32,7 +32,7 @@ struct Contents {
 struct SimulatedMedium(Rc<RefCell<Contents>>);
 
 impl SimulatedMedium {
-    /// Power is lost: of what was not synced, sectors may be there or not.
+    /// A power failure: each unsynced sector may or may not survive.
     fn crash(&self, random: &mut ChaCha8Rng) {
         let mut contents = self.0.borrow_mut();
         let mut kept = std::mem::take(&mut contents.unsynced);
@@ -85,12 +85,12 @@ impl Medium for SimulatedMedium {
     }
 }
 
-/// A node or the witness, through all its lives.
+/// A node or the witness, across all its incarnations.
 #[derive(Default)]
 struct Seat {
     medium: SimulatedMedium,
     member: Option<Member<SimulatedMedium>>,
-    /// None from the loss of a log to the next life.
+    /// `None` from the loss of a log until the next incarnation.
     id: Option<MemberId>,
     last_id: Option<MemberId>,
     applied_index: u64,
@@ -187,7 +187,7 @@ impl World {
         Ok(())
     }
 
-    /// Everything works again; what was promised must be there, and more must be possible.
+    /// Repairs all faults. Committed entries must have survived, and new ones must commit.
     fn heal(&mut self) -> Result<(), String> {
         self.cut = None;
         for seat in 0..3 {
@@ -305,7 +305,7 @@ impl World {
             self.network.swap_remove(chosen)
         };
         if self.network.len() > 300 {
-            // A link carries so much and no more.
+            // A link has limited capacity.
             self.network.drain(..100);
         }
         let Some(&seat) = self.seat_of.get(&to) else { return Ok(()) };
@@ -346,7 +346,7 @@ impl World {
         Ok(())
     }
 
-    /// A leader gives seats to members that wait, in the place of their earlier lives.
+    /// The leader makes waiting members voters, replacing their earlier incarnations.
     fn seat_strangers(&mut self, seat: usize) -> Result<(), String> {
         let ids: Vec<_> = self.seats.iter().map(|seat| seat.id).collect();
         self.with_member(seat, |member| {
@@ -372,7 +372,7 @@ impl World {
         }
     }
 
-    /// A member that is down loses its log, or finds it damaged: only while the two others are whole voters.
+    /// A member that is down loses its log or finds it damaged, but only while the other two are intact voters.
     fn lose_log(&mut self, seat: usize) {
         let is_settled = self.seats.iter().flat_map(|seat| &seat.member).any(|member| {
             member.leadership().may_decide
@@ -420,7 +420,7 @@ impl World {
         self.take_effects(seat)
     }
 
-    /// Begins a new life: the log is gone.
+    /// Starts a new incarnation after the log was lost.
     fn rejoin(
         &mut self,
         seat: usize,
@@ -520,7 +520,7 @@ fn a_log_cut_anywhere_is_whole_up_to_there_or_refused() {
                 accepted += 1;
             }
             Ok(Recovered::Blank(_)) => panic!("{length} bytes are not blank"),
-            // Header, snapshot and first vote are written as a whole: a part of them is no torn end.
+            // Header, snapshot and first vote are written atomically, so a prefix of them is not a torn tail.
             Err(LogError::NotALog | LogError::Damaged { .. }) => assert_eq!(accepted, 0),
             Err(error) => panic!("{length}: {error}"),
         }
@@ -551,7 +551,7 @@ fn a_log_of_another_life_or_version_is_refused() {
         Err(LogError::NotALog)
     ));
     assert!(matches!(recovered(b""), Ok(Recovered::Blank(_))));
-    // Records of another member behind this one's are not its own.
+    // Records of another member that follow this member's are not accepted.
     let other = SimulatedMedium::default();
     let identity = Identity { member: MemberId(8), cluster: CLUSTER };
     Member::found(other.clone(), identity, "a", b"state 00", timing(0)).unwrap();

@@ -1,31 +1,31 @@
-//! Messages between members, and entries, as bytes: our own encoding of the `raft` crate's types.
+//! Our own encoding of the `raft` crate's messages, entries and snapshots.
 //!
-//! Guarantees: every byte string is a message or an error; nothing is allocated beyond what the bytes
-//! hold. The protocol buffers inside the `raft` crate never see bytes of the network.
+//! Guarantees: any byte string decodes to a message or an error, and decoding allocates no more than the input holds.
+//! The protobuf code inside the `raft` crate never sees network input.
 
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
 
 use super::MemberId;
 use gemel_base::codec::{CutShort, Reader, Writer};
 
-/// Why bytes are not a message.
+/// Why a message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// They end too early.
-    #[error("it is cut short")]
+    /// The input is truncated.
+    #[error("the message is truncated")]
     CutShort(#[from] CutShort),
-    /// A version that this program does not know.
-    #[error("it has version {0}, which this program does not know")]
+    /// An unknown version.
+    #[error("unsupported message version {0}")]
     Version(u8),
-    /// A field has a value that it can't have.
-    #[error("a field has an impossible value")]
+    /// A field has an invalid value.
+    #[error("a field has an invalid value")]
     Value,
-    /// More bytes than the message has.
-    #[error("bytes follow its end")]
+    /// The input has trailing bytes.
+    #[error("unexpected trailing bytes")]
     Trailing,
 }
 
-/// A message as bytes.
+/// Encodes a message.
 #[must_use]
 pub fn encode_message(message: &Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
@@ -48,7 +48,7 @@ pub fn encode_message(message: &Message) -> Vec<u8> {
     bytes
 }
 
-/// The message that [`encode_message`] made these bytes of.
+/// Decodes the output of [`encode_message`].
 ///
 /// # Errors
 /// [`WireError`].
@@ -98,7 +98,7 @@ pub(super) fn put_entry(bytes: &mut Vec<u8>, entry: &Entry) {
     put_bytes(bytes, &entry.context);
 }
 
-/// Takes what [`put_entry`] appended.
+/// Reads an entry written by [`put_entry`].
 pub(super) fn take_entry(reader: &mut Reader<'_>) -> Result<Entry, WireError> {
     let mut entry = Entry::default();
     entry.set_entry_type(match reader.u8()? {
@@ -128,7 +128,7 @@ pub(super) fn put_snapshot(bytes: &mut Vec<u8>, snapshot: &Snapshot) {
     put_bytes(bytes, &snapshot.data);
 }
 
-/// Takes what [`put_snapshot`] appended.
+/// Reads a snapshot written by [`put_snapshot`].
 pub(super) fn take_snapshot(reader: &mut Reader<'_>) -> Result<Snapshot, WireError> {
     let mut snapshot = Snapshot::default();
     snapshot.mut_metadata().index = reader.u64()?;
@@ -148,7 +148,7 @@ pub(super) fn take_snapshot(reader: &mut Reader<'_>) -> Result<Snapshot, WireErr
     Ok(snapshot)
 }
 
-/// To whom a message is, by its numbers alone.
+/// The recipient of a message.
 pub(super) fn receiver(message: &Message) -> MemberId {
     MemberId(message.to)
 }
@@ -191,7 +191,7 @@ fn truncated(position: usize) -> u8 {
 
 const VERSION: u8 = 1;
 
-/// Kinds that travel, by their number on the wire. Proposals do not: only a leader proposes.
+/// The message types that are sent, indexed by their wire number. Proposals are not sent: only a leader proposes.
 const KINDS: [MessageType; 12] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,

@@ -1,12 +1,14 @@
-//! What one node may do with one volume: serve it, acknowledge alone, propose a change.
+//! What one node may do with one volume: serve it, acknowledge writes solo, or propose a change.
 //!
-//! The rules of docs/protocol.md as a pure state machine over the control state's records. Guarantees:
-//! an epoch is served only by who proposed it in this life of the process, as its record says, or was handed it by a
-//! move that it lived through and that no earlier life can have served (I8); what was proposed counts as undecided until a record of a newer epoch shows the
-//! outcome (I1, I2); nobody but a member is proposed (I3).
+//! This is a pure state machine that applies the rules of docs/protocol.md to the control state's volume records.
+//! Guarantees:
+//! - An epoch is served only by the incarnation that the record names as its proposer, or by one that received it in a
+//!   handover while running, provided that no earlier incarnation can have served it (I8).
+//! - A proposal counts as undecided until the record of a newer epoch shows its outcome (I1, I2).
+//! - Only a member of the in-sync set is proposed as primary (I3).
 //!
-//! Left to others: leases; when to propose (time-outs, a peer that has caught up); carrying writes; settling
-//! blocks where an epoch begins unsettled (I10); that the commands reach Raft.
+//! The caller handles leases, the timing of proposals (timeouts, a peer that has caught up), replication of writes,
+//! reconciling blocks when an epoch starts unsettled (I10), and submitting commands to Raft.
 
 use std::collections::BTreeSet;
 
@@ -14,20 +16,20 @@ use super::mutant::{self, Mutant};
 use super::name::NodeName;
 use super::state::volume::{Transition, VolumeRecord};
 
-/// A node's part in a volume, for one life of the process.
+/// A node's role for one volume, during one incarnation of the process.
 #[derive(Debug)]
 pub struct Role {
     own: NodeName,
-    /// Random number of the process.
+    /// The incarnation: a random number of the process.
     life: u64,
-    /// The newest epoch that earlier lives of the node can have served.
+    /// The newest epoch that earlier incarnations of the node may have served.
     promised_before: u32,
     view: Option<VolumeRecord>,
     serving: Option<u32>,
     undecided: Vec<Proposed>,
 }
 
-/// A change that was proposed; its outcome is unknown until the record shows it.
+/// A proposed change. Its outcome is unknown until the record shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposed {
     /// Epoch that the record must have.
@@ -43,59 +45,59 @@ pub struct Proposed {
 /// What a new record means for this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// Nothing new.
+    /// No change.
     Stay,
-    /// Begin to serve this epoch. If it is not settled, each block is settled before it is read or written.
+    /// Start serving this epoch. If it is not settled, each block is reconciled with the peer before it is read or
+    /// written.
     Begin {
         /// The epoch.
         epoch: u32,
-        /// Nothing is in doubt.
+        /// The replicas cannot differ.
         is_settled: bool,
     },
-    /// Go on serving in this epoch: writes in flight are sent again, and older acknowledgements of the peer
-    /// do not count.
+    /// Continue serving in this epoch. Writes in flight are resent, and the peer's older acknowledgements do not count.
     Continue {
         /// The epoch.
         epoch: u32,
     },
-    /// Do not serve. Whoever did drains its writes, and forgets those that were not acknowledged (I7).
+    /// Do not serve. A node that was serving drains its writes and drops the unacknowledged ones (I7).
     Follow {
-        /// The lowest epoch from which data is still taken: to be promised durably.
+        /// The lowest epoch from which writes are still accepted. The node must promise it durably.
         epoch: u32,
     },
 }
 
-/// Where a write is on stable media.
+/// Where a write is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Durable {
-    /// Here.
+    /// On this node.
     pub is_local: bool,
-    /// At the peer, by its acknowledgement in this epoch.
+    /// On the peer, which acknowledged it in this epoch.
     pub at_peer_in_epoch: Option<u32>,
 }
 
-/// What a proposal presupposes, beside the record.
+/// Preconditions of a proposal that the record does not show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Circumstances {
     /// No write is in flight, and no block is unsettled.
     pub is_drained: bool,
-    /// The joining peer has every block, and all writes since are mirrored.
+    /// The resyncing peer has every block, and all later writes are mirrored.
     pub is_peer_complete: bool,
-    /// The peer, which is no member, has promised a newer epoch, and takes nothing of this one.
+    /// The peer is not in the in-sync set, has promised a newer epoch, and rejects writes of this one.
     pub is_peer_ahead: bool,
 }
 
 impl Role {
-    /// The part of a node that has just started: it knows nothing and serves nothing. `life` is the random number of
-    /// this process, under which it proposes, and `promised_before` the newest epoch that it finds promised: earlier
-    /// lives have served none beyond that which was handed to them. (The first state that a process knows may be older
-    /// than the last one that the process before it knew.)
+    /// The role of a node that has just started: it has no record and serves nothing. `life` is the incarnation number
+    /// under which this process proposes. `promised_before` is the newest promised epoch found on disk; earlier
+    /// incarnations served no handed-over epoch beyond it. (The first state that a process sees may be older than the
+    /// last one that its predecessor saw.)
     #[must_use]
     pub fn new(own: NodeName, life: u64, promised_before: u32) -> Self {
         Self { own, life, promised_before, view: None, serving: None, undecided: Vec::new() }
     }
 
-    /// Takes the record as committed; older ones than the last are passed over.
+    /// Handles a committed record. Records older than the last one are ignored.
     pub fn handle_record(&mut self, record: &VolumeRecord) -> Turn {
         let known = self.view.as_ref().map(|view| view.epoch);
         if known.is_some_and(|known| record.epoch <= known) {
@@ -126,19 +128,19 @@ impl Role {
         self.serving
     }
 
-    /// Whether the outcome of something that was proposed is not known.
+    /// Whether the outcome of a proposal is still unknown.
     #[must_use]
     pub fn is_undecided(&self) -> bool {
         !self.undecided.is_empty()
     }
 
-    /// Serves no more in this epoch, for whatever reason.
+    /// Stops serving in this epoch.
     pub fn stop(&mut self) {
         self.serving = None;
     }
 
-    /// Whether commands may be executed, reads included (I5): by a lease, or as the only member of the
-    /// committed set while proposing nothing.
+    /// Whether commands, including reads, may be executed (I5). The node needs a lease, unless it is the only member of
+    /// the committed in-sync set and has no pending proposal.
     #[must_use]
     pub fn may_serve(&self, has_lease: bool) -> bool {
         self.serving.is_some() && (has_lease || (self.is_alone() && self.undecided.is_empty()))
@@ -153,8 +155,8 @@ impl Role {
         durable.is_local && (durable.at_peer_in_epoch == Some(epoch) || may_be_alone)
     }
 
-    /// Prepares a proposal; none where the rules forbid it. From here on it counts as undecided. Who
-    /// proposes to move or to stop no longer serves.
+    /// Prepares a proposal, or returns `None` if the rules forbid it. It counts as undecided from here on. A node that
+    /// proposes a move or a stop no longer serves.
     pub fn propose(
         &mut self,
         transition: Transition,
@@ -176,7 +178,7 @@ impl Role {
             Transition::TakeOver => !is_primary,
             Transition::Move | Transition::Stop => is_serving && is_both && is_drained,
             Transition::Start => !is_serving && view.is_certified(),
-            // Also a member's, which has lost what was acknowledged: the control state knows.
+            // Also allowed for an in-sync node that has lost acknowledged writes; the control state checks that.
             Transition::Force => !is_serving,
         };
         let may_propose = is_member || transition == Transition::Force;
@@ -208,7 +210,7 @@ impl Role {
 }
 
 impl Proposed {
-    /// Whether the record is what was proposed.
+    /// Whether the record matches this proposal.
     fn is(&self, record: &VolumeRecord) -> bool {
         record.epoch == self.expected_epoch + 1
             && record.began_by == Some(self.transition)
@@ -217,7 +219,7 @@ impl Proposed {
     }
 }
 
-/// Different proposals that can be open in one epoch: restart or shrink beside expand, move or stop.
+/// Maximum distinct pending proposals in one epoch, such as a restart or shrink beside an expand, move or stop.
 const MOST_UNDECIDED: usize = 8;
 
 #[cfg(test)]

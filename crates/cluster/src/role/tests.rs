@@ -1,5 +1,5 @@
-//! Roles of two nodes over the real control state, with proposals that commit late, twice, or never, and processes that
-//! begin with an older state than the one before them knew.
+//! Roles of two nodes on the real control state, with proposals that commit late, twice or never, and processes that
+//! start with an older state than their predecessor had.
 
 use std::collections::BTreeMap;
 
@@ -28,14 +28,14 @@ const READY: Circumstances = Circumstances { is_drained: true, is_peer_complete:
 struct World {
     state: ControlState,
     roles: [Role; 2],
-    /// Each with the life that proposed it.
+    /// Each with the incarnation that proposed it.
     open: Vec<(u64, Proposed)>,
     /// Of all epochs.
     records: Vec<VolumeRecord>,
     /// What each node has promised durably.
     promised: [u32; 2],
     lives: u64,
-    /// Which life of which node has served an epoch.
+    /// Which incarnation of which node has served each epoch.
     served: BTreeMap<u32, (usize, u64)>,
 }
 
@@ -84,7 +84,7 @@ impl World {
             return false;
         };
         if proposed.primary == name(node) && self.roles[node].serving.is_none() {
-            // Who is to serve has promised that before.
+            // A node promises an epoch before it serves it.
             self.promised[node] = self.promised[node].max(proposed.expected_epoch + 1);
         }
         self.open.push((life, proposed));
@@ -114,7 +114,7 @@ impl World {
         self.learn_epoch(node, self.records.len() - 1, true)
     }
 
-    /// Takes the record of an epoch. A primary that goes on may fall over before its promise is saved.
+    /// Handles the record of an epoch. A primary that continues may crash before its promise is saved.
     fn learn_epoch(&mut self, node: usize, epoch: usize, is_saved: bool) -> Turn {
         let turn = self.roles[node].handle_record(&self.records[epoch]);
         if let Turn::Begin { epoch, .. } | Turn::Continue { epoch } = turn {
@@ -210,7 +210,7 @@ fn random_lives_never_have_two_servers() {
     assert!(alone > 1000 && moved > 50 && started > 15, "{alone} alone, {moved} moved, {started} started");
 }
 
-/// So many random lives: how often a node was alone, a volume moved, and one started from its certificate.
+/// Random runs. Returns how often a node ran solo, a volume moved, and a volume started from a clean stop.
 fn live(seeds: u64) -> (u32, u32, u32) {
     let (mut alone, mut moved, mut started) = (0, 0, 0);
     for seed in 0..seeds {
@@ -264,7 +264,7 @@ fn live(seeds: u64) -> (u32, u32, u32) {
 /// A process ends and the next one knows an older state; then it learns of the epoch that the first one has served.
 #[test]
 fn an_epoch_is_served_by_one_life() {
-    // It was proposed by both lives, in the same words.
+    // Both incarnations made an identical proposal.
     let mut world = World::new();
     world.learn(0);
     assert!(world.propose(0, Transition::Restart));
@@ -276,13 +276,13 @@ fn an_epoch_is_served_by_one_life() {
     assert!(world.propose(0, Transition::Restart));
     assert_eq!(world.open[0].1, world.open[1].1);
     assert_eq!(world.learn(0), Turn::Follow { epoch: 1 });
-    // It goes on with one of its own.
+    // It continues with an epoch of its own.
     assert!(world.propose(0, Transition::Restart));
     let own = world.open[2].clone();
     assert!(world.commit(own));
     assert_eq!(world.learn(0), Turn::Begin { epoch: 2, is_settled: false });
 
-    // It was handed over to the first life.
+    // It was handed over to the first incarnation.
     assert_eq!(world.learn(1), Turn::Follow { epoch: 2 });
     assert!(world.propose(0, Transition::Move));
     let moved = world.open[3].clone();

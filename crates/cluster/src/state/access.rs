@@ -1,4 +1,4 @@
-//! Who may use a volume, and how initiators prove who they are.
+//! Volume access lists, and CHAP authentication of initiators.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,9 +15,9 @@ use crate::name::{HostGroupName, InitiatorName, NameError, VolumeName};
 pub enum AllowedInitiator {
     /// Every initiator that reaches the portal: written `*`.
     Everyone,
-    /// This one.
+    /// One initiator.
     Named(InitiatorName),
-    /// Those of a host group: written `group:NAME`. Since format 9.
+    /// The members of a host group: written `group:NAME`. Since format 9.
     Group(HostGroupName),
 }
 
@@ -65,13 +65,13 @@ pub struct ChapCredentials {
     pub secret: Secret,
 }
 
-/// CHAP of one initiator.
+/// The CHAP credentials of one initiator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct InitiatorChap {
-    /// By which it authenticates to us.
+    /// Authenticates the initiator to the target.
     pub incoming: ChapCredentials,
-    /// By which we authenticate to it.
+    /// Authenticates the target to the initiator.
     pub mutual: Option<ChapCredentials>,
 }
 
@@ -108,10 +108,7 @@ impl ControlState {
         }
         let record = self.volume_mut(volume)?;
         if record.access.len() >= MOST_ACCESS_ENTRIES && !record.access.contains(&initiator) {
-            return Err(Rejection::LimitReached {
-                what: "initiators on this volume's access list",
-                limit: MOST_ACCESS_ENTRIES,
-            });
+            return Err(Rejection::LimitReached { what: "access-entries", limit: MOST_ACCESS_ENTRIES });
         }
         let is_everyone = initiator == AllowedInitiator::Everyone;
         let is_new = record.access.insert(initiator);
@@ -140,9 +137,9 @@ impl ControlState {
         for credentials in [&incoming].into_iter().chain(&mutual) {
             credentials.check()?;
         }
-        // RFC 7143 section 9.2.1: a secret must not serve in both directions, or a challenge of ours
-        // could be answered with an answer of ours. Initiators may share theirs with each other. Of sealed secrets only
-        // who seals them can tell.
+        // RFC 7143 section 9.2.1: a secret must not be used in both directions, or the target's challenge could be
+        // answered with the target's own response. Initiators may share secrets with each other. Sealed secrets can be
+        // checked only by the node that seals them.
         let others = || self.chap.iter().filter(|(name, _)| **name != initiator).map(|(_, chap)| chap);
         let is_ours = |secret: &Secret| mutual.as_ref().is_some_and(|mutual| mutual.secret == *secret);
         let reused = is_ours(&incoming.secret)
@@ -157,7 +154,7 @@ impl ControlState {
             return Ok(Outcome::Unchanged);
         }
         if self.chap.len() >= MOST_CHAP_INITIATORS && !self.chap.contains_key(&initiator) {
-            let what = "initiators with CHAP credentials";
+            let what = "chap-initiators";
             return Err(Rejection::LimitReached { what, limit: MOST_CHAP_INITIATORS });
         }
         let is_clear = !chap.is_sealed();
@@ -186,10 +183,10 @@ impl ChapCredentials {
 
 const EVERYONE: &str = "*";
 const GROUP: &str = "group:";
-/// 96 bits, which RFC 7143 section 9.2.1 wants at least.
+/// 96 bits, the minimum in RFC 7143 section 9.2.1.
 const SHORTEST_SECRET_BYTES: usize = 12;
 const LONGEST_SECRET_BYTES: usize = 255;
-/// Longest value of a key that has no other limit (RFC 7143 section 6.1).
+/// Maximum length of a key's value unless otherwise specified (RFC 7143 section 6.1).
 const LONGEST_USER_NAME_BYTES: usize = 255;
 const MOST_ACCESS_ENTRIES: usize = 1024;
 const MOST_CHAP_INITIATORS: usize = 4096;

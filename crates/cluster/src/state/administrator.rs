@@ -1,19 +1,19 @@
-//! Administrators by certificate: which of their identities are void.
+//! Revocation of administrator certificates.
 //!
-//! An identity has a name, and is void with it for good: a new one gets another name. Nobody is locked out by that, as root on a node
-//! needs none.
+//! Revocation is by name and permanent, so a new identity needs a new name. It cannot lock administrators out, because
+//! root on a node needs no certificate.
 
 use super::{ControlState, Outcome, Rejection};
 use crate::name::NodeName;
 
 impl ControlState {
-    /// Whether identities of this name are void.
+    /// Whether the identities with this name are revoked.
     #[must_use]
     pub fn is_revoked(&self, administrator: &str) -> bool {
         self.revoked_administrators.iter().any(|name| name.as_str() == administrator)
     }
 
-    /// Names of the administrators whose identities are void.
+    /// Names of the revoked administrators.
     pub fn revoked_administrators(&self) -> impl Iterator<Item = &NodeName> {
         self.revoked_administrators.iter()
     }
@@ -23,10 +23,7 @@ impl ControlState {
             return Ok(Outcome::Unchanged);
         }
         if self.revoked_administrators.len() >= MOST_REVOKED {
-            return Err(Rejection::LimitReached {
-                what: "administrators that are revoked",
-                limit: MOST_REVOKED,
-            });
+            return Err(Rejection::LimitReached { what: "revoked-administrators", limit: MOST_REVOKED });
         }
         self.revoked_administrators.insert(name);
         Ok(Outcome::Changed)

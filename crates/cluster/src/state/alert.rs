@@ -1,40 +1,41 @@
-//! Whom the cluster tells when something is the matter, and how.
+//! Alert recipients: who is notified of problems, and how.
 
 use std::fmt;
 
+use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
 use super::secret::Secret;
 use super::{ControlState, Outcome, Rejection};
 use crate::name::AlertName;
 
-/// Somebody who is told.
+/// An alert recipient.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AlertTarget {
-    /// The way to him.
+    /// How notifications are delivered.
     pub channel: Channel,
-    /// From how bad on he is told.
+    /// Minimum severity.
     pub least: Level,
-    /// After how many hours he is told again of what is still so; 0 never.
+    /// Interval at which active alerts are repeated, in hours; 0 for never.
     pub repeat_hours: u32,
-    /// At which minute of the day (UTC) he gets a summary, also when all is well.
+    /// Minute of the day (UTC) for a daily summary, which is sent even if there are no problems.
     pub summary_minute: Option<u32>,
 }
 
-/// How bad something is.
+/// Severity of an alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// Good to know.
+    /// Informational.
     Info,
-    /// Abnormal; service goes on.
+    /// Abnormal, but service continues.
     Warning,
     /// Service or redundancy is lost.
     Error,
 }
 
-/// How somebody is told.
+/// A delivery method.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Channel {
@@ -46,7 +47,7 @@ pub enum Channel {
         port: u16,
         /// How the connection is protected.
         security: MailSecurity,
-        /// User name and password, where the server asks for them.
+        /// User name and password, if the server requires them.
         credentials: Option<(String, Secret)>,
         /// Sender.
         from: String,
@@ -55,7 +56,7 @@ pub enum Channel {
     },
     /// By an HTTP POST of a JSON object.
     Webhook {
-        /// `http://` or `https://`. A secret, as some services know their users by it.
+        /// `http://` or `https://`. Kept secret, because some services use the URL as a credential.
         url: Secret,
         /// Sent as `Authorization: Bearer`.
         token: Option<Secret>,
@@ -66,29 +67,35 @@ pub enum Channel {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MailSecurity {
-    /// By STARTTLS (RFC 3207), or there is no mail.
+    /// STARTTLS (RFC 3207) is required.
     StartTls,
-    /// By TLS from the first byte (RFC 8314).
+    /// Implicit TLS (RFC 8314).
     Tls,
-    /// Not at all.
+    /// Unencrypted.
     None,
 }
 
-impl fmt::Display for Channel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl ToMessage for Channel {
+    fn to_message(&self) -> Message {
         match self {
             Self::Mail { server, port, to, .. } => {
-                write!(f, "mail to {} through {server}:{port}", to.join(", "))
+                message!("alert-channel-mail", to = to.join(", "), server, port)
             }
             Self::Webhook { url, .. } => {
-                f.write_str(&url.clear().map(without_credentials).unwrap_or_default())
+                Message::plain(url.clear().map(without_credentials).unwrap_or_default())
             }
         }
     }
 }
 
-/// A URL as it may be told: scheme and host. What stands before the host, and whatever comes behind it, is what some
-/// services know their users by.
+impl fmt::Display for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.to_message())
+    }
+}
+
+/// The part of a URL that is safe to show: scheme and host. Some services use the user info or the rest of the URL as a
+/// credential.
 #[must_use]
 pub fn without_credentials(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else { return String::new() };
@@ -126,7 +133,7 @@ impl AlertTarget {
 }
 
 impl ControlState {
-    /// Who is told, by name.
+    /// The alert recipients, by name.
     pub fn alerts(&self) -> impl Iterator<Item = (&AlertName, &AlertTarget)> {
         self.alerts.iter()
     }

@@ -1,8 +1,8 @@
-//! Clones in the control state: volumes that begin as a snapshot of another one shows it.
+//! Clones in the control state: volumes that start from a snapshot of another volume, their origin.
 //!
-//! Invariants: what a clone is made of has a smaller number and is not deleted before it; a clone is on the nodes on which
-//! that volume is when it is made, and in sync where that one is: these have the snapshot. A command that comes late, when
-//! the volume has another epoch, makes none: its snapshot may be gone.
+//! Invariants: an origin has a lower volume number than its clones and is not deleted before them. A new clone has the
+//! same nodes and in-sync set as its origin, because those nodes have the snapshot. A late command creates no clone if
+//! the origin is in another epoch by then, because the snapshot may be gone.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::MAX_ANCESTORS;
 use gemel_volume::snapshot::SnapshotRecord;
 
-/// What a clone was made of.
+/// The origin of a clone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Origin {
     /// The volume.
     pub volume: VolumeId,
-    /// Epoch and sequence number of the snapshot, which name it in the volume.
+    /// The snapshot's epoch and sequence number, which identify it within the volume.
     pub snapshot: Watermark,
-    /// How people call the snapshot.
+    /// The snapshot's name.
     pub snapshot_name: String,
 }
 
@@ -46,7 +46,7 @@ impl Origin {
     }
 }
 
-/// What the making of a clone asks for.
+/// Parameters of a new clone.
 pub(super) struct NewClone {
     pub name: VolumeName,
     pub origin: Origin,
@@ -63,7 +63,7 @@ impl ControlState {
         self.volumes().filter(is_clone)
     }
 
-    /// The snapshots of a volume that have clones, or had some of which a node has not given the space back yet.
+    /// The snapshots of a volume that have clones, including deleted clones that some node has not purged yet.
     #[must_use]
     pub fn cloned_snapshots(&self, volume: VolumeId) -> Vec<Version> {
         let present = self.volumes().filter_map(|record| record.origin.as_ref());
@@ -71,8 +71,7 @@ impl ControlState {
         present.chain(deleted).filter(|origin| origin.volume == volume).map(Origin::version).collect()
     }
 
-    /// What keeps a snapshot: the name of a clone of it, and whether that one has been deleted and some node has not given
-    /// its space back yet.
+    /// A clone that pins a snapshot: its name, and whether it is deleted and waiting for a node to purge it.
     #[must_use]
     pub fn clone_of_snapshot(&self, volume: VolumeId, snapshot: Version) -> Option<(&VolumeName, bool)> {
         let is_of = |origin: &Option<Origin>| {
@@ -111,27 +110,27 @@ impl ControlState {
     }
 }
 
-/// What is wrong with what clones were made of; none when all is sound.
+/// The keyword of the clone invariant that is violated, if any.
 pub(super) fn flaw(volumes: &BTreeMap<VolumeId, Arc<VolumeRecord>>) -> Option<&'static str> {
     volumes.values().find_map(|record| {
         let origin = record.origin.as_ref()?;
         if origin.volume >= record.id || !volumes.contains_key(&origin.volume) {
-            Some("a volume is a clone of one that is not there")
+            Some("missing-origin")
         } else if depth(volumes, record) > MAX_ANCESTORS {
-            Some("a clone has too many volumes behind it")
+            Some("clone-depth")
         } else if !SnapshotRecord::is_name(&origin.snapshot_name) {
-            Some("a clone is of a snapshot with an impossible name")
+            Some("origin-name")
         } else {
             None
         }
     })
 }
 
-/// How many volumes are behind one.
+/// The number of ancestors of a volume.
 fn depth(volumes: &BTreeMap<VolumeId, Arc<VolumeRecord>>, record: &VolumeRecord) -> usize {
     let parent = |record: &VolumeRecord| {
         let origin = record.origin.as_ref()?;
-        // Numbers get smaller, so this comes to an end.
+        // Volume numbers decrease, so this terminates.
         volumes.get(&origin.volume).map(Arc::as_ref).filter(|parent| parent.id < record.id)
     };
     std::iter::successors(parent(record), |record| parent(record)).count()

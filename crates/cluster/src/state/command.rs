@@ -1,6 +1,6 @@
-//! What can be asked of the control state, and what it answers.
+//! Commands to the control state, and their outcomes.
 //!
-//! Commands are entries of a log, so their encoding is a format: variants and fields are only added.
+//! Commands are log entries, so their encoding is a stored format: variants and fields are only ever added.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,17 +24,17 @@ use crate::name::{
 };
 use gemel_base::units::VolumeId;
 
-/// One change of the control state. Times come from whoever proposes it.
+/// One change to the control state. The proposer supplies all timestamps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Command {
-    /// Creates the cluster: the first command of all.
+    /// Creates the cluster. This is always the first command.
     CreateCluster {
         /// Its name.
         name: ClusterName,
-        /// Its identity, random.
+        /// Its random identity.
         uuid: ClusterUuid,
-        /// When, in milliseconds since 1970.
+        /// The time, in milliseconds since the Unix epoch.
         created_unix_ms: u64,
     },
     /// Adds a node that holds data. Adding it again changes nothing.
@@ -42,16 +42,16 @@ pub enum Command {
         /// Its name.
         name: NodeName,
     },
-    /// Says where a node is and how it proves who it is, in place of what was said before.
+    /// Sets a node's addresses and key, replacing the previous description.
     DescribeNode {
         /// Its name.
         name: NodeName,
-        /// All of it.
+        /// The complete description.
         description: Description,
     },
-    /// Says where the witness is and how it proves who it is, in place of an earlier one.
+    /// Sets the witness's addresses and key, replacing any previous witness.
     SetWitness {
-        /// All of it.
+        /// The complete description.
         description: Description,
     },
     /// Removes a node that no volume uses.
@@ -61,174 +61,172 @@ pub enum Command {
     },
     /// Removes the witness.
     RemoveWitness {},
-    /// Says by which key a member is known: another one that it had is void from then on.
+    /// Sets a member's key and revokes its previous one.
     SetKey {
-        /// The node; none for the witness.
+        /// The node, or `None` for the witness.
         node: Option<NodeName>,
         /// The key.
         key: KeyFingerprint,
-        /// Only when none is known yet.
+        /// Set the key only if none is known yet.
         is_first: bool,
     },
     /// Creates an empty volume.
     CreateVolume {
-        /// Its name, not used by another volume.
+        /// Its name, which must be unused.
         name: VolumeName,
         /// Its size: 1 MiB to 64 TiB, a multiple of 4 KiB.
         size_bytes: u64,
-        /// Its logical block.
+        /// Its sector size.
         sector: SectorSize,
-        /// Whether it lives on one node or on both.
+        /// Whether it is local or mirrored.
         redundancy: Redundancy,
-        /// The node that serves it first.
+        /// Its initial primary.
         primary: NodeName,
-        /// When, in milliseconds since 1970.
+        /// The time, in milliseconds since the Unix epoch.
         created_unix_ms: u64,
     },
-    /// Makes a volume that begins as a snapshot of another one shows it, of the same size, on the same nodes.
+    /// Creates a volume from a snapshot of another one, with the same size and on the same nodes.
     CloneVolume {
-        /// Its name, not used by another volume.
+        /// Its name, which must be unused.
         name: VolumeName,
         /// The volume that has the snapshot.
         origin: VolumeId,
-        /// Epoch that this one has, as its primary knows it.
+        /// The origin's epoch, as its primary knows it.
         expected_epoch: u32,
         /// Epoch and sequence number of the snapshot.
         snapshot: Watermark,
-        /// How people call it.
+        /// The snapshot's name.
         snapshot_name: String,
-        /// When, in milliseconds since 1970.
+        /// The time, in milliseconds since the Unix epoch.
         created_unix_ms: u64,
     },
     /// Changes a volume's size. The same size again changes nothing.
     ResizeVolume {
-        /// Which.
+        /// The volume.
         name: VolumeName,
         /// New size.
         size_bytes: u64,
-        /// Whether it may become smaller, which loses data.
+        /// Whether to allow shrinking, which loses data.
         may_shrink: bool,
     },
     /// Deletes a volume.
     DeleteVolume {
-        /// Which.
+        /// The volume.
         name: VolumeName,
-        /// Even if hosts have registrations on it.
+        /// Delete even if hosts have persistent registrations on it.
         force: bool,
-        /// When, in milliseconds since 1970.
+        /// The time, in milliseconds since the Unix epoch.
         deleted_unix_ms: u64,
     },
-    /// A node has given back the space of a deleted volume.
+    /// Records that a node has freed the space of a deleted volume.
     VolumePurged {
-        /// Which.
+        /// The volume.
         volume: VolumeId,
         /// The node.
         node: NodeName,
     },
-    /// Begins a new epoch of a volume, if it still is in `expected_epoch`.
+    /// Starts a new epoch of a volume, if it is still in `expected_epoch`.
     BeginEpoch {
-        /// Which.
+        /// The volume.
         volume: VolumeId,
         /// Epoch that the proposer knows.
         expected_epoch: u32,
-        /// What happens.
+        /// The kind of change.
         transition: Transition,
-        /// Who serves it in the new epoch.
+        /// The primary of the new epoch.
         primary: NodeName,
-        /// Who holds all of it then.
+        /// The in-sync set of the new epoch.
         in_sync: BTreeSet<NodeName>,
         /// First sequence number of the new epoch.
         first_sequence: u64,
-        /// Why, for people; cut off after [`LONGEST_REASON`](super::volume::LONGEST_REASON).
+        /// The reason, for administrators; truncated to [`LONGEST_REASON`](super::volume::LONGEST_REASON) characters.
         #[serde(default)]
         reason: String,
     },
-    /// Sets the node to which a mirrored volume returns by itself when it is on both again, or that it stays where it
-    /// is.
+    /// Sets or clears a mirrored volume's home node, to which it fails back automatically once it is in sync.
     SetHome {
-        /// Which volume.
+        /// The volume.
         volume: VolumeName,
-        /// The node, if there is to be one.
+        /// The home node, if any.
         home: Option<NodeName>,
     },
-    /// Sets when snapshots of a volume are taken by themselves, in the place of all its schedules, or that none are.
+    /// Replaces all snapshot schedules of a volume with one schedule, or with none.
     SetSnapshotSchedule {
-        /// Which volume.
+        /// The volume.
         volume: VolumeName,
-        /// When, and how many are kept.
+        /// The schedule, if any.
         schedule: Option<SnapshotSchedule>,
     },
-    /// Has snapshots of a volume taken by this schedule, too; it takes the place of one of the same interval. Idempotent. Since
-    /// format 13.
+    /// Adds a snapshot schedule to a volume, replacing one with the same interval. Idempotent. Since format 13.
     AddSnapshotSchedule {
-        /// Which volume.
+        /// The volume.
         volume: VolumeName,
-        /// When, how many are kept, and for how long they are protected.
+        /// The schedule.
         schedule: SnapshotSchedule,
     },
-    /// Ends one of a volume's schedules. Idempotent. Since format 13.
+    /// Removes one of a volume's schedules. Idempotent. Since format 13.
     RemoveSnapshotSchedule {
-        /// Which volume.
+        /// The volume.
         volume: VolumeName,
-        /// Its interval.
+        /// The schedule's interval.
         every_seconds: u64,
     },
-    /// Sets for how long a volume is kept as it was at any second, or that it is not. Idempotent. Since format 10.
+    /// Sets or clears a volume's retention window. Idempotent. Since format 10.
     SetRetentionWindow {
-        /// Which volume.
+        /// The volume.
         volume: VolumeName,
-        /// How far back it can be looked at.
+        /// The length of the window.
         seconds: Option<RetentionSeconds>,
     },
-    /// Sets what a volume may take of what all share. Idempotent.
+    /// Sets a volume's limits, quota and reserved space. Idempotent.
     SetVolumeLimits {
-        /// Which.
+        /// The volume.
         volume: VolumeName,
-        /// All of it.
+        /// The complete limits.
         limits: VolumeLimits,
     },
-    /// A node is, or is no more, to be free of what it serves. Idempotent.
+    /// Turns maintenance mode on or off. A node in maintenance hands its volumes to its peer. Idempotent.
     SetMaintenance {
         /// The node.
         node: NodeName,
-        /// Whether it is.
+        /// Whether maintenance mode is on.
         is_on: bool,
     },
-    /// Says where hosts reach a node, in place of what was said before. Idempotent. Since format 14.
+    /// Replaces a node's iSCSI portals. Idempotent. Since format 14.
     SetPortals {
         /// The node.
         node: NodeName,
-        /// All of them.
+        /// The complete list.
         portals: Vec<NodePortal>,
     },
-    /// Says in which room a node or the witness stands, or that nobody says so any more. Idempotent. Since format 15.
+    /// Sets or clears the room of a node or the witness. Idempotent. Since format 15.
     SetRoom {
-        /// Its name. It need not have joined yet.
+        /// The member's name. It need not have joined yet.
         member: NodeName,
         /// The room.
         room: Option<RoomName>,
     },
-    /// Lets an initiator, or everyone, see and use a volume. Idempotent.
+    /// Gives an initiator, or all initiators, access to a volume. Idempotent.
     AllowInitiator {
-        /// Which volume.
+        /// The volume.
         volume: VolumeName,
-        /// Whom.
+        /// The access list entry.
         initiator: AllowedInitiator,
     },
-    /// Takes that back. Idempotent.
+    /// Removes an entry from a volume's access list. Idempotent.
     DenyInitiator {
-        /// Which volume.
+        /// The volume.
         volume: VolumeName,
-        /// Whom.
+        /// The access list entry.
         initiator: AllowedInitiator,
     },
-    /// Changes who is in a host group, which is made where there is none of that name. Idempotent.
+    /// Changes the members of a host group, and creates the group if necessary. Idempotent.
     ChangeHostGroup {
         /// Its name.
         name: HostGroupName,
-        /// Who is to be in it.
+        /// Initiators to add.
         added: BTreeSet<InitiatorName>,
-        /// Who is not.
+        /// Initiators to remove.
         removed: BTreeSet<InitiatorName>,
     },
     /// Removes a host group that is on no access list. Idempotent.
@@ -236,108 +234,109 @@ pub enum Command {
         /// Its name.
         name: HostGroupName,
     },
-    /// Identities of an administrator of this name are void from now on. Idempotent.
+    /// Revokes all administrator identities with this name. Idempotent.
     RevokeAdministrator {
-        /// His name in them.
+        /// The administrator's name.
         name: NodeName,
     },
-    /// An operator makes a node primary that is not in sync, or that has lost what it had acknowledged, giving up what
-    /// it lacks (I3's exception). Whoever proposes it has made sure that the present primary is fenced.
+    /// An administrator forces a node to become primary although it is out of sync or has lost acknowledged writes.
+    /// Writes that it lacks are discarded (the exception to I3). The proposer must ensure that the current primary is
+    /// fenced.
     ForcePrimary {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// Epoch that it has.
+        /// The volume's current epoch.
         expected_epoch: u32,
-        /// The new primary, alone in the set.
+        /// The new primary, which becomes the only in-sync node.
         primary: NodeName,
-        /// The version through which that node has everything: what came after it is void.
+        /// The version through which that node has all writes. Later ones are discarded.
         kept_through: KeptThrough,
-        /// When, in milliseconds since 1970.
+        /// The time, in milliseconds since the Unix epoch.
         forced_unix_ms: u64,
     },
-    /// A node says what its pool holds ([`super::recovery`]). Since format 16.
+    /// A node reports the contents of its pool ([`super::recovery`]). Since format 16.
     ReportPool {
         /// The node.
         node: NodeName,
         /// Identity of its pool.
         pool: ClusterUuid,
-        /// No volume that the pool ever held had a greater number.
+        /// An upper bound on the volume numbers that the pool has ever held.
         last_volume_id: u32,
         /// Whether the pool is an older copy that an administrator has accepted.
         is_rolled_back: bool,
-        /// What it has of volumes that are in recovery, or should be.
+        /// Its copies of volumes that are in recovery or need recovery.
         copies: BTreeMap<VolumeId, StoredCopy>,
     },
-    /// Puts a volume on record that a pool may hold already. It is in recovery then. Since format 16.
+    /// Adds a record for a volume that may already exist in a pool, and puts it into recovery. Since format 16.
     AdoptVolume {
         /// Its number in the pool.
         volume: VolumeId,
-        /// What it is.
+        /// Its label.
         label: VolumeLabel,
         /// A node that may hold it.
         primary: NodeName,
     },
-    /// An operator ends a volume's recovery with the copy on one node, giving up the other one's. Since format 16.
+    /// An administrator ends a volume's recovery with one node's copy, discarding the other. Since format 16.
     ForceRecovery {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// The node, which has reported.
+        /// The node whose copy is kept. It must have reported.
         node: NodeName,
     },
     /// Begins, advances or ends an import. Since format 16.
     SetImport {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
-        /// What has to be on record.
+        /// The import that must currently be recorded.
         expected: Option<Import>,
-        /// What replaces it.
+        /// The new value.
         import: Option<Import>,
     },
-    /// No new volume gets a number up to this one. Idempotent. Since format 16.
+    /// Prevents new volumes from getting a number up to `through`. Idempotent. Since format 16.
     ReserveVolumeIds {
-        /// The number.
+        /// The highest reserved number.
         through: u32,
     },
-    /// Records what has been acknowledged of volumes. It only grows; what is older than the record, or was given up,
-    /// is passed over.
+    /// Records the acknowledged versions of volumes. Watermarks only increase; older or discarded versions are ignored.
     RecordWatermarks {
         /// Epoch and acknowledged sequence number, by volume.
         watermarks: BTreeMap<VolumeId, Watermark>,
     },
-    /// Sets the CHAP credentials of an initiator, in place of earlier ones.
+    /// Sets or replaces the CHAP credentials of an initiator.
     SetChap {
-        /// Whose.
+        /// The initiator.
         initiator: InitiatorName,
-        /// By which it authenticates to us.
+        /// Authenticates the initiator to the target.
         incoming: ChapCredentials,
-        /// By which we authenticate to it, if it asks.
+        /// Authenticates the target to the initiator, on request.
         mutual: Option<ChapCredentials>,
     },
-    /// Puts sealed secrets in the place of the same ones in clear text; what is sealed or gone by now stays so. Idempotent.
+    /// Replaces unencrypted secrets with their sealed form. Secrets already sealed or removed are left alone.
+    /// Idempotent.
     SealSecrets {
-        /// How often secrets in clear text had been set when these were read: one that was set since then is not lost.
+        /// The revision of the unencrypted secrets when they were read, so that a secret set since then is not lost.
         expected_revision: u64,
         /// CHAP credentials, by initiator.
         chap: BTreeMap<InitiatorName, InitiatorChap>,
-        /// Those who are told.
+        /// Alert recipients, by name.
         alerts: BTreeMap<AlertName, AlertTarget>,
     },
-    /// Forgets the CHAP credentials of an initiator. Idempotent.
+    /// Removes the CHAP credentials of an initiator. Idempotent.
     ClearChap {
-        /// Whose.
+        /// The initiator.
         initiator: InitiatorName,
     },
-    /// Replaces the persistent reservations of a volume, as its primary in `epoch`.
+    /// Replaces the persistent reservations of a volume, on behalf of its primary in `epoch`.
     SaveReservations {
-        /// Which volume.
+        /// The volume.
         volume: VolumeId,
         /// Epoch of the primary that proposes it.
         epoch: u32,
-        /// How often they had been saved when that was last looked at: what was saved since then is not replaced by what
-        /// was decided before. Entries of older programs do not say.
+        /// The revision that the proposer last saw, so that a late command cannot overwrite newer reservations. Absent
+        /// in entries of older releases.
         #[serde(default)]
         expected_revision: Option<u64>,
-        /// Registrations in it: while there are any, deleting the volume needs force.
+        /// The number of registrations. While there are any, deleting the volume requires force.
         registration_count: u32,
         /// Encoded by the logical unit, with its own version.
         #[serde(with = "super::hexadecimal")]
@@ -345,91 +344,92 @@ pub enum Command {
     },
     /// Replaces the settings.
     ChangeSettings {
-        /// All of them.
+        /// The complete settings.
         settings: Settings,
     },
-    /// Goes over to a newer format of this state and of these commands: every voter knows it. Idempotent.
+    /// Upgrades the state and the commands to a newer format, which every voter supports. Idempotent.
     RaiseFormat {
-        /// Which.
+        /// The new format.
         format: u32,
     },
-    /// Somebody is told when something is the matter, in place of who had that name before.
+    /// Adds an alert recipient, or replaces the one with that name.
     SetAlert {
         /// Its name.
         name: AlertName,
-        /// Who, and how.
+        /// The recipient.
         target: AlertTarget,
     },
-    /// Takes that back. Idempotent.
+    /// Removes an alert recipient. Idempotent.
     RemoveAlert {
         /// Its name.
         name: AlertName,
     },
-    /// Somebody may sign in to the console.
+    /// Adds a console user.
     AddUser {
-        /// His name, not that of another user.
+        /// The user's name, which must be unused.
         name: UserName,
-        /// What he may do.
+        /// The user's role.
         role: Role,
-        /// How his password is checked.
+        /// The password hash.
         password: Option<PasswordHash>,
-        /// By which he may set one.
+        /// A link with which the user can set a password.
         invitation: Option<Invitation>,
     },
-    /// Takes that back, with all tokens. Idempotent.
+    /// Removes a user and their tokens. Idempotent.
     RemoveUser {
-        /// Whose.
+        /// The user.
         name: UserName,
     },
-    /// Changes what a user may do.
+    /// Changes a user's role.
     SetUserRole {
-        /// Who.
+        /// The user.
         name: UserName,
-        /// What he may do.
+        /// The new role.
         role: Role,
     },
-    /// Sets a user's password. A link that he had is void from then on.
+    /// Sets a user's password and invalidates their password link.
     SetPassword {
-        /// Whose.
+        /// The user.
         name: UserName,
-        /// How it is checked.
+        /// The password hash.
         password: PasswordHash,
-        /// The link by which it is set, which has to be his present one; none when an administrator does it, or he himself.
+        /// The key of the link used, which must be the user's current one. `None` if an administrator or the signed-in
+        /// user sets the password.
         by: Option<KeyDigest>,
-        /// When, in milliseconds since 1970.
+        /// The time, in milliseconds since the Unix epoch.
         set_unix_ms: u64,
     },
-    /// Gives a user a link by which he sets a password, in place of an earlier one.
+    /// Gives a user a link for setting a password, replacing any earlier link.
     InviteUser {
-        /// Whom.
+        /// The user.
         name: UserName,
         /// The link.
         invitation: Invitation,
     },
-    /// Gives a user a token for scripts.
+    /// Gives a user an API token.
     AddToken {
-        /// Whom.
+        /// The user.
         user: UserName,
-        /// What it is for.
+        /// The token's name.
         name: TokenName,
         /// The token.
         token: ApiToken,
     },
-    /// Takes that back. Idempotent.
+    /// Removes an API token. Idempotent.
     RemoveToken {
-        /// Whose.
+        /// The user.
         user: UserName,
-        /// Which.
+        /// The token's name.
         name: TokenName,
     },
 }
 
-/// What an accepted command did.
+/// The result of an accepted command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It changed the state.
+    /// The state changed.
     Changed,
-    /// The state already was as asked.
+    /// The state was already as requested.
     Unchanged,
     /// A volume was created.
     VolumeCreated {
@@ -448,12 +448,12 @@ pub enum Outcome {
     },
     /// Reservations were saved.
     ReservationsSaved {
-        /// How often this volume's have been saved.
+        /// Their new revision.
         revision: u64,
     },
-    /// The volume is open to every initiator, which is to be said aloud.
+    /// The volume is open to all initiators. The caller should warn about that.
     OpenToEveryone {
-        /// Whether it was not before.
+        /// Whether this command opened it.
         is_new: bool,
     },
 }

@@ -1,9 +1,9 @@
-//! Formats of the control state and of the log's commands, and when a cluster goes over to a newer one.
+//! Formats of the control state and its commands, and how a cluster upgrades to a newer one.
 //!
-//! A program reads the newest format that it knows and all older ones. A cluster keeps the format that it has until every
-//! voter knows a newer one; then its leader raises it ([`Command::RaiseFormat`]). Until then nothing is proposed, nor kept in
-//! a snapshot of the state, that the older programs among the voters can't read, so members are brought to a new release
-//! one after the other, and back. From then on a program that does not know the format is refused.
+//! A release reads its own format and all older ones. A cluster keeps its format until every voter supports a newer
+//! one; then the leader raises it ([`Command::RaiseFormat`]). Until then, no command or snapshot contains anything that
+//! an older voter cannot read, so members can be upgraded or downgraded one at a time. Afterwards, a release that does
+//! not support the format is refused.
 
 use super::access::AllowedInitiator;
 use super::alert::AlertTarget;
@@ -15,26 +15,26 @@ use super::schedule::SCHEDULES_FORMAT;
 use super::secret::{SEALING_FORMAT, Secret, URL_SEALING_FORMAT};
 use super::{Command, ControlState, Outcome, Rejection};
 
-/// The newest format that this program knows.
+/// The newest format that this release supports.
 pub const NEWEST_FORMAT: u32 = 16;
 
-/// From this one on blocks may be shared inside pools. The state itself says nothing new in it: that all members know it says
-/// that none of them is of a release that can't open such a pool.
+/// The first format in which pools may share blocks. It adds nothing to the state; it only proves that every member can
+/// open such a pool.
 pub const SHARING_FORMAT: u32 = 11;
 
-/// From this one on checkpoints of pools may have the map packed, which releases before can't read.
+/// The first format in which pool checkpoints may pack the map, which earlier releases cannot read.
 pub const PACKING_FORMAT: u32 = 12;
 
-/// The oldest that it writes: what older ones did not have is filled in when they are read.
+/// The oldest format that this release writes. Fields missing from older formats are filled in on reading.
 const OLDEST_WRITTEN: u32 = 8;
 
-/// The newest format that a program knows which speaks this version of the control protocol.
+/// The newest format supported by a release with this control protocol version.
 #[must_use]
 pub fn of_version(control_version: u32) -> u32 {
     control_version.saturating_add(OLDEST_WRITTEN - 1)
 }
 
-/// The oldest version of the control protocol whose programs know this format.
+/// The oldest control protocol version that supports this format.
 #[must_use]
 pub fn version_of(format: u32) -> u32 {
     format.saturating_sub(OLDEST_WRITTEN - 1).max(1)
@@ -47,18 +47,18 @@ impl ControlState {
         self.format
     }
 
-    /// The state before the first command, of a cluster whose founder knows no newer format than this.
+    /// The initial state of a cluster whose founder supports formats up to `newest_known`.
     #[must_use]
     pub fn in_format(newest_known: u32) -> Self {
         Self { format: newest_known.clamp(OLDEST_WRITTEN, NEWEST_FORMAT), ..Self::new() }
     }
 
-    /// The format in which a state that was read is kept.
+    /// The format that a state has after being read in format `read`.
     pub(super) fn kept_format(read: u32) -> u32 {
         read.max(OLDEST_WRITTEN)
     }
 
-    /// The command has to be one of the state's format.
+    /// Checks that the state's format supports the command.
     pub(crate) fn check_format(&self, command: &Command) -> Result<(), Rejection> {
         let needed = command.format();
         if needed <= self.format || matches!(command, Command::RaiseFormat { .. }) {
@@ -77,7 +77,7 @@ impl ControlState {
 }
 
 impl Command {
-    /// The oldest format that can say this.
+    /// The oldest format that can express this command.
     #[must_use]
     pub fn format(&self) -> u32 {
         match self {

@@ -1,24 +1,17 @@
-//! Opaque bytes as hexadecimal text, which is a fraction of what a list of numbers takes.
+//! Serializes opaque bytes as hexadecimal text, which is much shorter than a JSON list of numbers.
 
+use gemel_message::message;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serializer};
 
 pub(super) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-    let digit = |value: u8| char::from(DIGITS[usize::from(value)]);
-    let text: String = bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
-    serializer.serialize_str(&text)
+    serializer.serialize_str(&hex::encode(bytes))
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
     let text = String::deserialize(deserializer)?;
-    let value = |digit: &u8| char::from(*digit).to_digit(16);
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let decoded: Option<Vec<u8>> =
-        pairs.iter().map(|[high, low]| Some((value(high)? << 4 | value(low)?) as u8)).collect();
-    decoded.filter(|_| rest.is_empty()).ok_or_else(|| D::Error::custom("not pairs of hexadecimal digits"))
+    hex::decode(text).map_err(|_| D::Error::custom(message!("control-state-hex-invalid")))
 }
-
-const DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 #[cfg(test)]
 mod tests {

@@ -1,17 +1,17 @@
-//! Which versions belong to a volume's present history, so that a replica that was away knows what to
-//! give up before it receives what is newer.
+//! Which versions belong to a volume's current history, so that a returning replica knows what to discard before it is
+//! resynced.
 //!
-//! A version is an epoch and a sequence number. Within an epoch the replicas have the same versions up to
-//! where the next epoch begins; beyond that point whoever wrote them was alone and unacknowledged. A
-//! forced primary is different: it lacks acknowledged versions of *several* epochs, so the first sequence
-//! numbers of epochs do not say which, and each force records what was kept. So does a take-over by a
-//! node, or a restart of one, that lacks what was in flight already when the epoch before began (epochs of
-//! one primary begin with writes in flight).
+//! A version is an epoch and a sequence number. Within an epoch, both replicas have the same versions up to the start
+//! of the next epoch. Versions beyond that point reached only one node and were never acknowledged. A forced primary is
+//! different: it may lack acknowledged versions of *several* epochs. The epochs' first sequence numbers cannot express
+//! that, so each force records what was kept. So does a failover to, or a restart of, a node that lacks writes that
+//! were already in flight when the previous epoch began (consecutive epochs of one primary can begin with writes in
+//! flight).
 //!
-//! Sequence numbers grow along the history, over all epochs. So "through (e, n)" is said of both parts: a
-//! version of an older epoch with a number above n is not of the history that this point lies in. A
-//! primary that goes on into a new epoch has such versions in flight: (1, 15), then (2, 16), and a take-over
-//! from a replica at (1, 14) gives up both, though (1, 15) compares as less than (2, 14).
+//! Sequence numbers increase along the history, across epochs. "Through (e, n)" therefore limits both components: a
+//! version of an older epoch with a sequence number above n is not part of that history. A primary that continues into
+//! a new epoch can have such versions in flight. Given (1, 15) followed by (2, 16), a failover to a replica at (1, 14)
+//! discards both, although (1, 15) compares less than (2, 14).
 
 use std::collections::BTreeMap;
 
@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use super::volume::VolumeRecord;
 use gemel_base::units::Version;
 
-/// The version through which a primary had everything: all whose epoch is at most this one's, and whose
-/// sequence number is at most this one's.
+/// The version through which a primary had all writes: those whose epoch and sequence number are both at most this
+/// one's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeptThrough {
@@ -43,19 +43,19 @@ impl From<KeptThrough> for Version {
     }
 }
 
-/// What a returning replica is to do with what it has.
+/// What a returning replica must do with its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommonPoint {
-    /// All that it has belongs to the history: it only lacks what is newer.
+    /// All its data belongs to the history; it only lacks newer writes.
     Everything,
-    /// It gives up every version whose epoch or whose sequence number is beyond this one's.
+    /// It discards every version whose epoch or sequence number exceeds this one's.
     Through(KeptThrough),
-    /// It was away for longer than epochs are remembered: it is compared, or copied, as a whole.
+    /// It is older than the recorded epochs, so it is compared or copied in full.
     Unknown,
 }
 
 impl VolumeRecord {
-    /// Where a replica whose newest version is `newest` parts from the present history.
+    /// Where a replica whose newest version is `newest` diverges from the current history.
     #[must_use]
     pub fn common_point(&self, newest: KeptThrough) -> CommonPoint {
         if self.epoch_starts.keys().next().is_some_and(|first| newest.epoch < *first) && newest.epoch > 0 {
@@ -72,7 +72,7 @@ impl VolumeRecord {
         if kept == newest { CommonPoint::Everything } else { CommonPoint::Through(kept) }
     }
 
-    /// Whether a force has given up a version, or a take-over that was like one: who has it may have had it acknowledged.
+    /// Whether a force, or a failover recorded like one, discarded this version. It may have been acknowledged.
     #[must_use]
     pub fn has_given_up(&self, version: Version) -> bool {
         self.forks_after(version.epoch).any(|kept| !version.is_covered_by((*kept).into()))

@@ -1,6 +1,6 @@
-//! Host groups: initiators that are let in together, under one name on access lists.
+//! Host groups: sets of initiators that appear on access lists under one name.
 //!
-//! Invariant: a group that is on an access list is there.
+//! Invariant: every group on an access list exists.
 
 use std::collections::BTreeSet;
 
@@ -21,13 +21,13 @@ impl ControlState {
         self.host_groups.get(name)
     }
 
-    /// Names of the volumes on whose access lists a group is.
+    /// Names of the volumes whose access lists include the group.
     pub fn volumes_of_group(&self, name: &HostGroupName) -> impl Iterator<Item = &VolumeName> {
         let entry = AllowedInitiator::Group(name.clone());
         self.volumes().filter(move |record| record.access.contains(&entry)).map(|record| &record.name)
     }
 
-    /// Whom a volume's access list lets in, groups taken apart: names of initiators, and `*` for everyone.
+    /// A volume's access list with groups expanded: initiator names, and `*` for all initiators.
     #[must_use]
     pub fn let_in(&self, record: &VolumeRecord) -> BTreeSet<String> {
         let names = |entry: &AllowedInitiator| match entry {
@@ -47,12 +47,12 @@ impl ControlState {
     ) -> Result<Outcome, Rejection> {
         let before = self.host_groups.get(&name);
         if before.is_none() && self.host_groups.len() >= MOST_GROUPS {
-            return Err(Rejection::LimitReached { what: "host groups", limit: MOST_GROUPS });
+            return Err(Rejection::LimitReached { what: "host-groups", limit: MOST_GROUPS });
         }
         let mut initiators: BTreeSet<_> = before.into_iter().flatten().cloned().chain(added).collect();
         initiators.retain(|initiator| !removed.contains(initiator));
         if initiators.len() > MOST_INITIATORS {
-            let what = "initiators in this host group";
+            let what = "group-initiators";
             return Err(Rejection::LimitReached { what, limit: MOST_INITIATORS });
         }
         if before == Some(&initiators) {
@@ -69,7 +69,7 @@ impl ControlState {
         Ok(if self.host_groups.remove(name).is_some() { Outcome::Changed } else { Outcome::Unchanged })
     }
 
-    /// Whether an access list names a group that is not there.
+    /// Whether an access list names a group that does not exist.
     pub(super) fn lacks_host_group(&self) -> bool {
         let is_unknown = |entry: &AllowedInitiator| match entry {
             AllowedInitiator::Group(group) => !self.host_groups.contains_key(group),

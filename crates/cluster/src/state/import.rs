@@ -1,5 +1,5 @@
-//! An import that is under way. It is on record so that whichever node serves the volume undoes it after a crash, and so that
-//! no host sees a half-written volume.
+//! Imports in progress. They are recorded so that whichever node serves the volume can undo them after a crash, and so
+//! that no host sees a half-written volume.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,28 +10,28 @@ use gemel_base::units::VolumeId;
 /// An import into a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Import {
-    /// A random number; part of the names of its snapshots.
+    /// A random number, used in the names of the import's snapshots.
     pub id: u32,
-    /// Whether the volume was created for it.
+    /// Whether the volume was created for this import.
     pub is_new_volume: bool,
-    /// How far it is.
+    /// The current phase.
     pub phase: ImportPhase,
 }
 
-/// How far an import is.
+/// The phase of an import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ImportPhase {
     /// The volume is being written.
     Writing,
-    /// It can no longer succeed, and is to be undone.
+    /// The import has failed and must be undone.
     Aborted,
-    /// It is complete or undone. Its snapshots are still to be deleted.
+    /// The import is complete or undone. Its snapshots must still be deleted.
     CleaningUp,
 }
 
 impl VolumeRecord {
-    /// Whether an import keeps hosts away.
+    /// Whether an import blocks host access.
     #[must_use]
     pub fn is_being_imported(&self) -> bool {
         self.import.is_some_and(|import| import.phase != ImportPhase::CleaningUp)

@@ -1,26 +1,26 @@
-//! Limits of a volume: how much it does in a second, and what it takes of the pools.
+//! A volume's IOPS and bandwidth limits, quota and reserved space.
 
 use serde::{Deserialize, Serialize};
 
 use super::{ControlState, Outcome, Rejection};
 use crate::name::VolumeName;
 
-/// What a volume may take of what all share. Zero stands for no limit.
+/// A volume's limits on shared resources. Zero means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct VolumeLimits {
-    /// Reads, writes and the like in a second.
+    /// Maximum I/O operations per second.
     pub iops: u64,
-    /// Bytes that they transfer in a second.
+    /// Maximum bytes transferred per second.
     pub bytes_per_second: u64,
-    /// Space that it takes with its snapshots, before parity.
+    /// Maximum space for the volume and its snapshots, excluding parity.
     pub quota_bytes: u64,
-    /// Space that is kept for it in the pools: zero for none.
+    /// Space reserved for the volume in the pools; zero for none.
     pub reserved_bytes: u64,
 }
 
 impl VolumeLimits {
-    /// Whether a host would still be served before it gives up.
+    /// Checks that the quota covers the reserved space, and that the limits do not make hosts time out.
     pub(super) fn check(&self) -> Result<(), Rejection> {
         let in_range = |limit: u64, least: u64| limit == 0 || limit >= least;
         if self.quota_bytes > 0 && self.reserved_bytes > self.quota_bytes {
@@ -46,7 +46,7 @@ impl ControlState {
     }
 }
 
-/// A host whose queue of 128 is full waits a few seconds then.
+/// At this rate, a host with a full queue of 128 commands waits a few seconds.
 const LEAST_IOPS: u64 = 20;
-/// Commands of the largest transfer, 8 MiB, take eight seconds then.
+/// At this rate, the largest transfer (8 MiB) takes eight seconds.
 const LEAST_BYTES_PER_SECOND: u64 = 1 << 20;

@@ -1,13 +1,11 @@
-//! The control state: a deterministic machine that turns a log of [`Command`]s into what the cluster
-//! agrees on.
+//! The control state: a deterministic state machine that applies a log of [`Command`]s.
 //!
-//! Guarantees: equal logs make equal states, byte for byte when encoded; a rejected command changes
-//! nothing but [`ControlState::applied_index`]; every change is idempotent, or guarded by a name, or
-//! a compare-and-swap on a volume's epoch. What is decoded has passed the same checks as what is
-//! typed in.
+//! Guarantees: equal logs produce equal states, byte for byte when encoded. A rejected command changes only
+//! [`ControlState::applied_index`]. Every change is idempotent, guarded by a name, or a compare-and-swap on a volume's
+//! epoch. A decoded state passes the same checks as user input.
 //!
-//! Left to others: the log and its durability (the daemon, later consensus), leases, and doing what
-//! the state says (the daemon).
+//! The log and its durability belong to Raft, or to the daemon on a single node. Leases are separate, and the daemon
+//! acts on the state.
 
 pub mod access;
 pub mod administrator;
@@ -22,6 +20,7 @@ pub mod import;
 pub mod limits;
 pub mod node;
 pub mod portals;
+mod reason;
 pub mod recovery;
 mod rejection;
 pub mod retention;
@@ -38,6 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
 use self::access::InitiatorChap;
@@ -65,9 +65,9 @@ pub struct ControlState {
     nodes: BTreeMap<NodeName, Node>,
     #[serde(default)]
     witness: Option<Description>,
-    /// The greatest number ever given to a volume.
+    /// The highest volume number ever assigned.
     last_volume_id: u32,
-    /// Each change makes another state, which shares the records that it leaves alone: there may be thousands.
+    /// Each change creates a new state, which shares the unchanged records; there may be thousands.
     #[serde(with = "shared_records")]
     volumes: BTreeMap<VolumeId, Arc<VolumeRecord>>,
     tombstones: BTreeMap<VolumeId, Tombstone>,
@@ -77,7 +77,7 @@ pub struct ControlState {
     alerts: BTreeMap<AlertName, AlertTarget>,
     #[serde(default)]
     users: BTreeMap<UserName, User>,
-    /// Keys of machines that were removed or replaced: their certificates are void.
+    /// Revoked keys of machines that were removed or replaced.
     #[serde(default)]
     void_keys: BTreeSet<KeyFingerprint>,
     /// Since format 9.
@@ -86,10 +86,11 @@ pub struct ControlState {
     /// Since format 9.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     revoked_administrators: BTreeSet<NodeName>,
-    /// How often secrets in clear text have been set since format 10.
+    /// Number of times that an unencrypted secret has been set since format 10.
     #[serde(default, skip_serializing_if = "is_zero")]
     clear_secrets_revision: u64,
-    /// Of nodes and the witness, by their names, as a room may be known before its machine has joined. Since format 15.
+    /// Rooms of nodes and the witness, by member name, because a room may be set before its machine joins. Since format
+    /// 15.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     rooms: BTreeMap<NodeName, RoomName>,
 }
@@ -119,18 +120,18 @@ impl ControlState {
         }
     }
 
-    /// The state of a cluster that begins with these commands, which together count as the first entry.
+    /// The state of a cluster that starts with these commands, which together count as the first entry.
     ///
     /// # Errors
-    /// [`Rejection`] of the first command that does not follow from those before it.
+    /// The [`Rejection`] of the first command that fails.
     pub fn founded(commands: impl IntoIterator<Item = Command>) -> Result<Self, Rejection> {
         Self::new().beginning_with(commands)
     }
 
-    /// [`Self::founded`], from a state in which nothing has been done.
+    /// Like [`Self::founded`], starting from this empty state.
     ///
     /// # Errors
-    /// [`Rejection`] of the first command that does not follow from those before it.
+    /// The [`Rejection`] of the first command that fails.
     pub fn beginning_with(self, commands: impl IntoIterator<Item = Command>) -> Result<Self, Rejection> {
         let mut state = self;
         for command in commands {
@@ -140,19 +141,19 @@ impl ControlState {
         Ok(state)
     }
 
-    /// [`Self::apply_proposed`] of a command of which nobody asks who proposed it.
+    /// Like [`Self::apply_proposed`], for a command whose proposer does not matter.
     ///
     /// # Errors
-    /// [`Rejection`] when the state does not allow the command; the entry counts as applied then too.
+    /// [`Rejection`] if the state does not allow the command. The entry still counts as applied.
     pub fn apply(&mut self, index: u64, command: Command) -> Result<Outcome, Rejection> {
         self.apply_proposed(index, 0, command)
     }
 
-    /// Applies the log's entry `index`, the next after [`Self::applied_index`] or a later one, which the process with
-    /// the random number `life` has proposed, as the entry says.
+    /// Applies log entry `index`, which must be greater than [`Self::applied_index`]. `life` is the proposer's
+    /// incarnation, as recorded in the entry.
     ///
     /// # Errors
-    /// [`Rejection`] when the state does not allow the command; the entry counts as applied then too.
+    /// [`Rejection`] if the state does not allow the command. The entry still counts as applied.
     pub fn apply_proposed(&mut self, index: u64, life: u64, command: Command) -> Result<Outcome, Rejection> {
         if index <= self.applied_index {
             return Err(Rejection::AlreadyApplied { index, applied_index: self.applied_index });
@@ -183,22 +184,22 @@ impl ControlState {
         &self.settings
     }
 
-    /// The iSCSI target name of a volume; none before the cluster exists.
+    /// The iSCSI target name of a volume; `None` before the cluster exists.
     #[must_use]
     pub fn target_name(&self, volume: &VolumeName) -> Option<String> {
         self.cluster.as_ref().map(|cluster| target_name(&cluster.name, volume))
     }
 
-    /// The state as bytes, equal for equal states. Those of a single node hold secrets in clear text.
+    /// Encodes the state; equal states give equal bytes. On a single node, the result contains unencrypted secrets.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("maps with text keys and plain values always encode")
     }
 
-    /// The state that [`Self::encode`] made these bytes of.
+    /// Decodes the output of [`Self::encode`].
     ///
     /// # Errors
-    /// [`DecodeError`] when a newer version made them, or something else.
+    /// [`DecodeError`] if a newer release wrote the bytes, or if they are invalid.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let Header { format } = serde_json::from_slice(bytes).map_err(DecodeError::malformed)?;
         if format > NEWEST_FORMAT {
@@ -212,24 +213,24 @@ impl ControlState {
         }
     }
 
-    /// Which invariant the state breaks; none when it is sound, as it is after every command.
+    /// The keyword of the invariant that the state violates, if any. Every command preserves the invariants.
     fn flaw(&self) -> Option<&'static str> {
         let is_empty = self.nodes.is_empty() && self.volumes.is_empty() && self.tombstones.is_empty();
         let names: BTreeSet<_> = self.volumes.values().map(|record| &record.name).collect();
         let greatest = self.volumes.keys().chain(self.tombstones.keys()).max();
         let dead = |id| self.tombstones.contains_key(id);
         if self.cluster.is_none() && !is_empty {
-            Some("there are nodes or volumes but no cluster")
+            Some("no-cluster")
         } else if names.len() < self.volumes.len() {
-            Some("two volumes have the same name")
+            Some("duplicate-name")
         } else if greatest.is_some_and(|id| id.0 > self.last_volume_id) {
-            Some("a volume has a number that was never given")
+            Some("unassigned-number")
         } else if self.volumes.iter().any(|(id, record)| *id != record.id || dead(id)) {
-            Some("a volume has the number of another one")
+            Some("duplicate-number")
         } else if self.lacks_host_group() {
-            Some("an access list names a host group that is not there")
+            Some("missing-host-group")
         } else if !self.nodes.values().all(|node| portals::are_sound(&node.portals)) {
-            Some("a node's portals can't be such")
+            Some("portals")
         } else if let Some(flaw) = clone::flaw(&self.volumes) {
             Some(flaw)
         } else {
@@ -385,7 +386,7 @@ pub struct Cluster {
     pub name: ClusterName,
     /// Its identity, part of every logical unit's identity.
     pub uuid: ClusterUuid,
-    /// When it was created, in milliseconds since 1970.
+    /// When it was created, in milliseconds since the Unix epoch.
     pub created_unix_ms: u64,
 }
 
@@ -396,7 +397,7 @@ pub struct ClusterUuid(pub [u8; 16]);
 
 impl fmt::Display for ClusterUuid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -415,33 +416,38 @@ impl From<ClusterUuid> for String {
 impl TryFrom<String> for ClusterUuid {
     type Error = BadUuid;
     fn try_from(text: String) -> Result<Self, BadUuid> {
-        let is_plain = text.len() == 32 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let number = u128::from_str_radix(&text, 16).ok().filter(|_| is_plain).ok_or(BadUuid)?;
-        Ok(Self(number.to_be_bytes()))
+        let mut bytes = [0; 16];
+        hex::decode_to_slice(text, &mut bytes).map_err(|_| BadUuid)?;
+        Ok(Self(bytes))
     }
 }
 
-/// A text that is not 32 hexadecimal digits.
+/// The text is not 32 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a cluster's UUID is 32 hexadecimal digits")]
+#[error("{}", self.to_message())]
 pub struct BadUuid;
 
-/// What an administrator may choose for the whole cluster.
+impl ToMessage for BadUuid {
+    fn to_message(&self) -> Message {
+        message!("cluster-uuid-invalid")
+    }
+}
+
+/// Cluster-wide settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// Share of a pool in use from which hosts and administrators are warned, in percent.
+    /// Pool usage, in percent, at which hosts and administrators are warned.
     pub space_warning_percent: u8,
-    /// Most that bringing a volume's replica up to date copies a second; none without a limit: redundancy comes
-    /// first.
+    /// Maximum resync rate. `None` means unlimited, which restores redundancy soonest.
     pub resync_limit_bytes_per_second: Option<u64>,
-    /// Share of a pool in use from which it is an error, in percent, where another one than the usual was set. Since format 9.
+    /// Pool usage, in percent, that counts as an error, if it differs from the default. Since format 9.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub space_error_percent: Option<u8>,
 }
 
 impl Settings {
-    /// Shares of a pool in use from which there is a warning, and an error, which is not the lesser one.
+    /// The warning and error thresholds of pool usage. The error threshold is never the lower one.
     #[must_use]
     pub fn space_thresholds_percent(&self) -> (u8, u8) {
         let error = self.space_error_percent.unwrap_or(SPACE_ERROR_PERCENT);
@@ -460,7 +466,7 @@ impl Settings {
     }
 }
 
-/// Share of a pool in use from which it is an error, unless another one is set.
+/// Default pool usage that counts as an error.
 const SPACE_ERROR_PERCENT: u8 = 90;
 
 impl Default for Settings {
@@ -469,27 +475,37 @@ impl Default for Settings {
     }
 }
 
-/// Why bytes are not a control state.
+/// Why a control state cannot be decoded.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum DecodeError {
-    /// A newer version of this program wrote them.
-    #[error("the control state has format {format}, newer than this program knows: use the newer program")]
+    /// A newer release wrote it.
     Newer {
         /// Its format.
         format: u32,
     },
-    /// They have the right form and break an invariant.
-    #[error("the control state contradicts itself: {flaw}")]
+    /// It is well-formed but violates an invariant.
     Inconsistent {
-        /// Which.
+        /// The violation, as a keyword that the message catalogue describes.
         flaw: &'static str,
     },
-    /// They are damaged, or something else.
-    #[error("the control state cannot be read")]
+    /// It is damaged, or is not a control state.
     Malformed {
-        /// Where and why.
+        /// The parser's error.
         source: serde_json::Error,
     },
+}
+
+impl ToMessage for DecodeError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Newer { format } => message!("control-state-too-new", format),
+            Self::Inconsistent { flaw } => {
+                message!("control-state-inconsistent", flaw = Message::plain(flaw))
+            }
+            Self::Malformed { .. } => message!("control-state-unreadable"),
+        }
+    }
 }
 
 impl DecodeError {

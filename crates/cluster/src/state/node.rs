@@ -1,7 +1,8 @@
-//! Nodes and the witness in the control state: where they are and how they prove who they are.
+//! Nodes and the witness in the control state: their addresses, keys and rooms.
 
 use std::collections::BTreeSet;
 
+use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
 use super::portals::NodePortal;
@@ -14,35 +15,35 @@ use gemel_base::units::VolumeId;
 pub struct Node {
     /// Portal group of its iSCSI portals.
     pub portal_group_tag: u16,
-    /// Where it is; empty until it was said.
+    /// Its addresses and key; empty until set.
     #[serde(default)]
     pub description: Description,
-    /// Whether it is to be free of what it serves, as somebody works on it.
+    /// Whether it is in maintenance mode, in which it hands its volumes to its peer.
     #[serde(default)]
     pub is_in_maintenance: bool,
-    /// Where hosts reach it; none until it was said. Since format 14.
+    /// Its iSCSI portals; empty until reported. Since format 14.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub portals: Vec<NodePortal>,
-    /// The identity of its pool, once it has reported that. Since format 16.
+    /// The identity of its pool, once reported. Since format 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<ClusterUuid>,
 }
 
-/// Where a node or the witness is, and how it proves who it is.
+/// The addresses and key of a node or the witness.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Description {
-    /// Addresses (host and port) for the others, the preferred one first; two when there are two links.
+    /// Addresses (host and port) for the other members, preferred first; two if there are two links.
     pub addresses: Vec<String>,
-    /// Of no use: nobody ever said it here. [`ControlState::room`] has it.
+    /// Unused and always empty. See [`ControlState::room`].
     pub room: String,
-    /// The key of its certificate; empty until it was seen. Nobody else is taken for it.
+    /// The key of its certificate; empty until first seen. No other key is accepted for this member.
     #[serde(alias = "certificate_sha256")]
     pub key: KeyFingerprint,
 }
 
-/// SHA-256 of the public key in a member's certificate (its SubjectPublicKeyInfo, RFC 5280): it stays when a certificate is
-/// made once more for the same key.
+/// SHA-256 of the public key in a member's certificate (its SubjectPublicKeyInfo, RFC 5280). It does not change when
+/// the certificate is reissued for the same key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct KeyFingerprint(#[serde(with = "super::hexadecimal")] pub Vec<u8>);
@@ -59,17 +60,23 @@ impl KeyFingerprint {
     }
 }
 
-/// Why a machine is not taken for a member, though its certificate says so.
+/// Why a machine with a valid certificate is not accepted as a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum KeyRefused {
-    /// Another machine has its place, or it was removed.
-    #[error(
-        "its certificate is void: it was removed from the cluster, or another machine has taken its place"
-    )]
+    /// The machine was replaced or removed.
     Void,
-    /// The cluster knows another key of it.
-    #[error("its certificate is not that of the machine which the cluster knows by this name")]
+    /// The cluster has another key for this member.
     Other,
+}
+
+impl ToMessage for KeyRefused {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Void => message!("member-certificate-revoked"),
+            Self::Other => message!("member-certificate-mismatch"),
+        }
+    }
 }
 
 impl Description {
@@ -83,7 +90,7 @@ impl Description {
     }
 
     pub(super) fn flaw(&self) -> Option<&'static str> {
-        self.check().err().map(|_| "a node is described in an impossible way")
+        self.check().err().map(|_| "node-description")
     }
 }
 
@@ -104,7 +111,7 @@ impl ControlState {
             return Ok(Outcome::Unchanged);
         }
         let used: BTreeSet<u16> = self.nodes.values().map(|node| node.portal_group_tag).collect();
-        // The lowest tag that is free: a node that replaces another one gets its tag.
+        // Use the lowest free tag, so that a replacement node gets the tag of its predecessor.
         let free = (1..=MOST_NODES as u16).find(|tag| !used.contains(tag));
         let Some(portal_group_tag) = free else {
             return Err(Rejection::LimitReached { what: "nodes", limit: MOST_NODES });
@@ -136,7 +143,7 @@ impl ControlState {
         Ok(if before == is_on { Outcome::Unchanged } else { Outcome::Changed })
     }
 
-    /// The room in which a node or the witness stands, where somebody has said so.
+    /// The room of a node or the witness, if set.
     #[must_use]
     pub fn room(&self, member: &NodeName) -> Option<&RoomName> {
         self.rooms.get(member)
@@ -180,7 +187,7 @@ impl ControlState {
         }
     }
 
-    /// The key of a node, or of the witness; empty while it is not known, none while there is no such member.
+    /// The key of a node, or of the witness. It is empty while unknown, and `None` if there is no such member.
     #[must_use]
     pub fn key_of(&self, node: Option<&NodeName>) -> Option<&KeyFingerprint> {
         let description = match node {
@@ -247,7 +254,7 @@ impl ControlState {
         for record in self.volumes.values_mut().map(std::sync::Arc::make_mut) {
             record.home = record.home.take().filter(|home| home != name);
         }
-        // What it held is gone with it.
+        // Its copies of deleted volumes are gone with it.
         let deleted: Vec<VolumeId> = self.tombstones.keys().copied().collect();
         for volume in deleted {
             self.volume_purged(volume, name);
@@ -256,14 +263,14 @@ impl ControlState {
     }
 }
 
-/// The format that knows rooms.
+/// The first format with rooms.
 pub const ROOMS_FORMAT: u32 = 15;
 
-/// Those of machines that were removed stay, as another one may take the place.
+/// Rooms of removed machines are kept for their replacements.
 const MOST_ROOMS: usize = 16;
 /// The pair. The witness holds no data and is not counted.
 const MOST_NODES: usize = 2;
-/// Two links, each by a name and an address of either family.
+/// Two links, each with a host name and addresses of both families.
 const MOST_ADDRESSES: usize = 8;
 /// Longest host name with a port.
 const LONGEST_TEXT_BYTES: usize = 262;

@@ -1,23 +1,24 @@
-//! Where hosts reach a node: its network portals (RFC 7143), as the node itself says, so that discovery at the other one names them too.
+//! A node's network portals (RFC 7143). Each node reports its own, so that discovery on the other node can list them
+//! too.
 //!
-//! Nothing of the cluster's own depends on them. An address is text here: the daemon, which knows sockets, makes one of it.
+//! The cluster itself does not depend on them. Addresses are text here; the daemon parses them.
 
 use serde::{Deserialize, Serialize};
 
 use super::{ControlState, Outcome, Rejection};
 use crate::name::NodeName;
 
-/// The format that knows portals of nodes.
+/// The first format with node portals.
 pub const PORTALS_FORMAT: u32 = 14;
 
-/// A place where hosts reach a node's targets.
+/// An address at which hosts reach a node's targets.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodePortal {
     /// `ADDRESS:PORT`, with an IPv6 address in brackets.
     pub address: String,
-    /// Of a portal on all addresses: bits of this one's prefix. It is for hosts in the same subnet. None where the configuration names
-    /// the address: that is for all.
+    /// For a portal that listens on all addresses: the prefix length of this address, which is offered to hosts in the
+    /// same subnet. `None` for an explicitly configured address, which is offered to all hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<u8>,
 }
@@ -31,7 +32,7 @@ impl NodePortal {
     }
 }
 
-/// Whether these can be the portals of a node.
+/// Whether this is a valid list of portals for one node.
 pub(super) fn are_sound(portals: &[NodePortal]) -> bool {
     portals.len() <= MOST_PORTALS && portals.iter().all(NodePortal::is_sound)
 }
@@ -54,7 +55,7 @@ impl ControlState {
     }
 }
 
-/// Portals of a node: machines with many containers have an address for each of their networks.
+/// Maximum portals per node. Machines with many containers have one address per container network.
 pub const MOST_PORTALS: usize = 128;
 /// Longest IPv6 address with a zone and a port.
 const LONGEST_ADDRESS_BYTES: usize = 80;

@@ -1,12 +1,11 @@
-//! What the control state does when a pool knows more than it does: after a restore from a backup, or the loss of a state
-//! directory.
+//! Recovery when a pool is newer than the control state, after a restore from backup or the loss of a state directory.
 //!
-//! Each volume has a [`VolumeLabel`] in its pools. A node reports its pool once at every start. A volume whose copy is newer
-//! than its record goes *into recovery*: no epoch of it begins until every node that may hold it has reported. Then the
-//! newest complete copy becomes the volume. A volume without a record is adopted the same way, by an administrator.
+//! Each volume has a [`VolumeLabel`] in its pools, and a node reports its pool at every start. A volume whose copy is
+//! newer than its record goes *into recovery*: no new epoch begins until every node that may hold it has reported. The
+//! newest complete copy then becomes the volume. An administrator adopts a volume without a record in the same way.
 //!
-//! Invariants: a volume's number is greater than that of every volume that a reported pool has ever held; an epoch that
-//! ends a recovery is greater than that of every reported copy.
+//! Invariants: a new volume's number is higher than any that a reported pool has ever held. An epoch that ends a
+//! recovery is higher than that of every reported copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,44 +13,45 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::clone::Origin;
+use super::reason;
 use super::volume::{NewVolume, Redundancy, SectorSize, Transition, VolumeRecord, Watermark};
 use super::{ClusterUuid, Command, ControlState, Outcome, Rejection};
 use crate::name::{NodeName, VolumeName};
 use gemel_base::units::{Version, VolumeId};
 
-/// The format that has labels, pool identities and recovery.
+/// The first format with labels, pool identities and recovery.
 pub const IDENTITY_FORMAT: u32 = 16;
 
-/// What a pool stores about a volume, so that the disks alone are enough to get it back.
+/// What a pool stores about a volume, so that it can be recovered from the disks alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeLabel {
     /// Its name.
     pub name: VolumeName,
-    /// What its WWID is made of.
+    /// The identity from which its WWID is derived.
     pub uuid: ClusterUuid,
-    /// When it was created, in milliseconds since 1970.
+    /// When it was created, in milliseconds since the Unix epoch.
     pub created_unix_ms: u64,
     /// Its size.
     pub size_bytes: u64,
-    /// Its logical block.
+    /// Its sector size.
     pub sector: SectorSize,
-    /// Whether it lives on one node or on both.
+    /// Whether it is local or mirrored.
     pub redundancy: Redundancy,
     /// [`VolumeRecord::revision`].
     pub revision: u32,
-    /// What it is a clone of.
+    /// Its origin, if it is a clone.
     pub origin: Option<Origin>,
 }
 
 impl VolumeLabel {
-    /// Whether both labels are of one volume, at whatever time.
+    /// Whether both labels belong to the same volume, possibly at different times.
     #[must_use]
     pub fn is_same_volume(&self, other: &Self) -> bool {
         (self.uuid, self.created_unix_ms) == (other.uuid, other.created_unix_ms)
     }
 }
 
-/// What one node has of a volume. The default is nothing.
+/// One node's copy of a volume. The default means that there is no copy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredCopy {
     /// The newest version in it.
@@ -62,7 +62,7 @@ pub struct StoredCopy {
     pub size_bytes: u64,
     /// The revision on its label.
     pub revision: u32,
-    /// What it is a clone of.
+    /// Its origin, if it is a clone.
     pub origin: Option<Origin>,
 }
 
@@ -71,7 +71,7 @@ impl StoredCopy {
         self.newest != Watermark::default()
     }
 
-    /// An epoch or a size is on record before it reaches a pool, so this shows that the record went back.
+    /// Epochs and sizes are recorded before they reach a pool, so a newer copy shows that the record was rolled back.
     fn is_newer_than(&self, record: &VolumeRecord) -> bool {
         self.newest.epoch > record.epoch || self.revision > record.revision
     }
@@ -80,7 +80,7 @@ impl StoredCopy {
 /// A volume as found in a pool.
 #[derive(Clone, Debug)]
 pub struct StoredVolume {
-    /// None where a release without labels wrote it.
+    /// `None` if a release without labels wrote the volume.
     pub label: Option<VolumeLabel>,
     /// Whether it was a replica of a mirrored volume.
     pub is_replica: bool,
@@ -88,12 +88,12 @@ pub struct StoredVolume {
     pub copy: StoredCopy,
 }
 
-/// What a pool holds.
+/// The contents of a pool.
 #[derive(Clone, Debug)]
 pub struct Inventory {
     /// Identity of the pool.
     pub pool: ClusterUuid,
-    /// No volume that it ever held had a greater number.
+    /// An upper bound on the volume numbers that it has ever held.
     pub last_volume_id: u32,
     /// Whether it is an older copy that an administrator has accepted.
     pub is_rolled_back: bool,
@@ -102,7 +102,8 @@ pub struct Inventory {
 }
 
 impl ControlState {
-    /// The identity of a volume: the cluster's, mixed with the volume's number, unless it was adopted with another one.
+    /// The identity of a volume: the cluster's UUID combined with the volume's number, unless it was adopted with
+    /// another one.
     #[must_use]
     pub fn volume_uuid(&self, record: &VolumeRecord) -> ClusterUuid {
         record.uuid.unwrap_or_else(|| self.derived_uuid(record.id))
@@ -115,7 +116,7 @@ impl ControlState {
         ClusterUuid((cluster ^ u128::from(id.0)).to_be_bytes())
     }
 
-    /// The greatest number that was given to a volume.
+    /// The highest volume number assigned so far.
     #[must_use]
     pub fn last_volume_id(&self) -> u32 {
         self.last_volume_id
@@ -136,7 +137,7 @@ impl ControlState {
         }
     }
 
-    /// The command by which `node` reports its pool.
+    /// The command with which `node` reports its pool.
     #[must_use]
     pub fn pool_report(&self, node: &NodeName, inventory: &Inventory) -> Command {
         Command::ReportPool {
@@ -148,7 +149,7 @@ impl ControlState {
         }
     }
 
-    /// The copies on `node` that this state has to hear of.
+    /// The copies on `node` that must be reported to this state.
     #[must_use]
     pub fn copies_to_report(&self, node: &NodeName, inventory: &Inventory) -> BTreeMap<VolumeId, StoredCopy> {
         let report = |record: &VolumeRecord| {
@@ -164,14 +165,14 @@ impl ControlState {
         self.volumes().filter(|record| record.may_be_on(node)).filter_map(report).collect()
     }
 
-    /// Whether a volume of this number is on record, or deleted and waiting to be purged.
+    /// Whether a volume with this number exists, or is deleted and waiting to be purged.
     #[must_use]
     pub fn knows_volume(&self, id: VolumeId) -> bool {
         self.volumes.contains_key(&id) || self.tombstones.contains_key(&id)
     }
 
-    /// This state as that of a cluster which is restored from a backup. Its pools may have survived, with any of its volumes
-    /// and with later ones.
+    /// Prepares this state for a cluster that is restored from a backup. Its pools may have survived, and may hold any
+    /// of its volumes as well as later ones.
     #[must_use]
     pub fn restored(mut self) -> Self {
         for record in self.volumes.values_mut().map(Arc::make_mut) {
@@ -243,13 +244,13 @@ impl ControlState {
         let epoch = record.epoch_after(&copies).saturating_add(EPOCHS_SKIPPED_BY_FORCE);
         record.epoch_starts = BTreeMap::from([(epoch, 0)]);
         record.forks = BTreeMap::from([(epoch, Version::default().into())]);
-        record.reason = "an administrator forced it, giving up the other node's copy".to_owned();
+        record.reason = reason::FORCED_RECOVERY.to_owned();
         self.continue_from(&mut record, (&node, &copies[&node]), (epoch, Transition::Force));
         self.volumes.insert(id, Arc::new(record));
         Ok(Outcome::EpochBegun { epoch })
     }
 
-    /// Ends a recovery of which all reports are in, unless no copy with data is complete.
+    /// Ends a recovery once all reports are in, unless every copy with data is incomplete.
     fn choose_copy(&self, record: &mut VolumeRecord) {
         let copies = record.recovery.clone().unwrap_or_default();
         let has_data = copies.values().any(StoredCopy::has_data);
@@ -260,23 +261,24 @@ impl ControlState {
         }
         record.recovery = None;
         for copy in copies.values() {
-            // Never smaller: a label may lag behind a resize.
+            // Never shrink: a label may lag behind a resize.
             record.size_bytes =
                 record.size_bytes.max(copy.size_bytes.min(super::volume::LARGEST_VOLUME_BYTES) & !0xfff);
             record.revision = record.revision.max(copy.revision);
         }
         let Some((node, copy)) = best else {
-            // Nothing was ever written, so sequence numbers begin again.
+            // Nothing was ever written, so sequence numbers restart.
             return record.epoch_starts.values_mut().for_each(|first| *first = 0);
         };
         let epoch = record.epoch_after(&copies);
         record.epoch_starts = BTreeMap::from([(epoch, copy.newest.sequence)]);
-        // Copies of one epoch share their history up to the shorter one's end. Any other copy is replaced as a whole.
+        // Copies of the same epoch share their history up to the end of the shorter one. Any other copy gets a full
+        // resync.
         if copies.values().all(|other| other.newest.epoch <= copy.newest.epoch) {
             record.epoch_starts.insert(copy.newest.epoch, 0);
         }
         record.forks.clear();
-        record.reason = format!("recovered from the pool of node {node}, which has the newest complete copy");
+        record.reason = reason::recovered_from(node);
         self.continue_from(record, (node, copy), (epoch, Transition::Restart));
     }
 
@@ -294,14 +296,14 @@ impl ControlState {
 }
 
 impl VolumeRecord {
-    /// Whether the volume is in recovery, and waits to hear what `node` has of it.
+    /// Whether the volume is in recovery and waiting for the report of `node`.
     #[must_use]
     pub fn awaits_report_of(&self, node: &NodeName) -> bool {
         self.may_be_on(node) && self.recovery.as_ref().is_some_and(|copies| !copies.contains_key(node))
     }
 
-    /// Whether an administrator has forced the volume to be what `node` has, without any history. A node that has nothing
-    /// of it then has all of it.
+    /// Whether an administrator has forced the volume to use the copy on `node`, without any history. Even an empty
+    /// copy then counts as complete.
     #[must_use]
     pub fn is_forced_onto(&self, node: &NodeName) -> bool {
         let keeps_nothing = self.forks.get(&self.epoch) == Some(&Version::default().into());
@@ -323,7 +325,8 @@ impl VolumeRecord {
     }
 }
 
-/// More volumes than a site creates after its last backup. Their WWIDs are not given again, even if their pools are gone.
+/// More volumes than a site creates after its last backup, so their WWIDs are never reused, even if their pools are
+/// lost.
 const IDS_SKIPPED_BY_RESTORE: u32 = 100_000;
-/// More epochs than a copy that was not reported has seen. When its node comes back, it is older than the volume.
+/// More epochs than an unreported copy can have seen, so that the copy counts as older when its node returns.
 const EPOCHS_SKIPPED_BY_FORCE: u32 = 1 << 20;

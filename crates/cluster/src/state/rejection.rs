@@ -2,36 +2,29 @@
 
 use crate::name::{HostGroupName, InitiatorName, NodeName, TokenName, UserName, VolumeName};
 use gemel_base::units::VolumeId;
+use gemel_message::{Message, ToMessage, message};
 
 /// A command that the state does not allow. Nothing was changed by it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum Rejection {
-    /// The log entry was applied before.
-    #[error("entry {index} was applied already, up to {applied_index}")]
+    /// The log entry was already applied.
     AlreadyApplied {
         /// Index of the entry.
         index: u64,
         /// Index of the last entry applied.
         applied_index: u64,
     },
-    /// Not every voter is known to understand the command.
-    #[error(
-        "a member of the cluster runs a release that does not know this yet (the control state has format {present}, and this \
-         needs {needed}): bring all members to the new release first; `gemel cluster show` tells their versions"
-    )]
+    /// Not every voter is known to support the command.
     NewerFormat {
-        /// Format that it needs.
+        /// The format that the command needs.
         needed: u32,
-        /// Format that the state has.
+        /// The state's current format.
         present: u32,
     },
     /// No host group has this name.
-    #[error("there is no host group {0}: `gemel access group list` shows those that exist")]
     NoSuchHostGroup(HostGroupName),
     /// An access list names the host group.
-    #[error(
-        "host group {group} may use volume {volume}: take that back first (`gemel access deny {volume} group:{group}`)"
-    )]
     HostGroupInUse {
         /// The group.
         group: HostGroupName,
@@ -39,295 +32,281 @@ pub enum Rejection {
         volume: VolumeName,
     },
     /// There is no cluster yet.
-    #[error("there is no cluster yet: create it first")]
     NoCluster,
-    /// There is a cluster already.
-    #[error("the cluster {name} exists already")]
+    /// The cluster already exists.
     ClusterExists {
         /// Its name.
         name: String,
     },
     /// No node has this name.
-    #[error("there is no node {0}: `gemel node list` shows those that exist")]
     NoSuchNode(NodeName),
     /// A volume still needs the node.
-    #[error("node {node} serves or holds volume {volume}: move or delete the volume first")]
     NodeInUse {
         /// The node.
         node: NodeName,
         /// One of the volumes.
         volume: VolumeName,
     },
-    /// A mirrored volume was asked for where there are not two nodes.
-    #[error("a mirrored volume needs two nodes, and there is {node_count}: add a node, or make it local")]
+    /// A mirrored volume was requested, but the cluster does not have two nodes.
     NeedsTwoNodes {
-        /// Nodes present.
+        /// The number of nodes.
         node_count: usize,
     },
     /// A volume of that name exists.
-    #[error("a volume named {0} exists already: choose another name")]
     VolumeExists(VolumeName),
     /// No volume has this name.
-    #[error("there is no volume {0}: `gemel volume list` shows those that exist")]
     NoSuchVolume(VolumeName),
     /// No volume has this number.
-    #[error("there is no volume with the number {}", .0.0)]
     NoSuchVolumeId(VolumeId),
-    /// The size is not one that a volume can have.
-    #[error(
-        "a volume has from 1 MiB to 64 TiB, in multiples of 4 KiB; {size_bytes} bytes is not such a size: write one as 10G"
-    )]
+    /// The volume size is invalid.
     BadSize {
-        /// Size asked for.
+        /// The requested size.
         size_bytes: u64,
     },
     /// The volume would become smaller.
-    #[error(
-        "volume {volume} has {from_bytes} bytes, and shrinking it to {to_bytes} loses what lies beyond: \
-         shrink the file system first, then ask for the shrinking"
-    )]
     WouldShrink {
         /// The volume.
         volume: VolumeName,
-        /// Present size.
+        /// The current size.
         from_bytes: u64,
-        /// Size asked for.
+        /// The requested size.
         to_bytes: u64,
     },
-    /// What is asked needs a mirror, and the volume has none.
-    #[error("volume {0} has no mirror: it is on one node alone")]
+    /// The operation requires a mirrored volume.
     NotMirrored(VolumeName),
     /// The volume is in recovery.
-    #[error("volume {0} waits until both nodes have reported their copies of it: `gemel status` says more")]
     InRecovery(VolumeName),
-    /// Another import is on record than was expected.
-    #[error("an import into volume {0} is running or being undone: try again when it has ended")]
+    /// The recorded import is not the expected one.
     OtherImport(VolumeName),
-    /// A volume that is to be adopted has the number of a known one.
-    #[error("volume number {} belongs to another volume", .0.0)]
+    /// The volume to adopt has the number of a known volume.
     VolumeIdTaken(VolumeId),
     /// Hosts have reservations or registrations on the volume.
-    #[error(
-        "volume {volume} has {registration_count} persistent registrations: a cluster uses it; stop that \
-         first, or force the deletion"
-    )]
     VolumeReserved {
         /// The volume.
         volume: VolumeName,
-        /// Registrations.
+        /// The number of registrations.
         registration_count: u32,
     },
-    /// Clones need what the volume has.
-    #[error(
-        "volume {volume} has clones, which need it: {clone} is one of them; delete those first (`gemel volume list` shows what \
-         each is made of)"
-    )]
+    /// Clones depend on the volume.
     HasClones {
         /// The volume.
         volume: VolumeName,
-        /// A clone of it.
+        /// One of its clones.
         clone: VolumeName,
     },
-    /// Clones of clones go so far and no further.
-    #[error(
-        "volume {volume} has {limit} volumes behind it, the most that there may be: a clone of it takes a copy (`gemel volume \
-         export` and `import`)"
-    )]
+    /// The chain of clones has reached its maximum depth.
     LineageTooLong {
         /// The volume.
         volume: VolumeName,
         /// The limit.
         limit: usize,
     },
-    /// No snapshot can have this name.
-    #[error(
-        "a snapshot's name has 1 to 128 letters, digits, '.', '_', '-' or ':', and does not begin with '-'"
-    )]
+    /// The snapshot name is invalid.
     BadSnapshotName,
-    /// The volume is in another epoch than the proposal was made for.
-    #[error("volume {volume} is in epoch {current}, not {expected}: look again, then decide anew")]
+    /// The volume is not in the epoch that the proposal expects.
     StaleEpoch {
         /// The volume.
         volume: VolumeName,
-        /// Epoch that the proposal expects.
+        /// The expected epoch.
         expected: u32,
-        /// Epoch that it has.
+        /// The current epoch.
         current: u32,
     },
     /// The reservations have been saved since the proposal was made.
-    #[error(
-        "the reservations of volume {volume} have been saved {current} times, not {expected}: look again"
-    )]
     StaleReservations {
         /// The volume.
         volume: VolumeName,
-        /// How often, as the proposal has it.
+        /// The expected revision.
         expected: u64,
-        /// How often in fact.
+        /// The current revision.
         current: u64,
     },
-    /// A node that does not hold all acknowledged data can't become primary.
-    #[error("node {node} is not in sync with volume {volume}, so it cannot serve it")]
+    /// A node that lacks acknowledged data cannot become primary.
     NotInSync {
         /// The volume.
         volume: VolumeName,
         /// The node.
         node: NodeName,
     },
-    /// The new set of replicas does not fit the kind of transition.
-    #[error("volume {volume}: this set of in-sync nodes cannot follow from the present one in that way")]
+    /// The transition does not allow the new in-sync set.
     BadTransition {
         /// The volume.
         volume: VolumeName,
     },
-    /// Sequence numbers of a new epoch would begin before those of an older one.
-    #[error("volume {volume}: sequence numbers only grow, and {first_sequence} is less than {previous}")]
+    /// The new epoch's sequence numbers would start before those of an older epoch.
     SequenceWentBack {
         /// The volume.
         volume: VolumeName,
         /// First number proposed for the new epoch.
         first_sequence: u64,
-        /// First number of an epoch before.
+        /// First number of an earlier epoch.
         previous: u64,
     },
-    /// A description of a node that nothing could be done with.
-    #[error(
-        "a node is described by up to 8 addresses and a room of up to 262 printable characters each, and a \
-         certificate's SHA-256"
-    )]
+    /// The node description is invalid.
     BadDescription,
-    /// Portals that no node has.
-    #[error("a node has up to {limit} portals, each an address of printable characters with a port")]
+    /// The list of portals is invalid.
     BadPortals {
-        /// Most that are taken.
+        /// The maximum number of portals.
         limit: usize,
     },
-    /// A key of a machine that was removed or replaced.
-    #[error(
-        "the key of that machine is void, as it was removed or replaced: delete its node.key, then join again with a new \
-         token"
-    )]
+    /// The key belongs to a machine that was removed or replaced.
     VoidKey,
-    /// The reservations are larger than any real set of them.
-    #[error("the reservations take {size_bytes} bytes, more than {limit_bytes}")]
+    /// The reservations exceed any realistic size.
     ReservationsTooLarge {
         /// Their size.
         size_bytes: usize,
         /// The limit.
         limit_bytes: usize,
     },
-    /// A CHAP secret of a length that is not safe, or that does not fit.
-    #[error(
-        "a CHAP secret has 12 to 255 bytes, and one of these has {length_bytes} (Microsoft's initiator takes \
-         12 to 16)"
-    )]
+    /// A CHAP secret is too short or too long.
     SecretLength {
         /// Its length.
         length_bytes: usize,
     },
-    /// The same secret in both directions allows reflection.
-    #[error(
-        "the mutual CHAP secret for {initiator} is also a secret by which an initiator authenticates: choose \
-         two different secrets"
-    )]
+    /// Using the same secret in both directions allows a reflection attack.
     SecretReused {
-        /// Whose credentials were to be set.
+        /// The initiator whose credentials were being set.
         initiator: InitiatorName,
     },
-    /// A secret has been set since those that were to be sealed were read.
-    #[error("a secret has been set meanwhile")]
+    /// A secret was set after the secrets to be sealed were read.
     StaleSecrets,
-    /// A CHAP user name that can't be carried.
-    #[error("a CHAP user name has 1 to 255 printable ASCII characters without spaces")]
+    /// The CHAP user name is invalid.
     BadUserName,
-    /// A setting out of its range.
-    #[error("{name} must be from {least} to {most}")]
+    /// A setting is out of range.
     BadSetting {
-        /// The setting.
+        /// The setting, as a keyword such as `space_warning_percent`.
         name: &'static str,
-        /// Smallest value allowed.
+        /// The minimum value.
         least: u64,
-        /// Greatest value allowed.
+        /// The maximum value.
         most: u64,
     },
-    /// Snapshots that a schedule would protect for too long.
-    #[error(
-        "a schedule protects its snapshots for {most_days} days at most: nobody could delete them before, not even after a mistake, \
-         and when the pool is full; `gemel snapshot create --protect-until` protects a single one for longer"
-    )]
+    /// A schedule would protect its snapshots for too long.
     ProtectedTooLong {
         /// The limit.
         most_days: u64,
     },
-    /// A volume has as many schedules as it can have.
-    #[error(
-        "volume {volume} has {limit} schedules of snapshots, the most that there may be: end one first (`gemel snapshot schedule \
-         {volume} --every TIME --off`)"
-    )]
+    /// The volume has the maximum number of schedules.
     TooManySchedules {
         /// The volume.
         volume: VolumeName,
         /// The limit.
         limit: usize,
     },
-    /// Its schedules would take up the snapshots that a volume may have.
-    #[error(
-        "volume {volume} would have {held} snapshots by its schedules, protected ones included, and {limit} is the most: keep fewer, \
-         take them less often, or protect them for a shorter time"
-    )]
+    /// The schedules would keep too many snapshots.
     TooManyScheduled {
         /// The volume.
         volume: VolumeName,
-        /// How many there would be.
+        /// The number that they would keep.
         held: u64,
         /// The limit.
         limit: u64,
     },
-    /// A limit with which no host could live.
-    #[error(
-        "a volume's limits are at least {least_iops} operations and {least_bytes_per_second} bytes a second, as hosts give up \
-         what takes too long; 0 stands for none"
-    )]
+    /// A limit is so low that hosts would time out.
     BadLimit {
-        /// Least operations a second.
+        /// Minimum operations per second.
         least_iops: u64,
-        /// Least bytes a second.
+        /// Minimum bytes per second.
         least_bytes_per_second: u64,
     },
-    /// More is to be kept for a volume than it may take.
-    #[error("a volume's quota is not less than what is reserved for it: change both together")]
+    /// The reserved space exceeds the quota.
     QuotaBelowReservation,
-    /// An alert that could never be sent.
-    #[error(
-        "an alert goes by mail, which takes a server, a sender and 1 to 32 recipients, or to a URL that begins with \
-         http:// or https://; none of these may have spaces or more than 1024 characters; a repetition is at most a \
-         year"
-    )]
+    /// The alert recipient is invalid.
     BadAlert,
     /// A user of that name exists.
-    #[error("there is a user {0} already: `gemel user list` shows who may sign in")]
     UserExists(UserName),
     /// No user has this name.
-    #[error("there is no user {0}: `gemel user list` shows who may sign in")]
     NoSuchUser(UserName),
     /// The user has a token of that name.
-    #[error("there is a token {0} of this user already: remove it first, or choose another name")]
     TokenExists(TokenName),
-    /// A link that was used, is too old, or was replaced.
-    #[error(
-        "this link is not good any more: it was used, is too old, or there is a newer one; an administrator makes \
-         another one with `gemel user password NAME --link`"
-    )]
+    /// The password link was used, has expired, or was replaced.
     BadInvitation,
-    /// A hash or digest that is none.
-    #[error("a password is kept as an argon2id hash, and a key as a SHA-256 digest, and this is neither")]
+    /// A password hash or key digest is invalid.
     BadUser,
     /// A table is full.
-    #[error("there are {limit} {what} already, the most that a cluster can have")]
     LimitReached {
-        /// What there are too many of.
+        /// The kind of object, as a keyword such as `nodes`.
         what: &'static str,
         /// The limit.
         limit: usize,
     },
+}
+
+impl ToMessage for Rejection {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::AlreadyApplied { index, applied_index } => {
+                message!("entry-already-applied", index, applied_index)
+            }
+            Self::NewerFormat { needed, present } => message!("cluster-upgrade-required", needed, present),
+            Self::NoSuchHostGroup(group) => message!("host-group-not-found", group),
+            Self::HostGroupInUse { group, volume } => message!("host-group-in-use", group, volume),
+            Self::NoCluster => message!("cluster-not-created"),
+            Self::ClusterExists { name } => message!("cluster-exists", name),
+            Self::NoSuchNode(node) => message!("node-not-found", node),
+            Self::NodeInUse { node, volume } => message!("node-in-use", node, volume),
+            Self::NeedsTwoNodes { node_count } => message!("mirror-needs-two-nodes", node_count),
+            Self::VolumeExists(volume) => message!("volume-exists", volume),
+            Self::NoSuchVolume(volume) => message!("volume-not-found", volume),
+            Self::NoSuchVolumeId(id) => message!("volume-number-not-found", number = id.0),
+            Self::BadSize { size_bytes } => message!("volume-size-invalid", size_bytes),
+            Self::WouldShrink { volume, from_bytes, to_bytes } => {
+                message!("volume-would-shrink", volume, from_bytes, to_bytes)
+            }
+            Self::NotMirrored(volume) => message!("volume-not-mirrored", volume),
+            Self::InRecovery(volume) => message!("volume-in-recovery", volume),
+            Self::OtherImport(volume) => message!("volume-import-in-progress", volume),
+            Self::VolumeIdTaken(id) => message!("volume-number-in-use", number = id.0),
+            Self::VolumeReserved { volume, registration_count } => {
+                message!("volume-has-registrations", volume, registration_count)
+            }
+            Self::HasClones { volume, clone } => message!("volume-has-clones", volume, clone),
+            Self::LineageTooLong { volume, limit } => message!("clone-chain-too-deep", volume, limit),
+            Self::BadSnapshotName => message!("origin-snapshot-name-invalid"),
+            Self::StaleEpoch { volume, expected, current } => {
+                message!("volume-epoch-stale", volume, expected, current)
+            }
+            Self::StaleReservations { volume, expected, current } => {
+                message!("reservations-stale", volume, expected, current)
+            }
+            Self::NotInSync { volume, node } => message!("node-not-in-sync", volume, node),
+            Self::BadTransition { volume } => message!("volume-transition-invalid", volume),
+            Self::SequenceWentBack { volume, first_sequence, previous } => {
+                message!("volume-sequence-decreased", volume, first_sequence, previous)
+            }
+            Self::BadDescription => message!("node-description-invalid"),
+            Self::BadPortals { limit } => message!("node-portals-invalid", limit),
+            Self::VoidKey => message!("member-key-revoked"),
+            Self::ReservationsTooLarge { size_bytes, limit_bytes } => {
+                message!("reservations-too-large", size_bytes, limit_bytes)
+            }
+            Self::SecretLength { length_bytes } => message!("chap-secret-length-invalid", length_bytes),
+            Self::SecretReused { initiator } => message!("chap-secret-reused", initiator),
+            Self::StaleSecrets => message!("secrets-stale"),
+            Self::BadUserName => message!("chap-user-invalid"),
+            Self::BadSetting { name, least, most } => {
+                message!("setting-out-of-range", name = Message::plain(name), min = least, max = most)
+            }
+            Self::ProtectedTooLong { most_days } => {
+                message!("schedule-protection-too-long", max_days = most_days)
+            }
+            Self::TooManySchedules { volume, limit } => message!("schedule-limit-reached", volume, limit),
+            Self::TooManyScheduled { volume, held, limit } => {
+                message!("schedule-keeps-too-many", volume, count = held, limit)
+            }
+            Self::BadLimit { least_iops, least_bytes_per_second } => {
+                message!("volume-limit-too-low", min_iops = least_iops, min_bytes = least_bytes_per_second)
+            }
+            Self::QuotaBelowReservation => message!("quota-below-reservation"),
+            Self::BadAlert => message!("alert-recipient-invalid"),
+            Self::UserExists(user) => message!("user-exists", user),
+            Self::NoSuchUser(user) => message!("user-not-found", user),
+            Self::TokenExists(token) => message!("api-token-exists", token),
+            Self::BadInvitation => message!("password-link-invalid"),
+            Self::BadUser => message!("credential-hash-invalid"),
+            Self::LimitReached { what, limit } => {
+                message!("cluster-limit-reached", what = Message::plain(what), limit)
+            }
+        }
+    }
 }

@@ -1,14 +1,14 @@
-//! Retention windows in the control state: for how long a volume is kept as it was at any second.
+//! Retention windows in the control state: how far back a volume can be restored to any second.
 
 use std::num::NonZeroU32;
 
 use super::{ControlState, Outcome, Rejection};
 use crate::name::VolumeName;
 
-/// How far back a volume can be looked at, in seconds.
+/// The length of a retention window, in seconds.
 pub type RetentionSeconds = NonZeroU32;
 
-/// The format that knows of them.
+/// The first format with retention windows.
 pub(super) const RETENTION_FORMAT: u32 = 10;
 
 impl ControlState {
@@ -19,7 +19,7 @@ impl ControlState {
     ) -> Result<Outcome, Rejection> {
         if !seconds.is_none_or(is_possible) {
             let (least, most) = (u64::from(SHORTEST_SECONDS), u64::from(LONGEST_SECONDS));
-            return Err(Rejection::BadSetting { name: "seconds of a retention window", least, most });
+            return Err(Rejection::BadSetting { name: "retention_seconds", least, most });
         }
         let record = self.volume_mut(volume)?;
         let before = std::mem::replace(&mut record.retention_seconds, seconds);

@@ -1,57 +1,57 @@
-//! Schedules of snapshots in the control state.
+//! Snapshot schedules in the control state.
 //!
-//! A volume has several, which are told apart by their intervals. Up to format 12 it had one at most; such a state, and one of a volume that
-//! has no more still, is written as it was then. What is due by them says [`crate::rotation`].
+//! A volume can have several schedules, identified by their intervals. Up to format 12 it had at most one, so a single
+//! schedule is still encoded as in those formats. [`crate::rotation`] decides what is due.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Command, ControlState, Outcome, Rejection};
 use crate::name::VolumeName;
 
-/// The format that knows several schedules a volume, and protection by them.
+/// The first format with several schedules per volume, and with protection by schedules.
 pub const SCHEDULES_FORMAT: u32 = 13;
 
-/// When snapshots of a volume are taken by themselves, how many of these are kept, and for how long nobody deletes them.
+/// How often snapshots are taken automatically, how many are kept, and how long they are protected from deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SnapshotSchedule {
-    /// Seconds between two, counted from 1970, so that it does not matter who serves the volume.
+    /// The interval. Periods are counted from the Unix epoch, so they are the same on both nodes.
     pub every_seconds: u64,
-    /// How many are kept.
+    /// The number of snapshots to keep.
     pub keep: u32,
-    /// For how long each is protected, also when that makes more than are to be kept; zero for not at all. Since format 13.
+    /// How long each snapshot is protected, even if that exceeds `keep`; zero for no protection. Since format 13.
     #[serde(default, skip_serializing_if = "super::is_zero")]
     pub protect_seconds: u64,
 }
 
 impl SnapshotSchedule {
-    /// Whether one is due, where the last that was taken by this schedule is from `last_unix_ms`. One that is further ahead than the
-    /// next period was taken by a wrong clock, and holds up none.
+    /// Whether a snapshot is due, given the time of this schedule's last one. A last snapshot dated beyond the next
+    /// period came from a wrong clock and is ignored.
     #[must_use]
     pub fn is_due(self, last_unix_ms: Option<u64>, now_unix_ms: u64) -> bool {
         let now = self.period(now_unix_ms);
         last_unix_ms.is_none_or(|last| !(now..=now + 1).contains(&self.period(last)))
     }
 
-    /// Until when one that is taken now is protected, in milliseconds since 1970.
+    /// When the protection of a snapshot taken now ends, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn protected_until_unix_ms(self, now_unix_ms: u64) -> Option<u64> {
         let protect_ms = self.protect_seconds.saturating_mul(1000);
         (protect_ms > 0).then(|| now_unix_ms.saturating_add(protect_ms))
     }
 
-    /// How old a snapshot is at least when as many newer ones are there as are kept: one less than that is a whole period apart.
+    /// The minimum age of a snapshot that has `keep` newer ones: `keep - 1` whole periods.
     #[must_use]
     pub fn span_ms(self) -> u64 {
         self.every_ms().saturating_mul(u64::from(self.keep.saturating_sub(1)))
     }
 
-    /// When the next one is due after one that was taken now, in milliseconds since 1970.
+    /// When the next snapshot is due after one taken now, in milliseconds since the Unix epoch.
     fn next_unix_ms(self, now_unix_ms: u64) -> u64 {
         (self.period(now_unix_ms) + 1).saturating_mul(self.every_ms())
     }
 
-    /// How many of its snapshots there are in the long run.
+    /// The number of this schedule's snapshots in the steady state.
     fn held(self) -> u64 {
         let protected = match self.protect_seconds {
             0 => 0,
@@ -71,9 +71,9 @@ impl SnapshotSchedule {
     fn check(self) -> Result<(), Rejection> {
         let out_of = |name, least, most| Err(Rejection::BadSetting { name, least, most });
         if !(SHORTEST_SECONDS..=LONGEST_SECONDS).contains(&self.every_seconds) {
-            out_of("seconds between two snapshots", SHORTEST_SECONDS, LONGEST_SECONDS)
+            out_of("every_seconds", SHORTEST_SECONDS, LONGEST_SECONDS)
         } else if !(1..=MOST_KEPT).contains(&u64::from(self.keep)) {
-            out_of("snapshots to keep", 1, MOST_KEPT)
+            out_of("keep", 1, MOST_KEPT)
         } else if self.protect_seconds > LONGEST_PROTECTION_SECONDS {
             Err(Rejection::ProtectedTooLong { most_days: LONGEST_PROTECTION_SECONDS / 86_400 })
         } else {
@@ -82,30 +82,30 @@ impl SnapshotSchedule {
     }
 }
 
-/// The schedules of a volume, the shortest interval first.
+/// The schedules of a volume, shortest interval first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Option<Written>", into = "Option<Written>")]
 pub struct SnapshotSchedules(Vec<SnapshotSchedule>);
 
 impl SnapshotSchedules {
-    /// Each of them.
+    /// Iterates over the schedules.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = SnapshotSchedule> + '_ {
         self.0.iter().copied()
     }
 
-    /// Whether none are taken by themselves.
+    /// Whether there are no schedules.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The one of this interval.
+    /// The schedule with this interval.
     #[must_use]
     pub fn every(&self, seconds: u64) -> Option<SnapshotSchedule> {
         self.iter().find(|schedule| schedule.every_seconds == seconds)
     }
 
-    /// The same with this one, in the place of another one of its interval.
+    /// A copy with this schedule added, replacing one with the same interval.
     #[must_use]
     pub fn with(&self, schedule: SnapshotSchedule) -> Self {
         let mut all = self.without(schedule.every_seconds).0;
@@ -114,27 +114,27 @@ impl SnapshotSchedules {
         Self(all)
     }
 
-    /// The same without the one of this interval.
+    /// A copy without the schedule that has this interval.
     #[must_use]
     pub fn without(&self, every_seconds: u64) -> Self {
         Self(self.iter().filter(|schedule| schedule.every_seconds != every_seconds).collect())
     }
 
-    /// When something is due next after a look at `now_unix_ms`, in milliseconds since 1970.
+    /// When the next snapshot is due after a check at `now_unix_ms`, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn next_unix_ms(&self, now_unix_ms: u64) -> u64 {
         self.iter().map(|schedule| schedule.next_unix_ms(now_unix_ms)).min().unwrap_or(u64::MAX)
     }
 
-    /// Whether it is too early to look again, where that was to be done at `next_unix_ms`: no further ahead than a period, or the
-    /// clock was put back since.
+    /// Whether it is too early for the check planned at `next_unix_ms`. False if that is more than a period ahead,
+    /// which means that the clock was set back.
     #[must_use]
     pub fn is_early(&self, next_unix_ms: u64, now_unix_ms: u64) -> bool {
         let shortest_ms = self.0.first().map_or(u64::MAX, |schedule| schedule.every_ms());
         now_unix_ms < next_unix_ms && next_unix_ms - now_unix_ms <= shortest_ms
     }
 
-    /// Whether these can be the schedules of a volume.
+    /// Checks that these schedules are valid for a volume.
     pub(super) fn check(&self, volume: &VolumeName) -> Result<(), Rejection> {
         self.iter().try_for_each(SnapshotSchedule::check)?;
         let held: u64 = self.iter().map(SnapshotSchedule::held).sum();
@@ -147,13 +147,13 @@ impl SnapshotSchedules {
         }
     }
 
-    /// Whether each interval is there once, and in its place.
+    /// Whether the intervals are unique and sorted.
     pub(super) fn is_in_order(&self) -> bool {
         self.0.is_sorted_by(|one, next| one.every_seconds < next.every_seconds)
     }
 }
 
-/// As they are written.
+/// The encoded form of a volume's schedules.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Written {
@@ -181,20 +181,20 @@ impl From<SnapshotSchedules> for Option<Written> {
     }
 }
 
-/// What somebody wants of a volume's schedules.
+/// A requested change to a volume's schedules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScheduleChange {
-    /// This one beside the others, in the place of one of the same interval.
+    /// Add this schedule, replacing one with the same interval.
     Set(SnapshotSchedule),
-    /// That of so many seconds ends.
+    /// Remove the schedule with this interval, in seconds.
     End(u64),
-    /// All end.
+    /// Remove all schedules.
     EndAll,
 }
 
 impl ControlState {
-    /// The command for a change of a volume's schedules. While a member may be of a release that knows one schedule a volume it is
-    /// the one that this release knows, as long as there is no more to it.
+    /// The command for a change to a volume's schedules. While a member may run a release with one schedule per volume,
+    /// this returns that release's command whenever it is sufficient.
     #[must_use]
     pub fn schedule_command(&self, volume: VolumeName, change: ScheduleChange) -> Command {
         let is_alone = |every_seconds| {
@@ -244,11 +244,11 @@ impl From<Option<SnapshotSchedule>> for SnapshotSchedules {
 const SHORTEST_SECONDS: u64 = 60;
 /// A year and a day.
 const LONGEST_SECONDS: u64 = 366 * 86_400;
-/// As many as people think of: by the quarter of an hour, hour, day, week, month, quarter and year.
+/// Enough for every quarter hour, hour, day, week, month, quarter and year.
 const MOST_SCHEDULES: usize = 8;
-/// Of all schedules of a volume: a quarter of those that it may have, so that there is room for those of people.
+/// Total over all schedules of a volume: a quarter of its snapshot limit, which leaves room for manual snapshots.
 const MOST_KEPT: u64 = 1024;
-/// So long a pool may be full of what was overwritten, after a mistake that nobody can take back.
+/// Protection cannot be undone, so after a mistake a pool may stay full of overwritten data for this long.
 const LONGEST_PROTECTION_SECONDS: u64 = 90 * 86_400;
 
 #[cfg(test)]
@@ -301,7 +301,7 @@ mod tests {
         assert!(one(59, 1, 0).is_err() && one(u64::MAX, 1, 0).is_err());
         assert!(one(60, 0, 0).is_err() && one(60, 1025, 0).is_err());
         assert_eq!(one(86_400, 1, 90 * 86_400 + 1), Err(Rejection::ProtectedTooLong { most_days: 90 }));
-        // What is protected is there, however few are to be kept.
+        // Protected snapshots count, however low `keep` is.
         assert!(one(3600, 1, 1023 * 3600).is_ok());
         let too_many = |held| Err(Rejection::TooManyScheduled { volume: volume.clone(), held, limit: 1024 });
         assert_eq!(one(3600, 1, 1024 * 3600), too_many(1025));

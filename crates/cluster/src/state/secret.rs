@@ -1,10 +1,12 @@
-//! Secrets that nodes need and the witness does not: CHAP secrets, passwords of mail servers, URLs and tokens of webhooks.
+//! Secrets that the nodes need and the witness does not: CHAP secrets, mail server passwords, and webhook URLs and
+//! tokens.
 //!
-//! The state is the same on all members, so since format 10 (URLs: 12) a cluster keeps them sealed by a key that only its nodes
-//! have ([`crate::sealing`]). Whoever proposes one seals it before; here sealed text is opaque. Secrets that came in clear
-//! text, from an older release, are replaced by [`Command::SealSecrets`]. A single node, which has no such key, keeps clear text.
+//! The state is the same on all members, so since format 10 (12 for URLs) a cluster stores secrets sealed with a key
+//! that only its nodes have ([`crate::sealing`]). The proposer seals a secret first; sealed text is opaque here.
+//! [`Command::SealSecrets`] replaces unencrypted secrets from an older release. A single node has no such key and
+//! stores secrets unencrypted.
 //!
-//! Invariant: sealing replaces only secrets that are as they were when they were read.
+//! Invariant: sealing replaces only secrets that have not changed since they were read.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -17,27 +19,27 @@ use super::alert::{AlertTarget, Channel};
 use super::{Command, ControlState, Outcome, Rejection};
 use crate::name::{AlertName, InitiatorName};
 
-/// A secret. It is shown by no `Debug`, so it reaches no log and no error.
+/// A secret. `Debug` hides it, so it never reaches a log or an error.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
 pub enum Secret {
-    /// In clear text.
+    /// Unencrypted.
     Clear(String),
     /// Sealed for one [`Place`]. Since format 10.
     Sealed {
-        /// As text.
+        /// The sealed secret as text.
         sealed: String,
     },
 }
 
 impl Secret {
-    /// A secret in clear text; its length is checked by the command that sets it.
+    /// An unencrypted secret. The command that sets it checks its length.
     #[must_use]
     pub fn new(secret: String) -> Self {
         Self::Clear(secret)
     }
 
-    /// The secret itself, where it is not sealed.
+    /// The secret itself, unless it is sealed.
     #[must_use]
     pub fn clear(&self) -> Option<&str> {
         match self {
@@ -52,7 +54,7 @@ impl Secret {
         matches!(self, Self::Sealed { .. })
     }
 
-    /// The length of what is kept, when it is not one that a secret of `clear` bytes may have.
+    /// The stored length, if it is invalid. `clear` is the allowed length of an unencrypted secret.
     pub(super) fn wrong_length(&self, clear: std::ops::RangeInclusive<usize>) -> Option<usize> {
         let (length_bytes, allowed) = match self {
             Self::Clear(text) => (text.len(), clear),
@@ -68,30 +70,30 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What a secret is for and whose it is, as bytes that no other place has: a sealed secret opens in its own place only, so
-/// nobody without the key can give it to somebody else.
+/// The context of a secret: a unique encoding of its purpose and owner. A sealed secret opens only in its own context,
+/// so it cannot be reassigned without the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place(Vec<u8>);
 
 impl Place {
     fn new(parts: &[&str]) -> Self {
-        // With their lengths, so that no two lists of parts make the same bytes.
+        // Length prefixes keep the encoding unambiguous.
         let part = |part: &&str| [&(part.len() as u64).to_be_bytes(), part.as_bytes()].concat();
         Self(parts.iter().flat_map(part).collect())
     }
 
-    /// As bytes.
+    /// The encoded context.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 }
 
-/// A secret that can be replaced, with its place.
+/// A mutable secret with its context.
 pub type Placed<'a> = (Place, &'a mut Secret);
 
 impl InitiatorChap {
-    /// Its secrets, of which `initiator` is the one whose credentials these are.
+    /// The secrets with their contexts. `initiator` owns these credentials.
     pub fn secrets_mut(&mut self, initiator: &InitiatorName) -> Vec<Placed<'_>> {
         chap_secrets(initiator, &mut self.incoming, self.mutual.as_mut())
     }
@@ -102,18 +104,19 @@ impl InitiatorChap {
 }
 
 impl AlertTarget {
-    /// Seals or opens its secrets, of which `name` is the alert's. A URL in clear text is left out where a state of this format can't
-    /// have it sealed.
+    /// Seals or opens the secrets of the recipient called `name`. An unencrypted URL is skipped if `format` does not
+    /// support sealed URLs.
     ///
     /// # Errors
-    /// The first of `change`.
+    /// The first error of `change`.
     pub fn change_secrets<E>(
         &mut self,
         name: &AlertName,
         format: u32,
         mut change: impl FnMut(Placed<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        // Whoever could change where a password or token is sent, or that it is sent encrypted, would learn it.
+        // The context includes the destination and its encryption, because anyone who could change those could learn
+        // the password or token.
         match &mut self.channel {
             Channel::Mail { server, port, security, credentials, .. } => {
                 let Some((user, secret)) = credentials else { return Ok(()) };
@@ -122,7 +125,7 @@ impl AlertTarget {
             }
             Channel::Webhook { url, token } => {
                 let place = Place::new(&["webhook-url", name.as_str()]);
-                // It takes the URL itself to know the token's place: so that is opened first, and sealed last.
+                // The token's context contains the URL, so the URL is opened first and sealed last.
                 let was_sealed = url.is_sealed();
                 if was_sealed {
                     change((place.clone(), url))?;
@@ -152,7 +155,7 @@ impl AlertTarget {
         matches!(&self.channel, Channel::Webhook { url: Secret::Sealed { .. }, .. })
     }
 
-    /// Whether something is in clear text that a state of this format could have sealed.
+    /// Whether an unencrypted secret remains that this format could seal.
     pub(super) fn is_clear(&self, format: u32) -> bool {
         let has_clear_url = matches!(&self.channel, Channel::Webhook { url: Secret::Clear(_), .. });
         self.secret().is_some_and(|secret| !secret.is_sealed())
@@ -161,10 +164,10 @@ impl AlertTarget {
 }
 
 impl Command {
-    /// Seals the secrets that it sets, as far as a state of this format can have them sealed.
+    /// Seals the secrets that the command sets, as far as `format` supports that.
     ///
     /// # Errors
-    /// The first of `seal`.
+    /// The first error of `seal`.
     pub fn seal_secrets<E>(
         &mut self,
         format: u32,
@@ -181,7 +184,7 @@ impl Command {
 }
 
 impl ControlState {
-    /// A copy with other secrets, to look at or to begin a cluster with.
+    /// A copy with transformed secrets, for reading them or for founding a cluster.
     #[must_use]
     pub fn with_secrets(&self, mut change: impl FnMut(Placed<'_>)) -> Self {
         let mut copy = self.clone();
@@ -196,7 +199,7 @@ impl ControlState {
         copy
     }
 
-    /// Whether secrets in clear text are left that its format could seal.
+    /// Whether unencrypted secrets remain that the state's format could seal.
     #[must_use]
     pub fn has_secrets_to_seal(&self) -> bool {
         self.format >= SEALING_FORMAT
@@ -204,10 +207,10 @@ impl ControlState {
                 || self.alerts.values().any(|target| target.is_clear(self.format)))
     }
 
-    /// The command that puts sealed secrets in the place of those in clear text, or of some of them when they are many.
+    /// The command that replaces unencrypted secrets with sealed ones; one batch of them if there are many.
     ///
     /// # Errors
-    /// That of `seal`.
+    /// The first error of `seal`.
     pub fn seal_secrets<E>(&self, mut seal: impl FnMut(Placed<'_>) -> Result<(), E>) -> Result<Command, E> {
         let clear = self.chap.iter().filter(|(_, chap)| !chap.is_sealed());
         let mut chap: BTreeMap<_, _> =
@@ -250,7 +253,8 @@ impl ControlState {
         Ok(outcome)
     }
 
-    /// A secret has been set. One in clear text may still come after the format has been raised, when it was proposed before.
+    /// Records that a secret was set. An unencrypted one can still arrive after the format was raised, if it was
+    /// proposed earlier.
     pub(super) fn count_clear_secret(&mut self, is_clear: bool) {
         if is_clear && self.format >= SEALING_FORMAT {
             self.clear_secrets_revision += 1;
@@ -273,9 +277,9 @@ fn chap_secrets<'a>(
 
 /// The first format that keeps secrets sealed.
 pub const SEALING_FORMAT: u32 = 10;
-/// The first format that keeps URLs of webhooks sealed.
+/// The first format that keeps webhook URLs sealed.
 pub const URL_SEALING_FORMAT: u32 = 12;
-/// The longest secret is 1024 bytes; sealed and as text it has a third more, and a few.
+/// The longest secret has 1024 bytes. Sealing and base64 add a third, plus a few bytes.
 const LONGEST_SEALED_BYTES: usize = 1536;
-/// Initiators whose secrets are sealed by one command, which has to fit an entry of the log.
+/// Maximum initiators per sealing command, which must fit into one log entry.
 const MOST_SEALED_AT_ONCE: usize = 1024;

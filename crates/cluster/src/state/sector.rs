@@ -1,16 +1,17 @@
-//! Sizes of a volume's sectors, as hosts are told and as they are recorded.
+//! A volume's sector sizes, as reported to hosts and as stored.
 
+use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
-/// Logical and physical block, as hosts are told.
+/// The logical and physical block size reported to hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "RecordedSector", into = "RecordedSector")]
 pub enum SectorSize {
-    /// 512 bytes, on physical blocks of 4096.
+    /// 512-byte logical blocks on 4096-byte physical blocks (512e).
     Emulated512,
-    /// 512 bytes, and physical blocks are said to be as small, for hosts that want no other.
+    /// 512-byte logical and physical blocks (512n), for hosts that accept nothing else.
     Native512,
-    /// 4096 bytes.
+    /// 4096-byte logical and physical blocks (4Kn).
     Native4096,
 }
 
@@ -33,10 +34,10 @@ impl SectorSize {
         }
     }
 
-    /// The one with these sizes.
+    /// The sector size with these logical and physical block sizes.
     ///
     /// # Errors
-    /// When there is none.
+    /// If the combination is not supported.
     pub fn new(bytes: u32, physical_bytes: u32) -> Result<Self, BadSectorSize> {
         match (bytes, physical_bytes) {
             (512, 4096) => Ok(Self::Emulated512),
@@ -47,7 +48,7 @@ impl SectorSize {
     }
 }
 
-/// How a sector size is written: its bytes, and a name where these do not say all.
+/// The encoded sector size: its bytes, or a name if the bytes are ambiguous.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(untagged)]
 enum RecordedSector {
@@ -80,12 +81,18 @@ impl From<SectorSize> for RecordedSector {
     }
 }
 
-/// A sector size that does not exist.
+/// An unsupported sector size.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a sector has 512 or 4096 bytes, not {bytes} with {physical_bytes} physical")]
+#[error("{}", self.to_message())]
 pub struct BadSectorSize {
-    /// Bytes asked for.
+    /// The requested logical block size.
     pub bytes: u32,
-    /// Bytes of the physical block asked for.
+    /// The requested physical block size.
     pub physical_bytes: u32,
+}
+
+impl ToMessage for BadSectorSize {
+    fn to_message(&self) -> Message {
+        message!("sector-size-unsupported", bytes = self.bytes, physical_bytes = self.physical_bytes)
+    }
 }

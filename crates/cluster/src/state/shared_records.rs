@@ -1,4 +1,4 @@
-//! Records that states share are encoded as if each state had its own.
+//! Serializes the volume records that states share through `Arc` as plain values.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,39 +1,46 @@
-//! Who may sign in to the consoles of the cluster and their REST API, and as what.
+//! Users of the console and the REST API, and their roles.
 //!
-//! Passwords are kept as argon2 hashes, keys of tokens and links as SHA-256 digests: they have 256 random bits, which
-//! nobody tries out. Nothing here lets anybody in; the daemon compares.
+//! Passwords are stored as argon2 hashes. Keys of tokens and links are stored as SHA-256 digests, which is enough
+//! because 256 random bits cannot be guessed. This module authenticates nobody; the daemon does the comparison.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
 use super::{ControlState, Outcome, Rejection};
 use crate::name::{TokenName, UserName};
 
-/// What a user may do. Each may do what those before it may.
+/// A user's permissions. Each role includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Look at everything.
+    /// May view everything.
     Viewer,
-    /// Do what loses nothing.
+    /// May also perform operations that lose no data.
     Operator,
-    /// Do everything.
+    /// May do everything.
     Administrator,
 }
 
-/// A text that is no role.
+/// An unknown role name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no role: there are viewer, operator and administrator")]
+#[error("{}", self.to_message())]
 pub struct NoRole(String);
 
+impl ToMessage for NoRole {
+    fn to_message(&self) -> Message {
+        message!("user-role-unknown", role = self.0.escape_debug())
+    }
+}
+
 impl Role {
-    /// All of them.
+    /// All roles.
     pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Administrator];
 
-    /// As it is written.
+    /// The role's name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -50,6 +57,16 @@ impl fmt::Display for Role {
     }
 }
 
+impl ToMessage for Role {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Viewer => message!("role-name-viewer"),
+            Self::Operator => message!("role-name-operator"),
+            Self::Administrator => message!("role-name-administrator"),
+        }
+    }
+}
+
 impl FromStr for Role {
     type Err = NoRole;
     fn from_str(text: &str) -> Result<Self, NoRole> {
@@ -61,23 +78,23 @@ impl FromStr for Role {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct User {
-    /// What he may do.
+    /// The user's role.
     pub role: Role,
-    /// How his password is checked; none before he has set one.
+    /// The password hash; `None` until a password is set.
     pub password: Option<PasswordHash>,
-    /// The link by which he may set one.
+    /// A link with which the user can set a password.
     pub invitation: Option<Invitation>,
-    /// What scripts use in his name.
+    /// The user's API tokens.
     pub tokens: BTreeMap<TokenName, ApiToken>,
 }
 
-/// A password's hash as a PHC string. Shown by no `Debug`.
+/// A password hash as a PHC string. `Debug` hides it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PasswordHash(String);
 
 impl PasswordHash {
-    /// What was made of a password.
+    /// Wraps a PHC string.
     #[must_use]
     pub fn new(phc: String) -> Self {
         Self(phc)
@@ -90,7 +107,7 @@ impl PasswordHash {
     }
 
     fn check(&self) -> Result<(), Rejection> {
-        // What is checked by something else than argon2 must not come to be checked at all.
+        // A hash of any other algorithm must never reach the password check.
         let is_sound = self.0.starts_with("$argon2id$") && self.0.len() <= LONGEST_HASH;
         if is_sound && self.0.bytes().all(|byte| byte.is_ascii_graphic()) {
             Ok(())
@@ -123,27 +140,27 @@ impl fmt::Debug for KeyDigest {
     }
 }
 
-/// A link by which a user sets his password, once.
+/// A single-use link with which a user sets a password.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Invitation {
-    /// Of the key in the link.
+    /// Digest of the key in the link.
     pub key: KeyDigest,
-    /// Until when, in milliseconds since 1970.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub until_unix_ms: u64,
 }
 
-/// What a script uses in the name of a user.
+/// A token with which a script acts as a user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ApiToken {
-    /// Of the key in the token.
+    /// Digest of the key in the token.
     pub key: KeyDigest,
-    /// What it is good for, at most; never for more than its user.
+    /// The token's role. It never grants more than its user's role.
     pub role: Role,
-    /// When, in milliseconds since 1970.
+    /// The time, in milliseconds since the Unix epoch.
     pub created_unix_ms: u64,
-    /// Until when it is good, if not for ever.
+    /// Expiry time, if any.
     pub until_unix_ms: Option<u64>,
 }
 
@@ -188,7 +205,8 @@ impl ControlState {
         Ok(if before == role { Outcome::Unchanged } else { Outcome::Changed })
     }
 
-    /// Sets a password; by a link only if that is the user's present one and still good. Either way it is used up.
+    /// Sets a password. If a link is used, it must be the user's current one and not expired. The link is removed
+    /// either way.
     pub(super) fn set_password(
         &mut self,
         name: &UserName,
@@ -234,7 +252,7 @@ impl ControlState {
             return Err(Rejection::TokenExists(name));
         }
         if owner.tokens.len() >= MOST_TOKENS {
-            return Err(Rejection::LimitReached { what: "tokens of this user", limit: MOST_TOKENS });
+            return Err(Rejection::LimitReached { what: "tokens", limit: MOST_TOKENS });
         }
         owner.tokens.insert(name, token);
         Ok(Outcome::Changed)

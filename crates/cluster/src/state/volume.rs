@@ -1,9 +1,8 @@
 //! Volumes in the control state: their properties, epochs and replicas, and how these may change.
 //!
-//! Invariants: a volume's number is never given twice; its primary is in sync; epochs and the first
-//! sequence numbers of epochs only grow; only a node that is in sync becomes primary (I3), and a
-//! take-over leaves it alone in the set (I10). An operator's force is the one exception to I3, and is
-//! remembered as a fork of the volume's history.
+//! Invariants: a volume number is never reused. The primary is in sync. Epochs and their first sequence numbers only
+//! increase. Only an in-sync node becomes primary (I3), and after a failover it is the only in-sync node (I10). A force
+//! by an administrator is the one exception to I3, and is recorded as a fork of the volume's history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +15,7 @@ use super::history::KeptThrough;
 use super::import::Import;
 use super::limits::VolumeLimits;
 use super::node::Node;
+use super::reason::FORCED_PRIMARY;
 use super::recovery::{IDENTITY_FORMAT, StoredCopy};
 use super::retention::{self, RetentionSeconds};
 use super::schedule::SnapshotSchedules;
@@ -27,7 +27,7 @@ use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 
 /// Smallest volume: 1 MiB.
 pub const SMALLEST_VOLUME_BYTES: u64 = 1 << 20;
-/// Largest volume: 64 TiB, the largest that every hypervisor we serve can use.
+/// Largest volume: 64 TiB, the largest that every supported hypervisor can use.
 pub const LARGEST_VOLUME_BYTES: u64 = 64 << 40;
 
 /// A volume.
@@ -39,75 +39,74 @@ pub struct VolumeRecord {
     pub name: VolumeName,
     /// Its size.
     pub size_bytes: u64,
-    /// Its logical block.
+    /// Its sector size.
     pub sector: SectorSize,
-    /// Whether it lives on one node or on both.
+    /// Whether it is local or mirrored.
     pub redundancy: Redundancy,
-    /// When it was created, in milliseconds since 1970.
+    /// When it was created, in milliseconds since the Unix epoch.
     pub created_unix_ms: u64,
-    /// The present epoch; zero until it is served for the first time.
+    /// The current epoch; zero until the volume is first served.
     pub epoch: u32,
-    /// Who serves it in the present epoch.
+    /// The node that serves it in the current epoch.
     pub primary: NodeName,
-    /// Who holds all that was acknowledged.
+    /// The nodes that hold all acknowledged writes.
     pub in_sync: BTreeSet<NodeName>,
-    /// First sequence number of each epoch, of the latest 1024.
+    /// First sequence number of each of the latest 1024 epochs.
     pub epoch_starts: BTreeMap<u32, u64>,
-    /// Who may use it; nobody at first.
+    /// The access list; initially empty.
     pub access: BTreeSet<AllowedInitiator>,
-    /// Persistent reservations that outlive a restart.
+    /// Persistent reservations, which survive a restart.
     pub reservations: SavedReservations,
-    /// Why the present epoch began; unknown in states of format 1, and before the first.
+    /// The transition that began the current epoch. `None` before the first epoch and in states of format 1.
     #[serde(default)]
     pub began_by: Option<Transition>,
-    /// What its proposer said of that, for people.
+    /// The reason for that transition, as stored. Use [`Self::reason_message`] to show it.
     #[serde(default)]
     pub reason: String,
-    /// The node to which it returns by itself when it is on both again.
+    /// The home node, to which the volume fails back automatically once it is in sync.
     #[serde(default)]
     pub home: Option<NodeName>,
-    /// What is known to have been acknowledged, at least.
+    /// A lower bound on the acknowledged writes.
     #[serde(default)]
     pub watermark: Watermark,
-    /// Epochs before which versions of several epochs were given up: that an operator forced, or that a
-    /// take-over or a restart began from less than the epoch before it had begun with. And what was kept
-    /// then.
+    /// Epochs that discarded versions of several earlier epochs, each with what was kept. They come from a force, or
+    /// from a failover or restart on a node that had less than the previous epoch began with.
     #[serde(default)]
     pub forks: BTreeMap<u32, KeptThrough>,
-    /// The epoch in which it was last started after a stop on purpose; zero when it never was.
+    /// The epoch in which it was last started after a clean stop; zero if never.
     #[serde(default)]
     pub started_in: u32,
-    /// When snapshots of it are taken by themselves.
+    /// Its snapshot schedules.
     #[serde(default, rename = "snapshot_schedule")]
     pub snapshot_schedules: SnapshotSchedules,
-    /// The process that proposed the present epoch, by its random number: no other one takes it for its own (I8). Zero
-    /// where that is not known, as in states of format 5 and older ones.
+    /// The incarnation that proposed the current epoch, so that no other one mistakes the epoch for its own (I8). Zero
+    /// if unknown, as in states of format 5 and older.
     #[serde(default)]
     pub proposer_life: u64,
-    /// What it was made of, if it is a clone.
+    /// Its origin, if it is a clone.
     #[serde(default)]
     pub origin: Option<Origin>,
-    /// What it may take of what all volumes share.
+    /// Its limits, quota and reserved space.
     #[serde(default)]
     pub limits: VolumeLimits,
-    /// For how long it is kept as it was at any second. Since format 10.
+    /// The length of its retention window. Since format 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention_seconds: Option<RetentionSeconds>,
     /// Its identity, if it was adopted from another cluster. Since format 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uuid: Option<ClusterUuid>,
-    /// How often its label has changed. Since format 16.
+    /// The number of changes to its label. Since format 16.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub revision: u32,
     /// While it is in recovery: the copies that nodes have reported. Since format 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<BTreeMap<NodeName, StoredCopy>>,
-    /// The import that is under way. Since format 16.
+    /// The import in progress. Since format 16.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub import: Option<Import>,
 }
 
-/// A version of which it is known that it, and all before it, was acknowledged.
+/// A version that is known to be acknowledged, together with all earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Watermark {
@@ -129,48 +128,49 @@ impl From<Watermark> for Version {
     }
 }
 
-/// Where a volume lives.
+/// Whether a volume is on one node or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Redundancy {
-    /// On its primary alone.
+    /// On its primary only.
     Local,
     /// On both nodes, synchronously.
     Mirrored,
 }
 
-/// Why an epoch begins; each kind allows other changes of primary and in-sync set.
+/// Why an epoch begins. Each kind allows different changes to the primary and the in-sync set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Transition {
     /// The primary starts to serve, again or for the first time: same primary, same set (I8).
     Restart,
-    /// The primary goes on without a replica: same primary, a smaller set.
+    /// The primary suspends mirroring: same primary, a smaller set.
     Shrink,
     /// A replica has caught up: same primary, a larger set.
     Expand,
-    /// An in-sync node replaces the primary without its help, alone.
+    /// Failover: an in-sync node replaces the primary without its cooperation, and runs solo.
     TakeOver,
-    /// The primary hands over to an in-sync node with nothing in flight: the set stays.
+    /// Switchover: the primary hands over to an in-sync node with no writes in flight. The set is unchanged.
     Move,
-    /// The primary, which does not serve, gives way to the other node, alone: it has lost what was acknowledged.
+    /// The primary, which is not serving, has lost acknowledged writes and yields to the other node, which runs solo.
     Yield,
-    /// The primary stops on purpose with nothing in flight: the certificate that both are equal.
+    /// Clean stop: the primary stops with no writes in flight. The epoch is a certificate that both replicas are
+    /// identical.
     Stop,
-    /// Either node starts from the certificate, which is consumed by this.
+    /// Either node starts from the clean-stop certificate, which consumes it.
     Start,
-    /// An operator's decision: only by its own command.
+    /// Forced by an administrator; possible only through the force commands.
     Force,
 }
 
 /// Persistent reservations, opaque here.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedReservations {
-    /// How often they have been saved.
+    /// The number of times that they have been saved.
     pub revision: u64,
-    /// Registrations in them.
+    /// The number of registrations.
     pub registration_count: u32,
-    /// As the logical unit encoded them; empty before the first time.
+    /// As encoded by the logical unit; empty before the first save.
     #[serde(with = "super::hexadecimal")]
     pub encoded: Vec<u8>,
 }
@@ -180,16 +180,16 @@ pub struct SavedReservations {
 pub struct Tombstone {
     /// The name it had, for messages.
     pub name: VolumeName,
-    /// When it was deleted, in milliseconds since 1970.
+    /// When it was deleted, in milliseconds since the Unix epoch.
     pub deleted_unix_ms: u64,
     /// Nodes that may still hold blocks of it.
     pub awaiting: BTreeSet<NodeName>,
-    /// What it was made of, if it was a clone: that stays until it is gone everywhere.
+    /// Its origin, if it was a clone. The origin is kept until every node has purged the clone.
     #[serde(default)]
     pub origin: Option<Origin>,
 }
 
-/// What the creation of a volume asks for.
+/// Parameters of a new volume.
 pub(super) struct NewVolume {
     pub name: VolumeName,
     pub size_bytes: u64,
@@ -212,13 +212,13 @@ pub(super) struct Proposal {
 }
 
 impl ControlState {
-    /// The volume of that name.
+    /// The volume with this name.
     #[must_use]
     pub fn volume(&self, name: &VolumeName) -> Option<&VolumeRecord> {
         self.volumes().find(|record| record.name == *name)
     }
 
-    /// The volume of that number.
+    /// The volume with this number.
     #[must_use]
     pub fn volume_by_id(&self, id: VolumeId) -> Option<&VolumeRecord> {
         self.volumes.get(&id).map(Arc::as_ref)
@@ -229,7 +229,7 @@ impl ControlState {
         self.shared_volumes().map(Arc::as_ref)
     }
 
-    /// The same for who keeps them: what has not changed is the very same in later states, and compared at once.
+    /// All volumes as shared records. An unchanged record is the same `Arc` in later states, so it compares quickly.
     pub fn shared_volumes(&self) -> impl Iterator<Item = &Arc<VolumeRecord>> {
         self.volumes.values()
     }
@@ -240,10 +240,11 @@ impl ControlState {
     }
 
     pub(super) fn create_volume(&mut self, new: NewVolume) -> Result<Outcome, Rejection> {
-        let id = VolumeId(self.last_volume_id.checked_add(1).ok_or(Rejection::LimitReached {
-            what: "volumes created and deleted",
-            limit: u32::MAX as usize,
-        })?);
+        let id = VolumeId(
+            self.last_volume_id
+                .checked_add(1)
+                .ok_or(Rejection::LimitReached { what: "volume-numbers", limit: u32::MAX as usize })?,
+        );
         let record = self.new_record(id, new)?;
         self.last_volume_id = id.0;
         self.volumes.insert(id, Arc::new(record));
@@ -409,8 +410,7 @@ impl ControlState {
         let record = self.volume_by_id_mut(id)?;
         let volume = record.name.clone();
         record.check_epoch(expected_epoch)?;
-        // A member needs no force, unless it has lost what was acknowledged, and a local volume has nothing anywhere
-        // else.
+        // An in-sync node needs no force unless it has lost acknowledged writes, and a local volume has no other copy.
         let kept = Watermark::from(Version::from(kept_through));
         let is_member = record.in_sync.contains(&primary) && kept >= record.watermark;
         if is_member || record.redundancy == Redundancy::Local || kept_through.epoch > record.epoch {
@@ -420,10 +420,10 @@ impl ControlState {
         let in_sync = BTreeSet::from([primary.clone()]);
         let epoch = record.begin(Transition::Force, primary, in_sync, first_sequence)?;
         record.fork(epoch, kept_through);
-        // What is given up is not missed any more.
+        // Discarded writes no longer count as missing.
         record.watermark = record.watermark.min(kept);
         record.proposer_life = life;
-        record.reason = "an administrator forced it, giving up what this node lacks".to_owned();
+        record.reason = FORCED_PRIMARY.to_owned();
         Ok(Outcome::EpochBegun { epoch })
     }
 
@@ -431,7 +431,7 @@ impl ControlState {
         let mut outcome = Outcome::Unchanged;
         for (id, watermark) in watermarks {
             let Ok(record) = self.volume_by_id_mut(id) else { continue };
-            // A primary may go on into an epoch with writes of the one before in flight.
+            // A primary may continue into a new epoch with writes of the previous one in flight.
             let is_kept = watermark.epoch <= record.epoch
                 && record
                     .forks_after(watermark.epoch)
@@ -477,49 +477,49 @@ impl ControlState {
 }
 
 impl VolumeRecord {
-    /// What is wrong with the record, given the nodes that exist; none when it is sound.
+    /// The keyword of the invariant that the record violates, if any, given the existing nodes.
     pub(super) fn flaw(&self, nodes: &BTreeMap<NodeName, Node>) -> Option<&'static str> {
         let last_epoch = self.epoch_starts.keys().next_back().copied().unwrap_or(0);
         if check_size(self.size_bytes).is_err() {
-            Some("a volume has an impossible size")
+            Some("volume-size")
         } else if self.limits.check().is_err() {
-            Some("a volume has limits that no host could live with")
+            Some("volume-limits")
         } else if !self.retention_seconds.is_none_or(retention::is_possible) {
-            Some("a volume has an impossible retention window")
+            Some("retention-window")
         } else if self.snapshot_schedules.check(&self.name).is_err() || !self.snapshot_schedules.is_in_order()
         {
-            Some("a volume has impossible schedules of snapshots")
+            Some("schedules")
         } else if !self.in_sync.contains(&self.primary) {
-            Some("a volume's primary is not in sync")
+            Some("primary-not-in-sync")
         } else if !self.in_sync.iter().all(|node| nodes.contains_key(node)) {
-            Some("a volume is on a node that does not exist")
+            Some("missing-node")
         } else if self.redundancy == Redundancy::Local && self.in_sync.len() != 1 {
-            Some("a local volume is on several nodes")
+            Some("local-on-both-nodes")
         } else if last_epoch != self.epoch || !self.epoch_starts.values().is_sorted() {
-            Some("a volume's epochs are not in order")
+            Some("epoch-order")
         } else if self.watermark.epoch > self.epoch || self.forks.keys().any(|epoch| *epoch > self.epoch) {
-            Some("a volume remembers an epoch that has not been")
+            Some("future-epoch")
         } else {
             None
         }
     }
 
-    /// Whether the primary of the present epoch may serve at once: nothing was in flight when it began, or
-    /// it is alone. Otherwise it settles each block with the other replica first (I10).
+    /// Whether the primary of the current epoch may serve immediately: no writes were in flight when it began, or it
+    /// runs solo. Otherwise it first reconciles each block with the other replica (I10).
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.in_sync.len() == 1 || matches!(self.began_by, Some(Transition::Move | Transition::Start))
     }
 
-    /// Whether the volume was stopped on purpose with both replicas equal, and not served since.
+    /// Whether the volume was stopped cleanly with identical replicas, and has not been served since.
     #[must_use]
     pub fn is_certified(&self) -> bool {
         let is_kept = || mutant::is(Mutant::CertificateKept) && self.began_by == Some(Transition::Start);
         self.began_by == Some(Transition::Stop) || is_kept()
     }
 
-    /// Through which sequence number both nodes have everything as a whole: by the certificate, in its own epoch and in
-    /// the one that begins from it.
+    /// The sequence number through which the clean-stop certificate proves both replicas complete. Defined in the epoch
+    /// of the stop and in the epoch started from it.
     #[must_use]
     pub fn certified_through(&self) -> Option<u64> {
         let epoch = match self.began_by? {
@@ -530,9 +530,9 @@ impl VolumeRecord {
         self.epoch_starts.get(&epoch).map(|first| first.saturating_sub(1))
     }
 
-    /// The epoch under which `node` decides for the volume now, if it served `epoch` and has gone on since. That is `epoch`,
-    /// or the next one, where only the in-sync set has become another one, as this process (`life`) has proposed: it learns
-    /// that a moment after the cluster has. Nobody else can have decided anything in between.
+    /// The epoch in which `node` now decides for the volume, given that it has been serving `epoch`. That is `epoch`
+    /// itself, or the next epoch if this incarnation (`life`) proposed it and only the in-sync set changed; the process
+    /// learns of that change slightly after the cluster does. No other process can have decided anything in between.
     #[must_use]
     pub fn epoch_of_server(&self, epoch: u32, node: &NodeName, life: Option<u64>) -> Option<u32> {
         let is_other_set = matches!(self.began_by, Some(Transition::Shrink | Transition::Expand));
@@ -541,7 +541,7 @@ impl VolumeRecord {
         (self.primary == *node && (self.epoch == epoch || goes_on)).then_some(self.epoch)
     }
 
-    /// First sequence number of the present epoch; zero before the first one.
+    /// First sequence number of the current epoch; zero before the first one.
     #[must_use]
     pub fn latest_start(&self) -> u64 {
         self.epoch_starts.values().next_back().copied().unwrap_or(0)
@@ -558,7 +558,7 @@ impl VolumeRecord {
         let goes_back = first_sequence < previous;
         let may_go_back = match transition {
             Transition::TakeOver => true,
-            // A volume's only node has what it had when the epoch began.
+            // The only node of a local volume still has what it had when the epoch began.
             Transition::Restart => self.redundancy == Redundancy::Mirrored,
             _ => false,
         };
@@ -568,8 +568,8 @@ impl VolumeRecord {
         let epoch = self.epoch.checked_add(1);
         let epoch = epoch.ok_or(Rejection::LimitReached { what: "epochs", limit: u32::MAX as usize })?;
         if goes_back {
-            // What was in flight when the present epoch began was still so when its primary went away:
-            // the node that goes on has less.
+            // Writes in flight when the current epoch began were still in flight when its primary failed, so the
+            // surviving node has less.
             let kept = KeptThrough { epoch: self.epoch, sequence: first_sequence.saturating_sub(1) };
             self.fork(epoch, kept);
         }
@@ -605,7 +605,7 @@ impl VolumeRecord {
         Err(Rejection::StaleEpoch { volume: self.name.clone(), expected, current: self.epoch })
     }
 
-    /// Whether `transition` may lead to this primary, who is in sync now, and this set.
+    /// Whether `transition` may lead to this primary, which is currently in sync, and to this in-sync set.
     fn allows(&self, transition: Transition, primary: &NodeName, in_sync: &BTreeSet<NodeName>) -> bool {
         let is_same_primary = *primary == self.primary;
         let is_served = in_sync.contains(primary);
@@ -628,7 +628,7 @@ impl VolumeRecord {
     }
 }
 
-/// Characters of the reason of an epoch that are kept.
+/// Maximum stored length of an epoch's reason, in characters.
 pub const LONGEST_REASON: usize = 400;
 
 fn check_size(size_bytes: u64) -> Result<(), Rejection> {
@@ -640,11 +640,11 @@ fn check_size(size_bytes: u64) -> Result<(), Rejection> {
     }
 }
 
-/// More than the LUNs that any hypervisor's host takes (1024).
+/// More than the LUN limit of any hypervisor host (1024).
 pub const MOST_VOLUMES: usize = 4096;
-/// A replica that was away for more epochs than this is compared as a whole.
+/// A replica that missed more epochs than this is compared in full.
 const MOST_EPOCH_STARTS: usize = 1024;
-/// An operator who forces more often has other worries than comparing a replica as a whole.
+/// After more forces than this, a full comparison of the replica is acceptable.
 const MOST_FORKS: usize = 64;
-/// A thousand registrations of the largest transport identifiers fit.
+/// Enough for a thousand registrations with the largest transport identifiers.
 const MOST_RESERVATION_BYTES: usize = 1 << 20;

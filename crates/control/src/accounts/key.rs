@@ -1,4 +1,4 @@
-//! Random keys: of sessions, forms, links and tokens. Only their digests are kept.
+//! Random keys for sessions, forms, links and API tokens. Only their digests are stored.
 
 use std::fmt;
 
@@ -8,32 +8,30 @@ use subtle::ConstantTimeEq;
 use gemel_cluster::name::{TokenName, UserName};
 use gemel_cluster::state::user::KeyDigest;
 
-/// 256 random bits, written as 64 hexadecimal digits. Shown by no `Debug`.
+/// 256 random bits, written as 64 hexadecimal digits. `Debug` does not show them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key([u8; 32]);
 
 impl Key {
-    /// A new one.
+    /// Generates a key.
     ///
     /// # Errors
-    /// When the system gives no random bytes.
+    /// If the system's random number generator fails.
     pub fn random() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; 32];
         getrandom::fill(&mut bytes)?;
         Ok(Self(bytes))
     }
 
-    /// One that was written.
+    /// Parses the hexadecimal form.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-        let digit = |digit: u8| char::from(digit).to_digit(16);
-        let bytes = pairs.iter().map(|[high, low]| Some((digit(*high)? << 4 | digit(*low)?) as u8));
-        let bytes = bytes.collect::<Option<Vec<u8>>>()?;
-        bytes.try_into().ok().filter(|_| rest.is_empty()).map(Self)
+        let mut bytes = [0; 32];
+        hex::decode_to_slice(text, &mut bytes).ok()?;
+        Some(Self(bytes))
     }
 
-    /// What is kept of it.
+    /// The digest to store.
     #[must_use]
     pub fn digest(&self) -> KeyDigest {
         KeyDigest(Sha256::digest(self.0).to_vec())
@@ -42,7 +40,7 @@ impl Key {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -52,25 +50,25 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Whether two digests are the same, in a time that does not tell where they differ.
+/// Compares two digests in constant time.
 #[must_use]
 pub fn is_same(one: &KeyDigest, other: &KeyDigest) -> bool {
     one.0.ct_eq(&other.0).into()
 }
 
-/// Whether two texts are the same, in a time that does not tell where they differ.
+/// Compares two strings in constant time.
 #[must_use]
 pub fn is_same_text(one: &str, other: &str) -> bool {
     one.as_bytes().ct_eq(other.as_bytes()).into()
 }
 
-/// A token as a script has it. Names have no underscores.
+/// Formats an API token. Names cannot contain underscores, so the separator is unambiguous.
 #[must_use]
 pub fn token(user: &UserName, name: &TokenName, key: &Key) -> String {
     format!("{PREFIX}_{user}_{name}_{key}")
 }
 
-/// The parts of a token.
+/// Splits an API token into its parts.
 #[must_use]
 pub fn parse_token(text: &str) -> Option<(UserName, TokenName, Key)> {
     let mut parts = text.split('_');

@@ -1,8 +1,12 @@
-//! Who may use the console and the REST API of this node: signing in, sessions, tokens of scripts.
+//! Authentication for this node's console and REST API: sign-in, sessions and API tokens.
 //!
-//! Users, their hashes and tokens are a part of the control state, so both nodes know them; sessions are this node's and
-//! end with its process. Who is no user here may be one of the site's directory ([`gemel_node::ldap`]). Guarantees: a session ends when its user is removed or gets another password, and what he may do
-//! is what he may now; who guesses passwords is slowed down, whomever he guesses, and others are not; no secret reaches a log.
+//! Users, password hashes and tokens are part of the control state, so both nodes know them. Sessions are local to this
+//! node and end with its process. A name that is not a local user may be an LDAP user ([`gemel_node::ldap`]).
+//!
+//! Guarantees:
+//! - A session ends when its user is removed or the password changes, and it always has the user's current role.
+//! - Password guessing is rate-limited, whichever user it targets, without slowing down other clients.
+//! - No secret is logged.
 
 pub mod key;
 pub mod password;
@@ -21,25 +25,27 @@ use super::calls::{Actor, Way};
 use super::control::{Control, Refusal, now_ms};
 use gemel_cluster::name::UserName;
 use gemel_cluster::state::user::{PasswordHash, Role, User};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::event_log::EventReporter;
 use gemel_node::ldap::{DirectoryError, LdapConfig};
 
-/// A session ends when it was not used for so long.
+/// Idle timeout of a session.
 pub const LONGEST_IDLE: Duration = Duration::from_secs(30 * 60);
-/// A session ends so long after it began.
+/// Maximum lifetime of a session.
 pub const LONGEST_SESSION: Duration = Duration::from_secs(12 * 3600);
-/// The same for one of the directory, as nobody tells this node when he is removed there.
+/// Maximum lifetime of an LDAP user's session. It is shorter because this node is not notified when the user is
+/// removed.
 pub const LONGEST_OF_DIRECTORY: Duration = Duration::from_secs(2 * 3600);
-/// Sessions at a time; the one that was not used for the longest time makes room.
+/// Maximum number of sessions. The least recently used one is evicted.
 const MOST_SESSIONS: usize = 1024;
 
-/// The accounts, as this node uses them.
+/// This node's view of the user accounts, with its sessions.
 pub struct Accounts {
     control: Arc<Control>,
     events: EventReporter,
     directory: Option<LdapConfig>,
     started: Instant,
-    // A lock because requests are served by tasks that may move between threads; held for moments only.
+    // A lock because requests are served by tasks that may move between threads. Held only briefly.
     inner: Mutex<Inner>,
 }
 
@@ -49,7 +55,7 @@ struct Inner {
     throttle: Throttle,
 }
 
-/// A session as it is kept: by the digest of its key.
+/// A stored session, indexed by the digest of its key.
 struct Kept {
     proof: Proof,
     form_key: String,
@@ -59,55 +65,64 @@ struct Kept {
     notice: Option<Notice>,
 }
 
-/// Who has signed in, and by what.
+/// Who signed in, and how they authenticated.
 enum Proof {
-    /// A user of the cluster, with his password as it was when the session began.
+    /// A local user, with the password hash at the time of sign-in.
     Password(UserName, PasswordHash),
-    /// One of the directory, with what he might do then.
+    /// An LDAP user, with the role at the time of sign-in.
     Directory(String, Role),
 }
 
-/// A session of somebody who has signed in.
+/// The session of a signed-in user.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Who, and what he may do now.
+    /// The user and their current role.
     pub actor: Actor,
-    /// What every form of his has to carry, so that no other page can send one in his name.
+    /// The CSRF token that every form of this session must carry.
     pub form_key: String,
-    /// What is to be said on the next page.
+    /// A notice to show on the next page.
     pub notice: Option<Notice>,
-    /// Whether his password is the directory's.
+    /// Whether the user was authenticated by LDAP.
     pub is_of_directory: bool,
     key: Vec<u8>,
 }
 
-/// How an act went, said once.
+/// The result of an action, shown once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// Whether it was done.
+    /// Whether the action succeeded.
     pub is_done: bool,
-    /// What there is to say, escaped already: parts of it may be marked as of another language.
+    /// The text, as escaped HTML. Parts of it may be marked as being in another language.
     pub html: String,
 }
 
-/// Why somebody was not let in.
+/// Why a sign-in or password change failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum SignInError {
-    /// The name, the password or both.
-    #[error("the name or the password is wrong")]
+    /// The user name or the password is wrong.
     Wrong,
-    /// The new one was typed in two ways.
-    #[error("the two passwords are not the same")]
+    /// The new password and its confirmation differ.
     Different,
     /// Too many attempts.
-    #[error("too many attempts: wait {} s", .0.as_secs().max(1))]
     TooMany(Duration),
-    /// The link or the password were refused, or could not be kept.
-    #[error("{0}")]
+    /// The link or the password was refused, or could not be saved.
     Refused(String),
-    /// The directory.
+    /// LDAP sign-in failed.
     #[error(transparent)]
     Directory(DirectoryError),
+}
+
+impl ToMessage for SignInError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Wrong => message!("sign-in-credentials-wrong"),
+            Self::Different => message!("passwords-do-not-match"),
+            Self::TooMany(wait) => message!("sign-in-rate-limited", seconds = wait.as_secs().max(1)),
+            Self::Refused(reason) => reason.to_message(),
+            Self::Directory(error) => error.to_message(),
+        }
+    }
 }
 
 impl Accounts {
@@ -117,30 +132,30 @@ impl Accounts {
         Arc::new(Self { control, events, directory, started: Instant::now(), inner: Mutex::default() })
     }
 
-    /// Whether there is anybody who could sign in.
+    /// Whether any user could sign in.
     #[must_use]
     pub fn is_anybody(&self) -> bool {
         self.directory.is_some() || self.control.look(|state| state.users().next().is_some())
     }
 
-    /// Signs somebody in; the key of his session.
+    /// Signs a user in and returns the session key.
     ///
     /// # Errors
     /// [`SignInError`].
     pub async fn sign_in(&self, name: &str, password: &str, from: IpAddr) -> Result<String, SignInError> {
-        // Directories ignore the case, so nobody is to pass by a user of the cluster with a capital letter.
+        // LDAP ignores case, so a capital letter must not bypass a local user of the same name.
         let name = &name.to_ascii_lowercase();
         let keys = [Tried::Address(network(from)), Tried::User(shown(name))];
         self.admit(&keys)?;
         let user = self.user(name);
-        // A user of the cluster is never one of the directory: who makes one here decides what he may do.
+        // A local user always takes precedence over an LDAP user, so whoever creates it decides the role.
         if user.is_none()
             && let Some(directory) = &self.directory
         {
             return self.sign_in_by(directory, name, password, (from, &keys)).await;
         }
         let found = user.and_then(|(name, user)| Some((name, user.password?)));
-        // One who does not exist takes as long.
+        // An unknown user takes as long to refuse as a wrong password.
         let is_right = match &found {
             Some((_, hash)) => password::is_right(password, hash).await,
             None => {
@@ -151,11 +166,11 @@ impl Accounts {
         match found.filter(|_| is_right) {
             Some((name, hash)) => {
                 self.lock().throttle.forgive(&keys);
-                self.events.info("sign-in", format!("{name} signed in to the console from {from}"), &[]);
+                self.events.log_info("sign-in", message!("user-signed-in", name, from), &[]);
                 self.begin(Proof::Password(name, hash), from)
             }
             None => {
-                self.tell_refusal(name, from, "");
+                self.tell_refusal(name, from, None);
                 Err(SignInError::Wrong)
             }
         }
@@ -171,13 +186,12 @@ impl Accounts {
         match directory.sign_in(name, password).await {
             Ok(role) => {
                 self.lock().throttle.forgive(keys);
-                let message =
-                    format!("{name} of the directory signed in to the console as {role}, from {from}");
-                self.events.info("sign-in", message, &[]);
+                let message = message!("ldap-user-signed-in", name, role, from);
+                self.events.log_info("sign-in", message, &[]);
                 self.begin(Proof::Directory(name.to_owned(), role), from)
             }
             Err(error) => {
-                self.tell_refusal(name, from, &format!(": {error}"));
+                self.tell_refusal(name, from, Some(&error));
                 Err(if error == DirectoryError::Wrong {
                     SignInError::Wrong
                 } else {
@@ -187,12 +201,17 @@ impl Accounts {
         }
     }
 
-    fn tell_refusal(&self, name: &str, from: IpAddr, why: &str) {
-        let message = format!("somebody at {from} did not get in to the console as {:?}{why}", shown(name));
-        self.events.warning("sign-in-refused", message, &[]);
+    fn tell_refusal(&self, name: &str, from: IpAddr, error: Option<&DirectoryError>) {
+        // Escaped, so that the name cannot pass for the rest of the message.
+        let name = Message::plain(shown(name).escape_debug());
+        let message = match error {
+            Some(error) => message!("ldap-sign-in-failed", name, from, error),
+            None => message!("sign-in-failed", name, from),
+        };
+        self.events.log_warning("sign-in-refused", message, &[]);
     }
 
-    /// Sets the password of who has the link with this key, and signs him in.
+    /// Sets a user's password through the link with this key, and signs the user in.
     ///
     /// # Errors
     /// [`SignInError`].
@@ -203,18 +222,18 @@ impl Accounts {
         password: &str,
         from: IpAddr,
     ) -> Result<String, SignInError> {
-        // Nobody guesses a link's key, so wrong ones from elsewhere are not counted against who has it.
+        // A link's key cannot be guessed, so wrong attempts from other addresses are not counted against the user.
         let keys = [Tried::Address(network(from))];
         self.admit(&keys)?;
         let set = self.control.set_password_by_link(name, key, password).await;
-        let (name, hash) = set.map_err(|refusal| SignInError::Refused(refusal.to_string()))?;
+        let (name, hash) = set?;
         self.lock().throttle.forgive(&keys);
-        let message = format!("{name} set a password by a link, from {from}");
-        self.events.info("password-set", message, &[]);
+        let message = message!("password-set-by-link", name, from);
+        self.events.log_info("password-set", message, &[]);
         self.begin(Proof::Password(name, hash), from)
     }
 
-    /// Sets the password of who is signed in, who has to know his present one. His other sessions end.
+    /// Changes the signed-in user's password, given the current one. The user's other sessions end.
     ///
     /// # Errors
     /// [`SignInError`].
@@ -234,16 +253,16 @@ impl Accounts {
         }
         self.lock().throttle.forgive(&keys);
         let set = self.control.set_own_password(&name, new).await;
-        let hash = set.map_err(|refusal| SignInError::Refused(refusal.to_string()))?;
+        let hash = set?;
         if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
             kept.proof = Proof::Password(name.clone(), hash);
         }
-        self.events.info("password-set", format!("{name} set another password"), &[]);
+        self.events.log_info("password-set", message!("own-password-changed", name), &[]);
         Ok(())
     }
 
-    /// The session with this key. Where somebody looks at a page it counts as used by that, and what was to be said is said
-    /// with it; what a page asks for by itself does neither.
+    /// Looks up a session by its key. A page visit (`is_visit`) resets the idle timer and takes the pending notice. A
+    /// background request does neither.
     #[must_use]
     pub fn session(&self, key: &str, is_visit: bool) -> Option<Session> {
         let key = Key::parse(key)?.digest().0;
@@ -257,7 +276,7 @@ impl Accounts {
                 (LONGEST_SESSION, user.map(|user| (name.to_string(), user.role)))
             }
             Proof::Directory(name, role) => {
-                // Since he signed in, somebody may have become a user of the cluster by that name.
+                // A local user of the same name may have been created since the sign-in.
                 let is_his = self.user(name).is_none();
                 (LONGEST_OF_DIRECTORY, is_his.then(|| (name.clone(), *role)))
             }
@@ -276,7 +295,7 @@ impl Accounts {
         Some(Session { actor, form_key: kept.form_key.clone(), notice, is_of_directory, key })
     }
 
-    /// Has something said on the session's next page.
+    /// Shows a notice on the session's next page.
     pub fn say(&self, session: &Session, notice: Notice) {
         if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
             kept.notice = Some(notice);
@@ -288,8 +307,8 @@ impl Accounts {
         self.lock().sessions.remove(&session.key);
     }
 
-    /// The script that has this token, if it is good. Wrong ones are not counted: nobody guesses 256 bits, and a script whose
-    /// token is too old would keep others of its address out.
+    /// Authenticates an API token. Failures are not rate-limited: 256 bits cannot be guessed, and a script with an
+    /// expired token would lock out other clients at its address.
     #[must_use]
     pub fn script(&self, token: &str, from: IpAddr) -> Option<Actor> {
         let (user_name, name, key) = key::parse_token(token)?;
@@ -302,7 +321,7 @@ impl Accounts {
         is_good.then(|| Actor { name, role, way: Way::Script, from: from.to_string() })
     }
 
-    /// The user of the cluster with this name.
+    /// The local user with this name.
     fn user(&self, name: &str) -> Option<(UserName, User)> {
         let name: UserName = name.parse().ok()?;
         self.control.look(|state| state.user(&name).cloned()).map(|user| (name, user))
@@ -322,24 +341,24 @@ impl Accounts {
         Ok(key.to_string())
     }
 
-    /// Counts an attempt, unless there were too many.
+    /// Counts an attempt, or refuses it if there have been too many.
     fn admit(&self, keys: &[Tried]) -> Result<(), SignInError> {
         let now = self.started.elapsed();
         self.lock().throttle.admit(now, keys).map_err(SignInError::TooMany)
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        // Consistent between any two statements, so a panic elsewhere spoils nothing.
+        // The data is consistent between any two statements, so a poisoned lock is safe to use.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A name that somebody has typed, as it is kept and told: it may be anything.
+/// Sanitizes a user name from untrusted input, for storage and for events.
 fn shown(name: &str) -> String {
     name.chars().filter(|letter| !letter.is_control()).take(64).collect()
 }
 
-/// Who is counted together: an address, or the network that an IPv6 host has to itself.
+/// The address by which attempts are counted: an IPv4 address, or the /64 network of an IPv6 address.
 #[must_use]
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
@@ -353,6 +372,6 @@ pub fn network(address: IpAddr) -> IpAddr {
 
 impl From<Refusal> for SignInError {
     fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal.to_string())
+        Self::Refused(refusal.to_message().into())
     }
 }

@@ -1,5 +1,5 @@
-//! Passwords: argon2id with a salt of its own for each (RFC 9106), computed apart from the event loop and one at a time,
-//! so that nobody can fill the node's memory by signing in.
+//! Password hashing: argon2id with a unique salt (RFC 9106). Hashes are computed off the event loop and one at a time,
+//! so that sign-in attempts cannot exhaust the node's memory.
 
 use argon2::Argon2;
 use argon2::password_hash::phc;
@@ -7,19 +7,28 @@ use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use tokio::sync::Semaphore;
 
 use gemel_cluster::state::user::PasswordHash;
+use gemel_message::{Message, ToMessage, message};
 
-/// Why a password can't be one.
+/// Why a password cannot be set.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum PasswordError {
     /// Too short or too long.
-    #[error("a password has {SHORTEST} to {LONGEST} characters")]
     Length,
     /// The hash could not be computed.
-    #[error("the password cannot be kept: {0}")]
     Failed(String),
 }
 
-/// What is kept of a password.
+impl ToMessage for PasswordError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Length => message!("password-length-invalid", min = SHORTEST, max = LONGEST),
+            Self::Failed(reason) => message!("password-hashing-failed", reason),
+        }
+    }
+}
+
+/// Hashes a password for storage.
 ///
 /// # Errors
 /// [`PasswordError`].
@@ -35,7 +44,7 @@ pub async fn hash(password: &str) -> Result<PasswordHash, PasswordError> {
     hashed.await.and_then(|hashed| hashed).map_err(PasswordError::Failed)
 }
 
-/// Whether it is the password of which `hash` was kept.
+/// Whether `password` matches `hash`.
 pub async fn is_right(password: &str, hash: &PasswordHash) -> bool {
     if password.len() > 4 * LONGEST {
         return false;
@@ -48,10 +57,10 @@ pub async fn is_right(password: &str, hash: &PasswordHash) -> bool {
     compared.await.unwrap_or(false)
 }
 
-/// Takes as long as a comparison does, for a user who does not exist.
+/// Takes as long as a password check. Used for a user who does not exist.
 pub async fn waste(password: &str) {
     let filled: String = password.chars().chain(".".repeat(SHORTEST).chars()).take(LONGEST).collect();
-    // What it is nobody wants to know.
+    // Only the elapsed time matters.
     let _ = hash(&filled).await;
 }
 
@@ -61,7 +70,7 @@ async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> 
 }
 
 static TURN: Semaphore = Semaphore::const_new(1);
-/// NIST SP 800-63B asks for 8 at least.
+/// NIST SP 800-63B requires at least 8.
 const SHORTEST: usize = 10;
 const LONGEST: usize = 256;
 

@@ -1,35 +1,35 @@
-//! Slows down who tries too often: each key may begin with some attempts, then gets one more every few seconds. A user has many
-//! more than an address, so that nobody elsewhere takes all of his by wrong passwords.
+//! Rate-limits sign-in attempts. Each key starts with a burst of attempts and regains one every few seconds. A user
+//! gets many more than an address, so that wrong passwords from one address cannot lock the user out.
 //!
-//! Pure: time is an argument. Attempts that succeed are taken back by the caller. Memory is bounded: where there are too
-//! many keys, those with the fewest attempts are forgotten.
+//! Pure: time is an argument. The caller refunds successful attempts. Memory is bounded: if there are too many keys,
+//! those with the fewest attempts are evicted.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Attempts that an address begins with.
+/// Initial number of attempts for an address.
 const BURST: u32 = 10;
-/// Time until it has one more.
+/// Time for an address to regain one attempt.
 const INTERVAL: Duration = Duration::from_secs(6);
-/// A user has so many times more, from all addresses together.
+/// A user gets this many times more attempts, across all addresses.
 const MORE_FOR_A_USER: u32 = 20;
-/// Keys that are remembered.
+/// Maximum number of tracked keys.
 const MOST_KEYS: usize = 4096;
 
-/// What attempts are counted by.
+/// A key by which attempts are counted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tried {
-    /// Where they come from.
+    /// The client's address.
     Address(IpAddr),
-    /// Whose password is tried.
+    /// The user whose password is being tried.
     User(String),
-    /// Who has signed in, and is asked for his password once more.
+    /// A signed-in user who has to re-enter their password.
     Member(String),
 }
 
 impl Tried {
-    /// What one attempt costs.
+    /// Time to regain one attempt.
     fn interval(&self) -> Duration {
         match self {
             Self::Address(_) | Self::Member(_) => INTERVAL,
@@ -38,19 +38,18 @@ impl Tried {
     }
 }
 
-/// What was tried.
+/// The rate limiter's state.
 #[derive(Debug, Default)]
 pub struct Throttle {
-    /// When each key will have all its attempts again.
+    /// When each key will have regained all its attempts.
     free_at: BTreeMap<Tried, Duration>,
 }
 
 impl Throttle {
-    /// Counts an attempt against each of `keys`; when one of them has had too many, none is counted, and this is how long
-    /// to wait.
+    /// Counts an attempt against each of `keys`. If any of them is over its limit, nothing is counted.
     ///
     /// # Errors
-    /// How long.
+    /// How long to wait.
     pub fn admit(&mut self, now: Duration, keys: &[Tried]) -> Result<(), Duration> {
         let next = |throttle: &Self, key: &Tried| {
             throttle.free_at.get(key).copied().unwrap_or(now).max(now) + key.interval()
@@ -73,7 +72,7 @@ impl Throttle {
         Ok(())
     }
 
-    /// Takes back the last attempt of each of `keys`.
+    /// Refunds the last attempt of each of `keys`.
     pub fn forgive(&mut self, keys: &[Tried]) {
         for key in keys {
             if let Some(free_at) = self.free_at.get_mut(key) {
@@ -102,7 +101,7 @@ mod tests {
         (0..BURST).for_each(|_| throttle.admit(start, &mallory).unwrap());
         assert_eq!(throttle.admit(start, &mallory), Err(INTERVAL));
         assert_eq!(throttle.admit(start, &[from(1), user("bob")]), Err(INTERVAL));
-        // Anne herself sits elsewhere.
+        // The real Anne is at another address.
         throttle.admit(start, &[from(2), user("anne")]).unwrap();
         throttle.admit(start + INTERVAL, &mallory).unwrap();
         assert!(throttle.admit(start + INTERVAL, &mallory).is_err());

@@ -1,6 +1,6 @@
-//! How a message reaches somebody: by SMTP, or by an HTTP POST.
+//! Delivers alert messages by SMTP or HTTP POST.
 //!
-//! Every try is bounded in time. Certificates are checked against the system's own list of authorities.
+//! Every attempt has a timeout. Certificates are verified against the system's CA certificates.
 
 use std::time::Duration;
 
@@ -19,12 +19,13 @@ use serde_json::json;
 use super::message::Message;
 use gemel_cluster::state::alert::{Channel, MailSecurity, without_credentials};
 use gemel_cluster::state::secret::Secret;
+use gemel_message::{ToMessage, message};
 
-/// How long a delivery may take.
+/// Timeout of a delivery.
 const LONGEST: Duration = Duration::from_secs(20);
-/// Most of an answer that is looked at, in bytes.
+/// Maximum number of response bytes to read.
 const LONGEST_ANSWER: usize = 64 << 10;
-/// What the URLs of Teams have in them: those of Workflows, and of the older connectors.
+/// Substrings that identify Microsoft Teams URLs, for Workflows and for the older connectors.
 const TEAMS_URLS: [&str; 5] = [
     "/triggers/manual/paths/invoke",
     ".logic.azure.com",
@@ -33,58 +34,66 @@ const TEAMS_URLS: [&str; 5] = [
     "/webhookb2/",
 ];
 
-/// Why a message was not delivered. The text says what to look at.
+/// Why a message was not delivered. The text says what to check.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum DeliveryError {
-    /// An address that is none.
-    #[error("{address:?} is not a mail address: {source}")]
+    /// An invalid email address.
     Address {
-        /// What was given.
+        /// The address as given.
         address: String,
         /// What is wrong with it.
         source: AddressError,
     },
-    /// The mail could not be put together.
-    #[error("the mail cannot be written: {0}")]
+    /// The email could not be built.
     Mail(#[from] lettre::error::Error),
-    /// The mail server did not take it.
-    #[error("the mail server {server}: {reason}")]
+    /// The mail server did not accept the email.
     Server {
-        /// Its name.
+        /// The server's name and port.
         server: String,
-        /// What it, or the way to it, said.
+        /// The server's response, or the connection error.
         reason: String,
     },
-    /// The webhook was not reached.
-    #[error("{host}: {reason}")]
+    /// The webhook could not be reached.
     Unreachable {
         /// Scheme and host of its URL.
         host: String,
-        /// What happened.
+        /// The connection error.
         reason: String,
     },
-    /// The webhook answered with an error.
-    #[error("{host} answered {status}")]
+    /// The webhook returned an error.
     Refused {
         /// Scheme and host of its URL.
         host: String,
         /// The HTTP status.
         status: u16,
     },
-    /// Its URL, password or token does not open here.
-    #[error(
-        "this node cannot open its URL, password or token: its ca.key has to be that of the other node; if it is, add the alert again"
-    )]
+    /// This node cannot decrypt the URL, password or token.
     Sealed,
-    /// It took too long.
-    #[error("no answer within {} seconds", LONGEST.as_secs())]
+    /// The delivery timed out.
     Late,
+}
+
+impl ToMessage for DeliveryError {
+    fn to_message(&self) -> gemel_message::Message {
+        match self {
+            Self::Address { address, source } => {
+                message!("delivery-address-invalid", address = address.escape_debug(), error = source)
+            }
+            Self::Mail(error) => message!("delivery-mail-invalid", error),
+            Self::Server { server, reason } => message!("delivery-mail-server-failed", server, reason),
+            Self::Unreachable { host, reason } => message!("delivery-webhook-unreachable", host, reason),
+            Self::Refused { host, status } => message!("delivery-webhook-refused", host, status),
+            Self::Sealed => message!("delivery-secret-unreadable"),
+            Self::Late => message!("delivery-timed-out", seconds = LONGEST.as_secs()),
+        }
+    }
 }
 
 /// Delivers a message.
 ///
 /// # Errors
-/// [`DeliveryError`]; then it may be tried again.
+/// [`DeliveryError`]. The delivery can be retried.
 pub async fn deliver(channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
     let delivered = async {
         match channel {
@@ -143,7 +152,8 @@ fn mail(channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
     transport.build().send(&mail).map(drop).map_err(failed)
 }
 
-/// The fully qualified name that mail servers want in EHLO: the machine's, if need be within the sender's domain.
+/// The fully qualified name that mail servers expect in EHLO: the host name, qualified with the sender's domain if
+/// needed.
 fn full_name(host: &str, node: &str, domain: &str) -> String {
     let is_name = |name: &str| {
         !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
@@ -152,9 +162,9 @@ fn full_name(host: &str, node: &str, domain: &str) -> String {
     if host.contains('.') || !is_name(domain) { host.to_owned() } else { format!("{host}.{domain}") }
 }
 
-/// What is posted to `url`. Teams shows only an Adaptive Card; other services refuse one.
+/// The request body for `url`. Teams displays only Adaptive Cards, and other services reject them.
 fn body(url: &str, message: &Message) -> Vec<u8> {
-    // Plain strings and numbers always have a JSON form.
+    // Strings and numbers always serialize to JSON.
     if !TEAMS_URLS.iter().any(|part| url.contains(part)) {
         return serde_json::to_vec(message).unwrap_or_default();
     }
@@ -164,9 +174,9 @@ fn body(url: &str, message: &Message) -> Vec<u8> {
         _ => "Default",
     };
     let title = json!({ "type": "TextBlock", "text": message.subject, "wrap": true, "weight": "Bolder", "color": color });
-    // A post may have 28 kB.
+    // Teams limits a post to 28 kB.
     let text: String = message.text.chars().take(6000).collect();
-    // Text runs are not read as Markdown.
+    // Text runs are not interpreted as Markdown.
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let lines = lines
         .map(|line| json!({ "type": "RichTextBlock", "inlines": [{ "type": "TextRun", "text": line }] }));
@@ -206,7 +216,7 @@ async fn post(url: &Secret, token: Option<&Secret>, message: &Message) -> Result
         unreachable(format!("{error}{cause}"))
     })?;
     let status = answer.status();
-    // Read, so that the connection ends in order; what it says does not matter.
+    // Drain the body so that the connection closes cleanly. Its content is irrelevant.
     let _ = Limited::new(answer.into_body(), LONGEST_ANSWER).collect().await;
     if status.is_success() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The words of an alert: what happened, what is safe, what to do.
+//! The text of an alert: what happened, what is safe, and what to do. Always in English.
 
 use std::fmt::Write;
 
@@ -11,12 +11,12 @@ use gemel_rpc::management::{self, Attention, Health, Severity, Status};
 use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::{show as show_time, show_duration};
 
-/// Longest subject of a mail, in characters; what is longer is cut.
+/// Maximum length of an email subject, in characters. Longer subjects are truncated.
 const LONGEST_SUBJECT: usize = 160;
-/// Events that a message ends with.
+/// Number of recent events at the end of a message.
 const EVENTS: usize = 10;
 
-/// A message to somebody who is told, as a mail or as JSON.
+/// A message to an alert recipient, sent as an email or as JSON.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Message {
     /// The cluster's name.
@@ -25,56 +25,56 @@ pub struct Message {
     pub node: String,
     /// When, in RFC 3339.
     pub time: String,
-    /// The worst of it: `info`, `warning` or `error`.
+    /// The highest severity in the message: `info`, `warning` or `error`.
     pub severity: String,
-    /// One line.
+    /// A one-line summary.
     pub subject: String,
-    /// All of it, for people.
+    /// The full text, for people.
     pub text: String,
-    /// All of it, for programs.
+    /// The same content in structured form, for programs.
     pub items: Vec<Item>,
 }
 
-/// One matter of a message.
+/// One alert within a message.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Item {
     /// `begun`, `still` or `over`.
     pub news: &'static str,
-    /// How bad: `info`, `warning` or `error`.
+    /// `info`, `warning` or `error`.
     pub severity: String,
-    /// What kind of matter.
+    /// The kind of alert.
     pub kind: String,
-    /// Which member or disk.
+    /// The member or disk concerned.
     pub about: String,
-    /// The node whose it is.
+    /// The node concerned.
     pub of_node: String,
-    /// What is the matter.
+    /// A description of the problem.
     pub message: String,
-    /// Why it is so: the events that led to it, oldest first.
+    /// The events that led to it, oldest first.
     pub why: Vec<String>,
     /// What is safe.
     pub safe: String,
     /// What to do.
     pub action: String,
-    /// For how long it has been so.
+    /// How long the condition has lasted.
     pub lasted_seconds: u64,
 }
 
-/// Who speaks, and when.
+/// The sender and time of a message.
 #[derive(Clone, Debug)]
 pub struct Sender {
     /// The cluster.
     pub cluster: String,
     /// The node.
     pub node: String,
-    /// Address of its console, where others may reach it.
+    /// The address of the node's console, if it is reachable from other machines.
     pub console: Option<String>,
     /// Milliseconds since 1970.
     pub now_ms: u64,
 }
 
 impl Sender {
-    /// News. At least one is there.
+    /// A message about `notices`, which must not be empty.
     pub fn news(&self, notices: &[Notice], status: &Status, events: &[Event]) -> Message {
         let mut text = String::new();
         for notice in notices {
@@ -83,8 +83,8 @@ impl Sender {
             // Writing to a string does not fail.
             let _ = match news {
                 News::Begun => writeln!(text, "{}: {}.", heading(matter), matter.message),
-                News::Still => writeln!(text, "STILL, for {lasted}: {}.", matter.message),
-                News::Over => writeln!(text, "OVER after {lasted}: {}.", matter.message),
+                News::Still => writeln!(text, "STILL ACTIVE after {lasted}: {}.", matter.message),
+                News::Over => writeln!(text, "RESOLVED after {lasted}: {}.", matter.message),
             };
             if *news != News::Over {
                 write_advice(&mut text, matter);
@@ -96,7 +96,7 @@ impl Sender {
                 && !notices.iter().any(|notice| is_same(&notice.matter, item))
         });
         for item in others {
-            let _ = writeln!(text, "Also: {}.", item.message);
+            let _ = writeln!(text, "Also active: {}.", item.message);
             write_advice(&mut text, item);
             text.push('\n');
         }
@@ -104,8 +104,8 @@ impl Sender {
         let first = notices.first();
         let subject = first.map_or_else(String::new, |notice| match notice.news {
             News::Begun => format!("{}: {}", heading(&notice.matter), notice.matter.message),
-            News::Still => format!("still: {}", notice.matter.message),
-            News::Over => format!("over: {}", notice.matter.message),
+            News::Still => format!("still active: {}", notice.matter.message),
+            News::Over => format!("resolved: {}", notice.matter.message),
         });
         let more =
             if notices.len() > 1 { format!(" (and {} more)", notices.len() - 1) } else { String::new() };
@@ -115,7 +115,7 @@ impl Sender {
         self.message(severity, format!("{}{more}", cut(&subject)), text, items)
     }
 
-    /// What is sent each day, whatever there is to say.
+    /// The daily summary, sent even if there is nothing to report.
     pub fn summary(&self, status: &Status, events: &[Event]) -> Message {
         let health = name::<Health>(status.health);
         let mut text = format!("Health: {health}.\n\n");
@@ -139,28 +139,28 @@ impl Sender {
         self.message(worst, format!("daily summary: {health}"), text, Vec::new())
     }
 
-    /// What `gemel alert test` sends.
+    /// The message that `gemel alert test` sends.
     pub fn test(&self) -> Message {
         let text = format!(
-            "This is a test, sent by node {} of cluster {}. Alerts arrive here.\n",
+            "This is a test message from node {} of cluster {}. Alert delivery works.\n",
             self.node, self.cluster
         );
-        self.message(Severity::Info, "test: alerts arrive here".to_owned(), text, Vec::new())
+        self.message(Severity::Info, "test message".to_owned(), text, Vec::new())
     }
 
     fn close(&self, text: &mut String, status: &Status, events: &[Event]) {
         if !status.summary.is_empty() {
-            let _ = writeln!(text, "What the next loss would do: {}\n", status.summary);
+            let _ = writeln!(text, "Impact of another failure: {}\n", status.summary);
         }
         let bad: Vec<&Event> = events.iter().filter(|event| event.severity != EventSeverity::Info).collect();
         if !bad.is_empty() {
-            let _ = writeln!(text, "The newest warnings of node {}:", self.node);
+            let _ = writeln!(text, "Recent warnings on node {}:", self.node);
             for event in &bad[bad.len().saturating_sub(EVENTS)..] {
                 let _ = writeln!(text, "  {}  {}", show_time(event.time_ms), event.message);
             }
             text.push('\n');
         }
-        let _ = writeln!(text, "To see more: gemel status; gemel event list --node {}", self.node);
+        let _ = writeln!(text, "More details: gemel status; gemel event list --node {}", self.node);
         if let Some(console) = &self.console {
             let _ = writeln!(text, "Console: {console}");
         }
@@ -180,17 +180,17 @@ impl Sender {
     }
 }
 
-/// The events that led to it, what is safe, what to do, and by which word the runbook knows it.
+/// Writes the events that led to an alert, what is safe, what to do, and the name of its runbook section.
 fn write_advice(text: &mut String, matter: &Attention) {
     for event in &matter.why {
-        let _ = writeln!(text, "  Why: {}.", event.line().trim_end_matches('.'));
+        let _ = writeln!(text, "  Cause: {}.", event.line().trim_end_matches('.'));
     }
-    // A node of an older release does not say it.
+    // Nodes of older releases do not send this.
     if !matter.safe.is_empty() {
         let _ = writeln!(text, "  What is safe: {}", matter.safe);
     }
     let _ = writeln!(text, "  What to do: {}.", matter.action);
-    let _ = writeln!(text, "  In the runbook: {}", matter.kind);
+    let _ = writeln!(text, "  Runbook section: {}", matter.kind);
 }
 
 fn item(notice: &Notice) -> Item {
@@ -225,7 +225,7 @@ fn is_same(one: &Attention, other: &Attention) -> bool {
     (&one.kind, &one.about, &one.node) == (&other.kind, &other.about, &other.node)
 }
 
-/// At most [`LONGEST_SUBJECT`] characters, on one line.
+/// Truncates to one line of at most [`LONGEST_SUBJECT`] characters.
 fn cut(text: &str) -> String {
     let line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     match line.char_indices().nth(LONGEST_SUBJECT) {
@@ -278,11 +278,11 @@ mod tests {
         assert_eq!(message.subject, "[gemel main] WARNING: volume x: only node a has all data (and 1 more)");
         assert_eq!(message.severity, "warning");
         for part in [
-            "WARNING: volume x: only node a has all data.\n  Why: 03:12 node b is gone.\n  What is safe: everything, on \
-             node a.\n  What to do: start node b.\n  In the runbook: not-redundant\n",
-            "OVER after 1m: volume y: not served.",
-            "Also: a disk is gone.",
-            "What the next loss would do: Node a is alone",
+            "WARNING: volume x: only node a has all data.\n  Cause: 03:12 node b is gone.\n  What is safe: everything, on \
+             node a.\n  What to do: start node b.\n  Runbook section: not-redundant\n",
+            "RESOLVED after 1m: volume y: not served.",
+            "Also active: a disk is gone.",
+            "Impact of another failure: Node a is alone",
             "Console: https://a.example.org:3262\n",
         ] {
             assert!(message.text.contains(part), "{part} in {}", message.text);
@@ -307,15 +307,15 @@ mod tests {
         assert_eq!(
             well.text,
             "Health: ok.\n\nPool of node a: 25 % of 8T used.\nVolumes: 3.\n\n\
-             What the next loss would do: Everything is on both nodes.\n\n\
-             To see more: gemel status; gemel event list --node a\nConsole: https://a.example.org:3262\n\
+             Impact of another failure: Everything is on both nodes.\n\n\
+             More details: gemel status; gemel event list --node a\nConsole: https://a.example.org:3262\n\
              Runbook: /usr/share/doc/gemel-tools/runbook.md on each machine\n"
         );
         status.health = Health::Degraded.into();
         status.attention = vec![notice(News::Begun, Severity::Warning, "node b cannot be reached").matter];
         let bad = sender().summary(&status, &[]);
         assert_eq!((&*bad.subject, &*bad.severity), ("[gemel main] daily summary: degraded", "warning"));
-        assert!(bad.text.contains("WARNING: node b cannot be reached.\n  Why: "), "{}", bad.text);
+        assert!(bad.text.contains("WARNING: node b cannot be reached.\n  Cause: "), "{}", bad.text);
         assert!(bad.text.contains("  What to do: start node b.\n"), "{}", bad.text);
     }
 

@@ -1,10 +1,10 @@
-//! Tells people when something is the matter, and when it is over; and of events that are errors and show as no such
-//! matter.
+//! Notifies recipients when an alert becomes active and when it is resolved, and of error events that have no
+//! corresponding alert.
 //!
-//! Each node looks at its own status every few seconds. What concerns its own pool it tells itself; what concerns the
-//! whole cluster is told by the first of the nodes, in the order of their names, that can be reached, so it is told
-//! once, also when a node is gone; when the nodes cannot see each other, both tell. Who is told is a part of
-//! the control state; what he has been told is in memory, so a node that restarts tells again what is still the matter.
+//! Each node polls its own status every few seconds, and reports problems with its own pool. Cluster-wide problems are
+//! reported by the first reachable node in name order, so they are reported once, even if a node is down. If the nodes
+//! cannot reach each other, both report. Recipients are part of the control state. What they have been sent is kept
+//! only in memory, so a restarted node reports active alerts again.
 
 mod deliver;
 mod message;
@@ -24,41 +24,42 @@ use super::control::attention::Kind;
 use super::control::{Control, Refusal, now_ms};
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::alert::{AlertTarget, Level};
+use gemel_message::{ToMessage, message};
 use gemel_node::event_log::{Event, EventLog, EventReporter};
 use gemel_rpc::management::{AlertTest, Severity, Status};
 
-/// How often the status is looked at.
+/// Status polling interval.
 const LOOK: Duration = Duration::from_secs(5);
-/// Messages that wait for one who cannot be reached; the oldest make room.
+/// Maximum number of queued messages for an unreachable recipient. The oldest are dropped.
 const MOST_WAITING: usize = 32;
-/// When a delivery that failed is tried again, at first and at last.
+/// Initial and maximum delay before a failed delivery is retried.
 const RETRY: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
-/// Events that are looked through for those that a message ends with.
+/// Number of recent events to search for the warnings at the end of a message.
 const EVENTS: usize = 200;
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 
-/// The node's part in telling, shared with the management service.
+/// The node's alert sender, shared with the management service.
 pub struct Alerts {
     control: Arc<Control>,
     log: EventLog,
     events: EventReporter,
-    /// Address of this node's console, where other machines may reach it.
+    /// The address of this node's console, if it is reachable from other machines.
     console: Option<String>,
-    // A lock because management calls may move between threads; held for copies only.
+    // A lock because management calls may move between threads. Held only to copy values.
     deliveries: Mutex<BTreeMap<AlertName, Delivery>>,
 }
 
-/// How deliveries to somebody have gone.
+/// The delivery status of a recipient.
 #[derive(Clone, Debug, Default)]
 pub struct Delivery {
-    /// When the last one arrived, in milliseconds since 1970; 0 for never.
+    /// Time of the last successful delivery, in Unix milliseconds, or 0 if there has been none.
     pub delivered_ms: u64,
-    /// Why there has been none since; empty when there has.
+    /// Why the last delivery failed. Empty if it succeeded.
     pub trouble: String,
 }
 
-/// One who is told, with what he was told.
+/// A recipient, with what it has been sent and what is queued for it.
 struct Told {
     target: AlertTarget,
     watch: Watch,
@@ -83,7 +84,7 @@ impl Alerts {
         Arc::new(Self { control, log, events, console, deliveries: Mutex::default() })
     }
 
-    /// Watches and tells, for ever.
+    /// Polls the status and sends alerts, forever.
     pub async fn run(self: Arc<Self>) {
         let everyone = Everyone::default();
         let started = Instant::now();
@@ -93,7 +94,7 @@ impl Alerts {
             tokio::time::sleep(LOOK).await;
             self.keep(&everyone, self.control.alert_targets().into_iter().collect());
             let now = now_ms();
-            // Without anybody to tell it costs nothing.
+            // Skip the status query if there are no recipients.
             if everyone.borrow().is_empty() {
                 looked_through = *self.log.newest().borrow();
             } else if let Ok(status) = self.control.status().await {
@@ -106,33 +107,35 @@ impl Alerts {
         }
     }
 
-    /// Sends a test to one, or to all.
+    /// Sends a test message to the named recipient, or to all if `name` is empty.
     pub async fn test(&self, name: &str) -> Result<Vec<AlertTest>, Refusal> {
         let only: Option<AlertName> = if name.is_empty() { None } else { Some(name.parse()?) };
         let mut targets = self.control.alert_targets();
         targets.retain(|(name, _)| only.as_ref().is_none_or(|only| only == name));
         if targets.is_empty() {
-            return Err(Refusal::NotFound(match only {
-                Some(name) => format!("there is no alert {name}: `gemel alert list` shows those that exist"),
-                None => "nobody is told yet: `gemel alert add mail` or `gemel alert add webhook`".to_owned(),
-            }));
+            let reason = match only {
+                Some(name) => message!("alert-recipient-not-found", name),
+                None => message!("alert-test-no-recipients"),
+            };
+            return Err(Refusal::NotFound(reason.into()));
         }
         let mut tests = Vec::new();
         for (name, target) in targets {
             let tried = deliver::deliver(&target.channel, &self.sender().test()).await;
-            let error = tried.err().map_or_else(String::new, |error| error.to_string());
-            tests.push(AlertTest { name: name.to_string(), error });
+            let error = tried.err().map(|error| error.to_message()).unwrap_or_default();
+            let (error, error_text) = gemel_rpc::text::encode(&error);
+            tests.push(AlertTest { name: name.to_string(), error, error_text });
         }
         Ok(tests)
     }
 
-    /// How deliveries to somebody have gone.
+    /// The delivery status of a recipient.
     #[must_use]
     pub fn delivery(&self, name: &AlertName) -> Delivery {
         self.deliveries.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned().unwrap_or_default()
     }
 
-    /// Brings those who are told to what the state says.
+    /// Updates the recipients to match the control state.
     fn keep(&self, everyone: &Everyone, targets: BTreeMap<AlertName, AlertTarget>) {
         let mut everyone = everyone.borrow_mut();
         everyone.retain(|name, told| targets.get(name) == Some(&told.target));
@@ -151,8 +154,8 @@ impl Alerts {
         }
     }
 
-    /// Puts what is to be told behind what waits. `between` are the times of the last look and of this one, `events` those
-    /// since the last one.
+    /// Queues the messages that are due. `between` has the times of the previous and the current poll, and `events` the
+    /// events since the previous one.
     fn look(
         &self,
         everyone: &Everyone,
@@ -185,13 +188,13 @@ impl Alerts {
                     told.waiting.pop_front();
                 }
                 told.waiting.push_back(message);
-                // News are worth a try at once.
+                // A new message triggers an immediate retry.
                 told.retry_at = None;
             }
         }
     }
 
-    /// Begins to deliver what waits, one message at a time to each.
+    /// Starts delivering queued messages, one at a time per recipient.
     fn send(self: &Arc<Self>, everyone: &Everyone) {
         let now = Instant::now();
         for (name, told) in everyone.borrow_mut().iter_mut() {
@@ -204,32 +207,38 @@ impl Alerts {
             let channel = told.target.channel.clone();
             tokio::task::spawn_local(async move {
                 let tried = deliver::deliver(&channel, &message).await;
-                alerts.delivered(&everyone, &name, &message, tried.err().map(|error| error.to_string()));
+                alerts.delivered(&everyone, &name, &message, tried.err().map(|error| error.to_message()));
             });
         }
     }
 
-    fn delivered(&self, everyone: &Everyone, name: &AlertName, message: &Message, error: Option<String>) {
+    fn delivered(
+        &self,
+        everyone: &Everyone,
+        name: &AlertName,
+        message: &Message,
+        error: Option<gemel_message::Message>,
+    ) {
         let mut deliveries = self.deliveries.lock().unwrap_or_else(PoisonError::into_inner);
         let delivery = deliveries.entry(name.clone()).or_default();
         let was_well = delivery.trouble.is_empty();
         match &error {
             None => *delivery = Delivery { delivered_ms: now_ms(), trouble: String::new() },
-            Some(error) => delivery.trouble.clone_from(error),
+            Some(error) => delivery.trouble = error.clone().into(),
         }
         drop(deliveries);
         match &error {
             Some(error) if was_well => {
-                let text = format!("alert {name} cannot be delivered: {error}; it is tried again");
-                self.events.warning("alert-not-delivered", text, &[]);
+                let text = message!("alert-delivery-failed", name, error);
+                self.events.log_warning("alert-not-delivered", text, &[]);
             }
             None if !was_well => {
-                self.events.info("alert-delivered", format!("alert {name} is delivered again"), &[]);
+                self.events.log_info("alert-delivered", message!("alert-delivery-restored", name), &[]);
             }
             _ => {}
         }
         let mut everyone = everyone.borrow_mut();
-        // It may have been replaced meanwhile, and then knows nothing of this.
+        // The recipient may have been replaced in the meantime; its new entry did not start this delivery.
         let Some(told) = everyone.get_mut(name).filter(|told| told.is_being_delivered) else { return };
         told.is_being_delivered = false;
         if error.is_none() {
@@ -252,7 +261,7 @@ impl Alerts {
     }
 }
 
-/// A level as messages have it.
+/// Converts an alert level to its API form.
 #[must_use]
 pub fn severity(level: Level) -> Severity {
     match level {
@@ -262,7 +271,7 @@ pub fn severity(level: Level) -> Severity {
     }
 }
 
-/// Whether that minute of the day began after the first of two times and not after the second.
+/// Whether this minute of the day began after `after` and no later than `through`.
 fn has_come(minute: u32, (after, through): (u64, u64)) -> bool {
     let at = through / DAY_MS * DAY_MS + u64::from(minute) * MINUTE_MS;
     let latest = if at <= through { at } else { at.saturating_sub(DAY_MS) };
@@ -280,7 +289,7 @@ mod tests {
         assert!(!has_come(7 * 60, (day + 7 * 60 * MINUTE_MS, day + 7 * 60 * MINUTE_MS + 5000)));
         assert!(!has_come(7 * 60, (day, day + 5000)));
         assert!(has_come(0, (day - 1, day + 4000)));
-        // A clock that is set back sends nothing, one that is set forward sends one.
+        // Setting the clock back sends nothing; setting it forward sends one summary.
         assert!(!has_come(7 * 60, (day + DAY_MS / 2, day)));
         assert!(has_come(7 * 60, (day, day + 3 * DAY_MS)));
     }

@@ -1,7 +1,7 @@
-//! What one who is told has been told, and what he is to be told next.
+//! Tracks what a recipient has been notified of, and decides what to send next.
 //!
-//! A matter is told when it has stayed for a moment, again after the repetition's time, and its end when it has been
-//! gone for a moment: what comes and goes within seconds, as a restart does, is not worth a mail.
+//! An alert is sent once it has been active for a short time, and again after each repeat interval. Its resolution is
+//! sent once it has been gone for a short time. A condition that lasts only seconds, such as a restart, sends nothing.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,49 +10,49 @@ use crate::control::attention::safe;
 use gemel_node::event_log::{Event, Severity as EventSeverity};
 use gemel_rpc::management::{Attention, Severity};
 
-/// How long a warning has to last before it is told.
+/// How long a warning must last before it is sent.
 const WARNING_LASTS: Duration = Duration::from_secs(30);
-/// How long an error has to last before it is told.
+/// How long an error must last before it is sent.
 const ERROR_LASTS: Duration = Duration::from_secs(10);
-/// How long something has to be gone before its end is told.
+/// How long an alert must be gone before it is reported as resolved.
 const GONE_LASTS: Duration = Duration::from_secs(30);
 
-/// After how long an event like one that was told is news again, where nothing is repeated.
+/// How long duplicates of an event are suppressed if the recipient has no repeat interval.
 const EVENT_AGAIN: Duration = Duration::from_secs(24 * 3600);
-/// Of how many things of a kind of event somebody is told in that time: a storm of events is no storm of mails.
+/// Maximum number of subjects reported per event kind in that time, so that an event storm does not flood recipients.
 const MOST_SUBJECTS: usize = 20;
-/// Events that are told although they are warnings.
+/// Events that are sent even though they are only warnings.
 const TOLD_WARNINGS: [&str; 3] = ["certificate-expires", "snapshot-failed", "spare-unusable"];
 
-/// What is to be told.
+/// A notification that is due.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Notice {
-    /// Why now.
+    /// Why it is due.
     pub news: News,
-    /// What is, or was, the matter.
+    /// The active or resolved alert.
     pub matter: Attention,
-    /// For how long it has been, or was, so.
+    /// How long the alert has been, or was, active.
     pub lasted: Duration,
 }
 
-/// Why something is told.
+/// The reason for a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum News {
-    /// It is the matter now.
+    /// The alert has become active.
     Begun,
-    /// It is still the matter.
+    /// The alert is still active.
     Still,
-    /// It is over.
+    /// The alert is resolved.
     Over,
 }
 
-/// The memory of one who is told. Times are those of any clock that only goes on.
+/// The alerts tracked for one recipient. Times come from any monotonic clock.
 #[derive(Debug, Default)]
 pub struct Watch {
     matters: BTreeMap<Identity, Matter>,
 }
 
-/// What makes two reports ones of the same matter, though their texts differ.
+/// Identifies an alert while its text changes: kind, subject and node.
 type Identity = (String, String, String);
 
 #[derive(Debug)]
@@ -64,8 +64,8 @@ struct Matter {
 }
 
 impl Watch {
-    /// What is to be told at `now`, when `seen` is the matter. `least` is how bad it has to be; `repeat` after how
-    /// long it is told again. What `is_mine` does not accept is followed but left for another node to tell.
+    /// The notifications that are due at `now`, given the active alerts `seen`. `least` is the minimum severity, and
+    /// `repeat` the repeat interval. Alerts that `is_mine` rejects are tracked, but left for the other node to send.
     pub fn look(
         &mut self,
         now: Duration,
@@ -83,7 +83,7 @@ impl Watch {
                 told: None,
             });
             if item.severity > matter.latest.severity {
-                matter.told = None; // worse than what was told
+                matter.told = None; // escalated since the last notification
             }
             matter.latest = item.clone();
             matter.last_seen = now;
@@ -122,13 +122,13 @@ impl Watch {
     }
 }
 
-/// The events of which one who is told was told lately, by kind and by what they are about.
+/// The events recently sent to one recipient, by kind and subject.
 #[derive(Debug, Default)]
 pub struct Heard(BTreeMap<(String, String), Duration>);
 
 impl Heard {
-    /// What is to be told at `now` of new events of `node`: errors, and some warnings. `is_in_status` knows the kinds that show
-    /// as a matter of the status, and are told as that.
+    /// The notifications that are due at `now` for new events of `node`: errors, and some warnings. `is_in_status`
+    /// identifies the kinds that appear as an active alert in the status, and are sent as that instead.
     pub fn look(
         &mut self,
         now: Duration,
@@ -164,8 +164,8 @@ impl Heard {
                 node: node.to_owned(),
                 kind: event.kind.clone(),
                 about,
-                why: Vec::new(),
                 safe: safe(&event.kind),
+                ..Attention::default()
             };
             notices.push(Notice { news: News::Begun, matter, lasted: Duration::ZERO });
         }
@@ -173,32 +173,34 @@ impl Heard {
     }
 }
 
-/// What to do about such an event of `node`. The runbook says more.
+/// What to do about an event of this kind on `node`. The runbook has more detail.
 fn action(kind: &str, node: &str) -> String {
     let action = match kind {
         "pool-stuck" => {
-            "mend disks that give read errors (`gemel disk list`), then restart gemeld on node {}"
+            "fix the disks that have read errors (`gemel disk list`), then restart gemeld on node {}"
         }
-        "disk-no-space" => "make room in that file system on node {}: writes go on by themselves then",
+        "disk-no-space" => "free up space in that file system on node {}; writes then resume automatically",
         "block-lost" | "rebuild-damage" => {
-            "`gemel pool scrub start --node {}` repairs what can be; then replace the disk that has errors (`gemel disk \
-             list`)"
+            "run `gemel pool scrub start --node {}` to repair what can be repaired, then replace the disk that has \
+             errors (`gemel disk list`)"
         }
         "map-damaged" => {
-            "wait until the other node is in sync (`gemel status`): node {} makes its pool anew by itself then; without \
-             another one copy the volumes away (`gemel volume export`) and make a new pool"
+            "wait until the other node is in sync (`gemel status`); node {} then recreates its pool automatically. On \
+             a single node, export the volumes (`gemel volume export`) and create a new pool"
         }
         "pool-map-lost" => {
-            "nothing, if the other node serves all volumes (`gemel status`): node {} makes its pool anew by itself; if \
-             not, restart gemeld on node {} and copy the volumes away (`gemel volume export`)"
+            "if the other node serves all volumes (`gemel status`), no action is needed: node {} recreates its pool \
+             automatically. Otherwise, restart gemeld on node {} and export the volumes (`gemel volume export`)"
         }
-        "certificate-expires" => "have the next one made, and write it and its key to these files on node {}",
-        "chap-unreadable" => "what that says",
-        "snapshot-failed" => "what that says; it is tried again by itself",
+        "certificate-expires" => {
+            "obtain a new certificate, and write it and its key to these files on node {}"
+        }
+        "chap-unreadable" => "follow the instructions in the message",
+        "snapshot-failed" => "fix the cause named in the message; the snapshot is retried automatically",
         "spare-unusable" => {
-            "`gemel disk spare remove PATH --node {}`, then `gemel disk spare add` with another one"
+            "run `gemel disk spare remove PATH --node {}`, then add another disk with `gemel disk spare add`"
         }
-        _ => "what that says; `gemel event list --node {}` shows what else has happened",
+        _ => "follow the instructions in the message; `gemel event list --node {}` shows related events",
     };
     action.replace("{}", node)
 }
@@ -210,7 +212,8 @@ mod tests {
     fn event(severity: EventSeverity, kind: &str, about: &str) -> Event {
         let evidence = vec![("initiator".to_owned(), about.to_owned())];
         let message = format!("{kind} {about}.");
-        Event { sequence: 1, time_ms: 0, severity, kind: kind.to_owned(), message, evidence }
+        let (kind, message_id, arguments) = (kind.to_owned(), String::new(), Vec::new());
+        Event { sequence: 1, time_ms: 0, severity, kind, message, message_id, arguments, evidence }
     }
 
     fn heard(heard: &mut Heard, now: u64, events: &[Event]) -> Vec<String> {
@@ -245,7 +248,7 @@ mod tests {
         assert!(action.contains("restart gemeld on node b"), "{action}");
         assert!(safe.starts_with("everything that was acknowledged"), "{safe}");
         assert!(TOLD_WARNINGS.iter().all(|kind| !super::safe(kind).is_empty()));
-        // A pool that has stopped brings no other node up to date.
+        // A pool that has stopped cannot resync the other node.
         assert!(super::action("map-damaged", "b").contains("wait until"));
         assert!(!super::action("pool-map-lost", "b").contains("wait until"));
     }
@@ -308,7 +311,7 @@ mod tests {
         assert_eq!(told.at(10, &[]), []);
         assert_eq!(told.at(60, &[]), []);
         assert!(told.watch.matters.is_empty());
-        // A short absence does not end it.
+        // A short gap does not resolve the alert.
         told.at(100, &error);
         assert_eq!(told.at(110, &error), [(News::Begun, 10)]);
         assert_eq!(told.at(111, &[]), []);
@@ -337,10 +340,10 @@ mod tests {
         let warning = [matter(Severity::Warning, "bad")];
         told.at(200, &warning);
         assert_eq!(told.at(300, &warning), []);
-        // The other node has gone meanwhile: it is this one's to tell.
+        // The other node has gone down, so this node sends the alert.
         told.is_mine = true;
         assert_eq!(told.at(301, &warning), [(News::Begun, 101)]);
-        // Its end is told by who told of it.
+        // The node that sent an alert also sends its resolution.
         told.is_mine = false;
         assert_eq!(told.at(400, &[]), [(News::Over, 101)]);
     }

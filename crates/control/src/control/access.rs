@@ -1,4 +1,4 @@
-//! Commands on access lists and CHAP credentials.
+//! Commands for access lists, host groups and CHAP credentials.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,12 @@ use gemel_cluster::name::{HostGroupName, InitiatorName, NodeName, VolumeName};
 use gemel_cluster::state::access::{AllowedInitiator, ChapCredentials};
 use gemel_cluster::state::secret::Secret;
 use gemel_cluster::state::{Command, Rejection};
+use gemel_message::{Message, message};
 use gemel_node::engine::Request;
 use gemel_rpc::management as messages;
 
 impl Control {
-    /// Lets an initiator reach a volume.
+    /// Allows an initiator to access a volume.
     pub async fn allow_access(&self, request: messages::AllowAccessRequest) -> Result<(), Refusal> {
         let (volume, initiator) = entry(&request.volume, &request.initiator)?;
         let _turn = self.turn().await;
@@ -23,26 +24,23 @@ impl Control {
         }
         self.send_access().await?;
         if initiator == AllowedInitiator::Everyone {
-            let message = format!("volume {volume} is open to every initiator that reaches the portals");
-            self.events.warning("access-allowed", message, &[]);
+            self.events.log_warning("access-allowed", message!("access-allowed-to-all", volume), &[]);
         } else {
-            self.events.info("access-allowed", format!("{initiator} may use volume {volume}"), &[]);
+            self.events.log_info("access-allowed", message!("access-allowed", initiator, volume), &[]);
         }
         Ok(())
     }
 
-    /// Takes that back; sessions that relied on it end.
+    /// Removes an initiator's access to a volume, and ends the sessions that depended on it.
     pub async fn deny_access(&self, request: messages::DenyAccessRequest) -> Result<(), Refusal> {
         let (volume, initiator) = entry(&request.volume, &request.initiator)?;
         let _turn = self.turn().await;
         let command = Command::DenyInitiator { volume: volume.clone(), initiator: initiator.clone() };
         if !changed(&self.machine.apply(vec![command]).await?) {
-            return Err(Refusal::NotFound(format!(
-                "{initiator} is not on the access list of volume {volume}: `gemel access list {volume}` shows who is"
-            )));
+            return Err(Refusal::NotFound(message!("access-entry-not-found", initiator, volume).into()));
         }
         self.send_access().await?;
-        self.events.info("access-denied", format!("{initiator} may not use volume {volume} any more"), &[]);
+        self.events.log_info("access-denied", message!("access-removed", initiator, volume), &[]);
         Ok(())
     }
 
@@ -86,7 +84,7 @@ impl Control {
         })
     }
 
-    /// Changes who is in a host group; sessions of those that lose a volume by it end.
+    /// Changes the members of a host group. Initiators that lose access to a volume have their sessions ended.
     pub async fn change_host_group(
         &self,
         request: messages::ChangeHostGroupRequest,
@@ -101,9 +99,8 @@ impl Control {
         self.machine.check(command.clone())?;
         if changed(&self.machine.apply(vec![command]).await?) {
             self.send_access().await?;
-            let [new, gone] = what(&request);
-            let message = format!("host group {name} was changed{new}{gone}");
-            self.events.info("host-group-changed", message, &[("group", name.to_string())]);
+            let message = describe_change(&name, &request);
+            self.events.log_info("host-group-changed", message, &[("group", name.to_string())]);
         }
         let group = self.host_groups().into_iter().find(|group| group.name == name.as_str());
         group.ok_or_else(|| Rejection::NoSuchHostGroup(name).into())
@@ -118,8 +115,8 @@ impl Control {
         if !changed(&self.machine.apply(vec![command]).await?) {
             return Err(Rejection::NoSuchHostGroup(name).into());
         }
-        let message = format!("host group {name} was removed");
-        self.events.info("host-group-changed", message, &[("group", name.to_string())]);
+        let message = message!("host-group-removed", group = name);
+        self.events.log_info("host-group-changed", message, &[("group", name.to_string())]);
         Ok(())
     }
 
@@ -127,7 +124,7 @@ impl Control {
     pub async fn set_chap(&self, request: messages::SetChapRequest) -> Result<(), Refusal> {
         let initiator: InitiatorName = request.initiator.parse()?;
         let incoming =
-            request.incoming.ok_or_else(|| Refusal::Invalid("no CHAP secret was given".to_owned()))?;
+            request.incoming.ok_or_else(|| Refusal::Invalid(message!("chap-secret-required").into()))?;
         let credentials = |given: messages::ChapCredential| ChapCredentials {
             user: given.user,
             secret: Secret::new(given.secret),
@@ -137,37 +134,40 @@ impl Control {
         let command = Command::SetChap { initiator: initiator.clone(), incoming, mutual };
         if changed(&self.apply_secret(command).await?) {
             self.send_access().await?;
-            self.events.info("chap-set", format!("CHAP secrets of {initiator} were set"), &[]);
+            self.events.log_info("chap-set", message!("chap-secrets-set", initiator), &[]);
         }
         Ok(())
     }
 
-    /// Forgets an initiator's CHAP credentials.
+    /// Removes an initiator's CHAP credentials.
     pub async fn clear_chap(&self, request: messages::ClearChapRequest) -> Result<(), Refusal> {
         let initiator: InitiatorName = request.initiator.parse()?;
         let _turn = self.turn().await;
         let command = Command::ClearChap { initiator: initiator.clone() };
         if !changed(&self.machine.apply(vec![command]).await?) {
-            return Err(Refusal::NotFound(format!("there are no CHAP secrets of {initiator}")));
+            return Err(Refusal::NotFound(message!("chap-secrets-not-found", initiator).into()));
         }
         self.send_access().await?;
-        self.events.info("chap-cleared", format!("CHAP secrets of {initiator} were removed"), &[]);
+        self.events.log_info("chap-cleared", message!("chap-secrets-removed", initiator), &[]);
         Ok(())
     }
 
-    /// Makes the identities of an administrator void.
+    /// Revokes all identities of an administrator.
     pub async fn revoke_administrator(&self, name: NodeName) -> Result<(), Refusal> {
         let _turn = self.turn().await;
         let command = Command::RevokeAdministrator { name: name.clone() };
         self.machine.check(command.clone())?;
         if changed(&self.machine.apply(vec![command]).await?) {
-            let message = format!("identities of administrator {name} are void from now on");
-            self.events.warning("administrator-revoked", message, &[]);
+            self.events.log_warning(
+                "administrator-revoked",
+                message!("administrator-identities-revoked", name),
+                &[],
+            );
         }
         Ok(())
     }
 
-    /// Tells the data thread who may use what.
+    /// Sends the access rules to the data plane.
     pub(super) async fn send_access(&self) -> Result<(), Refusal> {
         let rules = self.access_rules();
         self.tell_not_opened(&rules.chap);
@@ -175,13 +175,15 @@ impl Control {
     }
 }
 
-/// What a request adds and removes, in words.
-fn what(request: &messages::ChangeHostGroupRequest) -> [String; 2] {
-    let part = |what: &str, names: &[String]| match names {
-        [] => String::new(),
-        names => format!("; {what}: {}", names.join(", ")),
-    };
-    [part("new", &request.added), part("gone", &request.removed)]
+/// The event message for a change of a host group.
+fn describe_change(group: &HostGroupName, request: &messages::ChangeHostGroupRequest) -> Message {
+    let (added, removed) = (request.added.join(", "), request.removed.join(", "));
+    match (added.is_empty(), removed.is_empty()) {
+        (true, true) => message!("host-group-changed", group),
+        (false, true) => message!("host-group-initiators-added", group, added),
+        (true, false) => message!("host-group-initiators-removed", group, removed),
+        (false, false) => message!("host-group-initiators-replaced", group, added, removed),
+    }
 }
 
 fn entry(volume: &str, initiator: &str) -> Result<(VolumeName, AllowedInitiator), Refusal> {

@@ -1,4 +1,4 @@
-//! Commands on those who are told when something is the matter.
+//! Commands for alert recipients: mail addresses and webhooks.
 
 use super::volumes::changed;
 use super::{Control, Refusal};
@@ -7,44 +7,49 @@ use gemel_cluster::name::AlertName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::alert::{AlertTarget, Channel, Level, MINUTES_A_DAY, MailSecurity};
 use gemel_cluster::state::secret::Secret;
+use gemel_message::{Message, message};
 use gemel_rpc::management as messages;
 
 impl Control {
-    /// Has somebody told, in place of who had that name before.
+    /// Adds an alert recipient, replacing any that has the same name.
     pub async fn set_alert(&self, request: messages::SetAlertRequest) -> Result<messages::Alert, Refusal> {
-        let alert = request.alert.ok_or_else(|| Refusal::Invalid("no alert was given".to_owned()))?;
+        let alert =
+            request.alert.ok_or_else(|| Refusal::Invalid(message!("alert-recipient-required").into()))?;
         let name: AlertName = alert.name.parse()?;
         let target = target(alert)?;
-        let shown = target.channel.to_string();
+        let shown = match &target.channel {
+            Channel::Mail { server, port, to, .. } => {
+                message!("alert-recipient-mail-set", name, to = to.join(", "), server, port)
+            }
+            webhook @ Channel::Webhook { .. } => message!("alert-recipient-webhook-set", name, url = webhook),
+        };
         let _turn = self.turn().await;
         let command = Command::SetAlert { name: name.clone(), target: target.clone() };
         if changed(&self.apply_secret(command).await?) {
-            self.events.info("alert-set", format!("alert {name}: {shown}"), &[]);
+            self.events.log_info("alert-set", shown, &[]);
         }
         Ok(message(&name, &target))
     }
 
-    /// Takes that back.
+    /// Removes an alert recipient.
     pub async fn remove_alert(&self, name: &str) -> Result<(), Refusal> {
         let name: AlertName = name.parse()?;
         let _turn = self.turn().await;
         let command = Command::RemoveAlert { name: name.clone() };
         if !changed(&self.machine.apply(vec![command]).await?) {
-            return Err(Refusal::NotFound(format!(
-                "there is no alert {name}: `gemel alert list` shows those that exist"
-            )));
+            return Err(Refusal::NotFound(message!("alert-recipient-not-found", name).into()));
         }
-        self.events.info("alert-removed", format!("alert {name} was removed"), &[]);
+        self.events.log_info("alert-removed", message!("alert-recipient-removed", name), &[]);
         Ok(())
     }
 
-    /// Who is told.
+    /// The alert recipients.
     #[must_use]
     pub fn alerts(&self) -> Vec<messages::Alert> {
         self.alert_targets().iter().map(|(name, target)| message(name, target)).collect()
     }
 
-    /// Whether this is the first of the nodes that can be reached, in the order of their names.
+    /// Whether this node comes first, by name, among the reachable nodes.
     #[must_use]
     pub fn is_first_of_the_reachable(&self) -> bool {
         let nodes: Vec<_> = self.machine.read(|state| state.nodes().map(|(name, _)| name.clone()).collect());
@@ -53,7 +58,7 @@ impl Control {
 }
 
 fn target(alert: messages::Alert) -> Result<AlertTarget, Refusal> {
-    let invalid = |text: &str| Refusal::Invalid(text.to_owned());
+    let invalid = |message: Message| Refusal::Invalid(message.into());
     let secret = |text: String| Some(text).filter(|text| !text.is_empty()).map(Secret::new);
     let least = match alert.severity() {
         messages::Severity::Info => Level::Info,
@@ -62,9 +67,7 @@ fn target(alert: messages::Alert) -> Result<AlertTarget, Refusal> {
     };
     let summary_minute = match alert.summary_at.as_str() {
         "" => None,
-        text => {
-            Some(minute(text).ok_or_else(|| invalid("a time of the day is written HH:MM, 00:00 to 23:59"))?)
-        }
+        text => Some(minute(text).ok_or_else(|| invalid(message!("alert-summary-time-invalid")))?),
     };
     let channel = match (alert.mail, alert.webhook) {
         (Some(mail), None) => {
@@ -75,38 +78,32 @@ fn target(alert: messages::Alert) -> Result<AlertTarget, Refusal> {
                 messages::MailSecurity::Tls => MailSecurity::Tls,
                 messages::MailSecurity::None => MailSecurity::None,
             };
-            let port = u16::try_from(mail.port).map_err(|_| invalid("a port is at most 65535"))?;
+            let port = u16::try_from(mail.port).map_err(|_| invalid(message!("alert-mail-port-invalid")))?;
             let credentials = match (mail.user.is_empty(), secret(mail.password)) {
                 (true, None) => None,
                 (false, Some(password)) => Some((mail.user, password)),
-                _ => return Err(invalid("a mail server takes a user name and a password, or neither")),
+                _ => return Err(invalid(message!("alert-mail-credentials-incomplete"))),
             };
             if credentials.is_some() && security == MailSecurity::None {
-                return Err(invalid(
-                    "a password is not sent over a connection that is not protected: use starttls or tls",
-                ));
+                return Err(invalid(message!("alert-mail-password-needs-tls")));
             }
             let to: Vec<String> = gemel_rpc::schema::list(&mail.to.join(",")).map(str::to_owned).collect();
             let from = mail.from.trim().to_owned();
             for address in to.iter().chain([&from]) {
                 let parsed = address.parse::<lettre::Address>();
-                parsed.map_err(|error| {
-                    Refusal::Invalid(format!(
-                        "{address:?} is not a mail address such as ops@example.org: {error}"
-                    ))
-                })?;
+                parsed.map_err(|error| invalid(message!("alert-mail-address-invalid", address, error)))?;
             }
             Channel::Mail { server: mail.server, port, security, credentials, from, to }
         }
         (None, Some(webhook)) => {
             Channel::Webhook { url: Secret::new(webhook.url), token: secret(webhook.token) }
         }
-        _ => return Err(invalid("an alert goes by mail or to a webhook, one of the two")),
+        _ => return Err(invalid(message!("alert-channel-required"))),
     };
     Ok(AlertTarget { channel, least, repeat_hours: alert.repeat_hours, summary_minute })
 }
 
-/// HH:MM as the minute of the day.
+/// Parses HH:MM into minutes since midnight.
 fn minute(text: &str) -> Option<u32> {
     let (hours, minutes) = text.split_once(':')?;
     let number = |text: &str| if text.len() == 2 { text.parse::<u32>().ok() } else { None };
@@ -117,7 +114,7 @@ fn minute(text: &str) -> Option<u32> {
     Some(hours * 60 + minutes).filter(|minute| *minute < MINUTES_A_DAY)
 }
 
-/// An alert as a message, without its secrets.
+/// The protocol message for an alert recipient, without its secrets.
 fn message(name: &AlertName, target: &AlertTarget) -> messages::Alert {
     let (mail, webhook) = match &target.channel {
         Channel::Mail { server, port, security, credentials, from, to } => {
@@ -152,6 +149,7 @@ fn message(name: &AlertName, target: &AlertTarget) -> messages::Alert {
         summary_at: summary_at.unwrap_or_default(),
         delivered_ms: 0,
         trouble: String::new(),
+        trouble_text: None,
     }
 }
 
@@ -197,13 +195,13 @@ mod tests {
         let plain = refused(|alert| {
             alert.mail.as_mut().unwrap().security = messages::MailSecurity::None.into();
         });
-        assert!(plain.contains("not protected"), "{plain}");
-        assert!(refused(|alert| alert.mail = None).contains("one of the two"));
+        assert!(plain.contains("unencrypted connection"), "{plain}");
+        assert!(refused(|alert| alert.mail = None).contains("exactly one"));
         assert!(refused(|alert| alert.summary_at = "24:00".into()).contains("HH:MM"));
         assert!(refused(|alert| alert.summary_at = "7:5".into()).contains("HH:MM"));
         assert!(
             refused(|alert| alert.mail.as_mut().unwrap().to[0] = "staff".into())
-                .contains("not a mail address")
+                .contains("not a valid mail address")
         );
         assert!(refused(|alert| alert.mail.as_mut().unwrap().password.clear()).contains("or neither"));
     }

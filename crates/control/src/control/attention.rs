@@ -1,63 +1,65 @@
-//! What an administrator should look at: the kinds of matters, each with a section of its name in `docs/runbook.md`, whose words
-//! say what is safe.
+//! The kinds of active alerts. Each kind has a section of the same name in `docs/runbook.md`, and a text in
+//! `locales/en/safe.ftl` that says which data is safe.
 
+use gemel_message::Message;
 use gemel_rpc::management::{Attention, Severity};
+use gemel_rpc::text::encode;
 
-/// A kind of matter. Its name never changes its meaning: alerts and rules of other systems rely on it.
+/// A kind of active alert. Its name is stable, because notifications and the rules of monitoring systems rely on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A volume is not served.
+    /// A volume is offline.
     NotServed,
-    /// A mirrored volume is on one node alone.
+    /// A mirrored volume is in sync on only one node.
     NotRedundant,
-    /// Another member cannot be reached.
+    /// Another member is unreachable.
     MemberUnreachable,
-    /// Another member is silent at one of its addresses and answers at others.
+    /// Another member is unreachable at some of its addresses, but not at all of them.
     LinkLost,
-    /// This node is not in contact with a majority.
+    /// This node has no quorum.
     NoMajority,
-    /// This node takes no part in decisions.
+    /// This node cannot vote.
     NoVote,
-    /// Another member has lost its log.
+    /// Another member has lost its Raft log, and with it its vote.
     VoteLost,
     /// A node is in maintenance.
     Maintenance,
-    /// A volume was started after a stop on purpose.
+    /// A volume was started after a planned shutdown.
     StartedAfterStop,
     /// A disk is out of service.
     DiskOutOfService,
-    /// A disk in service is not to be trusted.
+    /// A disk in service is failing.
     DiskFailing,
-    /// Disks are in the clear, and are to be encrypted.
+    /// Encryption is configured, but some disks are unencrypted.
     DiskNotEncrypted,
-    /// A scrub found blocks that parity can't give back.
+    /// A scrub found blocks that cannot be reconstructed from parity.
     DataUnrecoverable,
-    /// The data thread does not answer.
+    /// The data plane is not responding.
     DataServiceSilent,
     /// The pool is offline.
     PoolOffline,
     /// The pool is filling up.
     PoolFilling,
-    /// A volume comes to its quota.
+    /// A volume is near its quota or has reached it.
     VolumeQuota,
-    /// A node's room has no power but its battery.
+    /// A node is running on its UPS battery.
     OnBattery,
-    /// A UPS says nothing.
+    /// A UPS is not responding.
     UpsSilent,
-    /// The command after a snapshot has failed.
+    /// The post-snapshot command failed, so hosts may still be quiesced.
     HostsMayHoldStill,
     /// The pool holds volumes that have no record.
     VolumesFound,
-    /// A disk in service does not answer.
+    /// A disk in service is not responding.
     DiskSlow,
-    /// The state directory can't be written.
+    /// The state directory is not writable.
     StateUnwritable,
     /// A resync or a rebuild makes no progress.
     RecoveryStalled,
 }
 
 impl Kind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [Self; 24] = [
         Self::NotServed,
         Self::NotRedundant,
@@ -85,7 +87,7 @@ impl Kind {
         Self::RecoveryStalled,
     ];
 
-    /// Its name.
+    /// The kind's stable name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -116,13 +118,22 @@ impl Kind {
         }
     }
 
-    /// A matter of this kind. `about` is the member, disk or volume, where there may be several of the kind; it concerns the
-    /// cluster until [`Attention::node`] is set.
-    pub(super) fn item(self, severity: Severity, about: &str, message: String, action: String) -> Attention {
+    /// An active alert of this kind. `about` names the member, disk or volume if there can be several alerts of the
+    /// kind. The alert concerns the whole cluster unless [`Attention::node`] is set.
+    pub(super) fn item(
+        self,
+        severity: Severity,
+        about: &str,
+        message: Message,
+        action: Message,
+    ) -> Attention {
+        let ((message, message_text), (action, action_text)) = (encode(&message), encode(&action));
         Attention {
             severity: severity.into(),
             message,
+            message_text,
             action,
+            action_text,
             node: String::new(),
             kind: self.name().to_owned(),
             about: about.to_owned(),
@@ -132,27 +143,21 @@ impl Kind {
     }
 }
 
-/// What is safe where this is the matter, or such an event has come: the runbook's own words, on one line. Empty where it has no
-/// section of that name.
+/// Which data is safe during an alert or event of this kind, in English and on one line. Empty if the kind has no such
+/// text.
 #[must_use]
 pub fn safe(kind: &str) -> String {
-    let mut sections = RUNBOOK.split("\n## ").filter_map(|section| section.split_once('\n'));
-    let section = sections.find(|(name, _)| *name == kind).map_or("", |(_, text)| text);
-    let said = section.split("\n- **Safe:** ").nth(1).and_then(|rest| rest.split("\n- ").next());
-    said.unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ")
+    crate::CATALOG.label(&format!("safe-{kind}")).unwrap_or_default().to_owned()
 }
-
-const RUNBOOK: &str = include_str!("../../../../docs/runbook.md");
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, RUNBOOK};
+    use super::{Kind, safe};
 
     #[test]
-    fn the_runbook_has_a_section_for_each_kind() {
+    fn each_kind_has_a_unique_name_and_says_what_is_safe() {
         for kind in Kind::ALL {
-            let heading = format!("\n## {}\n", kind.name());
-            assert!(RUNBOOK.contains(&heading), "{heading}");
+            assert!(!safe(kind.name()).is_empty(), "{kind:?}");
         }
         let names: std::collections::BTreeSet<_> = Kind::ALL.iter().map(|kind| kind.name()).collect();
         assert_eq!(names.len(), Kind::ALL.len());

@@ -1,7 +1,7 @@
-//! Clones: volumes that begin as another one is, or as a snapshot of it shows it.
+//! Clones: volumes that start as a copy of another volume or of one of its snapshots.
 //!
-//! A snapshot stays while a clone is made of it, is there, or was deleted and some node has not given its space back yet: else
-//! a replica would be asked to drop what it still needs.
+//! A snapshot cannot be deleted while a clone of it is being created, exists, or has been deleted but not yet reclaimed
+//! on every node. Otherwise a replica would be asked to drop data that it still needs.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +10,24 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, Rejection};
+use gemel_message::message;
 use gemel_node::engine::VolumeSnapshot;
 use gemel_rpc::management as messages;
 use gemel_volume::snapshot::SnapshotKind;
 
-/// Snapshots of which clones have been asked for and perhaps not been made, with the epoch of their volume: in another one
-/// none can be made of them any more.
+/// Snapshots with a requested clone whose outcome is not known yet, each with its volume's epoch. Once the epoch
+/// changes, the clone can no longer be created.
 pub type Cloning = BTreeMap<(VolumeId, Version), u32>;
 
 impl Control {
-    /// Makes a clone of a volume that this node serves, or of a snapshot of it.
+    /// Clones a volume that this node serves, or one of its snapshots.
     pub async fn clone_volume(
         &self,
         request: messages::CloneVolumeRequest,
     ) -> Result<messages::Volume, Refusal> {
         let (volume, name): (VolumeName, VolumeName) = (request.volume.parse()?, request.name.parse()?);
         if !request.snapshot.is_empty() && request.at_ms.is_some() {
-            let both = "a clone begins as a snapshot shows the volume, or as that was at a time: name one of the two";
-            return Err(Refusal::Invalid(both.to_owned()));
+            return Err(Refusal::Invalid(message!("clone-source-ambiguous").into()));
         }
         let mut turn = self.turn().await;
         let (id, size_bytes) = self.find(&volume)?;
@@ -67,7 +67,8 @@ impl Control {
                 self.note_cloning((id, snapshot.version), None);
                 drop(turn);
                 if is_taken {
-                    // It was taken for the clone alone; what can't be dropped now is seen in the list, and harms nobody.
+                    // The snapshot was taken only for the clone. If it cannot be dropped now, it stays listed, which is
+                    // harmless.
                     let _ = self.drop_snapshot(&volume, &snapshot).await;
                 }
                 return Err(refused);
@@ -75,12 +76,12 @@ impl Control {
         }
         let is_mirrored = of.redundancy == Redundancy::Mirrored;
         self.serve_new(&name, is_mirrored, &mut turn).await?;
-        let message = format!("volume {name} was cloned from {volume}@{}", snapshot.record.name);
-        self.events.info("volume-created", message, &[("volume", name.to_string())]);
+        let message = message!("volume-cloned", clone = name, volume, snapshot = snapshot.record.name);
+        self.events.log_info("volume-created", message, &[("volume", name.to_string())]);
         self.volume(name.as_str()).await
     }
 
-    /// Refuses while a clone needs a snapshot, or may come to need it. The turn to change something is held.
+    /// Refuses if a clone needs the snapshot, or may come to need it. The caller holds the change lock.
     pub(super) fn check_not_cloned(
         &self,
         volume: &VolumeName,
@@ -88,31 +89,30 @@ impl Control {
     ) -> Result<(), Refusal> {
         let name = &snapshot.record.name;
         if self.is_cloning(snapshot) {
-            return Err(Refusal::Impossible(format!(
-                "it is not known yet whether a clone of {volume}@{name} was made: `gemel volume list` will show it"
-            )));
+            return Err(Refusal::Impossible(
+                message!("snapshot-clone-pending", volume, snapshot = name).into(),
+            ));
         }
         let (id, version) = (snapshot.volume, snapshot.version);
         self.machine.read(|state| match state.clone_of_snapshot(id, version) {
             None => Ok(()),
-            Some((clone, false)) => Err(Refusal::Impossible(format!(
-                "volume {clone} is a clone of {volume}@{name}, which stays as long as it does: delete that volume first"
-            ))),
-            Some((clone, true)) => Err(Refusal::Impossible(format!(
-                "volume {clone}, a clone of {volume}@{name}, was deleted, and not all nodes have given its space back yet: try \
-                 again when they have (`gemel status` says which is missing)"
-            ))),
+            Some((clone, false)) => Err(Refusal::Impossible(
+                message!("snapshot-needed-by-clone", volume, snapshot = name, clone).into(),
+            )),
+            Some((clone, true)) => Err(Refusal::Impossible(
+                message!("snapshot-needed-by-deleted-clone", volume, snapshot = name, clone).into(),
+            )),
         })
     }
 
-    /// Whether a clone needs a snapshot, or may.
+    /// Whether a clone needs the snapshot, or may come to need it.
     pub(super) fn is_cloned(&self, snapshot: &VolumeSnapshot) -> bool {
         let is_known =
             self.machine.read(|state| state.clone_of_snapshot(snapshot.volume, snapshot.version).is_some());
         is_known || self.is_cloning(snapshot)
     }
 
-    /// The snapshots of a volume that clones need, or may come to need. The turn to change something is held.
+    /// The snapshots of a volume that clones need, or may come to need. The caller holds the change lock.
     pub(super) fn cloned_snapshots(&self, volume: VolumeId) -> Vec<Version> {
         let mut all = self.machine.read(|state| state.cloned_snapshots(volume));
         all.extend(self.cloning().keys().filter(|(of, _)| *of == volume).map(|(_, snapshot)| *snapshot));
@@ -145,7 +145,7 @@ impl Control {
     }
 
     fn cloning(&self) -> std::sync::MutexGuard<'_, Cloning> {
-        // Whole at any time, so a panic elsewhere leaves a consistent one.
+        // The map is consistent at all times, so a poisoned lock is safe to use.
         self.cloning.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 

@@ -1,5 +1,5 @@
-//! Why each volume is served by whom: every epoch that begins becomes an event, with the reason that was given for it; so does
-//! the end of an upgrade, when all go over to a newer format.
+//! Reports cluster decisions as events: every new epoch of a volume, with the reason given for it, and the end of an
+//! upgrade, when all members switch to a newer format of the control state.
 
 use std::collections::BTreeMap;
 
@@ -7,9 +7,11 @@ use super::Control;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Transition, VolumeRecord};
+use gemel_message::{Message, message};
 use gemel_rpc::management as messages;
+use gemel_rpc::text::encode;
 
-/// Epochs that have been told of.
+/// The epochs and the format that have already been reported.
 #[derive(Default)]
 pub(super) struct Told {
     epochs: BTreeMap<VolumeId, u32>,
@@ -18,15 +20,12 @@ pub(super) struct Told {
 }
 
 impl Control {
-    /// Reports the epochs that have begun since the last call. What was so before the first call is not news.
+    /// Reports the epochs that have begun since the last call. The first call only records the current state.
     pub(super) fn tell_decisions(&self, state: &ControlState, told: &mut Told) {
         let format = state.format();
         if told.has_begun && told.format < format {
-            let message = format!(
-                "all members know format {format} of the control state, and have gone over to it: older releases are refused \
-                 from now on"
-            );
-            self.events.info("format-raised", message, &[("format", format.to_string())]);
+            let message = message!("cluster-format-raised", format);
+            self.events.log_info("format-raised", message, &[("format", format.to_string())]);
         }
         told.format = format;
         for record in state.volumes() {
@@ -57,49 +56,50 @@ impl Control {
             evidence.push(("epoch_seen_before", before.to_string()));
         }
         match decision.is_abnormal {
-            true => self.events.warning(decision.kind, message, &evidence),
-            false => self.events.info(decision.kind, message, &evidence),
+            true => self.events.log_warning(decision.kind, message, &evidence),
+            false => self.events.log_info(decision.kind, message, &evidence),
         }
     }
 }
 
-/// What was decided last for a volume, as an event that this node may have missed: without time and number.
+/// A volume's last decision as an event, without time or sequence number, for a node that may have missed it.
 pub(super) fn last_decision(record: &VolumeRecord) -> Option<messages::Event> {
     let decision = Decision::of(record)?;
-    let message = decision.message(record);
+    let (message, message_text) = encode(&decision.message(record));
     let severity = if decision.is_abnormal { messages::Severity::Warning } else { messages::Severity::Info };
     let evidence = vec![format!("volume={}", record.name), format!("epoch={}", record.epoch)];
     let (kind, severity) = (decision.kind.to_owned(), severity.into());
-    Some(messages::Event { kind, severity, message, evidence, ..messages::Event::default() })
+    Some(messages::Event { kind, severity, message, message_text, evidence, ..messages::Event::default() })
 }
 
-/// An epoch in words.
+/// The description of a new epoch.
 struct Decision {
     kind: &'static str,
     is_abnormal: bool,
-    what: String,
+    what: Message,
 }
 
 impl Decision {
-    fn message(&self, record: &VolumeRecord) -> String {
-        let message = format!("volume {}: {}", record.name, self.what);
-        if record.reason.is_empty() { message } else { format!("{message}: {}", record.reason) }
+    fn message(&self, record: &VolumeRecord) -> Message {
+        let (volume, decision) = (&record.name, &self.what);
+        match record.reason_message() {
+            reason if reason.is_empty() => message!("volume-decision", volume, decision),
+            reason => message!("volume-decision-with-reason", volume, decision, reason),
+        }
     }
 
     fn of(record: &VolumeRecord) -> Option<Self> {
-        let primary = &record.primary;
+        let node = &record.primary;
         let (kind, is_abnormal, what) = match record.began_by? {
-            Transition::Restart => ("volume-opened", false, format!("node {primary} serves it")),
-            Transition::Shrink => ("volume-solo", true, format!("node {primary} goes on alone with it")),
-            Transition::Expand => ("volume-in-sync", false, "it is on both nodes again".to_owned()),
-            Transition::TakeOver => ("volume-taken-over", true, format!("node {primary} took it over")),
-            Transition::Move => ("volume-moved", false, format!("it was moved to node {primary}")),
-            Transition::Yield => ("volume-yielded", true, format!("it was left to node {primary}")),
-            Transition::Stop => {
-                ("volume-stopped", false, "it was stopped, the same on both nodes".to_owned())
-            }
-            Transition::Start => ("volume-started", false, format!("node {primary} started it again")),
-            Transition::Force => ("volume-forced", true, format!("node {primary} serves it")),
+            Transition::Restart => ("volume-opened", false, message!("decision-opened", node)),
+            Transition::Shrink => ("volume-solo", true, message!("decision-solo", node)),
+            Transition::Expand => ("volume-in-sync", false, message!("decision-in-sync")),
+            Transition::TakeOver => ("volume-taken-over", true, message!("decision-failed-over", node)),
+            Transition::Move => ("volume-moved", false, message!("decision-moved", node)),
+            Transition::Yield => ("volume-yielded", true, message!("decision-yielded", node)),
+            Transition::Stop => ("volume-stopped", false, message!("decision-stopped")),
+            Transition::Start => ("volume-started", false, message!("decision-started", node)),
+            Transition::Force => ("volume-forced", true, message!("decision-forced", node)),
         };
         Some(Self { kind, is_abnormal, what })
     }

@@ -1,4 +1,4 @@
-//! What administrators do with disks and with the scrub of the pool.
+//! Commands for disks, spares and the pool scrub, and the alerts about failing or unencrypted disks.
 
 use std::path::PathBuf;
 
@@ -6,21 +6,23 @@ use super::attention::Kind;
 use super::status::scrub_message;
 use super::{Control, Refusal};
 use crate::disk_health::Health;
+use gemel_message::{Message, message};
 use gemel_node::disks::Priority;
 use gemel_node::engine::{DiskChange, DiskReport, DiskState, EngineReport, PoolReport, Request};
 use gemel_rpc::management as messages;
+use gemel_rpc::text::encode;
 
 impl Control {
-    /// The node's disks. Where the data thread hangs, as they last were: by this it is found out whose disk somebody means, and
-    /// one that is left out would be taken for the other node's.
+    /// The node's disks. If the data plane hangs, returns their last known state: callers use this list to find the
+    /// node that owns a disk, and would attribute an omitted disk to the other node.
     pub async fn look_at_disks(&self) -> Result<Vec<messages::Disk>, Refusal> {
         let report = self.report_in_time().await?;
         if report.is_silent && report.pool.disks.is_empty() {
-            return Err(Refusal::Silent(self.silence()));
+            return Err(Refusal::Silent(self.silence().into()));
         }
         let mut disks: Vec<_> = report.pool.disks.iter().map(|disk| self.disk_message(disk)).collect();
         for disk in disks.iter_mut().filter(|disk| report.is_silent && disk.reason.is_empty()) {
-            disk.reason = self.silence();
+            (disk.reason, disk.reason_text) = encode(&self.silence());
         }
         Ok(disks)
     }
@@ -33,9 +35,9 @@ impl Control {
         let id = &disk.id;
         let change = DiskChange::Fail { disk: id.clone(), force: request.force };
         self.engine.ask(|reply| Request::ChangeDisks(change, reply)).await?;
-        self.events.warning(
+        self.events.log_warning(
             "disk-failed-by-administrator",
-            format!("disk {id} was taken out of service"),
+            message!("disk-failed-on-request", disk = id),
             &[],
         );
         // A spare may already have taken the slot, and the pool no longer lists the failed disk.
@@ -44,39 +46,31 @@ impl Control {
         Ok(self.disk_message(find(&after, id).unwrap_or(&failed)))
     }
 
-    /// Takes a disk that is not to be trusted out of service, for a spare to take its place; where that one has not
-    /// everything yet, the disk is read if `is_read`. Whether it was done.
+    /// Takes a failing disk out of service so that a spare replaces it. If `is_read`, data that the spare does not have
+    /// yet is still read from the disk. Returns whether the disk was retired.
     pub async fn retire_disk(&self, disk: &DiskReport, reason: &str, is_read: bool) -> bool {
         let _turn = self.turn().await;
         let DiskReport { id, path, .. } = disk;
-        let why = format!("it was retired before it fails: {reason}");
+        let why = String::from(message!("disk-retired-reason", reason));
         let change = DiskChange::Retire { disk: id.clone(), reason: why, is_read };
         let evidence = [("disk", id.clone()), ("path", path.clone()), ("detail", reason.to_owned())];
         let retired = self.engine.ask(|reply| Request::ChangeDisks(change, reply)).await;
         match &retired {
-            Ok(()) => self.events.warning(
+            Ok(()) => self.events.log_warning(
                 "disk-retired",
-                format!(
-                    "disk {id} ({path}) of node {} is not to be trusted and was retired: {reason}. The spare takes its place; \
-                     nothing was at risk. Take the disk out, and add another spare",
-                    self.node
-                ),
+                message!("failing-disk-retired", disk = id, path, node = self.node, reason),
                 &evidence,
             ),
-            Err(error) => self.events.warning(
+            Err(error) => self.events.log_warning(
                 "disk-not-retired",
-                format!(
-                    "disk {id} ({path}) of node {} is not to be trusted ({reason}), and could not be retired: {error}. It goes on \
-                     being used",
-                    self.node
-                ),
+                message!("failing-disk-not-retired", disk = id, path, node = self.node, reason, error),
                 &evidence,
             ),
         }
         retired.is_ok()
     }
 
-    /// Puts a disk into the place of one that is out of service, or that works and is to leave.
+    /// Replaces a disk, either one that is out of service or a working one that is to be removed.
     pub async fn replace_disk(
         &self,
         request: messages::ReplaceDiskRequest,
@@ -94,7 +88,7 @@ impl Control {
         Ok(self.disk_message(find(&report, &request.path)?))
     }
 
-    /// Keeps a spare, or does not any more.
+    /// Adds or removes a spare.
     pub async fn change_spare(
         &self,
         request: messages::ChangeSpareRequest,
@@ -105,7 +99,7 @@ impl Control {
         self.pool().await
     }
 
-    /// Sets how fast to rebuild.
+    /// Sets the rebuild priority.
     pub async fn set_rebuild_priority(
         &self,
         request: messages::SetRebuildPriorityRequest,
@@ -114,16 +108,13 @@ impl Control {
             "low" => Priority::Low,
             "normal" => Priority::Normal,
             "high" => Priority::High,
-            other => {
-                let text = format!("{other} is no priority: there are low, normal and high");
-                return Err(Refusal::Invalid(text));
-            }
+            priority => return Err(Refusal::Invalid(message!("rebuild-priority-invalid", priority).into())),
         };
         self.engine.ask(|reply| Request::ChangeDisks(DiskChange::SetPriority(priority), reply)).await?;
         self.pool().await
     }
 
-    /// Begins or ends a scrub, and tells how it is.
+    /// Starts or stops a scrub, and returns its status.
     pub async fn control_scrub(
         &self,
         request: messages::ControlScrubRequest,
@@ -132,10 +123,7 @@ impl Control {
             "start" => Some(DiskChange::StartScrub),
             "stop" => Some(DiskChange::StopScrub),
             "status" => None,
-            other => {
-                let text = format!("{other} is not done with a scrub: there are start, stop and status");
-                return Err(Refusal::Invalid(text));
-            }
+            action => return Err(Refusal::Invalid(message!("scrub-action-invalid", action).into())),
         };
         let report = match change {
             Some(change) => {
@@ -147,7 +135,7 @@ impl Control {
         Ok(scrub_message(&self.node, &report.pool))
     }
 
-    /// A disk as a message.
+    /// The protocol message for a disk.
     pub(super) fn disk_message(&self, disk: &DiskReport) -> messages::Disk {
         let health = self.health_of(disk);
         let is_failing = matches!(health, Some(Health::Failing(_)));
@@ -160,6 +148,9 @@ impl Control {
             DiskState::Spare => messages::DiskState::Spare,
         };
         let [read_errors, write_errors, checksum_errors] = disk.errors;
+        let (reason, reason_text) = encode(&Message::from(disk.reason.as_str()));
+        let (health_detail, health_detail_text) =
+            encode(&Message::from(health.as_ref().map_or("", Health::detail)));
         messages::Disk {
             id: disk.id.clone(),
             path: disk.path.clone(),
@@ -167,7 +158,8 @@ impl Control {
             size_bytes: disk.size_bytes,
             encrypted: disk.is_encrypted,
             node: self.node.to_string(),
-            reason: disk.reason.clone(),
+            reason,
+            reason_text,
             read_errors,
             write_errors,
             checksum_errors,
@@ -179,24 +171,25 @@ impl Control {
                 remaining_seconds: rebuild.remaining.map(|remaining| remaining.as_secs()),
             }),
             health: health.as_ref().map_or_else(String::new, |health| health.name().to_owned()),
-            health_detail: health.as_ref().map_or_else(String::new, |health| health.detail().to_owned()),
+            health_detail,
+            health_detail_text,
         }
     }
 
-    /// Disks in use that say that they fail.
+    /// Alerts for disks in use that report that they are failing.
     pub(super) fn attention_to_failing_disks(&self, pool: &PoolReport) -> Vec<messages::Attention> {
         let has_spare = pool.disks.iter().any(|disk| disk.state == DiskState::Spare);
-        let next = if has_spare { "the spare takes its place" } else { "then: gemel disk replace {id} PATH" };
         let failing = pool.disks.iter().filter_map(|disk| match self.health_of(disk)? {
             Health::Failing(detail) => Some((disk, detail)),
             _ => None,
         });
         let matter = |(disk, detail): (&DiskReport, String)| {
             let DiskReport { id, path, .. } = disk;
-            let message = format!("disk {id} ({path}) of node {} is not to be trusted: {detail}", self.node);
+            let message = message!("status-disk-failing", disk = id, path, node = self.node, detail);
             let action = match disk.state {
-                DiskState::Spare => format!("put another one in its place: gemel disk spare remove {path}"),
-                _ => format!("while all others are well: gemel disk fail {id}; {}", next.replace("{id}", id)),
+                DiskState::Spare => message!("action-replace-failing-spare", path),
+                _ if has_spare => message!("action-fail-disk-to-spare", disk = id),
+                _ => message!("action-fail-and-replace-disk", disk = id),
             };
             let item = Kind::DiskFailing.item(messages::Severity::Warning, id, message, action);
             messages::Attention { node: self.node.to_string(), ..item }
@@ -204,7 +197,7 @@ impl Control {
         failing.map(matter).collect()
     }
 
-    /// Disks that are in the clear where they are to be encrypted.
+    /// The alert for unencrypted disks in a pool that is configured for encryption.
     pub(super) fn attention_to_plain_disks(&self, pool: &PoolReport) -> Option<messages::Attention> {
         let is_plain = |disk: &&DiskReport| {
             !disk.is_encrypted && !matches!(disk.state, DiskState::Failed | DiskState::Missing)
@@ -213,13 +206,13 @@ impl Control {
         if !pool.is_to_be_encrypted || plain.is_empty() {
             return None;
         }
-        let message = format!("disks of node {} are in the clear: {}", self.node, plain.join(", "));
-        let action = "to encrypt them, replace one after the other: gemel disk fail DISK, then gemel disk replace DISK PATH";
-        let item = Kind::DiskNotEncrypted.item(messages::Severity::Info, "", message, action.to_owned());
+        let message = message!("status-disks-unencrypted", node = self.node, disks = plain.join(", "));
+        let action = message!("action-encrypt-disks");
+        let item = Kind::DiskNotEncrypted.item(messages::Severity::Info, "", message, action);
         Some(messages::Attention { node: self.node.to_string(), ..item })
     }
 
-    /// What a disk that is in use, or is to be, has said of its health.
+    /// The health that a disk last reported, unless it is failed or missing.
     fn health_of(&self, disk: &DiskReport) -> Option<Health> {
         let known = self.disk_health.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let is_out = matches!(disk.state, DiskState::Failed | DiskState::Missing);
@@ -232,9 +225,8 @@ fn find<'a>(report: &'a EngineReport, disk: &str) -> Result<&'a DiskReport, Refu
         let is_place = known.slot.is_some_and(|slot| slot.to_string() == disk);
         known.state != DiskState::Spare && (known.id == disk || known.path == disk || is_place)
     };
-    report.pool.disks.iter().find(is_it).ok_or_else(|| {
-        Refusal::NotFound(format!("the pool has no disk {disk}: `gemel disk list` shows them"))
-    })
+    let found = report.pool.disks.iter().find(is_it);
+    found.ok_or_else(|| Refusal::NotFound(message!("disk-not-in-pool", disk).into()))
 }
 
 fn absolute(path: &str) -> Result<PathBuf, Refusal> {
@@ -242,5 +234,5 @@ fn absolute(path: &str) -> Result<PathBuf, Refusal> {
     if path.is_absolute() {
         return Ok(path);
     }
-    Err(Refusal::Invalid(format!("{} is not a whole path, which begins with /", path.display())))
+    Err(Refusal::Invalid(message!("disk-path-not-absolute", path = path.display()).into()))
 }

@@ -1,7 +1,8 @@
-//! A node of a pair follows the control state: what the other node was told is done here too.
+//! Keeps a node of a pair in line with the control state, so that commands given to the other node take effect here
+//! too.
 //!
-//! Guarantees: every volume whose primary this node is gets opened as soon as there is a majority to begin its
-//! epoch; access rules and deletions take effect. What fails is tried again, and reported once.
+//! Guarantees: every volume whose primary is this node is opened as soon as there is a quorum to begin its epoch;
+//! access rules and deletions take effect. A failure is retried, and reported only once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,26 +13,28 @@ use super::members::MemberTold;
 use super::{Control, OwnPortals, machine};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
+use gemel_message::message;
 use gemel_node::engine::{AccessRules, Request, VolumeSpec};
 use gemel_peer::quorum::QuorumHandle;
 
-/// When what failed is tried again.
+/// The delay before a failed step is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What has been done already.
+/// What has already been applied or reported.
 #[derive(Default)]
 struct Done {
     rules: Option<AccessRules>,
-    /// What is wrong with volumes, as it was reported.
+    /// The last error reported for each volume.
     reported: BTreeMap<VolumeId, String>,
     told: Told,
     members: BTreeMap<NodeName, MemberTold>,
-    /// Addresses at which members are silent, as was reported.
+    /// The addresses at which members were reported unreachable.
     silent: BTreeMap<NodeName, Vec<String>>,
 }
 
 impl Control {
-    /// Follows until the quorum has ended, and has the others know these portals; a single node has nothing to follow.
+    /// Follows the control state until the quorum service ends, and publishes this node's portals. Returns at once on a
+    /// single node.
     pub async fn follow(self: Arc<Self>, mut portals: OwnPortals) {
         let Some(quorum) = self.machine.quorum().cloned() else { return };
         let mut states = quorum.watch();
@@ -64,7 +67,7 @@ impl Control {
             return;
         }
         self.seal_secrets().await;
-        // What fails is found again the next time.
+        // A failed step is retried on the next pass.
         if self.reconcile().await.is_err() {
             return;
         }
@@ -78,20 +81,20 @@ impl Control {
                 Ok(()) => {
                     turn.insert(id);
                     done.reported.remove(&id);
-                    tracing::info!(volume = name, "served");
+                    tracing::info!(volume = name, "volume is online");
                 }
                 Err(error) => {
-                    let error = error.to_string();
-                    if done.reported.insert(id, error.clone()).as_ref() != Some(&error) {
-                        let message = format!("volume {name} cannot be served: {error}");
-                        self.events.error("volume-offline", message, &[]);
+                    let text = error.to_string();
+                    if done.reported.insert(id, text.clone()).as_ref() != Some(&text) {
+                        let message = message!("local-volume-open-failed", volume = name, error);
+                        self.events.log_error("volume-offline", message, &[]);
                     }
                 }
             }
         }
     }
 
-    /// Waits until this node is one of the cluster's. Refused when it is another cluster's.
+    /// Waits until the cluster has accepted this node. Refuses if the control state belongs to another cluster.
     pub async fn accepted(&self, cluster: &gemel_cluster::name::ClusterName) -> Result<(), super::Refusal> {
         let Some(quorum) = self.machine.quorum() else { return Ok(()) };
         let is_known =
@@ -102,7 +105,7 @@ impl Control {
         }
         match states.wait_for(|state| is_known(state)).await {
             Ok(state) => machine::check_cluster(&state, cluster),
-            Err(_) => Err(super::Refusal::Broken("the quorum has ended; the log says why".to_owned())),
+            Err(_) => Err(super::Refusal::Broken(message!("quorum-ended-before-acceptance").into())),
         }
     }
 }

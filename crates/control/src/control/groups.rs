@@ -1,5 +1,5 @@
-//! Snapshots of several volumes at one cut. Where both nodes serve some of them, one leads, and each takes its own in step
-//! with the other ([`gemel_volume::InStep`]).
+//! Group snapshots: snapshots of several volumes at the same point in time. If both nodes serve some of the volumes,
+//! one node leads, and each takes its own snapshots in lockstep with the other ([`gemel_volume::InStep`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use crate::management::status;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::Rejection;
+use gemel_message::{ToMessage, message};
 use gemel_node::engine::{EngineError, Request};
 use gemel_node::others::passed_on;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -28,7 +29,7 @@ use gemel_rpc::management::{
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 use gemel_volume::{InStep, Lead, SnapshotError, in_step, lead_group};
 
-/// A volume of a group, and who serves it in which epoch.
+/// A volume of a group, with its primary and epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seat {
     id: VolumeId,
@@ -38,14 +39,14 @@ struct Seat {
 }
 
 impl Control {
-    /// The node that leads when snapshots of these volumes are taken at one cut: always the same one where both serve some, which
-    /// takes one such group after the other, so that they do not wait for each other.
+    /// The node that leads a group snapshot of these volumes. If both nodes serve some of them, the leader is always
+    /// the same node. It takes such groups one at a time, so the nodes cannot deadlock.
     pub fn leader_of(&self, volumes: &[String]) -> Option<NodeName> {
         volumes.iter().filter_map(|volume| self.primary_of(volume)).min()
     }
 
-    /// Takes a snapshot of each of several volumes at one cut. `reach` gives a way to the node that serves what this one
-    /// does not.
+    /// Takes snapshots of several volumes at the same point in time. `reach` connects to the other node if that node
+    /// serves some of them.
     pub async fn create_snapshot_group(
         &self,
         request: CreateSnapshotGroupRequest,
@@ -56,11 +57,12 @@ impl Control {
         let seats = self.seats(&group.volumes)?;
         let number = Self::record(&name, (SnapshotKind::Manual, None))?.id;
         let join = JoinSnapshotGroupRequest { group: Some(group.clone()), number };
-        // Reached before hosts are asked to hold still.
+        // Connect before the hosts are quiesced.
         let other = match seats.iter().map(|seat| &seat.node).find(|node| **node != self.node) {
             None => None,
             Some(other) => {
-                let elsewhere = || Refusal::Elsewhere(format!("these volumes are served by node {other}"));
+                let elsewhere =
+                    || Refusal::Elsewhere(message!("group-served-by-other-node", node = other).into());
                 if !seats.iter().any(|seat| seat.node == self.node) {
                     return Err(elsewhere());
                 }
@@ -86,13 +88,13 @@ impl Control {
         };
         taken.sort_by(|one, other| one.volume.cmp(&other.volume));
         let names: Vec<String> = taken.iter().map(|taken| format!("{}@{name}", taken.volume)).collect();
-        let message = format!("snapshots {} were taken at one cut", names.join(", "));
-        self.events.info("snapshot-created", message, &[]);
+        let message = message!("group-snapshots-created", snapshots = names.join(", "));
+        self.events.log_info("snapshot-created", message, &[]);
         Ok(taken)
     }
 
-    /// Takes this node's part of a group that the other one leads: an answer for each step that is done here, and a message for
-    /// each that is done everywhere.
+    /// Takes this node's share of a group snapshot that the other node leads. This node sends a response for each step
+    /// that it completes, and the leader sends a request for each step that both have completed.
     pub async fn join_snapshot_group(
         self: &Arc<Self>,
         first: JoinSnapshotGroupRequest,
@@ -101,7 +103,7 @@ impl Control {
         let group = first.group.unwrap_or_default();
         let seats = self.seats(&group.volumes)?;
         if !seats.iter().any(|seat| seat.node == self.node) {
-            return Err(Refusal::Elsewhere(format!("node {} serves none of these volumes", self.node)));
+            return Err(Refusal::Elsewhere(message!("group-not-served-by-node", node = self.node).into()));
         }
         let (sender, receiver) = mpsc::channel(1);
         let control = self.clone();
@@ -114,7 +116,7 @@ impl Control {
                     if told.is_err() || !matches!(done.next().await, Some(Ok(_))) {
                         break;
                     }
-                    let _ = own.go_on.unbounded_send(()); // it may have given up
+                    let _ = own.go_on.unbounded_send(()); // the data plane may have aborted
                 }
                 drop(own);
             };
@@ -128,12 +130,12 @@ impl Control {
                 }
                 Err(error) => Err(status(refusal_of(&seats, &group.name, error))),
             };
-            let _ = sender.send(answer).await; // who leads may have gone
+            let _ = sender.send(answer).await; // the leader may have disconnected
         });
         Ok(receiver)
     }
 
-    /// Leads: takes this node's part in step with that of the other one.
+    /// Leads a group snapshot: takes this node's snapshots in lockstep with those of the other node.
     async fn take_together(
         &self,
         seats: &[Seat],
@@ -155,7 +157,11 @@ impl Control {
                 match answers.message().await {
                     Ok(Some(JoinSnapshotGroupResponse { taken: Some(taken) })) => return Ok(taken.snapshots),
                     Ok(Some(_)) => drop(arrived.unbounded_send(())),
-                    Ok(None) => return Err(of_other(other, &Status::unknown("it answers no more"))),
+                    Ok(None) => {
+                        let closed =
+                            gemel_rpc::error::status(Code::Unknown, message!("group-peer-stream-ended"));
+                        return Err(of_other(other, &closed));
+                    }
                     Err(status) => return Err(of_other(other, &status)),
                 }
             }
@@ -165,14 +171,14 @@ impl Control {
             lead_group(&mut parts).await.ok().filter(|()| self.has_stayed(seats))?;
             let [own, theirs] = parts;
             theirs.go_on.unbounded_send(()).ok()?;
-            // Theirs is asked for until it is there.
+            // Keep the request stream open until the other node's snapshots have arrived.
             Some((own, theirs))
         };
         let both = async {
             let (led, theirs) = futures::join!(leading, theirs);
             let theirs = theirs?;
             let (own, _) = led.ok_or_else(|| self.not_in_time(other))?;
-            let _ = own.go_on.unbounded_send(()); // seen by what it answers
+            let _ = own.go_on.unbounded_send(()); // a failure shows in this node's result
             Ok(theirs)
         };
         let own_refusal = |error| match error {
@@ -180,7 +186,7 @@ impl Control {
             error => refusal_of(seats, &group.name, error),
         };
         let (ours, theirs) = match select(Box::pin(ours), Box::pin(both)).await {
-            // Why the other one has given up may just have come.
+            // The other node's reason for aborting may just have arrived.
             Either::Left((Err(error), both)) => match both.now_or_never() {
                 Some(Err(refusal)) => return Err(refusal),
                 _ => return Err(own_refusal(error)),
@@ -194,12 +200,12 @@ impl Control {
         let taken = [ours, theirs].concat();
         match taken.len() == seats.len() {
             true => Ok(taken),
-            // One has moved just now, and neither node took it for its own.
+            // A volume has just moved, and neither node considered itself its primary.
             false => Err(self.not_in_time(other)),
         }
     }
 
-    /// Takes the snapshots of those volumes of a group that this node serves.
+    /// Takes the snapshots of the group's volumes that this node serves.
     async fn take_part(
         &self,
         seats: &[Seat],
@@ -210,7 +216,7 @@ impl Control {
         let own: Vec<&Seat> = seats.iter().filter(|seat| seat.node == self.node).collect();
         let record = |seat: &&Seat| {
             let record = Self::record(&group.name, (SnapshotKind::Manual, group.protected_until_ms));
-            let record = record.map_err(|refusal| EngineError::Failed(refusal.to_string()))?;
+            let record = record.map_err(|refusal| EngineError::Failed(refusal.to_message().into()))?;
             Ok((seat.id, SnapshotRecord { group: Some(number), ..record }))
         };
         let wanted = own.iter().map(record).collect::<Result<_, EngineError>>()?;
@@ -218,12 +224,12 @@ impl Control {
         Ok(own.iter().zip(&taken).map(|(seat, snapshot)| self.message_of(&seat.volume, snapshot)).collect())
     }
 
-    /// The volumes of a group, in the order of their names.
+    /// The volumes of a group, sorted by name.
     fn seats(&self, volumes: &[String]) -> Result<Vec<Seat>, Refusal> {
         let volumes = volumes.iter().map(|volume| volume.parse());
         let volumes = volumes.collect::<Result<BTreeSet<VolumeName>, _>>()?;
         if !(1..=MOST_IN_GROUP).contains(&volumes.len()) {
-            return Err(Refusal::Invalid(format!("a group has 1 to {MOST_IN_GROUP} volumes")));
+            return Err(Refusal::Invalid(message!("group-size-invalid", max = MOST_IN_GROUP).into()));
         }
         self.machine.read(|state| {
             let seat = |volume: VolumeName| {
@@ -234,48 +240,40 @@ impl Control {
         })
     }
 
-    /// Whether everybody still serves what he did: who takes a volume over knows of it before he acknowledges anything.
+    /// Whether every volume still has the same primary and epoch. A node that takes over a volume sees the change
+    /// before it acknowledges any write.
     fn has_stayed(&self, seats: &[Seat]) -> bool {
         let volumes: Vec<String> = seats.iter().map(|seat| seat.volume.to_string()).collect();
         self.seats(&volumes).is_ok_and(|now| now == seats)
     }
 
     fn not_in_time(&self, other: &NodeName) -> Refusal {
-        Refusal::Impossible(format!(
-            "nodes {} and {other} could not take these snapshots at one moment; none is kept. Try again; `gemel status` says \
-             what is the matter if it stays so",
-            self.node
-        ))
+        Refusal::Impossible(message!("group-snapshot-timed-out", node = self.node, other).into())
     }
 }
 
-/// Why a node has not taken its part.
+/// The refusal for a node that could not take its snapshots.
 fn refusal_of(seats: &[Seat], name: &str, error: EngineError) -> Refusal {
     match error {
-        EngineError::Snapshot(SnapshotError::NameTaken(_)) => Refusal::Exists(format!(
-            "one of these volumes has a snapshot {name} already: choose another name"
-        )),
+        EngineError::Snapshot(SnapshotError::NameTaken(_)) => {
+            Refusal::Exists(message!("group-snapshot-exists", snapshot = name).into())
+        }
         error => refusal(&seats[0].volume, name, error),
     }
 }
 
-/// What the other node says of its part.
+/// The refusal for an error that the other node returned.
 fn of_other(other: &NodeName, status: &Status) -> Refusal {
+    let error = gemel_rpc::error::message(status);
     match status.code() {
-        Code::Unimplemented => Refusal::Impossible(format!(
-            "node {other} serves some of these volumes, and runs a release that can't take snapshots together with another \
-             node: upgrade it, or move the volumes to one node (`gemel volume move`)"
-        )),
-        Code::Aborted => Refusal::Elsewhere(status.message().to_owned()),
-        Code::AlreadyExists => Refusal::Exists(status.message().to_owned()),
-        _ => Refusal::Impossible(format!(
-            "node {other}, which serves some of these volumes, could not take its part: {}",
-            status.message()
-        )),
+        Code::Unimplemented => Refusal::Impossible(message!("group-peer-too-old", node = other).into()),
+        Code::Aborted => Refusal::Elsewhere(error.into()),
+        Code::AlreadyExists => Refusal::Exists(error.into()),
+        _ => Refusal::Impossible(message!("group-peer-failed", node = other, error).into()),
     }
 }
 
-/// Longest that the other node takes to begin.
+/// Timeout for the other node to join.
 const LONGEST_JOIN: Duration = Duration::from_secs(3);
-/// Most volumes of a group.
+/// Maximum number of volumes in a group.
 const MOST_IN_GROUP: usize = 64;

@@ -1,8 +1,8 @@
-//! The contents of volumes, as streams: what a snapshot holds, what changed after one, and what is to be written.
+//! Streams volume contents for export and import: a snapshot's data, the changes since a snapshot, and data to write.
 //!
-//! Guarantees: what is under way at a time is bounded (some pieces of 1 MiB), however large the volume; pieces come in
-//! ascending order and do not overlap. A stream ends with a refusal when the volume moves away or the snapshot goes;
-//! whoever reads may go on from where that was, at the node that serves the volume then.
+//! Guarantees: the data in flight is bounded (a few pieces of 1 MiB), whatever the volume's size; pieces arrive in
+//! ascending order and do not overlap. A stream ends with a refusal if the volume moves to the other node or the
+//! snapshot is deleted. The reader can then resume from that offset on the volume's new primary.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use super::{Control, Refusal, snapshots};
 use crate::management::status;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_cluster::name::VolumeName;
+use gemel_message::{Message, message};
 use gemel_node::engine::{
     EngineError, EngineHandle, Filling, RangesFound, RangesWanted, Request, VolumeSnapshot,
 };
@@ -27,39 +28,37 @@ use gemel_rpc::management::{ReadVolumeRequest, VolumePiece, WriteVolumeRequest, 
 use gemel_store_api::StoreError;
 use gemel_volume::SnapshotError;
 
-/// What goes to whoever asked.
+/// The stream of responses to a caller.
 pub type Sending<T> = mpsc::Receiver<Result<T, Status>>;
 
 impl Control {
-    /// Begins to tell what is in a volume that this node serves.
+    /// Starts streaming the contents of a volume that this node serves.
     pub async fn read_volume(&self, request: ReadVolumeRequest) -> Result<Sending<VolumePiece>, Refusal> {
         let name: VolumeName = request.volume.parse()?;
         let (id, size_bytes) = self.find(&name)?;
         let snapshot = self.snapshot_if_named(id, &name, &request.snapshot).await?;
         let since = self.snapshot_if_named(id, &name, &request.since).await?;
         let (at, since) = (snapshot.as_ref().map(|at| at.version), since.map(|since| since.version));
-        let invalid = |text: &str| Err(Refusal::Invalid(text.to_owned()));
+        let invalid = |message: Message| Err(Refusal::Invalid(message.into()));
         if at.is_none() && !request.ranges_only {
-            return invalid("the contents of a volume are read as they are at a snapshot: name one");
+            return invalid(message!("read-snapshot-required"));
         }
         if at.zip(since).is_some_and(|(at, since)| since >= at) {
-            return Err(Refusal::Invalid(format!(
-                "snapshot {name}@{} is not older than {name}@{}",
-                request.since, request.snapshot
-            )));
+            let (since, snapshot) = (&request.since, &request.snapshot);
+            return invalid(message!("read-base-snapshot-not-older", volume = name, since, snapshot));
         }
         if request.digests && (since.is_some() || !request.ranges_only) {
-            return invalid("digests go with `ranges_only`, and not with `since`");
+            return invalid(message!("read-digests-options-invalid"));
         }
         let granularity = if request.granularity == 0 { BLOCK_BYTES } else { u64::from(request.granularity) };
         if !granularity.is_power_of_two() || !(BLOCK_BYTES..=PIECE_BYTES).contains(&granularity) {
-            return invalid("the granularity is a power of two from 4096 to 1048576");
+            return invalid(message!("read-granularity-invalid"));
         }
         let end = if request.end == 0 { size_bytes } else { request.end.min(size_bytes) };
         if !request.from.is_multiple_of(granularity)
             || !(end.is_multiple_of(granularity) || end == size_bytes)
         {
-            return invalid("a range to read begins and ends at multiples of the granularity");
+            return invalid(message!("read-range-misaligned"));
         }
         if let Some(snapshot) = snapshot.filter(|_| request.end == 0 || request.end > size_bytes) {
             self.check_not_cut_off(&name, size_bytes, &snapshot).await?;
@@ -86,8 +85,8 @@ impl Control {
         Ok(receiver)
     }
 
-    /// Begins to write to a volume that this node serves, as `first` says, what `pieces` bring. Nobody may be logged in
-    /// to it.
+    /// Starts writing `pieces` to a volume that this node serves, with the options in `first`. No host may be logged in
+    /// to the volume.
     pub async fn write_volume(
         self: &Arc<Self>,
         first: WriteVolumeRequest,
@@ -106,12 +105,11 @@ impl Control {
             false => None,
         };
         let writing = Writing { control: self.clone(), volume: id, size_bytes, transaction, sender };
-        let what = if first.clear { "replaced" } else { "changed" };
-        self.events.info(
-            "volume-import",
-            format!("the contents of volume {name} are being {what} by an import"),
-            &[("volume", name.to_string())],
-        );
+        let message = match first.clear {
+            true => message!("import-replacing-volume", volume = name),
+            false => message!("import-updating-volume", volume = name),
+        };
+        self.events.log_info("volume-import", message, &[("volume", name.to_string())]);
         tokio::spawn(async move {
             let written = writing.run(first.clear, pieces).await;
             if let Some(transaction) = writing.transaction.as_ref().filter(|_| written.is_err()) {
@@ -124,7 +122,7 @@ impl Control {
         Ok(receiver)
     }
 
-    /// Refuses when a snapshot shows more than a volume of this size has room for.
+    /// Refuses if a snapshot has data beyond the end of a volume of this size.
     pub(super) async fn check_not_cut_off(
         &self,
         volume: &VolumeName,
@@ -136,15 +134,14 @@ impl Control {
         let is_cut_off = self.engine.ask(|reply| Request::IsCutOff(id, version, end, reply)).await;
         match is_cut_off.map_err(|error| snapshots::refusal(volume, name, error))? {
             false => Ok(()),
-            // Not `Impossible`: an export would wait for that to pass.
-            true => Err(Refusal::Invalid(format!(
-                "volume {volume} was larger when {volume}@{name} was taken, and what that has beyond the present end would be \
-                 missing: resize the volume to what it was first"
-            ))),
+            // Not `Impossible`: an export would keep retrying.
+            true => {
+                Err(Refusal::Invalid(message!("snapshot-larger-than-volume", volume, snapshot = name).into()))
+            }
         }
     }
 
-    /// A snapshot; none without a name.
+    /// The named snapshot, or `None` if the name is empty.
     async fn snapshot_if_named(
         &self,
         id: VolumeId,
@@ -154,7 +151,7 @@ impl Control {
         if name.is_empty() {
             return Ok(None);
         }
-        // What this node alone has can be read too, and nothing else be done with it.
+        // Snapshots that are set aside on this node can be read too; no other operation accepts them.
         let aside = self.engine.ask(|reply| Request::SetAside(id, reply)).await?;
         match aside.into_iter().find(|snapshot| snapshot.record.name == name) {
             Some(snapshot) => Ok(Some(snapshot)),
@@ -163,36 +160,32 @@ impl Control {
     }
 }
 
-/// Refuses while hosts are logged in to a volume that is about to become another one under them.
+/// Refuses if hosts are logged in to a volume whose contents are about to be replaced or deleted.
 pub fn refuse_in_use(name: &VolumeName, sessions: u64) -> Result<(), Refusal> {
     match sessions {
         0 => Ok(()),
-        _ => Err(Refusal::Impossible(format!(
-            "volume {name} is in use by {sessions} sessions: log the initiators out first"
-        ))),
+        _ => Err(Refusal::Impossible(message!("volume-has-sessions", volume = name, sessions).into())),
     }
 }
 
-/// A volume that is not served at the moment is to be looked for again, a snapshot that is gone is not.
+/// Tells the caller to retry if the volume is temporarily not served, but not if the snapshot is gone.
 fn refusal(error: EngineError) -> Refusal {
     match error {
         EngineError::NoSuchVolume(_) | EngineError::Snapshot(SnapshotError::Closed) => {
-            Refusal::Elsewhere("the volume is not served at this moment: `gemel status` says why".to_owned())
+            Refusal::Elsewhere(message!("stream-volume-not-served").into())
         }
-        EngineError::Snapshot(SnapshotError::Store(StoreError::NoSuchSnapshot { .. })) => Refusal::NotFound(
-            "a snapshot that this needs was deleted meanwhile: begin anew with snapshots that stay (`gemel snapshot create \
-             --protect-until` keeps one)"
-                .to_owned(),
-        ),
+        EngineError::Snapshot(SnapshotError::Store(StoreError::NoSuchSnapshot { .. })) => {
+            Refusal::NotFound(message!("stream-snapshot-deleted").into())
+        }
         error => error.into(),
     }
 }
 
 /// Why a stream ended early.
 enum Stopped {
-    /// Nobody takes any more.
+    /// The caller has disconnected.
     Unwanted,
-    /// It can't go on.
+    /// The stream cannot continue.
     Refused(Refusal),
 }
 
@@ -202,13 +195,13 @@ impl<T: Into<Refusal>> From<T> for Stopped {
     }
 }
 
-/// One stream of pieces.
+/// The state of one read stream.
 struct Reading {
     engine: EngineHandle,
     volume: VolumeId,
     at: Option<Version>,
     since: Option<Version>,
-    /// Blocks of the granularity.
+    /// The granularity, in blocks.
     grain: u64,
     end: u64,
     ranges_only: bool,
@@ -251,7 +244,7 @@ impl Reading {
         Ok(())
     }
 
-    /// Tells what is allocated in a range and, where that is of interest, what is not.
+    /// Sends the allocated parts of a range and, for an incremental read, the unallocated parts too.
     async fn tell(&self, range: Range<u64>) -> Result<(), Stopped> {
         let (mut told, mut mapped) = (range.start, None::<Range<u64>>);
         let mut from = range.start;
@@ -270,7 +263,7 @@ impl Reading {
                     }
                 }
             }
-            // Data is sent as it is found; ranges in one piece, if they can be.
+            // Data is sent as soon as it is found; ranges without data are merged where possible.
             if let Some(mapped) = mapped.take_if(|mapped| !self.ranges_only && mapped.end <= from) {
                 told = self.tell_mapped(told, mapped).await?;
             }
@@ -281,7 +274,8 @@ impl Reading {
         self.tell_unmapped(told..range.end).await
     }
 
-    /// Tells of an allocated range, behind what was told so far. Through where it is told then.
+    /// Sends an allocated range that starts at or after block `told`. Returns the block up to which everything has been
+    /// sent.
     async fn tell_mapped(&self, told: u64, mapped: Range<u64>) -> Result<u64, Stopped> {
         self.tell_unmapped(told..mapped.start).await?;
         let (offset, length) = (mapped.start * BLOCK_BYTES, (mapped.end - mapped.start) * BLOCK_BYTES);
@@ -325,14 +319,14 @@ impl Reading {
         self.engine.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)
     }
 
-    /// In whole granules, as far as there are any.
+    /// Rounds a range outward to the granularity, but not past the end of the read.
     fn widened(&self, run: Range<u64>) -> Range<u64> {
         let start = run.start / self.grain * self.grain;
         start..run.end.next_multiple_of(self.grain).min(self.end)
     }
 }
 
-/// One stream that is written.
+/// The state of one write stream.
 struct Writing {
     control: Arc<Control>,
     volume: VolumeId,
@@ -379,7 +373,7 @@ impl Writing {
         match &self.transaction {
             Some(transaction) if is_committed => transaction.commit().await?,
             Some(_) => {
-                return Err(Refusal::Invalid("the import ended before it was complete".to_owned()).into());
+                return Err(Refusal::Invalid(message!("import-incomplete").into()).into());
             }
             None => {}
         }
@@ -396,7 +390,7 @@ impl Writing {
         self.sender.send(Ok(WriteVolumeResponse { through })).await.map_err(|_| Stopped::Unwanted)
     }
 
-    /// The first block of a piece, what it is to be, and where it ends, in bytes.
+    /// Validates a piece. Returns its first block, its contents, and its end offset in bytes.
     fn checked(&self, piece: WriteVolumeRequest, through: u64) -> Result<(u64, Filling, u64), Refusal> {
         let messages::WriteVolumeRequest { offset, zeros, data, .. } = piece;
         let length = if data.is_empty() { zeros } else { data.len() as u64 };
@@ -404,10 +398,9 @@ impl Writing {
         let is_whole = offset.is_multiple_of(BLOCK_BYTES) && length.is_multiple_of(BLOCK_BYTES);
         let is_wanted = offset >= through && is_whole && data.len() as u64 <= PIECE_BYTES;
         let Some(end) = end.filter(|_| is_wanted) else {
-            return Err(Refusal::Invalid(format!(
-                "no piece of a volume of {} bytes: {length} bytes at {offset}, behind {through}",
-                self.size_bytes
-            )));
+            let message =
+                message!("import-piece-invalid", length, offset, previous = through, size = self.size_bytes);
+            return Err(Refusal::Invalid(message.into()));
         };
         let filling = match data.is_empty() {
             true => Filling::Zeros(zeros / BLOCK_BYTES),
@@ -416,7 +409,8 @@ impl Writing {
         Ok((offset / BLOCK_BYTES, filling, end))
     }
 
-    /// A volume that was just made, or that begins anew, is waited for. Nobody else writes to it, so it may be done twice.
+    /// Writes one piece, waiting for a volume that was just created or is restarting. The import is the only writer, so
+    /// a write can safely be repeated.
     async fn fill(&self, block: u64, filling: Filling) -> Result<(), Refusal> {
         let mut tries = 0;
         loop {
@@ -433,17 +427,17 @@ impl Writing {
 }
 
 const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
-/// Most data of a piece.
+/// Maximum data in one piece.
 const PIECE_BYTES: u64 = 1 << 20;
 const PIECE_BLOCKS: u64 = PIECE_BYTES / BLOCK_BYTES;
-/// Pieces that wait for whoever takes them.
+/// Pieces that are queued for the caller.
 const PIECES_AHEAD: usize = 4;
 const READS_AHEAD: usize = 4;
 const WRITES_AHEAD: usize = 8;
-/// Blocks whose allocation is looked at together: 256 MiB.
+/// Blocks whose allocation is queried in one request: 256 MiB.
 const BLOCKS_AT_A_TIME: u64 = 1 << 16;
-/// How often a volume that is not served at the moment is tried: a take-over goes by.
+/// Maximum attempts on a volume that is temporarily not served: enough to outlast a failover.
 const MOST_TRIES: u32 = 30;
 const BETWEEN_TRIES: Duration = Duration::from_millis(300);
-/// Blocks that are given up together: 1 GiB.
+/// Blocks that are unmapped in one request: 1 GiB.
 const CLEARED_AT_A_TIME: u64 = 1 << 18;

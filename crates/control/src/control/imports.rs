@@ -6,25 +6,26 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use super::attention::Kind;
-use super::{Control, Refusal, snapshots};
+use super::{Control, Refusal, random_failed, snapshots};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::import::{Import, ImportPhase};
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::{Filling, RangesWanted, Request};
 use gemel_rpc::management::{Attention, DeleteVolumeRequest, Severity};
 use gemel_rpc::size::show as show_size;
 use gemel_volume::snapshot::SnapshotKind;
 
-/// What this process knows of imports.
+/// This process's view of imports.
 #[derive(Default)]
 pub(super) struct Imports {
-    /// Those that a call is working on.
+    /// The imports that a call is working on.
     running: BTreeSet<u32>,
-    /// Why an abandoned one could not be undone.
-    failures: BTreeMap<VolumeId, String>,
+    /// Why an abandoned import could not be undone.
+    failures: BTreeMap<VolumeId, Message>,
 }
 
 /// An import of this process. When it is dropped unfinished, [`Control::finish_abandoned_imports`] undoes it.
@@ -35,8 +36,8 @@ pub(super) struct Transaction {
 }
 
 impl Transaction {
-    /// Keeps hosts away and saves the volume's contents. None for a new volume in a pair that is half upgraded: the client
-    /// deletes that one.
+    /// Blocks host access and saves the volume's contents. Returns `None` for a new volume in a partly upgraded pair,
+    /// where the client deletes the volume on failure.
     pub(super) async fn begin(
         control: &Arc<Control>,
         (volume, name): (VolumeId, &VolumeName),
@@ -46,18 +47,14 @@ impl Transaction {
             return if is_new_volume {
                 Ok(None)
             } else {
-                Err(Refusal::Impossible(
-                    "an import cannot be undone until all members are upgraded: finish the upgrade, or use --in-place"
-                        .to_owned(),
-                ))
+                Err(Refusal::Impossible(message!("import-undo-needs-upgrade").into()))
             };
         }
-        let id = getrandom::u32()
-            .map_err(|error| Refusal::Broken(format!("the system gives no random bytes: {error}")))?;
+        let id = getrandom::u32().map_err(random_failed)?;
         control.imports().running.insert(id);
         let import = Import { id, is_new_volume, phase: ImportPhase::Writing };
         let transaction = Self { control: control.clone(), volume, import };
-        // One that was just interrupted is being undone.
+        // An import that was just interrupted may still be rolling back.
         let _ = retry_briefly(|| async { control.import_of(volume).map_or(Ok(()), |_| Err(())) }).await;
         control.set_import(volume, None, Some(import)).await?;
         if !is_new_volume {
@@ -70,27 +67,25 @@ impl Transaction {
         Ok(Some(transaction))
     }
 
-    /// Refuses once another node has begun to undo it.
+    /// Refuses once another node has started to undo the import.
     pub(super) fn check(&self) -> Result<(), Refusal> {
         match self.control.import_of(self.volume) == Some(self.import) {
             true => Ok(()),
-            false => {
-                Err(Refusal::Impossible("the import was interrupted by a failover: run it again".to_owned()))
-            }
+            false => Err(Refusal::Impossible(message!("import-interrupted-by-failover").into())),
         }
     }
 
-    /// Makes the new contents the volume's.
+    /// Makes the imported contents permanent.
     pub(super) async fn commit(&self) -> Result<(), Refusal> {
         self.check()?;
         let complete = Import { phase: ImportPhase::CleaningUp, ..self.import };
         self.control.set_import(self.volume, Some(self.import), Some(complete)).await?;
-        // What fails here is done later.
+        // If the cleanup fails, it is retried in the background.
         let _ = self.control.finish_import(self.volume, self.import.id).await;
         Ok(())
     }
 
-    /// Puts the volume back. What takes long goes on in the background.
+    /// Restores the volume's previous contents. A long rollback continues in the background.
     pub(super) async fn abort(&self) {
         let _ = retry_briefly(|| self.control.finish_import(self.volume, self.import.id)).await;
     }
@@ -103,7 +98,7 @@ impl Drop for Transaction {
 }
 
 impl Control {
-    /// Undoes and cleans up the imports on record that nothing works on, for the volumes that this node serves.
+    /// Undoes and cleans up recorded imports that no call is working on, for the volumes that this node serves.
     pub async fn finish_abandoned_imports(self: Arc<Self>) {
         loop {
             tokio::time::sleep(PERIOD).await;
@@ -115,14 +110,14 @@ impl Control {
             for (volume, id) in on_record {
                 let is_running = self.imports().running.contains(&id);
                 if !is_running && let Err(refusal) = self.finish_import(volume, id).await {
-                    failures.insert(volume, refusal.to_string());
+                    failures.insert(volume, refusal.to_message());
                 }
             }
             self.imports().failures = failures;
         }
     }
 
-    /// Takes an import that writes no more through its remaining phases.
+    /// Takes an import that has stopped writing through its remaining phases.
     async fn finish_import(&self, volume: VolumeId, id: u32) -> Result<(), Refusal> {
         loop {
             let found = self.look(|state| {
@@ -163,14 +158,13 @@ impl Control {
         self.unmap_changes(volume, name, to).await?;
         let undone = self.engine.ask(|reply| Request::RollBack(volume, to, discarded, reply)).await;
         undone.map_err(|error| snapshots::refusal(name, &saved, error))?;
-        let message = format!(
-            "the import into volume {name} did not finish: the volume has its earlier contents again"
-        );
-        self.events.info("volume-import-undone", message, &[("volume", name.to_string())]);
+        let message = message!("import-undone", volume = name);
+        self.events.log_info("volume-import-undone", message, &[("volume", name.to_string())]);
         Ok(())
     }
 
-    /// A rollback would keep what the import wrote, and needs that space itself if the import has filled the pool.
+    /// Unmaps the blocks that the import wrote. A rollback would keep them, and it needs their space if the import has
+    /// filled the pool.
     async fn unmap_changes(
         &self,
         volume: VolumeId,
@@ -201,7 +195,8 @@ impl Control {
         Ok(())
     }
 
-    /// Refuses to replace a volume's contents where they could not be put back: a rollback writes them a second time.
+    /// Refuses to replace a volume's contents if there is no space to restore them: a rollback writes them a second
+    /// time.
     pub(super) async fn check_room_to_undo(
         &self,
         volume: VolumeId,
@@ -215,12 +210,8 @@ impl Control {
         if needed <= free {
             return Ok(());
         }
-        Err(Refusal::Impossible(format!(
-            "to undo a failed import, volume {name} needs {} of free space, and its pool or quota has {}: make room, or import \
-             with --in-place, which cannot be undone",
-            show_size(needed),
-            show_size(free)
-        )))
+        let (needed, free) = (show_size(needed), show_size(free));
+        Err(Refusal::Impossible(message!("import-undo-needs-space", volume = name, needed, free).into()))
     }
 
     async fn delete_snapshots_of_import(
@@ -241,22 +232,18 @@ impl Control {
     pub(super) fn check_not_needed_by_import(&self, volume: VolumeId, snapshot: &str) -> Result<(), Refusal> {
         let import = self.import_of(volume).filter(|import| import.phase != ImportPhase::CleaningUp);
         match import.is_some_and(|import| saved_name(import) == snapshot) {
-            true => Err(Refusal::Impossible(format!(
-                "a running import needs snapshot {snapshot}, and deletes it when it ends"
-            ))),
+            true => Err(Refusal::Impossible(message!("snapshot-needed-by-import", snapshot).into())),
             false => Ok(()),
         }
     }
 
     /// Alerts for volumes that stay closed to hosts because an import can't be undone.
     pub(super) fn attention_to_imports(&self, state: &ControlState) -> Vec<Attention> {
-        let alert = |(id, reason): (&VolumeId, &String)| {
+        let alert = |(id, reason): (&VolumeId, &Message)| {
             let VolumeRecord { name, .. } =
                 state.volume_by_id(*id).filter(|record| record.is_being_imported())?;
-            let message = format!(
-                "hosts have no access to volume {name}: an interrupted import cannot be undone ({reason})"
-            );
-            let action = "remove that cause: the import is then undone automatically".to_owned();
+            let message = message!("status-import-undo-failed", volume = name, reason);
+            let action = message!("action-unblock-import-undo");
             Some(Kind::NotServed.item(Severity::Error, name.as_str(), message, action))
         };
         self.imports().failures.iter().filter_map(alert).collect()

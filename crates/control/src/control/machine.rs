@@ -1,28 +1,30 @@
-//! The control state of a node and its durable copy: its own where it is the only node, the quorum's in a pair.
+//! A node's control state and its durable copy. A single node saves the state itself; a pair replicates it through the
+//! quorum.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::Refusal;
+use super::{Refusal, random_failed};
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::ProposalError;
 use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
+use gemel_message::ToMessage;
 use gemel_node::engine::VolumeSpec;
 use gemel_node::state_directory::{StateDirectory, StateError};
 use gemel_peer::quorum::QuorumHandle;
 
 /// Applies commands and makes them durable.
 pub enum Machine {
-    /// Of a single node.
+    /// A single node.
     Local(Box<LocalMachine>),
-    /// Of a pair: every change goes through the quorum.
+    /// A node of a pair: every change goes through the quorum.
     Pair(QuorumHandle),
 }
 
 impl Machine {
-    /// Looks at the state, as it is known here.
+    /// Reads this node's copy of the state.
     pub fn read<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
         match self {
             Self::Local(local) => local.read(look),
@@ -30,8 +32,8 @@ impl Machine {
         }
     }
 
-    /// Applies `commands` and makes them durable. A single node applies all or none; a pair one after the other,
-    /// up to the first that is refused.
+    /// Applies `commands` and makes them durable. A single node applies all or none; a pair applies them in order and
+    /// stops at the first refusal.
     pub async fn apply(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, Refusal> {
         let quorum = match self {
             Self::Local(local) => return local.apply(commands),
@@ -44,12 +46,12 @@ impl Machine {
         Ok(outcomes)
     }
 
-    /// What `command` would do, without doing it.
+    /// Checks whether `command` would be accepted, without applying it.
     pub fn check(&self, command: Command) -> Result<(), Refusal> {
         self.check_all(vec![command])
     }
 
-    /// The same for several commands, one after the other.
+    /// Like [`Self::check`], for a sequence of commands.
     pub fn check_all(&self, commands: Vec<Command>) -> Result<(), Refusal> {
         self.read(|state| applied(state, commands).map(drop))
     }
@@ -67,16 +69,16 @@ impl From<ProposalError> for Refusal {
     fn from(error: ProposalError) -> Self {
         match error {
             ProposalError::Rejected(rejection) => rejection.into(),
-            ProposalError::Unknown => Self::Unknown(error.to_string()),
-            other => Self::Impossible(other.to_string()),
+            ProposalError::Unknown => Self::Unknown(error.to_message().into()),
+            other => Self::Impossible(other.to_message().into()),
         }
     }
 }
 
-/// The state of a single node, saved by itself.
+/// The state of a single node, which saves it in its own state directory.
 pub struct LocalMachine {
-    // A lock because calls may run on several threads; it is held for one command and its save, never
-    // over a wait for the data thread.
+    // A lock because calls may run on several threads. It is held for one command and its save, never while waiting for
+    // the data plane.
     state: Mutex<ControlState>,
     records: Arc<StateDirectory>,
 }
@@ -98,7 +100,7 @@ impl LocalMachine {
         };
         let machine = Self { state: Mutex::new(state), records };
         if saved.is_some() {
-            // No other member could not know it.
+            // There is no other member that might not support the newest format.
             machine.apply(vec![Command::RaiseFormat { format: NEWEST_FORMAT }])?;
         } else {
             let uuid = random_uuid()?;
@@ -111,7 +113,7 @@ impl LocalMachine {
         Ok(machine)
     }
 
-    /// Looks at the state.
+    /// Reads the state.
     pub fn read<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
         look(&self.lock())
     }
@@ -134,7 +136,7 @@ impl LocalMachine {
             if !state.nodes().any(|(name, _)| name == node) {
                 let names: Vec<_> = state.nodes().map(|(name, _)| name.to_string()).collect();
                 return Err(Refusal::Impossible(format!(
-                    "the state directory knows node {}, but the configuration says {node}; put the name back",
+                    "the state directory belongs to node {}, but the configuration says {node}: restore the original name",
                     names.join(", ")
                 )));
             }
@@ -148,7 +150,7 @@ impl LocalMachine {
     }
 }
 
-/// The name of the cluster has to stay.
+/// Refuses if the configured cluster name differs from the recorded one.
 pub fn check_cluster(state: &ControlState, cluster: &ClusterName) -> Result<(), Refusal> {
     let known = state.cluster().map(|cluster| &cluster.name);
     if known == Some(cluster) {
@@ -156,12 +158,12 @@ pub fn check_cluster(state: &ControlState, cluster: &ClusterName) -> Result<(), 
     }
     let known = known.map_or("none", ClusterName::as_str);
     Err(Refusal::Impossible(format!(
-        "the state directory belongs to cluster {known}, but the configuration says {cluster}: the name is \
-         part of every target's name; put {known} back, or begin anew with another state_dir"
+        "the state directory belongs to cluster {known}, but the configuration says {cluster}. The cluster name is \
+         part of every target name: change it back to {known}, or start over with a different state_dir"
     )))
 }
 
-/// What the data thread needs to know of a volume.
+/// A volume's description for the data plane.
 pub fn spec(state: &ControlState, record: &VolumeRecord) -> VolumeSpec {
     let mut portal_groups: Vec<_> = state.nodes().map(|(_, node)| node.portal_group_tag).collect();
     portal_groups.sort_unstable();
@@ -193,8 +195,7 @@ fn applied(state: &ControlState, commands: Vec<Command>) -> Result<(ControlState
 
 fn random_uuid() -> Result<ClusterUuid, Refusal> {
     let mut uuid = [0; 16];
-    getrandom::fill(&mut uuid)
-        .map_err(|error| Refusal::Broken(format!("the system gives no random bytes: {error}")))?;
+    getrandom::fill(&mut uuid).map_err(random_failed)?;
     Ok(ClusterUuid(uuid))
 }
 
@@ -210,7 +211,7 @@ fn with_sources(error: &dyn std::error::Error) -> String {
 
 impl From<StateError> for Refusal {
     fn from(error: StateError) -> Self {
-        Self::Broken(error.to_string())
+        Self::Broken(error.to_message().into())
     }
 }
 
@@ -232,7 +233,7 @@ mod tests {
         let error = open(place.path(), "other", "a").err().unwrap().to_string();
         assert!(error.contains("belongs to cluster demo"), "{error}");
         let error = open(place.path(), "demo", "b").err().unwrap().to_string();
-        assert!(error.contains("knows node a"), "{error}");
+        assert!(error.contains("belongs to node a"), "{error}");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Who is in the cluster, and how they agree.
+//! Cluster membership: listing, replacing and removing members, and the alerts and events about their reachability and
+//! votes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,12 +11,13 @@ use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
+use gemel_message::{Message, message};
 use gemel_peer::quorum::{PeerStatus, QuorumStatus};
-use gemel_rpc::in_room;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::{NodeState, Severity, WitnessState};
+use gemel_rpc::text::encode;
 
-/// What was reported of another member last.
+/// The last reported state of another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MemberTold {
     There,
@@ -23,7 +25,7 @@ pub(super) enum MemberTold {
     Refused,
 }
 
-/// How long a member that is to be replaced may take to be accepted.
+/// Timeout for a membership change to complete.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Control {
@@ -51,6 +53,7 @@ impl Control {
             };
         };
         let QuorumStatus { view, peers } = &*quorum.status();
+        let (reason, reason_text) = encode(&Message::from(view.failure.as_deref().unwrap_or_default()));
         let own = messages::Member {
             name: self.node.to_string(),
             kind: SeatKind::Node.to_string(),
@@ -58,18 +61,23 @@ impl Control {
             reachable: true,
             since_ms: 0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            reason: view.failure.clone().unwrap_or_default(),
+            reason,
+            reason_text,
             addresses: Vec::new(),
         };
-        let others = peers.iter().map(|peer| messages::Member {
-            name: peer.name.to_string(),
-            kind: peer.kind.to_string(),
-            votes: peer.member.is_some_and(|member| view.voters.contains_key(&member)),
-            reachable: peer.is_reachable,
-            since_ms: peer.since_unix_ms,
-            version: peer.build.clone(),
-            reason: peer.reason.clone(),
-            addresses: Vec::new(),
+        let others = peers.iter().map(|peer| {
+            let (reason, reason_text) = encode(&Message::from(peer.reason.as_str()));
+            messages::Member {
+                name: peer.name.to_string(),
+                kind: peer.kind.to_string(),
+                votes: peer.member.is_some_and(|member| view.voters.contains_key(&member)),
+                reachable: peer.is_reachable,
+                since_ms: peer.since_unix_ms,
+                version: peer.build.clone(),
+                reason,
+                reason_text,
+                addresses: Vec::new(),
+            }
         });
         let mut members: Vec<_> = std::iter::once(own).chain(others).collect();
         members.sort_by(|one, other| (&one.kind, &one.name).cmp(&(&other.kind, &other.name)));
@@ -87,21 +95,19 @@ impl Control {
         }
     }
 
-    /// Accepts the present identity of a member in the place of the one that is lost.
+    /// Accepts a member's current incarnation in place of the one that was lost.
     pub async fn replace_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
         let name: NodeName = name.parse()?;
         let Some(quorum) = self.machine.quorum() else {
-            return Err(Refusal::Impossible("a single node has no other members".to_owned()));
+            return Err(Refusal::Impossible(message!("single-node-has-no-members").into()));
         };
         let status = quorum.status();
-        let peer = status.peers.iter().find(|peer| peer.name == name).ok_or_else(|| {
-            Refusal::NotFound(format!("there is no other member {name}: `gemel cluster show` names them"))
-        })?;
+        let peer = status.peers.iter().find(|peer| peer.name == name);
+        let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name).into()))?;
         let Some(member) = peer.member.filter(|_| peer.is_reachable) else {
-            return Err(Refusal::Impossible(format!(
-                "{name} cannot be reached: start it first; {}",
-                peer.reason
-            )));
+            return Err(Refusal::Impossible(
+                message!("replace-member-unreachable", name, reason = peer.reason).into(),
+            ));
         };
         let is_accepted = |status: &QuorumStatus| {
             status.view.voters.contains_key(&member) && !status.view.is_changing_voters
@@ -110,17 +116,14 @@ impl Control {
             quorum.replace_member(name.clone()).await;
         }
         if !quorum.status_becomes(PATIENCE, is_accepted).await {
-            return Err(Refusal::Impossible(format!(
-                "{name} has not been accepted: that takes the other two members; `gemel cluster show` tells how they are"
-            )));
+            return Err(Refusal::Impossible(message!("replace-member-timed-out", name).into()));
         }
-        let message = format!("{name} was accepted in the place of the one whose log is lost");
-        self.events.warning("member-replaced", message, &[]);
+        self.events.log_warning("member-replaced", message!("member-replaced", name), &[]);
         Ok(self.cluster())
     }
 
-    /// Has the cluster know a member by this key: another machine that had its place is refused from then on. Who is not a
-    /// member yet becomes one when it is there for the first time.
+    /// Records a member's new key, after which the machine that held its slot is refused. A machine that is not a
+    /// member yet becomes one when it first connects.
     pub async fn record_key(
         &self,
         name: NodeName,
@@ -134,31 +137,24 @@ impl Control {
         self.machine.apply(vec![Command::SetKey { node, key, is_first: false }]).await.map(drop)
     }
 
-    /// Removes a node or the witness that is gone for good: it has no vote any more, and its certificate is void.
+    /// Removes a node or the witness that is permanently lost. It loses its vote, and its certificate is revoked.
     pub async fn remove_member(&self, name: &str) -> Result<messages::Cluster, Refusal> {
         let name: NodeName = name.parse()?;
         let Some(quorum) = self.machine.quorum() else {
-            return Err(Refusal::Impossible("a single node has no other members".to_owned()));
+            return Err(Refusal::Impossible(message!("single-node-has-no-members").into()));
         };
         if name == self.node {
-            return Err(Refusal::Impossible(format!(
-                "{name} is the node that is asked: ask the one that stays, with this one switched off"
-            )));
+            return Err(Refusal::Impossible(message!("remove-member-is-self", name).into()));
         }
         let status = quorum.status();
-        let peer = status.peers.iter().find(|peer| peer.name == name).ok_or_else(|| {
-            Refusal::NotFound(format!("there is no other member {name}: `gemel cluster show` names them"))
-        })?;
+        let peer = status.peers.iter().find(|peer| peer.name == name);
+        let peer = peer.ok_or_else(|| Refusal::NotFound(message!("other-member-not-found", name).into()))?;
         if peer.is_reachable {
-            return Err(Refusal::Impossible(format!(
-                "{name} is there: only who is gone for good is removed; switch it off first (`gemel node shutdown`)"
-            )));
+            return Err(Refusal::Impossible(message!("remove-member-still-reachable", name).into()));
         }
         let is_other_gone = status.peers.iter().any(|other| other.name != name && !other.is_reachable);
         if is_other_gone || !status.view.has_majority() {
-            return Err(Refusal::Impossible(format!(
-                "removing {name} takes both other members, and one of them cannot be reached: bring that one back first"
-            )));
+            return Err(Refusal::Impossible(message!("remove-member-needs-others", name).into()));
         }
         self.check_removable(&name, peer.kind)?;
         let _turn = self.turn().await;
@@ -174,17 +170,13 @@ impl Control {
             quorum.remove_member(name.clone()).await;
         }
         if !quorum.status_becomes(PATIENCE, is_gone).await {
-            return Err(Refusal::Impossible(format!(
-                "{name} is refused from now on, but still has its vote: repeat this (`gemel cluster show` tells how the \
-                 others are)"
-            )));
+            return Err(Refusal::Impossible(message!("remove-member-incomplete", name).into()));
         }
-        let message = format!("{name} was removed: its certificate is void, and it has no vote");
-        self.events.warning("member-removed", message, &[]);
+        self.events.log_warning("member-removed", message!("member-removed", name), &[]);
         Ok(self.cluster())
     }
 
-    /// Refuses where data would be lost with a node.
+    /// Refuses if removing the node could lose data.
     fn check_removable(&self, name: &NodeName, kind: SeatKind) -> Result<(), Refusal> {
         let held: Vec<String> = self.machine.read(|state| {
             let is_held = |record: &&VolumeRecord| record.primary == *name || record.in_sync.contains(name);
@@ -193,19 +185,15 @@ impl Control {
         if kind == SeatKind::Witness || held.is_empty() {
             return Ok(());
         }
-        Err(Refusal::Impossible(format!(
-            "node {name} has, or may have, data of {} that no other one has: wait until the other node goes on alone \
-             (`gemel status`), or give it up (`gemel force primary`, `gemel volume delete`)",
-            gemel_node::volume_names::list(&held)
-        )))
+        let volumes = gemel_node::volume_names::list(&held);
+        Err(Refusal::Impossible(message!("remove-member-would-lose-data", node = name, volumes).into()))
     }
 
-    /// Says in which room a member stands, or, with an empty one, that nobody says so any more.
+    /// Sets the room that a member is in. An empty room clears it.
     pub async fn set_room(&self, request: &messages::SetRoomRequest) -> Result<(), Refusal> {
         let member: NodeName = request.name.parse()?;
         if member != self.node && self.peer(&member).is_none() {
-            let reason = format!("there is no node or witness {member}: `gemel cluster show` names them");
-            return Err(Refusal::NotFound(reason));
+            return Err(Refusal::NotFound(message!("room-member-not-found", name = member).into()));
         }
         let room = match request.room.trim() {
             "" => None,
@@ -214,7 +202,7 @@ impl Control {
         self.machine.apply(vec![Command::SetRoom { member, room }]).await.map(drop)
     }
 
-    /// Whether another machine may take the place of a member. Not while the member is well.
+    /// Checks that another machine may take over a member's slot. Refuses while the member is in service.
     pub fn may_be_joined(&self, name: &NodeName) -> Result<(), Refusal> {
         let Some(quorum) = self.machine.quorum() else { return Ok(()) };
         let status = quorum.status();
@@ -222,16 +210,14 @@ impl Control {
             peer.is_reachable && peer.member.is_some_and(|member| status.view.voters.contains_key(&member))
         };
         match status.peers.iter().find(|peer| peer.name == *name).filter(is_voter) {
-            Some(_) => Err(Refusal::Impossible(format!(
-                "{name} is in service: stop it first, if another machine is to take its place"
-            ))),
+            Some(_) => Err(Refusal::Impossible(message!("join-member-in-service", name).into())),
             None => Ok(()),
         }
     }
 
-    /// A token was made.
+    /// Reports that a join token was created.
     pub fn note_token(&self, name: &NodeName) {
-        self.events.info("join-token-made", format!("a join token was made for {name}"), &[]);
+        self.events.log_info("join-token-made", message!("join-token-issued", name), &[]);
     }
 
     /// The other nodes of the cluster.
@@ -259,7 +245,7 @@ impl Control {
         node.collect()
     }
 
-    /// The witness, where there is one.
+    /// The witness, if there is one.
     pub(super) fn witness(&self) -> Option<messages::Witness> {
         let status = self.machine.quorum()?.status();
         let witness = status.peers.iter().find(|peer| peer.kind == SeatKind::Witness)?;
@@ -268,7 +254,7 @@ impl Control {
         Some(messages::Witness { state: state.into(), room })
     }
 
-    /// Whether the witness says that the other node is there and could serve, whatever this one sees of it.
+    /// Whether the witness reports that the other node is up and able to serve, even if this node cannot reach it.
     pub(super) fn is_told_of_other_node(&self) -> bool {
         self.quorum().is_some_and(|quorum| quorum.status().view.is_told_of_other_node)
     }
@@ -281,65 +267,58 @@ impl Control {
         status.view.failure.is_none() && status.view.is_voter() && status.peers.iter().all(votes)
     }
 
-    /// Whether this or another node can be reached.
+    /// Whether a node is reachable. This node always is.
     pub fn is_reachable(&self, node: &NodeName) -> bool {
         *node == self.node || self.peer(node).is_some_and(|peer| peer.is_reachable)
     }
 
-    /// What is wrong with the cluster, and what the next loss would do.
+    /// Alerts about the quorum and the other members, with the effect of one more failure.
     pub(super) fn attention_to_members(&self) -> Vec<messages::Attention> {
         let Some(quorum) = self.machine.quorum() else { return Vec::new() };
         let QuorumStatus { view, peers } = &*quorum.status();
         let own = self.node.as_str();
         let mut items = Vec::new();
         if let Some(reason) = &view.failure {
-            let message = format!("this node takes no part in the cluster's decisions: {reason}");
+            let message = message!("status-no-vote", reason);
             let log = self.records.path().join(gemel_peer::quorum::NODE_DIRECTORY);
             let action = match reason.contains("lacks entries") {
-                true => format!(
-                    "its state directory is an older copy. Stop gemeld, delete {}, start gemeld, and on the other node run: \
-                     gemel node replace {own}",
-                    log.display()
-                ),
-                false => "if the state directory is the cause, free or repair its disk; otherwise see the log of gemeld, and \
-                          restart it"
-                    .to_owned(),
+                true => message!("action-replace-stale-log", directory = log.display(), node = own),
+                false => message!("action-repair-log"),
             };
             items.push(Kind::NoVote.item(Severity::Error, own, message, action));
         } else if !view.has_majority() {
-            let message = "this node is not in contact with a majority: what it shows may be old, and nothing can be changed";
-            let action = "bring the others back, or the network to them (`gemel cluster show`)".to_owned();
-            items.push(Kind::NoMajority.item(Severity::Error, own, message.to_owned(), action));
+            let (message, action) = (message!("status-no-quorum"), message!("action-restore-quorum"));
+            items.push(Kind::NoMajority.item(Severity::Error, own, message, action));
         }
         for peer in peers {
             let (kind, name) = (peer.kind, &peer.name);
+            let member = member_name(kind, name);
             if !peer.is_reachable {
-                let room = in_room(&self.machine.read(|state| room(state, name)));
-                let consequence = match view.has_majority() {
-                    true => "while it is gone, the loss of another member stops all changes",
-                    false => "it is needed for a majority",
+                let located = match self.machine.read(|state| room(state, name)).as_str() {
+                    "" => member.clone(),
+                    room => message!("member-with-room", member, room),
                 };
+                let consequence = match view.has_majority() {
+                    true => message!("member-loss-risks-quorum"),
+                    false => message!("member-needed-for-quorum"),
+                };
+                let reason = &peer.reason;
                 let (message, action) = match peer.is_refused {
                     true => (
-                        format!(
-                            "{kind} {name}{room} and this node refuse each other ({}); {consequence}",
-                            peer.reason
-                        ),
-                        format!(
-                            "make the two fit as the reason says; {name} then gets by itself what it has missed"
-                        ),
+                        message!("status-member-rejected", member = located, reason, consequence),
+                        message!("action-fix-member-mismatch", member),
                     ),
                     false => (
-                        format!("{kind} {name}{room} cannot be reached ({}); {consequence}", peer.reason),
-                        format!("start {kind} {name}, or mend the network to it"),
+                        message!("status-member-unreachable", member = located, reason, consequence),
+                        message!("action-start-member", member),
                     ),
                 };
                 items.push(Kind::MemberUnreachable.item(Severity::Warning, name.as_str(), message, action));
             } else if peer.member.is_some_and(|member| !view.voters.contains_key(&member))
                 && view.voters.values().any(|seat| seat == name.as_str())
             {
-                let message = format!("{kind} {name} has lost its log and has no vote");
-                let action = format!("find out why; then accept it anew with: gemel node replace {name}");
+                let message = message!("status-vote-lost", member);
+                let action = message!("action-restore-vote", name);
                 items.push(Kind::VoteLost.item(Severity::Warning, name.as_str(), message, action));
             }
             items.extend(attention_to_links(own, peer));
@@ -347,46 +326,56 @@ impl Control {
         items
     }
 
-    /// Reports the members that have come, gone, or are refused since the last call. Who was not there before the first
-    /// call is no news, but for a refusal.
+    /// Reports the members that have become reachable, unreachable or refused since the last call. A member that has
+    /// been unreachable from the start is reported only if it is refused.
     pub(super) fn tell_members(&self, status: &QuorumStatus, told: &mut BTreeMap<NodeName, MemberTold>) {
         for peer in &status.peers {
             let told = told.entry(peer.name.clone()).or_insert(MemberTold::Gone);
             let (kind, name) = (peer.kind, &peer.name);
+            let member = || member_name(kind, name);
             let evidence = [("member", name.to_string()), ("version", peer.build.clone())];
             match (peer.is_reachable, *told) {
                 (true, MemberTold::Gone | MemberTold::Refused) => {
                     *told = MemberTold::There;
-                    self.events.info("member-reached", format!("{kind} {name} is there"), &evidence);
+                    self.events.log_info(
+                        "member-reached",
+                        message!("member-now-reachable", member = member()),
+                        &evidence,
+                    );
                 }
                 (false, MemberTold::There) => {
                     *told = MemberTold::Gone;
-                    self.events.warning("member-lost", format!("{kind} {name} cannot be reached"), &evidence);
+                    self.events.log_warning(
+                        "member-lost",
+                        message!("member-now-unreachable", member = member()),
+                        &evidence,
+                    );
                 }
                 (false, MemberTold::Gone) if peer.is_refused => {
                     *told = MemberTold::Refused;
-                    let message = format!("{kind} {name} and this node refuse each other: {}", peer.reason);
-                    self.events.warning("member-refused", message, &evidence);
+                    let message = message!("member-now-rejected", member = member(), reason = peer.reason);
+                    self.events.log_warning("member-refused", message, &evidence);
                 }
                 _ => {}
             }
         }
     }
 
-    /// Reports the addresses at which a member has fallen silent, or answers again, since the last call.
+    /// Reports the addresses at which a member has stopped or resumed responding since the last call.
     pub(super) fn tell_links(&self, status: &QuorumStatus, told: &mut BTreeMap<NodeName, Vec<String>>) {
         for PeerStatus { kind, name, silent_addresses: silent, links_left, .. } in &status.peers {
             let told = told.entry(name.clone()).or_default();
             let (lost, back) = (beyond(silent, told), beyond(told, silent));
             let evidence = |addresses: &str| [("member", name.to_string()), ("at", addresses.to_owned())];
             if !lost.is_empty() {
-                let left = show_left(*links_left);
-                let message = format!("{kind} {name} does not answer at {lost} any more: {left}");
-                self.events.warning("link-lost", message, &evidence(&lost));
+                let member = member_name(*kind, name);
+                let message = message!("member-link-lost", member, addresses = lost, links = links_left);
+                self.events.log_warning("link-lost", message, &evidence(&lost));
             }
             if !back.is_empty() {
-                let message = format!("{kind} {name} answers at {back} again");
-                self.events.info("link-back", message, &evidence(&back));
+                let message =
+                    message!("member-link-restored", member = member_name(*kind, name), addresses = back);
+                self.events.log_info("link-back", message, &evidence(&back));
             }
             told.clone_from(silent);
         }
@@ -398,36 +387,33 @@ impl Control {
     }
 }
 
-/// The room of a member as messages have it: empty where nobody has said so.
+/// A member's room for protocol messages: empty if none is set.
 pub(super) fn room(state: &ControlState, member: &NodeName) -> String {
     state.room(member).map_or_else(String::new, ToString::to_string)
 }
 
-/// That links to a member are lost and others left, as `own` sees it: the other end may see it otherwise.
+/// The alert for a member that is reachable over only some of its links, as seen from node `own`. The other end may see
+/// it differently.
 fn attention_to_links(own: &str, peer: &PeerStatus) -> Option<messages::Attention> {
     let PeerStatus { kind, name, silent_addresses: silent, links_left, .. } = peer;
     if !peer.is_reachable || silent.is_empty() {
         return None;
     }
-    let risk = match links_left {
-        1 => ", and without it the two are cut off from each other",
-        _ => "",
-    };
-    let message = format!(
-        "{kind} {name} does not answer node {own} at {}: {}{risk}",
-        silent.join(", "),
-        show_left(*links_left)
-    );
-    let action = "mend the way to that address (cables, switches, firewall): it is used again by itself";
-    let item = Kind::LinkLost.item(Severity::Warning, name.as_str(), message, action.to_owned());
+    let (member, addresses) = (member_name(*kind, name), silent.join(", "));
+    let message = message!("status-link-lost", member, node = own, addresses, links = links_left);
+    let item = Kind::LinkLost.item(Severity::Warning, name.as_str(), message, message!("action-repair-link"));
     Some(messages::Attention { node: own.to_owned(), ..item })
 }
 
-fn show_left(links: usize) -> String {
-    if links == 1 { "one link is left".to_owned() } else { format!("{links} links are left") }
+/// A member as messages name it: "node b" or "witness w".
+fn member_name(kind: SeatKind, name: &NodeName) -> Message {
+    match kind {
+        SeatKind::Node => message!("member-named-node", name),
+        SeatKind::Witness => message!("member-named-witness", name),
+    }
 }
 
-/// The addresses that are not among the others.
+/// The `addresses` that are not in `others`, separated by commas.
 fn beyond(addresses: &[String], others: &[String]) -> String {
     let beyond = addresses.iter().filter(|address| !others.contains(address));
     beyond.cloned().collect::<Vec<_>>().join(", ")

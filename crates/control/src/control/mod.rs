@@ -1,8 +1,8 @@
-//! The control side of a node: applies commands to the control state, makes them durable, and has
-//! the data thread do what they say.
+//! A node's control plane: applies commands to the control state, makes them durable, and tells the data plane to carry
+//! them out.
 //!
-//! Guarantees: a command is durable before its effect is acknowledged; a command that is refused
-//! changes nothing; management commands take effect one after the other.
+//! Guarantees: a command is durable before its effect is acknowledged; a refused command changes nothing; management
+//! commands take effect one at a time.
 
 mod access;
 mod alerts;
@@ -50,6 +50,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::{NameError, NodeName};
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection};
+use gemel_message::{ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::control_requests::ControlRequest;
 use gemel_node::engine::{
@@ -66,7 +67,7 @@ use machine::{LocalMachine, Machine};
 pub use next_loss::NextLoss;
 pub use portals::OwnPortals;
 
-/// The control side, shared by the services that ask it.
+/// The control plane, shared by the services that call it.
 pub struct Control {
     node: NodeName,
     machine: Machine,
@@ -74,32 +75,32 @@ pub struct Control {
     secrets: secrets::Secrets,
     engine: EngineHandle,
     events: EventReporter,
-    /// Events that explain what is the matter.
+    /// The event log, used to explain active alerts.
     log: EventLog,
     started: Instant,
-    // A lock because commands come from several calls at once: each is applied and takes effect as
-    // one. The data thread's own requests do not take it, so they can be served while a change waits
-    // for the data thread. In it: the volumes that a node of a pair has opened.
+    // A lock because several calls issue commands concurrently, and each command must be applied and take effect as a
+    // unit. Requests from the data plane do not take it, so they are served while a change waits for the data plane. It
+    // holds the volumes that a node of a pair has opened.
     changing: Mutex<BTreeSet<VolumeId>>,
-    /// Held while snapshots are taken together with the other node.
-    // A lock as it is held over a conversation.
+    /// Held while a group snapshot is taken together with the other node.
+    // A lock because it is held for a whole exchange of messages.
     grouping: Mutex<()>,
-    /// An administrator wants the process to end.
+    /// Notified when an administrator requests a shutdown.
     stop_wanted: tokio::sync::Notify,
-    /// The process ends for want of power.
+    /// The process is shutting down because of a power failure.
     is_stop_for_power: AtomicBool,
-    /// The process ends.
+    /// The process is shutting down.
     is_stopping: AtomicBool,
-    // A lock because statuses are made by tasks that may move between threads; held for copies only.
+    // A lock because status is built by tasks that may move between threads; held only to copy the value.
     power: std::sync::Mutex<Option<PowerReport>>,
-    /// How the pool last was.
+    /// The last pool report.
     // A lock for the same reason.
     pool: std::sync::Mutex<PoolReport>,
     // A lock for the same reason.
     forecast: std::sync::Mutex<Option<Forecast>>,
     // A lock for the same reason.
     disk_health: std::sync::Mutex<HealthByPath>,
-    /// By which protected snapshots are kept.
+    /// The clock that decides when snapshot protection expires.
     clock: Arc<SteadyClock>,
     snapshot_commands: SnapshotCommands,
     // A lock for the same reason.
@@ -114,41 +115,41 @@ pub struct Control {
     imports: std::sync::Mutex<imports::Imports>,
 }
 
-/// Why something was not done. The text says what to do.
+/// Why an operation was refused or failed. The text says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {
-    /// A name, size or secret that can't be.
+    /// An argument, such as a name, size or secret, is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// There is no such thing.
+    /// The object does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// There is such a thing already.
+    /// The object already exists.
     #[error("{0}")]
     Exists(String),
-    /// Not as things are.
+    /// The operation is not possible in the current state.
     #[error("{0}")]
     Impossible(String),
-    /// It may have been done, or may be later.
+    /// The outcome is unknown: the operation may have taken effect, or may do so later.
     #[error("{0}")]
     Unknown(String),
-    /// Something has changed since it was looked at.
+    /// The state has changed since it was read.
     #[error("{0}")]
     Stale(String),
-    /// Another node has to do it.
+    /// Another node must perform the operation.
     #[error("{0}")]
     Elsewhere(String),
-    /// The data thread does not answer.
+    /// The data plane is not responding.
     #[error("{0}")]
     Silent(String),
-    /// The node can't do what it should be able to.
+    /// An internal failure of the node.
     #[error("{0}")]
     Broken(String),
 }
 
 impl Control {
-    /// Loads the control state, or creates it in a new state directory. The names in the
-    /// configuration have to be those that it was created with.
+    /// Loads the control state, or creates it in a new state directory. The cluster and node names in the configuration
+    /// must match those that the state was created with.
     pub fn open(
         config: &Config,
         records: Arc<StateDirectory>,
@@ -207,12 +208,12 @@ impl Control {
         self.machine.quorum()
     }
 
-    /// Looks at the control state, as it is known here.
+    /// Reads this node's copy of the control state.
     pub fn look<T>(&self, look: impl FnOnce(&ControlState) -> T) -> T {
         self.machine.read(look)
     }
 
-    /// The volumes that this node serves and no other can.
+    /// The local (unmirrored) volumes that this node serves.
     pub fn volume_specs(&self) -> Vec<VolumeSpec> {
         self.machine.read(|state| {
             let is_own = |record: &&VolumeRecord| {
@@ -225,7 +226,7 @@ impl Control {
         })
     }
 
-    /// Whether a node is one of the cluster's.
+    /// Whether a node belongs to the cluster.
     #[must_use]
     pub fn is_member(&self, node: &NodeName) -> bool {
         self.machine.read(|state| state.nodes().any(|(name, _)| name == node))
@@ -239,18 +240,18 @@ impl Control {
         })
     }
 
-    /// Deleted volumes whose space this node has not given back; clones before what they were made of.
+    /// Deleted volumes whose space this node has not reclaimed yet, clones before their origins.
     pub fn volumes_to_purge(&self) -> Vec<VolumeId> {
         self.machine.read(|state| {
             let awaits = state.tombstones().filter(|(_, tombstone)| tombstone.awaiting.contains(&self.node));
             let mut volumes: Vec<VolumeId> = awaits.map(|(id, _)| id).collect();
-            // A clone's number is the greater one.
+            // A clone has a higher ID than its origin.
             volumes.reverse();
             volumes
         })
     }
 
-    /// Who may use what.
+    /// The access lists and CHAP credentials that the data plane enforces.
     pub fn access_rules(&self) -> AccessRules {
         self.machine.read(|state| {
             let initiators = |record: &VolumeRecord| {
@@ -261,49 +262,50 @@ impl Control {
         })
     }
 
-    /// Keeps what is to be expected of the pool.
+    /// Stores the pool's space forecast.
     pub fn set_forecast(&self, forecast: Option<Forecast>) {
         *self.forecast.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = forecast;
     }
 
-    /// Keeps what the pool's devices say of their health.
+    /// Stores the health that the pool's devices report.
     pub fn set_disk_health(&self, health: HealthByPath) {
         *self.disk_health.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = health;
     }
 
-    /// How things are on the data thread.
+    /// Asks the data plane for its current report.
     pub async fn report(&self) -> Result<Box<EngineReport>, Refusal> {
         let report = self.engine.ask(Request::Report).await?;
         *self.pool.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = report.pool.clone();
         Ok(report)
     }
 
-    /// Decides what the data thread asks for.
+    /// Handles a request from the data plane.
     pub async fn decide(&self, request: ControlRequest) {
-        // Whoever does not wait for the answer any more has been closed.
+        let text = |refusal: Refusal| String::from(refusal.to_message());
+        // A failed send means that the requester has been closed.
         match request {
             ControlRequest::PoolOpened(inventory, reply) => {
-                let reported = self.report_pool(inventory).await.map_err(|refusal| refusal.to_string());
+                let reported = self.report_pool(inventory).await.map_err(text);
                 let _ = reply.send(reported.map(|()| self.volume_specs()));
             }
             ControlRequest::BeginEpochs(volumes, reply) => {
-                let _ = reply.send(self.begin_epochs(volumes).await.map_err(|refusal| refusal.to_string()));
+                let _ = reply.send(self.begin_epochs(volumes).await.map_err(text));
             }
             ControlRequest::SaveReservations { volume, epoch, registration_count, encoded, reply } => {
                 let saved = self.save_reservations(volume, epoch, registration_count, encoded).await;
-                let _ = reply.send(saved.map_err(|refusal| refusal.to_string()));
+                let _ = reply.send(saved.map_err(text));
             }
             ControlRequest::VolumePurged(volume, reply) => {
                 let command = Command::VolumePurged { volume, node: self.node.clone() };
                 let purged = self.machine.apply(vec![command]).await;
-                let _ = reply.send(purged.map(drop).map_err(|refusal| refusal.to_string()));
+                let _ = reply.send(purged.map(drop).map_err(text));
             }
         }
     }
 
-    /// An earlier save whose outcome was not learned does not come after this one. When it has come before, unseen so
-    /// far, this one replaces it. A host that reserves just when the replica is lost gets its answer: the epoch that begins
-    /// by that is taken for the one that the data thread knows yet.
+    /// Saves a volume's persistent reservations. An earlier save with an unknown outcome cannot be applied after this
+    /// one; if it was applied before, unnoticed, this one replaces it. A host that reserves just as the replica is lost
+    /// still gets its answer: the epoch which that loss begins counts as the one that the data plane still knows.
     async fn save_reservations(
         &self,
         volume: VolumeId,
@@ -319,9 +321,7 @@ impl Control {
                 let present = record.epoch_of_server(epoch, &self.node, life);
                 Ok::<_, Rejection>((present, record.reservations.revision))
             })?;
-            epoch = present.ok_or_else(|| {
-                Refusal::Elsewhere("the volume is not served here any more, or has begun anew".to_owned())
-            })?;
+            epoch = present.ok_or_else(|| Refusal::Elsewhere(message!("reservations-epoch-ended").into()))?;
             let save = Command::SaveReservations {
                 volume,
                 epoch,
@@ -352,7 +352,7 @@ impl Control {
                     primary: record.primary.clone(),
                     in_sync: record.in_sync.clone(),
                     first_sequence,
-                    reason: format!("node {} opens it anew", record.primary),
+                    reason: message!("epoch-reason-reopened", node = record.primary).into(),
                 })
             };
             volumes.into_iter().map(command).collect::<Result<Vec<_>, Rejection>>()
@@ -363,15 +363,31 @@ impl Control {
             .collect())
     }
 
-    /// The turn to change something.
+    /// Takes the change lock, which serializes management commands.
     async fn turn(&self) -> MutexGuard<'_, BTreeSet<VolumeId>> {
         self.changing.lock().await
     }
 }
 
+impl ToMessage for Refusal {
+    fn to_message(&self) -> gemel_message::Message {
+        match self {
+            Self::Invalid(text)
+            | Self::NotFound(text)
+            | Self::Exists(text)
+            | Self::Impossible(text)
+            | Self::Unknown(text)
+            | Self::Stale(text)
+            | Self::Elsewhere(text)
+            | Self::Silent(text)
+            | Self::Broken(text) => text.to_message(),
+        }
+    }
+}
+
 impl From<Rejection> for Refusal {
     fn from(rejection: Rejection) -> Self {
-        let text = rejection.to_string();
+        let text = String::from(rejection.to_message());
         match rejection {
             Rejection::VolumeExists(_) | Rejection::UserExists(_) | Rejection::TokenExists(_) => {
                 Self::Exists(text)
@@ -398,13 +414,13 @@ impl From<Rejection> for Refusal {
 
 impl From<NameError> for Refusal {
     fn from(error: NameError) -> Self {
-        Self::Invalid(error.to_string())
+        Self::Invalid(error.to_message().into())
     }
 }
 
 impl From<EngineError> for Refusal {
     fn from(error: EngineError) -> Self {
-        let text = error.to_string();
+        let text = String::from(error.to_message());
         match error {
             EngineError::NoSuchDisk(_)
             | EngineError::NoSuchVolume(_)
@@ -419,7 +435,12 @@ impl From<EngineError> for Refusal {
     }
 }
 
-/// How often reservations are saved in vain: each time an earlier save, or another epoch, has come to light.
+/// The refusal for a failure of the operating system's random number generator.
+fn random_failed(error: impl std::fmt::Display) -> Refusal {
+    Refusal::Broken(message!("random-source-failed", error).into())
+}
+
+/// Maximum attempts to save reservations. Each failed one has revealed an earlier save or a new epoch.
 const MOST_SAVES: u32 = 4;
 
 /// The time in milliseconds since 1970.

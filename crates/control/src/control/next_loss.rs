@@ -1,30 +1,31 @@
-//! What the loss of a node or of the witness would do, as things are: the sentence at the end of a status.
+//! The summary at the end of a status: what would happen if a node or the witness failed now.
 
 use gemel_cluster::name::NodeName;
+use gemel_message::{Message, ToMessage, message};
 
-/// What the next loss would do.
+/// The effect of the next failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextLoss {
-    /// Some of it has happened.
+    /// Some volumes are already offline.
     LostInPart,
-    /// Both nodes are there, and cut off from each other.
+    /// Both nodes are up, but cannot reach each other.
     NodesApart,
-    /// Nothing.
+    /// No single failure interrupts service.
     StopsNothing,
-    /// That of a node stops service, for want of the witness.
+    /// A node failure stops service, because the witness is unreachable.
     NodeStopsService,
-    /// That of a node may stop service, as one member takes no part in decisions.
+    /// A node failure may stop service, because one member cannot vote.
     VoteMissing,
-    /// That of the node which alone has all data of a volume stops it.
+    /// Some volumes are in sync on only one node, and go offline if it fails.
     OneHasAll,
-    /// That of this node, which is alone, stops everything.
+    /// This node is the only one running; its failure stops all service.
     Alone(NodeName),
-    /// The same, and it cannot begin again by itself, without the other node or the witness.
+    /// As `Alone`, and this node cannot resume service after a restart without the other node or the witness.
     LastOne(NodeName, NodeName),
 }
 
 impl NextLoss {
-    /// Its name, which never changes its meaning: programs go by it.
+    /// Its stable name, which programs rely on.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -39,42 +40,23 @@ impl NextLoss {
     }
 }
 
+impl ToMessage for NextLoss {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::LostInPart => message!("next-loss-volumes-offline"),
+            Self::NodesApart => message!("next-loss-nodes-disconnected"),
+            Self::StopsNothing => message!("next-loss-no-outage"),
+            Self::NodeStopsService => message!("next-loss-witness-unreachable"),
+            Self::VoteMissing => message!("next-loss-vote-missing"),
+            Self::OneHasAll => message!("next-loss-single-copy"),
+            Self::Alone(node) => message!("next-loss-single-node", node),
+            Self::LastOne(node, other) => message!("next-loss-single-member", node, other),
+        }
+    }
+}
+
 impl std::fmt::Display for NextLoss {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::LostInPart => "Service is lost in part: see above what to do.",
-            Self::NodesApart => {
-                "The nodes do not reach each other, only the witness reaches both: volumes stop with the node that serves \
-                 them. Switch neither off, and mend the network between them."
-            }
-            Self::StopsNothing => {
-                "Every mirrored volume is on both nodes: the loss of a node, or of the witness, stops nothing."
-            }
-            Self::NodeStopsService => {
-                "Every mirrored volume is on both nodes, but without the witness the loss of a node stops service until \
-                 the witness or that node is back."
-            }
-            Self::VoteMissing => {
-                "Every mirrored volume is on both nodes, but not all three members take part in decisions: the loss of a node \
-                 may stop service."
-            }
-            Self::OneHasAll => {
-                "Some volumes have all data on one node alone: its loss stops them until it is \
-                 back. The loss of the other node or of the witness stops nothing."
-            }
-            Self::Alone(node) => {
-                return write!(
-                    f,
-                    "Node {node} is alone: its loss stops everything until it is back. The loss of the witness stops nothing."
-                );
-            }
-            Self::LastOne(node, other) => {
-                return write!(
-                    f,
-                    "Node {node} is alone and cannot restart service by itself if it stops: node {other} or the witness has to \
-                     be back before."
-                );
-            }
-        })
+        self.to_message().fmt(f)
     }
 }

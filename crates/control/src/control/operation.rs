@@ -1,4 +1,4 @@
-//! What an administrator does with nodes and with who serves what: maintenance, a stop, a home, force.
+//! Commands for operating nodes and placing volumes: settings, maintenance, shutdown, home node and forced promotion.
 
 use std::time::Duration;
 
@@ -8,16 +8,17 @@ use crate::power::PowerReport;
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
+use gemel_message::{Message, message};
 use gemel_node::engine::Request;
 use gemel_rpc::management as messages;
 
 impl Control {
-    /// Completes when an administrator wants the process to end.
+    /// Completes when an administrator requests a shutdown.
     pub async fn stop_wanted(&self) {
         self.stop_wanted.notified().await;
     }
 
-    /// Changes what an administrator may choose for the whole cluster.
+    /// Changes cluster-wide settings.
     pub async fn change_settings(
         &self,
         request: messages::ChangeSettingsRequest,
@@ -32,10 +33,7 @@ impl Control {
         }
         if let Some(limit) = request.resync_limit_bytes_per_second {
             if (1..LEAST_RESYNC_BYTES_PER_SECOND).contains(&limit) {
-                return Err(Refusal::Invalid(
-                    "a resync may copy 1 MiB a second at least, as the volume has no second copy until it is done; 0 lifts the limit"
-                        .to_owned(),
-                ));
+                return Err(Refusal::Invalid(message!("resync-limit-too-low").into()));
             }
             settings.resync_limit_bytes_per_second = (limit > 0).then_some(limit);
         }
@@ -43,19 +41,17 @@ impl Control {
         Ok(self.cluster())
     }
 
-    /// Frees a node of what it serves and keeps it so, or ends that.
+    /// Turns maintenance on or off. A node in maintenance hands over its mirrored volumes and takes none back.
     pub async fn set_maintenance(
         &self,
         request: messages::SetMaintenanceRequest,
     ) -> Result<messages::Node, Refusal> {
         let node = self.node_or_own(&request.node)?;
         let Some(quorum) = self.machine.quorum() else {
-            return Err(Refusal::Impossible(
-                "a single node has nobody to hand over to: `gemel node shutdown` stops it".to_owned(),
-            ));
+            return Err(Refusal::Impossible(message!("maintenance-needs-pair").into()));
         };
         if request.on {
-            self.check_dispensable(&node, "it cannot be freed of them")?;
+            self.check_dispensable(&node, |volumes| message!("maintenance-not-in-sync", node, volumes))?;
         }
         let _turn = self.turn().await;
         let command = Command::SetMaintenance { node: node.clone(), is_on: request.on };
@@ -63,89 +59,84 @@ impl Control {
         if request.on {
             let is_free = |state: &ControlState| !mirrored(state).any(|record| record.primary == node);
             if !quorum.state_becomes(LONGEST_EVACUATION, is_free).await {
-                return Err(Refusal::Impossible(format!(
-                    "node {node} is in maintenance, but has not handed over everything yet: `gemel status` says what is \
-                     left and why; it goes on trying"
-                )));
+                return Err(Refusal::Impossible(message!("maintenance-handover-incomplete", node).into()));
             }
         }
-        let what =
-            if request.on { "is in maintenance and serves no mirrored volume" } else { "is back in service" };
-        self.events.info("node-maintenance", format!("node {node} {what}"), &[]);
+        let message = match request.on {
+            true => message!("maintenance-entered", node),
+            false => message!("maintenance-ended", node),
+        };
+        self.events.log_info("node-maintenance", message, &[]);
         let status = self.status().await?;
         let shown = status.nodes.into_iter().find(|shown| shown.name == node.as_str());
         shown.ok_or_else(|| Rejection::NoSuchNode(node).into())
     }
 
-    /// Ends this process, after what it serves was handed over.
+    /// Requests a shutdown of this process, which first hands over its volumes.
     pub fn shutdown(&self, request: &messages::ShutdownNodeRequest) -> Result<(), Refusal> {
         let node = self.node_or_own(&request.node)?;
         if node != self.node {
-            return Err(Refusal::Elsewhere(format!("only node {node} itself can end its process")));
+            return Err(Refusal::Elsewhere(message!("shutdown-on-wrong-node", node).into()));
         }
         if !request.force && !request.cluster {
-            self.check_dispensable(
-                &node,
-                "they go out of service when it stops; --force stops it all the same",
-            )?;
+            self.check_dispensable(&node, |volumes| message!("shutdown-not-in-sync", node, volumes))?;
         }
-        let why = match (request.power, request.cluster) {
+        let message = match (request.power, request.cluster) {
             (true, _) => {
                 self.stop_is_for_power();
-                "as the power is gone"
+                message!("shutdown-for-power-failure", node)
             }
-            (false, true) => "as an administrator switched the cluster off",
-            (false, false) => "as an administrator asked for it",
+            (false, true) => message!("shutdown-with-cluster", node),
+            (false, false) => message!("shutdown-on-request", node),
         };
-        let message = format!("node {node} stops, {why}");
-        self.events.info("node-shutdown", message, &[]);
+        self.events.log_info("node-shutdown", message, &[]);
         self.stop_wanted.notify_one();
         Ok(())
     }
 
-    /// Remembers that the process ends for want of power.
+    /// Records that the shutdown is due to a power failure.
     pub fn stop_is_for_power(&self) {
         self.is_stop_for_power.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// Whether the process ends for want of power.
+    /// Whether the shutdown is due to a power failure.
     #[must_use]
     pub fn is_stop_for_power(&self) -> bool {
         self.is_stop_for_power.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Remembers that the process ends: from now on the data thread says nothing.
+    /// Records that the shutdown has begun. From then on the data plane does not respond.
     pub fn begin_stop(&self) {
         self.is_stopping.store(true, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// Whether the process ends.
+    /// Whether the process is shutting down.
     pub(super) fn is_stopping(&self) -> bool {
         self.is_stopping.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// Says how the power of this node's room is.
+    /// Stores the power status of this node's room.
     pub fn set_power(&self, report: PowerReport) {
         *self.power.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(report);
     }
 
-    /// How the power of this node's room is, where it has a UPS.
+    /// The power status of this node's room, if it has a UPS.
     #[must_use]
     pub fn power(&self) -> Option<PowerReport> {
         self.power.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone()
     }
 
-    /// What is the matter with it.
+    /// The alert about this node's power, if any.
     pub(super) fn attention_to_power(&self) -> Option<messages::Attention> {
         let node = self.node.to_string();
         let matter = self.power()?.matter(&node)?;
         let kind = if matter.is_silence { Kind::UpsSilent } else { Kind::OnBattery };
         let severity = if matter.is_error { messages::Severity::Error } else { messages::Severity::Warning };
-        let item = kind.item(severity, &node, matter.message, matter.action);
+        let item = kind.item(severity, &node, matter.message.into(), matter.action.into());
         Some(messages::Attention { node, ..item })
     }
 
-    /// Sets the node to which a volume returns by itself.
+    /// Sets a volume's home: the node to which it fails back automatically.
     pub async fn set_volume_home(
         &self,
         request: messages::SetVolumeHomeRequest,
@@ -160,7 +151,7 @@ impl Control {
         self.volume(&request.name).await
     }
 
-    /// Makes this node the primary of a volume of which it lacks what was acknowledged.
+    /// Forces this node to become a volume's primary, although it lacks acknowledged writes. Those writes are lost.
     pub async fn force_primary(
         &self,
         request: messages::ForcePrimaryRequest,
@@ -168,7 +159,7 @@ impl Control {
         let name: VolumeName = request.name.parse()?;
         let node = self.node_or_own(&request.node)?;
         if node != self.node {
-            return Err(Refusal::Elsewhere(format!("only node {node} itself can take the volume by force")));
+            return Err(Refusal::Elsewhere(message!("force-on-wrong-node", node).into()));
         }
         let record = self.machine.read(|state| state.volume(&name).cloned());
         let record = record.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
@@ -185,11 +176,8 @@ impl Control {
             now.epoch > record.epoch && now.began_by == Some(Transition::Force) && now.primary == node
         };
         if !self.volume_becomes(&name, is_forced).await {
-            return Err(Refusal::Impossible(format!(
-                "it was not decided that node {node} serves volume {name}: that takes the witness, and that node {} is \
-                 off or cut off for some seconds; `gemel cluster show` tells who can be reached",
-                record.primary
-            )));
+            let message = message!("force-not-confirmed", node, volume = name, primary = record.primary);
+            return Err(Refusal::Impossible(message.into()));
         }
         self.volume(name.as_str()).await
     }
@@ -200,8 +188,12 @@ impl Control {
         if is_known { Ok(node) } else { Err(Rejection::NoSuchNode(node).into()) }
     }
 
-    /// Refuses when a mirrored volume has all its data on this node alone.
-    fn check_dispensable(&self, node: &NodeName, consequence: &str) -> Result<(), Refusal> {
+    /// Refuses if `node` has the only in-sync replica of some mirrored volumes. `explain` receives their names.
+    fn check_dispensable(
+        &self,
+        node: &NodeName,
+        explain: impl FnOnce(String) -> Message,
+    ) -> Result<(), Refusal> {
         let needed: Vec<String> = self.machine.read(|state| {
             let is_needed =
                 |record: &&VolumeRecord| record.in_sync.len() == 1 && record.in_sync.contains(node);
@@ -210,11 +202,7 @@ impl Control {
         if needed.is_empty() {
             return Ok(());
         }
-        Err(Refusal::Impossible(format!(
-            "node {node} is the only one that has all data of {}, so {consequence}: wait until both nodes are in sync \
-             (`gemel status`)",
-            gemel_node::volume_names::list(&needed)
-        )))
+        Err(Refusal::Impossible(explain(gemel_node::volume_names::list(&needed)).into()))
     }
 }
 
@@ -223,7 +211,7 @@ pub(super) fn mirrored(state: &ControlState) -> impl Iterator<Item = &VolumeReco
     state.volumes().filter(|record| record.redundancy == Redundancy::Mirrored)
 }
 
-/// A volume of 1 TiB takes twelve days then.
+/// At this rate, resyncing 1 TiB takes twelve days.
 const LEAST_RESYNC_BYTES_PER_SECOND: u64 = 1 << 20;
-/// Longest that a node may take to hand over what it serves.
+/// Timeout for a node to hand over its volumes.
 const LONGEST_EVACUATION: Duration = Duration::from_secs(15);

@@ -1,9 +1,9 @@
-//! Has the cluster know where hosts reach this node, so that discovery at the other one names it too.
+//! Publishes this node's iSCSI portals in the control state, so that discovery on the other node lists them too.
 //!
-//! Guarantees: nothing is said that a member of an older release can't read, and nothing of addresses for hosts without multipath
-//! (`[floating]`, `iscsi.redirecting_portals`).
+//! Guarantees: nothing is published that a member on an older release cannot read, and addresses meant for hosts
+//! without multipath (`[floating]`, `iscsi.redirecting_portals`) are never published.
 //!
-//! Left to others: which host is told of which portal (the iSCSI server of the other node).
+//! Left to others: which portals are advertised to which host (the other node's iSCSI server).
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -14,16 +14,16 @@ use gemel_cluster::state::portals::{MOST_PORTALS, NodePortal, PORTALS_FORMAT};
 use gemel_node::config::{Config, IscsiConfig};
 use gemel_node::own_addresses::{self, NamedPortal};
 
-/// Where hosts reach this node, by its configuration and the machine's addresses.
+/// This node's portals, derived from its configuration and the machine's addresses.
 pub struct OwnPortals {
     config: IscsiConfig,
     floating: Vec<IpAddr>,
-    /// When the cluster last knew what there was.
+    /// When the published portals were last known to be current.
     known_at: Option<Instant>,
 }
 
 impl OwnPortals {
-    /// By this configuration.
+    /// The portals of this configuration.
     #[must_use]
     pub fn new(config: &Config) -> Self {
         Self { config: config.iscsi.clone(), floating: config.floating_addresses(), known_at: None }
@@ -33,8 +33,9 @@ impl OwnPortals {
         self.known_at.is_none_or(|at| at.elapsed() >= LOOK_PERIOD)
     }
 
-    /// What the cluster is to know, which knows `known`, when these are there. An address that goes away while the node runs stays: a
-    /// cable or a switch may be out, and hosts are to keep that path. It is forgotten with the next start.
+    /// The portals to publish, given those that are `present` and those already published (`known`). An address that
+    /// disappears while the node runs stays published: a cable or switch may be down, and hosts should keep that path.
+    /// It is removed at the next start.
     fn to_be_known(&self, present: &[NamedPortal], known: &[NodePortal]) -> Vec<NodePortal> {
         let present = present.iter().filter(|(address, _)| self.is_for_all_paths(*address));
         let mut portals: Vec<NodePortal> = present
@@ -50,20 +51,20 @@ impl OwnPortals {
         portals
     }
 
-    /// Whether hosts with multipath are to come by this address.
+    /// Whether multipath hosts should use this address.
     fn is_for_all_paths(&self, address: SocketAddr) -> bool {
         let is_link_local = match address.ip() {
             IpAddr::V4(ip) => ip.is_link_local(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
-        // Port 0 is another one after each start.
+        // Port 0 gives a different port after each start.
         let is_lasting = address.port() != 0 && !is_link_local;
         is_lasting && !self.floating.contains(&address.ip()) && self.config.redirection_at(address).is_none()
     }
 }
 
 impl Control {
-    /// Has the cluster know this node's portals, as soon as all members can read them.
+    /// Publishes this node's portals, once all members support them.
     pub(super) async fn tell_portals(&self, own: &mut OwnPortals) {
         if !own.is_due() {
             return;
@@ -77,8 +78,8 @@ impl Control {
         if portals != known {
             let command = Command::SetPortals { node: self.node.clone(), portals };
             if let Err(refusal) = self.machine.apply(vec![command]).await {
-                // It is tried again until it is known.
-                tracing::debug!(%refusal, "the cluster does not know this node's portals yet");
+                // Retried on the next pass.
+                tracing::debug!(%refusal, "this node's portals are not published yet");
                 return;
             }
         }
@@ -86,7 +87,7 @@ impl Control {
     }
 }
 
-/// How often is looked for new addresses.
+/// How often to check for new addresses.
 const LOOK_PERIOD: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
@@ -128,10 +129,10 @@ mod tests {
         let mut own = own("");
         let (one, other) = (present(&["192.0.2.1:3260"]), present(&["198.51.100.1:3260"]));
         let known = own.to_be_known(&one, &own.to_be_known(&other, &[]));
-        assert_eq!(addresses(&known), ["192.0.2.1:3260"], "what an earlier process said is replaced");
+        assert_eq!(addresses(&known), ["192.0.2.1:3260"], "the portals of an earlier process are replaced");
         own.known_at = Some(Instant::now());
         let known = own.to_be_known(&other, &known);
         assert_eq!(addresses(&known), ["192.0.2.1:3260", "198.51.100.1:3260"]);
-        assert_eq!(own.to_be_known(&one, &known), known, "nothing is said anew");
+        assert_eq!(own.to_be_known(&one, &known), known, "nothing is published again");
     }
 }

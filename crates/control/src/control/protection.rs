@@ -1,4 +1,5 @@
-//! Snapshots that nobody may delete before a date, and the clock that says when it has come.
+//! Protected snapshots, which cannot be deleted before a set date, and the clock that decides when that date has
+//! passed.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -11,6 +12,7 @@ use super::{Control, Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::message;
 use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
@@ -19,9 +21,9 @@ use gemel_rpc::management::{self as messages, Severity};
 use gemel_rpc::time::show as show_time;
 use gemel_volume::snapshot::SnapshotRecord;
 
-/// The clock of this node, as it was saved.
+/// Loads this node's saved protection clock.
 pub(super) fn open_clock(records: Arc<StateDirectory>) -> Result<SteadyClock, Refusal> {
-    // Another text after each start of the machine. Where there is none, no time between two processes counts.
+    // The boot ID changes at every boot. Without one, the time between two runs of the process is not counted.
     let boot =
         std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_else(|_| now_ms().to_string());
     let mut hasher = DefaultHasher::new();
@@ -30,23 +32,23 @@ pub(super) fn open_clock(records: Arc<StateDirectory>) -> Result<SteadyClock, Re
 }
 
 impl Control {
-    /// By which protected snapshots are kept, for who keeps them.
+    /// The clock that decides when snapshot protection expires, for the components that enforce it.
     #[must_use]
     pub fn protection_clock(&self) -> Arc<SteadyClock> {
         self.clock.clone()
     }
 
-    /// A time that has certainly come, in milliseconds since 1970.
+    /// A lower bound of the current time, in milliseconds since 1970.
     pub(super) fn protection_now_ms(&self) -> u64 {
         self.clock.read(now_ms(), clock_ms())
     }
 
-    /// The time with which the end of this snapshot's protection is compared.
+    /// The time to compare with the end of this snapshot's protection.
     pub(super) fn time_for(&self, record: &SnapshotRecord) -> u64 {
         self.clock.read_for(record.taken_unix_ms, now_ms(), clock_ms())
     }
 
-    /// Keeps the clock of protected snapshots, and tells when the machine's runs away from it.
+    /// Saves the protection clock periodically, and warns when the system clock runs ahead of it.
     pub async fn keep_clock(self: Arc<Self>) {
         let mut told_behind_ms = 0;
         loop {
@@ -54,12 +56,8 @@ impl Control {
             let behind_ms = now_ms.saturating_sub(self.clock.read_for(now_ms, now_ms, clock_ms()));
             if behind_ms > told_behind_ms + TOLD_FROM_MS {
                 let hours = behind_ms / 3_600_000;
-                let message = format!(
-                    "the clock of node {} is {hours} h ahead of the time that has passed here since it was first right: it was \
-                     set forward, or the machine was off. Protected snapshots stay so much longer than their dates say",
-                    self.node
-                );
-                self.events.warning("clock-ahead", message, &[("behind_ms", behind_ms.to_string())]);
+                let message = message!("protection-clock-behind", node = self.node, hours);
+                self.events.log_warning("clock-ahead", message, &[("behind_ms", behind_ms.to_string())]);
                 told_behind_ms = behind_ms;
             } else if behind_ms < TOLD_FROM_MS {
                 told_behind_ms = 0;
@@ -67,30 +65,30 @@ impl Control {
             let control = self.clone();
             match tokio::task::spawn_blocking(move || control.clock.save()).await {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => tracing::warn!(%error, "the clock of protected snapshots is not kept"),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot save the snapshot protection clock"),
                 Err(_) => return,
             }
-            // What fails is tried again. A data thread that hangs is not waited for: time passes.
+            // A failure is retried on the next pass. The timeout keeps the clock going if the data plane hangs.
             let _ = tokio::time::timeout(SAVED_EVERY, self.drop_set_aside()).await;
             tokio::time::sleep(SAVED_EVERY).await;
         }
     }
 
-    /// Drops what this node alone has of volumes and need not keep any more.
+    /// Drops the snapshots that are set aside on this node and no longer protected.
     async fn drop_set_aside(&self) -> Result<(), Refusal> {
         for (id, volume) in self.forced_volumes("") {
             for snapshot in self.engine.ask(|reply| Request::SetAside(id, reply)).await? {
                 let VolumeSnapshot { version, record, .. } = snapshot;
                 if !record.is_protected(self.time_for(&record)) {
                     let dropped = self.engine.ask(|reply| Request::DropSetAside(id, version, reply)).await;
-                    tracing::info!(%volume, name = record.name, ?dropped, "not protected any more, nor the volume's");
+                    tracing::info!(%volume, name = record.name, ?dropped, "dropping a set-aside snapshot: protection expired");
                 }
             }
         }
         Ok(())
     }
 
-    /// Snapshots that this node alone has, of a volume or of all.
+    /// The snapshots that are set aside on this node, for one volume or, if `volume` is empty, for all.
     pub async fn set_aside(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
         let mut snapshots = Vec::new();
         for (id, name) in self.forced_volumes(volume) {
@@ -105,7 +103,8 @@ impl Control {
         Ok(snapshots)
     }
 
-    /// The volume of this name, or all, if something of it was ever given up by force: else no node has snapshots for itself.
+    /// The volumes that have ever been forced, limited to `name` unless it is empty. Only these can have set-aside
+    /// snapshots.
     #[must_use]
     pub fn forced_volumes(&self, name: &str) -> Vec<(VolumeId, VolumeName)> {
         self.machine.read(|state| {
@@ -115,16 +114,16 @@ impl Control {
         })
     }
 
-    /// Hosts that may hold still after a snapshot.
+    /// The alert for hosts that may still be quiesced after a snapshot.
     pub(super) fn attention_to_hosts(&self) -> Option<messages::Attention> {
         let trouble = self.snapshot_commands.trouble()?;
-        let action = "have them go on, then mend the command; the next one that ends well clears this";
-        let item = Kind::HostsMayHoldStill.item(Severity::Error, "", trouble, action.to_owned());
+        let action = message!("action-resume-hosts");
+        let item = Kind::HostsMayHoldStill.item(Severity::Error, "", trouble.into(), action);
         Some(messages::Attention { node: self.node.to_string(), ..item })
     }
 
-    /// Refuses while a volume has a snapshot that nobody may delete yet, also where that cannot be told. Of a volume of this
-    /// node alone that is not in service the pool tells it, if that is in order.
+    /// Refuses if a volume has a protected snapshot, or if that cannot be determined. For a local volume that is out of
+    /// service, the snapshot records are read from the pool, provided that the pool is online.
     pub(super) async fn check_unprotected(
         &self,
         id: VolumeId,
@@ -149,30 +148,23 @@ impl Control {
         let SnapshotRecord { name, protected_until_unix_ms, .. } = record;
         let until_ms = protected_until_unix_ms.unwrap_or_default();
         let left_s = until_ms.saturating_sub(self.time_for(record)) / 1000;
-        Refusal::Impossible(format!(
-            "snapshot {volume}@{name} is protected until {}: nobody deletes it before, whatever the machine's clock says. By the \
-             time that has passed on node {}, which is what counts, {} are left",
-            show_time(until_ms),
-            self.node,
-            humantime::format_duration(Duration::from_secs(left_s))
-        ))
+        let (until, left) = (show_time(until_ms), humantime::format_duration(Duration::from_secs(left_s)));
+        let message =
+            message!("snapshot-still-protected", volume, snapshot = name, until, node = self.node, left);
+        Refusal::Impossible(message.into())
     }
 }
 
-/// What the records of a volume's snapshots say. One that can't be read may be of a protected one.
+/// Decodes a volume's snapshot records. Refuses if one is unreadable, because that snapshot may be protected.
 fn readable(volume: &VolumeName, records: &[Bytes]) -> Result<Vec<SnapshotRecord>, Refusal> {
     let read = records.iter().map(|record| SnapshotRecord::decode(record));
-    read.collect::<Result<_, _>>().map_err(|error| {
-        Refusal::Impossible(format!(
-            "volume {volume} has a snapshot of which it cannot be told whether it is protected ({error}): use the gemeld that \
-             took it"
-        ))
-    })
+    read.collect::<Result<_, _>>()
+        .map_err(|error| Refusal::Impossible(message!("snapshot-protection-unknown", volume, error).into()))
 }
 
-/// How often the clock is saved: that much may be lost of it when the machine is switched off.
+/// How often the clock is saved. It can lose this much time when the machine is powered off.
 const SAVED_EVERY: Duration = Duration::from_secs(60);
-/// From which difference on it is told, and each time that it has grown by as much.
+/// A warning is raised when the clocks differ by this much, and again each time the difference grows by as much.
 const TOLD_FROM_MS: u64 = 3_600_000;
 
 #[cfg(test)]
@@ -196,6 +188,6 @@ mod tests {
         assert_eq!(readable(&volume, std::slice::from_ref(&bytes)).unwrap(), [record]);
         let of_another_release = Bytes::from_static(&[99]);
         let why = readable(&volume, &[bytes, of_another_release]).unwrap_err().to_string();
-        assert!(why.contains("cannot be told"), "{why}");
+        assert!(why.contains("cannot determine whether"), "{why}");
     }
 }

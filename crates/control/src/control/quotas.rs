@@ -1,30 +1,31 @@
-//! Volumes that come to their quotas: at one, writes that need new space fail, and hosts pause what runs on the volume. The node
-//! that serves a volume tells.
+//! Alerts for volumes that approach their quota. At the quota, writes that need new space fail, and hosts pause the
+//! workloads on the volume. The volume's primary raises the alert.
 
 use super::Control;
 use super::attention::Kind;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::message;
 use gemel_node::engine::EngineReport;
 use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::size::show as show_size;
 
-/// How much of its quota a volume takes with its snapshots, in bytes before parity.
+/// A volume's quota usage, including its snapshots, in bytes before parity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaUse {
-    /// Which volume.
+    /// The volume.
     pub volume: VolumeId,
     /// Its name.
     pub name: String,
-    /// What it takes.
+    /// The space that it uses.
     pub used_bytes: u64,
     /// Its quota.
     pub quota_bytes: u64,
 }
 
 impl Control {
-    /// Of the volumes that this node serves, those that have a quota.
+    /// The quota usage of the volumes that this node serves and that have a quota.
     #[must_use]
     pub fn quotas(&self, report: &EngineReport) -> Vec<QuotaUse> {
         self.machine.read(|state| self.quotas_by(state, report))
@@ -45,7 +46,7 @@ impl Control {
         state.volumes().filter(is_bounded).filter_map(quota_use).collect()
     }
 
-    /// Volumes that are near their quotas, or at them.
+    /// Alerts for volumes that are near their quota or have reached it.
     pub(super) fn attention_to_quotas(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
         let item = |quota: QuotaUse| {
             let severity = match quota.percent() {
@@ -54,11 +55,8 @@ impl Control {
                 _ => return None,
             };
             let name = &quota.name;
-            let action = format!(
-                "give it more (gemel volume set {name} --quota SIZE), delete snapshots of it, or have its hosts unmap free space; \
-                 then continue virtual machines that were paused"
-            );
-            let item = Kind::VolumeQuota.item(severity, name, quota.message(), action);
+            let action = message!("action-raise-quota", volume = name);
+            let item = Kind::VolumeQuota.item(severity, name, quota.message().into(), action);
             Some(Attention { node: self.node.to_string(), ..item })
         };
         self.quotas_by(state, report).into_iter().filter_map(item).collect()
@@ -66,7 +64,7 @@ impl Control {
 }
 
 impl QuotaUse {
-    /// How much of the quota is taken; all of it as soon as large writes find no room any more.
+    /// The percentage of the quota in use; 100 as soon as a large write no longer fits.
     #[must_use]
     pub fn percent(&self) -> u8 {
         let left = self.quota_bytes.saturating_sub(self.used_bytes);
@@ -76,22 +74,20 @@ impl QuotaUse {
         u8::try_from(u128::from(self.used_bytes) * 100 / u128::from(self.quota_bytes)).unwrap_or(100)
     }
 
-    /// The same in words.
+    /// The usage as a message.
     #[must_use]
     pub fn message(&self) -> String {
-        let (name, quota) = (&self.name, show_size(self.quota_bytes));
+        let (volume, quota) = (&self.name, show_size(self.quota_bytes));
         match self.percent() {
-            100.. => format!(
-                "volume {name} has filled its quota of {quota}: writes that need new space fail, and hosts pause what runs on it"
-            ),
-            percent => format!("volume {name} takes {percent} % of its quota of {quota}"),
+            100.. => message!("status-quota-reached", volume, quota).into(),
+            percent => message!("status-quota-usage", volume, percent, quota).into(),
         }
     }
 }
 
-/// From this share of a quota on it is said.
+/// The quota usage at which a warning is raised.
 pub const WARNING_PERCENT: u8 = 90;
-/// As much as hosts write at a time.
+/// The size of a large write from a host.
 const LARGE_WRITE_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]
@@ -107,7 +103,7 @@ mod tests {
         let all = 1 << 30;
         assert_eq!([0, all / 10 * 9 + 10, all - (1 << 20)].map(|used| taken(used).percent()), [0, 90, 99]);
         assert_eq!([all - (1 << 20) + 1, all, all * 2].map(|used| taken(used).percent()), [100; 3]);
-        assert_eq!(taken(all / 2).message(), "volume x takes 50 % of its quota of 1G");
-        assert!(taken(all).message().starts_with("volume x has filled its quota of 1G: "));
+        assert_eq!(taken(all / 2).message(), "volume x uses 50 % of its 1G quota");
+        assert!(taken(all).message().starts_with("volume x has reached its 1G quota: "));
     }
 }

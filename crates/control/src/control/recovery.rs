@@ -6,21 +6,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{MutexGuard, PoisonError};
 
 use super::attention::Kind;
+use super::redundancy::{Advice, LastResort};
 use super::{Control, Refusal, now_ms};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::recovery::{IDENTITY_FORMAT, Inventory, StoredVolume, VolumeLabel};
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
+use gemel_message::message;
 use gemel_node::engine::Request;
 use gemel_node::volume_names::list;
 use gemel_rpc::management::{self as messages, Attention, Severity};
+use gemel_rpc::text::decode;
 
-/// Volumes in the pool that had no record when the pool was reported; none until then.
+/// Volumes in the pool that had no record when the pool was reported. `None` before the first report.
 pub(super) type FoundVolumes = Option<BTreeMap<VolumeId, StoredVolume>>;
 
 impl Control {
-    /// Reports the pool, if that was not done since the start or a volume in recovery waits for it.
+    /// Reports the pool to the cluster, if it has not been reported since startup or a volume in recovery is waiting
+    /// for it.
     pub(super) async fn reconcile(&self) -> Result<(), Refusal> {
         let is_first = self.found_volumes().is_none();
         let is_due = self.look(|state| {
@@ -43,7 +47,7 @@ impl Control {
     pub(super) async fn report_pool(&self, mut inventory: Inventory) -> Result<(), Refusal> {
         let is_first = self.found_volumes().is_none();
         inventory.is_rolled_back &= is_first;
-        // What this node knew before may have been old. After one round through the log it is current.
+        // This node's copy of the state may be stale. After one round through the log it is current.
         for _ in 0..2 {
             let report = self.look(|state| state.pool_report(&self.node, &inventory));
             let reported: Vec<VolumeId> =
@@ -54,11 +58,8 @@ impl Control {
             let before = self.look(epochs);
             self.machine.apply(vec![report]).await?;
             if self.machine.quorum().is_none() && before != self.look(epochs) {
-                let message = format!(
-                    "the records of {} volumes were brought up to date from the pool",
-                    reported.len()
-                );
-                self.events.warning("volumes-recovered", message, &[]);
+                let message = message!("volume-records-recovered", count = reported.len());
+                self.events.log_warning("volumes-recovered", message, &[]);
             }
             inventory.is_rolled_back = false;
             if self.look(|state| state.copies_to_report(&self.node, &inventory).is_empty()) {
@@ -69,13 +70,14 @@ impl Control {
             self.look(|state| inventory.volumes.retain(|id, _| !state.knows_volume(*id)));
             *self.found_volumes() = Some(inventory.volumes);
             if let Some(alert) = self.look(|state| self.attention_to_found_volumes(state)) {
-                self.events.warning("volumes-found", alert.message, &[]);
+                self.events.log_warning("volumes-found", decode(&alert.message, &alert.message_text), &[]);
             }
         }
         Ok(())
     }
 
-    /// Puts volumes of this node's pool on record again, with their data and snapshots: the named one, or all.
+    /// Recreates the records of volumes found in this node's pool, with their data and snapshots: the named volume, or
+    /// all.
     pub async fn adopt_volumes(
         &self,
         request: messages::AdoptVolumesRequest,
@@ -91,9 +93,8 @@ impl Control {
         let mut volumes = Vec::new();
         for name in names {
             self.serve_adopted(&name, &mut opened).await?;
-            let message =
-                format!("volume {name} was adopted. No host has access yet: gemel access allow {name} IQN");
-            self.events.info("volume-adopted", message, &[("volume", name.to_string())]);
+            let message = message!("volume-adopted", volume = name);
+            self.events.log_info("volume-adopted", message, &[("volume", name.to_string())]);
             volumes.push(self.volume(name.as_str()).await?);
         }
         Ok(messages::ListVolumesResponse { volumes })
@@ -101,7 +102,8 @@ impl Control {
 
     async fn serve_adopted(&self, name: &VolumeName, opened: &mut BTreeSet<VolumeId>) -> Result<(), Refusal> {
         let Some(spec) = self.volume_specs().into_iter().find(|spec| spec.name == name.as_str()) else {
-            // A mirrored one is served when the other node has reported. If that is away, status says so.
+            // A mirrored volume is served once the other node has reported its pool. If that node is down, the status
+            // says so.
             if self.look(|state| state.nodes().all(|(node, _)| self.is_reachable(node))) {
                 self.volume_becomes(name, |record| record.recovery.is_none() && record.proposer_life != 0)
                     .await;
@@ -114,7 +116,7 @@ impl Control {
         Ok(())
     }
 
-    /// The labels under which the wanted volumes go on record, origins before their clones.
+    /// The labels under which the requested volumes will be recorded, origins before their clones.
     fn plan_adoption(
         &self,
         state: &ControlState,
@@ -126,15 +128,14 @@ impl Control {
         };
         let wanted: Vec<_> = found.iter().filter(is_wanted).collect();
         if wanted.is_empty() {
-            let which = if request.name.is_empty() { String::new() } else { format!(" {}", request.name) };
-            let text = format!(
-                "the pool of node {} has no volume{which} without a record: `gemel status` lists those",
-                self.node
-            );
-            return Err(Refusal::NotFound(text));
+            let message = match request.name.as_str() {
+                "" => message!("adopt-nothing-found", node = self.node),
+                volume => message!("adopt-volume-not-found", node = self.node, volume),
+            };
+            return Err(Refusal::NotFound(message.into()));
         }
         if wanted.len() > 1 && (!request.new_name.is_empty() || request.size_bytes > 0) {
-            return Err(Refusal::Invalid("a new name or a size is for one volume: name it".to_owned()));
+            return Err(Refusal::Invalid(message!("adopt-options-need-one-volume").into()));
         }
         let mut adoptions: Vec<(VolumeId, VolumeLabel)> = Vec::new();
         for (id, stored) in wanted {
@@ -143,9 +144,7 @@ impl Control {
                 state.volume_by_id(origin).is_some() || adoptions.iter().any(|(id, _)| *id == origin)
             };
             if stored.copy.origin.as_ref().is_some_and(|origin| !is_adopted(origin.volume)) {
-                return Err(Refusal::Impossible(format!(
-                    "volume {name} is a clone: adopt its origin first, or all at once"
-                )));
+                return Err(Refusal::Impossible(message!("adopt-origin-first", volume = name).into()));
             }
             let mut label =
                 stored.label.clone().map_or_else(|| new_label(state, *id, stored, request.size_bytes), Ok)?;
@@ -154,17 +153,13 @@ impl Control {
                 label.name = request.new_name.parse()?;
             }
             if state.volume(&label.name).is_some() {
-                let text = format!(
-                    "there is a volume {} already: gemel volume adopt {name} --as NEW-NAME",
-                    label.name
-                );
-                return Err(Refusal::Exists(text));
+                return Err(Refusal::Exists(
+                    message!("adopt-name-taken", taken = label.name, volume = name).into(),
+                ));
             }
             if self.machine.quorum().is_none() {
                 if stored.copy.is_partial {
-                    return Err(Refusal::Impossible(format!(
-                        "this copy of volume {name} is incomplete: its resync did not finish"
-                    )));
+                    return Err(Refusal::Impossible(message!("adopt-copy-incomplete", volume = name).into()));
                 }
                 label.redundancy = Redundancy::Local;
             }
@@ -173,19 +168,13 @@ impl Control {
         Ok(adoptions)
     }
 
-    /// That the pool holds volumes without a record.
+    /// The alert for volumes in the pool that have no record.
     pub(super) fn attention_to_found_volumes(&self, state: &ControlState) -> Option<Attention> {
         let names: Vec<String> =
             self.unadopted(state).iter().map(|(id, stored)| name_of(*id, stored)).collect();
         let node = &self.node;
-        let message = format!(
-            "the pool of node {node} holds {}, missing from the cluster's records: the state directory was lost, or restored \
-             from an older backup",
-            list(&names)
-        );
-        let action = format!(
-            "gemel volume adopt --node {node}; then allow the hosts again, and delete what is not needed"
-        );
+        let message = message!("status-volumes-found", node, volumes = list(&names));
+        let action = message!("action-adopt-volumes", node);
         let item = Kind::VolumesFound.item(Severity::Warning, "", message, action);
         (!names.is_empty()).then(|| Attention { node: node.to_string(), ..item })
     }
@@ -200,20 +189,19 @@ impl Control {
     }
 }
 
-/// Why a volume in recovery is not served, and what to do.
-pub(super) fn why_in_recovery(state: &ControlState, record: &VolumeRecord) -> (String, String) {
-    let force = "gemel force primary {first} --on NODE";
+/// Why a volume in recovery is offline, and what to do.
+pub(super) fn why_in_recovery(state: &ControlState, record: &VolumeRecord) -> Advice {
     match state.nodes().map(|(name, _)| name).find(|node| record.awaits_report_of(node)) {
-        Some(node) => (
-            format!("the records were restored, and node {node} has not said yet what its pool holds"),
-            format!(
-                "start node {node} with its disks. Only if those are permanently lost, use the other node's copy: {force}"
-            ),
-        ),
-        None => (
-            "the records were restored, and no pool holds a complete copy".to_owned(),
-            format!("bring back the disks that held it, or use an incomplete copy: {force}"),
-        ),
+        Some(node) => Advice {
+            problem: message!("offline-awaiting-pool-report", node),
+            action: message!("action-start-node-with-disks", node),
+            last_resort: Some(LastResort::UseOtherCopy),
+        },
+        None => Advice {
+            problem: message!("offline-no-complete-copy"),
+            action: message!("action-reconnect-volume-disks"),
+            last_resort: Some(LastResort::UseIncompleteCopy),
+        },
     }
 }
 
@@ -221,7 +209,7 @@ fn name_of(id: VolumeId, stored: &StoredVolume) -> String {
     stored.label.as_ref().map_or_else(|| format!("volume-{}", id.0), |label| label.name.to_string())
 }
 
-/// A label for a volume that a release without labels wrote.
+/// A label for a volume that was written by a release without labels.
 fn new_label(
     state: &ControlState,
     id: VolumeId,
@@ -230,9 +218,7 @@ fn new_label(
 ) -> Result<VolumeLabel, Refusal> {
     let name = name_of(id, stored);
     if size_bytes == 0 {
-        return Err(Refusal::Invalid(format!(
-            "the pool does not know the size of {name}. Give at least what it was: gemel volume adopt {name} --size 100G --as NAME"
-        )));
+        return Err(Refusal::Invalid(message!("adopt-size-required", volume = name).into()));
     }
     Ok(VolumeLabel {
         name: name.parse()?,

@@ -1,5 +1,5 @@
-//! What protects the volumes, in plain words: what is at risk, what heals by itself and when, and what a person must
-//! do.
+//! Alerts about the availability and redundancy of volumes: what is at risk, what recovers automatically and when, and
+//! what the administrator must do.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use gemel_base::units::BLOCK_SIZE;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::{Message, message};
 use gemel_mirror::ResyncProgress;
 use gemel_node::engine::EngineReport;
 use gemel_node::volume_names::list;
@@ -18,40 +19,93 @@ use gemel_rpc::management::{Attention, Resync, Severity, VolumeState, WitnessSta
 use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::show_duration;
 
-/// What is the matter with a volume. Volumes of which the same is true are named together.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// A problem of a volume. Volumes with the same condition share one alert.
+#[derive(Clone, Debug)]
 struct Condition {
     severity: Severity,
     kind: Kind,
-    /// The node that knows, and tells; empty when any does.
+    /// The only node that can report the condition; empty if any node can.
     node: String,
     /// The node that is missing or behind.
     about: String,
-    /// With `{}` for the volumes.
-    message: String,
-    action: String,
+    advice: Advice,
+}
+
+/// A problem and its remedy. Neither names the volumes, so that several volumes can share them.
+#[derive(Clone, Debug)]
+pub(super) struct Advice {
+    pub problem: Message,
+    pub action: Message,
+    /// Offered after `action`, in case that is permanently impossible.
+    pub last_resort: Option<LastResort>,
+}
+
+/// A use of `gemel force primary`, which loses data.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum LastResort {
+    /// Promote this node, although it lacks acknowledged writes.
+    DiscardWrites(NodeName),
+    /// During recovery, stop waiting for a node and use the other node's copy.
+    UseOtherCopy,
+    /// During recovery, use a copy that is incomplete.
+    UseIncompleteCopy,
+}
+
+impl Condition {
+    /// The key by which conditions are grouped and sorted.
+    fn key(&self) -> (Severity, Kind, [String; 4], Option<LastResort>) {
+        let Advice { problem, action, last_resort } = &self.advice;
+        let texts = [self.node.clone(), self.about.clone(), problem.to_string(), action.to_string()];
+        (self.severity, self.kind, texts, last_resort.clone())
+    }
+}
+
+impl Advice {
+    fn new(problem: Message, action: Message) -> Self {
+        Self { problem, action, last_resort: None }
+    }
+
+    /// The action, followed by the last resort as a command for `volume`.
+    fn action_for(&self, volume: &str) -> Message {
+        let action = &self.action;
+        match &self.last_resort {
+            None => action.clone(),
+            Some(LastResort::DiscardWrites(node)) => {
+                message!("action-or-force-primary", action, volume, node)
+            }
+            Some(LastResort::UseOtherCopy) => message!("action-or-force-other-copy", action, volume),
+            Some(LastResort::UseIncompleteCopy) => {
+                message!("action-or-force-incomplete-copy", action, volume)
+            }
+        }
+    }
 }
 
 impl Control {
-    /// What is the matter with volumes, and what to do.
+    /// Alerts for volumes that are offline, not redundant, or recently restarted.
     pub(super) fn attention_to_volumes(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
-        let mut conditions: BTreeMap<Condition, Vec<&VolumeRecord>> = BTreeMap::new();
+        let mut conditions: BTreeMap<_, (Condition, Vec<&VolumeRecord>)> = BTreeMap::new();
         for record in state.volumes() {
             for condition in self.condition(state, record, report).into_iter().chain(self.was_stopped(record))
             {
-                conditions.entry(condition).or_default().push(record);
+                let (_, records) = conditions.entry(condition.key()).or_insert((condition, Vec::new()));
+                records.push(record);
             }
         }
         let item = |(condition, records): (Condition, Vec<&VolumeRecord>)| {
             let names: Vec<String> = records.iter().map(|record| record.name.to_string()).collect();
             let volumes = list(&names);
             let first = names.first().map_or("", String::as_str);
-            let message = condition.message.replace("{}", &volumes);
-            let action = condition.action.replace("{}", &volumes).replace("{first}", first);
+            let problem = &condition.advice.problem;
+            let message = match condition.kind {
+                Kind::NotServed => message!("status-volumes-offline", volumes, problem),
+                _ => message!("status-volumes", volumes, problem),
+            };
+            let action = condition.advice.action_for(first);
             let subjects: Vec<&str> =
                 names.iter().map(String::as_str).chain([condition.about.as_str()]).collect();
             let mut why = self.why(condition.kind, &subjects);
-            // A node that was away knows from the control state alone what was decided meanwhile.
+            // A node that was down has no events for that period, only the last decision in the control state.
             if let Some(decision) = records.first().and_then(|record| last_decision(record))
                 && condition.kind.is_led_to_by(&decision.kind)
                 && !why.iter().any(|event| event.kind == decision.kind)
@@ -61,23 +115,22 @@ impl Control {
             let item = condition.kind.item(condition.severity, &condition.about, message, action);
             Attention { why, node: condition.node, ..item }
         };
-        conditions.into_iter().map(item).collect()
+        conditions.into_values().map(item).collect()
     }
 
-    /// That a volume was started after a stop on purpose, for a while.
+    /// The temporary notice that a volume was started after a planned shutdown.
     fn was_stopped(&self, record: &VolumeRecord) -> Option<Condition> {
-        // The epoch after it is that in which a node went on alone, or both are in sync again.
+        // In the epochs that follow, a node runs solo and then both are in sync again.
         let is_recent = record.started_in > 0 && record.epoch <= record.started_in + 2;
         (is_recent && self.started.elapsed() < STOP_IS_NEWS).then(|| Condition {
             severity: Severity::Info,
             kind: Kind::StartedAfterStop,
             node: String::new(),
             about: String::new(),
-            message: format!(
-                "{{}}: started by node {} after a stop on purpose, both replicas the same",
-                record.primary
+            advice: Advice::new(
+                message!("started-after-planned-stop", node = record.primary),
+                message!("no-action-needed"),
             ),
-            action: "nothing".to_owned(),
         })
     }
 
@@ -90,150 +143,108 @@ impl Control {
         let (served, volume_state) = (report.volume(record.id), self.volume_state(record, report));
         let primary = &record.primary;
         let other = state.nodes().map(|(name, _)| name).find(|name| *name != primary);
-        let condition = |severity: Severity, kind: Kind, message: String, action: String| {
+        let condition = |severity: Severity, kind: Kind, advice: Advice| {
             let about = other.map_or_else(String::new, ToString::to_string);
-            // Others see of a node that is there but can't serve that it is there.
+            // If a node is up but cannot serve, the other members only see that it is up.
             let is_own = kind == Kind::NotServed && *primary == self.node;
             let node = if is_own { primary.to_string() } else { String::new() };
-            Some(Condition { severity, kind, node, about, message, action })
+            Some(Condition { severity, kind, node, about, advice })
         };
         match (volume_state, record.redundancy) {
             (VolumeState::Offline, _) => {
-                let (message, action) = match record.recovery {
+                let advice = match record.recovery {
                     Some(_) => why_in_recovery(state, record),
                     None => self.why_offline(record, report, other),
                 };
-                condition(Severity::Error, Kind::NotServed, format!("{{}}: not served; {message}"), action)
+                condition(Severity::Error, Kind::NotServed, advice)
             }
             (_, Redundancy::Local) => None,
             _ if record.in_sync.len() == 2 => None,
             _ => {
                 let other = other?;
-                let keep = format!("until then node {primary} must not be switched off");
                 let progress = served.and_then(|served| served.part.as_ref()?.resync.as_ref()).map(resync);
                 let refused = refused_mirror(report, primary, &self.node);
                 let is_stuck = *primary == self.node
                     && (self.resync_stall().is_some() || self.mirror_failure(report).is_some());
                 let trouble = served.and_then(|served| served.part.as_ref()?.replica_trouble.as_ref());
-                let (message, action) = match (progress, refused) {
-                    // It is there, as the witness says.
+                let (problem, action) = match (progress, refused) {
+                    // The witness reports that the primary is up.
                     _ if !self.is_reachable(primary) => (
-                        format!(
-                            "{{}}: only node {primary} has all data, and this node reaches it no more; whether it serves, only \
-                             it can tell"
-                        ),
-                        format!(
-                            "mend the network between the nodes: node {other} is brought up to date by itself; {keep}"
-                        ),
+                        message!("solo-primary-unreachable", primary),
+                        message!("action-repair-pair-network", other, primary),
                     ),
                     (_, None) if is_stuck && self.is_reachable(other) => (
-                        format!(
-                            "{{}}: only node {primary} has all data, and node {other} is not being resynced"
-                        ),
-                        format!("see the other alerts about node {other}; {keep}"),
+                        message!("solo-resync-not-running", primary, other),
+                        message!("action-see-replica-alerts", other, primary),
                     ),
                     (Some(progress), _) => (
-                        format!("{{}}: node {other} is being brought up to date, {}", show(&progress)),
-                        format!("nothing: it heals by itself; {keep}"),
+                        message!("solo-resyncing", other, progress = show(&progress)),
+                        message!("no-action-resync", primary),
                     ),
                     (None, Some(reason)) if self.is_reachable(other) => (
-                        format!(
-                            "{{}}: only node {primary} has all data, as node {other} and it refuse each other's mirrors \
-                             ({reason})"
-                        ),
-                        format!(
-                            "make the two fit as the reason says: node {other} is brought up to date by itself then; {keep}"
-                        ),
+                        message!("solo-mirror-rejected", primary, other, reason),
+                        message!("action-fix-mirror-mismatch", other, primary),
                     ),
                     (None, _) if self.is_reachable(other) => (
-                        format!("{{}}: only node {primary} has all data"),
+                        message!("solo-only-copy", primary),
                         match trouble {
-                            Some(_) => format!(
-                                "node {other} is resynced once it takes writes again: check that node; {keep}"
-                            ),
+                            Some(_) => message!("action-check-replica-node", other, primary),
                             None if *primary == self.node => {
-                                format!("nothing: node {other} is brought up to date by itself; {keep}")
+                                message!("no-action-resync-pending", other, primary)
                             }
-                            None => format!("ask node {primary} how far the resync is; {keep}"),
+                            None => message!("action-ask-primary", primary),
                         },
                     ),
                     (None, _) => (
-                        format!("{{}}: only node {primary} has all data, node {other} cannot be reached"),
-                        format!(
-                            "start node {other}, or mend the network to it: it is brought up to date by itself; {keep}"
-                        ),
+                        message!("solo-replica-unreachable", primary, other),
+                        message!("action-start-replica-node", other, primary),
                     ),
                 };
-                condition(Severity::Warning, Kind::NotRedundant, message, action)
+                condition(Severity::Warning, Kind::NotRedundant, Advice::new(problem, action))
             }
         }
     }
 
-    /// Why a volume is not served, and what to do.
-    fn why_offline(
-        &self,
-        record: &VolumeRecord,
-        report: &EngineReport,
-        other: Option<&NodeName>,
-    ) -> (String, String) {
+    /// Why a volume is offline, and what to do.
+    fn why_offline(&self, record: &VolumeRecord, report: &EngineReport, other: Option<&NodeName>) -> Advice {
         let primary = &record.primary;
-        let force = |lacking: &NodeName| {
-            format!(
-                "only if that cannot be had back for good: gemel force primary {{first}} --on {lacking}, which gives up \
-                 the writes that node {lacking} lacks"
-            )
-        };
         if record.is_certified() {
-            return (
-                "it was stopped on purpose, the same on both nodes".to_owned(),
-                "start a node, or wait until the one that is there starts it".to_owned(),
-            );
+            return Advice::new(message!("offline-planned-stop"), message!("action-start-after-stop"));
         }
         let has_majority = self.machine.quorum().is_none_or(|quorum| quorum.status().view.has_majority());
         let part = report.volume(record.id).and_then(|served| served.part.as_ref());
         if let Some((part, problem)) = part.and_then(|part| Some((part, part.problem.as_ref()?))) {
-            let force = part.has_lost_writes.then(|| force(&self.node));
-            return (format!("node {} cannot serve it: {problem}", self.node), mend(&self.node, force));
+            return cannot_serve(&self.node, problem, part.has_lost_writes);
         }
         if report.pool.offline && *primary == self.node {
-            let message = format!("the pool of node {primary} is offline");
-            return (message, "bring the disks of that node back, then restart gemeld there".to_owned());
+            let problem = message!("offline-pool-offline", node = primary);
+            return Advice::new(problem, message!("action-reconnect-pool-disks", node = primary));
         }
         if self.is_stopping() && *primary == self.node {
-            let action = "another node takes it over if it has all data; else start gemeld there again";
-            return (format!("node {primary} is stopping"), action.to_owned());
+            let problem = message!("offline-node-stopping", node = primary);
+            return Advice::new(problem, message!("action-await-failover", node = primary));
         }
         if report.is_silent && *primary == self.node {
-            let message = format!("the data service of node {primary} does not answer");
-            return (message, "if this stays for a minute, restart gemeld there".to_owned());
+            return Advice::new(self.silence(), message!("action-restart-if-hung", node = primary));
         }
         if record.redundancy == Redundancy::Local && *primary != self.node {
-            let message = format!("it is on node {primary} alone, which cannot be reached");
-            return (message, format!("bring node {primary} back"));
+            let problem = message!("offline-local-node-unreachable", node = primary);
+            return Advice::new(problem, message!("action-bring-node-back", node = primary));
         }
         if !has_majority {
-            return (
-                "this node cannot reach the others, and two of three are needed to decide who serves"
-                    .to_owned(),
-                "bring the other node or the witness back, or the network to them: service goes on by itself"
-                    .to_owned(),
-            );
+            return Advice::new(message!("offline-no-quorum"), message!("action-bring-member-back"));
         }
         if record.in_sync.len() == 1 && !self.is_reachable(primary) {
-            let message = format!(
-                "node {primary}, which cannot be reached, is the only one that has all that was acknowledged"
-            );
-            let lacking = other.unwrap_or(&self.node);
-            let action = format!("bring node {primary} back: it then serves by itself; {}", force(lacking));
-            return (message, action);
+            return Advice {
+                problem: message!("offline-only-copy-unreachable", node = primary),
+                action: message!("action-bring-primary-back", node = primary),
+                last_resort: Some(LastResort::DiscardWrites(other.unwrap_or(&self.node).clone())),
+            };
         }
-        (
-            "a node is about to serve it".to_owned(),
-            format!("wait some seconds; if this stays, see `gemel event list --node {}`", self.node),
-        )
+        Advice::new(message!("offline-starting"), message!("action-wait-for-start", node = self.node))
     }
 
-    /// What the next loss would do.
+    /// The effect of the next failure. `None` unless the cluster has two nodes and a witness.
     pub(super) fn next_loss(&self, state: &ControlState, report: &EngineReport) -> Option<NextLoss> {
         let witness = self.witness()?;
         let others: Vec<&NodeName> =
@@ -259,23 +270,26 @@ impl Control {
     }
 }
 
-/// What to do where a node can't serve a volume. There is `force` only where nothing that is mended brings back what its disks
-/// had confirmed.
-fn mend(node: &NodeName, force: Option<String>) -> String {
-    let more = format!("`gemel event list --node {node}` says more");
-    match force {
-        Some(force) => format!("{more}: bring back the disks that had it; {force}"),
-        None => format!("{more}: mend what it names, then restart gemeld there"),
+/// The advice for a node that cannot serve a volume. Force is offered only if the node has lost writes that its disks had
+/// acknowledged, which no repair brings back.
+fn cannot_serve(node: &NodeName, problem: &str, has_lost_writes: bool) -> Advice {
+    Advice {
+        problem: message!("offline-node-cannot-serve", node, problem),
+        action: match has_lost_writes {
+            true => message!("action-reconnect-lost-disks", node),
+            false => message!("action-fix-and-restart", node),
+        },
+        last_resort: has_lost_writes.then(|| LastResort::DiscardWrites(node.clone())),
     }
 }
 
-/// Why this node's mirrors are refused, when it is the one that serves.
+/// Why the mirror connection is refused, if this node is the primary.
 fn refused_mirror<'a>(report: &'a EngineReport, primary: &NodeName, own: &NodeName) -> Option<&'a str> {
     let mirror = report.mirror.as_ref().filter(|mirror| mirror.is_refused && primary == own)?;
     Some(&mirror.reason)
 }
 
-/// A resync as a message.
+/// The protocol message for a resync.
 pub(super) fn resync(progress: &ResyncProgress) -> Resync {
     let bytes = |blocks: u64| blocks * BLOCK_SIZE as u64;
     let (to_copy_bytes, copied_bytes) = (bytes(progress.to_copy_blocks), bytes(progress.copied_blocks));
@@ -288,19 +302,16 @@ pub(super) fn resync(progress: &ResyncProgress) -> Resync {
     }
 }
 
-/// A resync in words.
-fn show(progress: &Resync) -> String {
+/// A resync's progress as text.
+fn show(progress: &Resync) -> Message {
     let percent = (copied_of(progress.copied_bytes, progress.to_copy_bytes) * 100.0) as u64;
-    let of = format!("{percent} % of {}", show_size(progress.to_copy_bytes));
+    let size = show_size(progress.to_copy_bytes);
     match progress.remaining_seconds {
         Some(seconds) => {
-            format!(
-                "{of} at {}/s, about {} left",
-                show_size(progress.bytes_per_second),
-                show_duration(seconds)
-            )
+            let (rate, left) = (show_size(progress.bytes_per_second), show_duration(seconds));
+            message!("resync-progress-with-estimate", percent, size, rate, left)
         }
-        None => of,
+        None => message!("resync-progress-so-far", percent, size),
     }
 }
 
@@ -308,7 +319,7 @@ fn copied_of(copied: u64, all: u64) -> f64 {
     if all == 0 { 1.0 } else { (copied as f64 / all as f64).min(1.0) }
 }
 
-/// How long after its start a node says that it followed a stop on purpose.
+/// How long after startup a node shows the notice that it followed a planned shutdown.
 const STOP_IS_NEWS: std::time::Duration = std::time::Duration::from_secs(3600);
 
 #[cfg(test)]
@@ -326,10 +337,14 @@ mod tests {
     #[test]
     fn force_is_offered_only_where_nothing_can_be_mended() {
         let node = "b".parse().unwrap();
-        let mended = mend(&node, None);
+        let mended = cannot_serve(&node, "a problem", false).action_for("x");
         assert!(mended.contains("--node b") && mended.contains("restart gemeld"), "{mended}");
         assert!(!mended.contains("force"), "{mended}");
-        assert!(mend(&node, Some("gemel force primary x".to_owned())).ends_with("; gemel force primary x"));
+        let forced = cannot_serve(&node, "a problem", true).action_for("x");
+        assert!(
+            forced.contains("`gemel force primary x --on b`") && forced.contains("loses data"),
+            "{forced}"
+        );
     }
 
     #[test]

@@ -1,10 +1,12 @@
-//! Retention windows: volumes as they were at any second of their last hours.
+//! Retention windows, which let a volume be restored to any second of its last few hours.
 //!
-//! The node that serves a volume takes a *moment* of it every second in which something is written, and drops those that are
-//! older than the window (`gemel_volume`; [`super::window`] says what is due). A window that would have more moments than a volume
-//! may have is coarser. The other node has to be given each one that it lacks, and redundancy comes first: so they become rarer when it is away
-//! for long, are thinned out where it lacks many all the same, and few are taken while it is brought up to date.
-//! When space is short, moments go before anything else does.
+//! A volume's primary takes a *recovery point* in every second in which the volume is written, and drops those that are
+//! older than the window (`gemel_volume` stores them; [`super::window`] decides what is due). A window that would
+//! exceed the maximum number of recovery points uses a longer interval.
+//!
+//! A resync has to copy every recovery point that the other node lacks, and redundancy comes first. So recovery points
+//! are taken less often when that node is down for long, are thinned out if it still lacks too many, and are rare
+//! during its resync. When space is low, recovery points are dropped before anything else.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use gemel_cluster::name::VolumeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::retention::RetentionSeconds;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::message;
 use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
 use gemel_peer::quorum::clock_ms;
 use gemel_rpc::management as messages;
@@ -36,9 +39,9 @@ use gemel_volume::{
 struct Kept {
     id: VolumeId,
     name: VolumeName,
-    /// Zero without one.
+    /// Zero if the volume has no window.
     window_ms: u64,
-    /// Between two moments.
+    /// The interval between recovery points.
     pace_ms: u64,
     /// The other node is not in sync.
     is_behind: bool,
@@ -46,35 +49,30 @@ struct Kept {
 }
 
 impl Control {
-    /// Sets for how long a volume is kept as it was at any second.
+    /// Sets the length of a volume's retention window.
     pub async fn set_retention_window(
         &self,
         request: messages::SetRetentionWindowRequest,
     ) -> Result<messages::Volume, Refusal> {
         let volume: VolumeName = request.volume.parse()?;
-        let seconds = request.seconds.ok_or_else(|| {
-            Refusal::Invalid(
-                "`seconds` is missing: how far back the volume can be had as it was, 28800 for 8 hours, or 0 for not at all"
-                    .to_owned(),
-            )
-        })?;
+        let seconds =
+            request.seconds.ok_or_else(|| Refusal::Invalid(message!("retention-seconds-required").into()))?;
         let seconds = RetentionSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX));
         let _turn = self.turn().await;
         let command = Command::SetRetentionWindow { volume: volume.clone(), seconds };
         if super::volumes::changed(&self.machine.apply(vec![command]).await?) {
             let message = match seconds {
-                Some(seconds) => format!(
-                    "volume {volume} is kept as it was at any time of the last {}",
-                    show_duration(u64::from(seconds.get()))
-                ),
-                None => format!("volume {volume} is not kept as it was any more, but for its snapshots"),
+                Some(seconds) => {
+                    message!("retention-window-set", volume, length = show_duration(u64::from(seconds.get())))
+                }
+                None => message!("retention-window-disabled", volume),
             };
-            self.events.info("retention-window", message, &[("volume", volume.to_string())]);
+            self.events.log_info("retention-window", message, &[("volume", volume.to_string())]);
         }
         self.volume(volume.as_str()).await
     }
 
-    /// What a volume that this node serves was at a time.
+    /// The recovery point for a given time, of a volume that this node serves.
     pub(super) async fn moment_at(
         &self,
         id: VolumeId,
@@ -85,9 +83,11 @@ impl Control {
         let moments = moments.map_err(|error| refusal(volume, "", error))?;
         let now_ms = now_ms();
         if at_ms > now_ms {
-            return Err(Refusal::Invalid(format!("{} is still to come", show_seconds(at_ms))));
+            return Err(Refusal::Invalid(
+                message!("recovery-time-in-future", time = show_seconds(at_ms)).into(),
+            ));
         }
-        // Of a window that was given up some may be left, for clones.
+        // A disabled window may have left recovery points that clones need.
         let has_window = self
             .machine
             .read(|state| state.volume(volume).is_some_and(|record| record.retention_seconds.is_some()));
@@ -105,7 +105,7 @@ impl Control {
         Ok(VolumeSnapshot { volume: id, version, record })
     }
 
-    /// Keeps the windows of the volumes that this node serves, until the task is ended.
+    /// Maintains the retention windows of the volumes that this node serves, until the task is cancelled.
     pub async fn keep_windows(self: Arc<Self>) {
         let mut all_progress: BTreeMap<VolumeId, Progress> = BTreeMap::new();
         for tick in 0u64.. {
@@ -116,7 +116,8 @@ impl Control {
             all_progress.retain(|id, _| all.iter().any(|kept| kept.id == *id));
             let report = if tick % TICKS_A_LOOK == 0 { self.report().await.ok() } else { None };
             let is_due = |kept: &&Kept| kept.window_ms > 0 || report.is_some();
-            // One that waits for the other node does not hold up the others for longer than that may take.
+            // Run concurrently, so that a volume that waits for the other node delays the rest by at most that one
+            // wait.
             let turns = all.iter().filter(is_due).map(async |kept| {
                 let mut progress = all_progress.get(&kept.id).copied().unwrap_or_default();
                 self.keep_window(kept, &mut progress, report.as_deref()).await;
@@ -127,7 +128,8 @@ impl Control {
         }
     }
 
-    /// Does for one window what is due; a part of that with a new report of the node alone.
+    /// Does the work that is due for one window. Recovery points are thinned and expired only when there is a fresh
+    /// `report`.
     async fn keep_window(&self, kept: &Kept, progress: &mut Progress, report: Option<&EngineReport>) {
         let clocks = Clocks { unix_ms: now_ms(), steady_ms: self.protection_now_ms(), uptime_ms: clock_ms() };
         match kept.window_ms {
@@ -151,13 +153,16 @@ impl Control {
                 if let Some(since_ms) = self.shorten(kept).await
                     && progress.shortened(clocks, used_bytes)
                 {
-                    let message = format!(
-                        "space is short: volume {} is kept as it was from {} on only, and perhaps for less soon; snapshots \
-                         stay, and writes go on. Add space, or set a shorter window",
-                        kept.name,
-                        show_seconds(since_ms)
+                    let message = message!(
+                        "retention-window-shortened",
+                        volume = kept.name,
+                        since = show_seconds(since_ms)
                     );
-                    self.events.warning("window-shortened", message, &[("volume", kept.name.to_string())]);
+                    self.events.log_warning(
+                        "window-shortened",
+                        message,
+                        &[("volume", kept.name.to_string())],
+                    );
                 }
             }
             Due::Drop(surplus) => {
@@ -168,7 +173,7 @@ impl Control {
         }
     }
 
-    /// Takes a moment if one is due, and gives the window up when there is no room for it.
+    /// Takes a recovery point if one is due, and closes the window if there is no space for it.
     async fn take_moment(&self, kept: &Kept, progress: &mut Progress, clocks: Clocks) {
         let is_due = progress.is_moment_due(clocks, kept.pace_ms);
         let (due_ms, cloned) = (is_due.then_some(clocks.unix_ms), self.cloned_snapshots(kept.id));
@@ -179,32 +184,34 @@ impl Control {
             Ok(true) => {
                 if progress.lacked_room(clocks) {
                     self.drop_moments(kept, Surplus::All).await;
-                    let message = format!(
-                        "there is no space left, here or on the other node: volume {volume} is not kept as it was any more, but for its \
-                         snapshots, so that hosts can write. A new window begins when there has been space for a while"
+                    self.events.log_warning(
+                        "window-closed",
+                        message!("retention-window-closed", volume),
+                        &evidence,
                     );
-                    self.events.warning("window-closed", message, &evidence);
                 }
             }
             Ok(false) => {
                 if is_due && progress.taken(clocks) {
-                    let message =
-                        format!("there is space again: volume {volume} is kept as it was from now on");
-                    self.events.info("window-opened", message, &evidence);
+                    self.events.log_info(
+                        "window-opened",
+                        message!("retention-window-reopened", volume),
+                        &evidence,
+                    );
                 }
             }
-            // It is being opened, or moved: nobody writes to it.
-            Err(Refusal::Elsewhere(why)) => tracing::debug!(%volume, why, "no moment"),
+            // The volume is being opened or moved, so nothing writes to it.
+            Err(Refusal::Elsewhere(why)) => tracing::debug!(%volume, why, "no recovery point taken"),
             Err(why) => {
                 if progress.failed(clocks) {
-                    let message = format!("volume {volume} is not kept as it is at this time: {why}");
-                    self.events.warning("window-stuck", message, &evidence);
+                    let message = message!("retention-window-stuck", volume, reason = why);
+                    self.events.log_warning("window-stuck", message, &evidence);
                 }
             }
         }
     }
 
-    /// Gives up the older half of what a window has. From when on it is kept then, if something went.
+    /// Drops the older half of a window. Returns the window's new start if anything was dropped.
     async fn shorten(&self, kept: &Kept) -> Option<u64> {
         let moments = self.engine.ask(|reply| Request::ListMoments(kept.id, reply)).await.ok()?;
         let since_ms = newer_half_since(&moments)?;
@@ -212,16 +219,18 @@ impl Control {
         Some(since_ms)
     }
 
-    /// Drops moments that no clone needs. How many it were; none when that was not possible.
+    /// Drops recovery points that no clone needs. Returns how many, or `None` on failure.
     async fn drop_moments(&self, kept: &Kept, surplus: Surplus) -> Option<usize> {
-        // None is cloned meanwhile.
+        // The lock keeps them from being cloned meanwhile.
         let _turn = self.turn().await;
         let needed = self.cloned_snapshots(kept.id);
         let dropped = self.engine.ask(|reply| Request::DropMoments(kept.id, surplus, needed, reply)).await;
-        dropped.inspect_err(|error| tracing::debug!(volume = %kept.name, %error, "moments stay")).ok()
+        dropped
+            .inspect_err(|error| tracing::debug!(volume = %kept.name, %error, "cannot drop recovery points"))
+            .ok()
     }
 
-    /// Whether moments have to go, so that hosts can write.
+    /// Whether recovery points must be dropped so that hosts can keep writing.
     fn is_short_of_space(&self, kept: &Kept, report: &EngineReport) -> bool {
         let is_above = |used: u64, all: u64, percent: u64| {
             all > 0 && u128::from(used) * 100 >= u128::from(all) * u128::from(percent)
@@ -248,19 +257,15 @@ impl Kept {
     }
 }
 
-/// What a volume was at a time, of the moments in its window.
+/// Selects the recovery point that shows the volume as it was at `at_ms`.
 fn shown_at(volume: &VolumeName, moments: &[Moment], at_ms: u64, now_ms: u64) -> Result<Moment, Refusal> {
     let Some(since_ms) = kept_since(moments.iter().map(|moment| moment.times)) else {
-        return Err(Refusal::NotFound(format!(
-            "volume {volume} has no retention window, or nothing is in it at present: `gemel snapshot list {volume}` shows its \
-             snapshots, `gemel snapshot window {volume} 8h` keeps it from now on"
-        )));
+        return Err(Refusal::NotFound(message!("retention-window-empty", volume).into()));
     };
     let mut shown = moment_at(moments, at_ms).ok_or_else(|| {
-        Refusal::NotFound(format!(
-            "volume {volume} is kept as it was from {} on: name a later time, or a snapshot (`gemel snapshot list {volume}`)",
-            show_seconds(since_ms)
-        ))
+        Refusal::NotFound(
+            message!("recovery-time-before-window", volume, since = show_seconds(since_ms)).into(),
+        )
     })?;
     if let Some(other) = shown_before_clock_was_put_back(moments, shown, at_ms, now_ms) {
         shown = named(moments, at_ms).ok_or_else(|| two_shown(volume, at_ms, other, shown))?;
@@ -269,18 +274,19 @@ fn shown_at(volume: &VolumeName, moments: &[Moment], at_ms: u64, now_ms: u64) ->
         return Ok(shown);
     }
     let next = moments.iter().find(|moment| moment.version > shown.version && !moment.times.begins_gap());
-    let later = next.map_or_else(
-        || "wait until that is done".to_owned(),
-        |next| format!("one from {} on", show_seconds(next.times.taken_unix_ms + 999)),
-    );
-    Err(Refusal::NotFound(format!(
-        "volume {volume} was being rolled back at that time, and what it was meanwhile is not kept: name a time before {}, or \
-         {later}",
-        show_seconds(shown.times.taken_unix_ms)
-    )))
+    let before = show_seconds(shown.times.taken_unix_ms);
+    let message = match next {
+        Some(next) => {
+            let after = show_seconds(next.times.taken_unix_ms + 999);
+            message!("recovery-time-during-rollback", volume, before, after)
+        }
+        None => message!("recovery-time-during-running-rollback", volume, before),
+    };
+    Err(Refusal::NotFound(message.into()))
 }
 
-/// The moment that is named by its own time, to the millisecond. A whole second is a time that somebody has in mind.
+/// The one recovery point that was taken at exactly this millisecond. A whole second is treated as an approximate time,
+/// and matches none.
 fn named(moments: &[Moment], at_ms: u64) -> Option<Moment> {
     let mut named =
         moments.iter().filter(|moment| moment.times.taken_unix_ms == at_ms && !at_ms.is_multiple_of(1000));
@@ -289,20 +295,17 @@ fn named(moments: &[Moment], at_ms: u64) -> Option<Moment> {
 
 fn two_shown(volume: &VolumeName, at_ms: u64, first: Moment, second: Moment) -> Refusal {
     let (first, second) = (show_time(first.times.taken_unix_ms), show_time(second.times.taken_unix_ms));
-    Refusal::Impossible(format!(
-        "a clock was put back, so it is not certain what volume {volume} was at {}: that of {first}, from before that, or that of \
-         {second}, from after it. Name one of these times with its milliseconds; a clone shows whether it is the right one",
-        show_seconds(at_ms)
-    ))
+    let time = show_seconds(at_ms);
+    Refusal::Impossible(message!("recovery-time-ambiguous", volume, time, first, second).into())
 }
 
-/// Between two looks at what is due; also the finest pace.
+/// How often to check what is due; also the shortest interval between recovery points.
 const TICK: Duration = Duration::from_secs(1);
-/// What a tick may be early.
+/// How early a tick may fire.
 const SLACK_MS: u64 = 100;
-/// Ticks between two looks at how much space there is, and at what may go.
+/// Ticks between checks of free space and of expired recovery points.
 const TICKS_A_LOOK: u64 = 5;
-/// From which part of its quota on a volume gives up moments.
+/// The quota usage at which a volume starts to drop recovery points.
 const QUOTA_PERCENT: u64 = 95;
 
 #[cfg(test)]
@@ -325,12 +328,11 @@ mod tests {
                 .map_err(|why| why.to_string())
         };
         assert_eq!([10_000, 29_999, 50_000].map(|at_ms| shown(&moments, at_ms)), [Ok(1), Ok(2), Ok(5)]);
-        for (moments, later) in [(&moments[..], "one from 1970-01-01T00:00:50Z on"), (&moments[..3], "wait")]
-        {
+        for (moments, later) in [(&moments[..], "from 1970-01-01T00:00:50Z on"), (&moments[..3], "wait")] {
             let why = shown(moments, 49_999).unwrap_err();
             assert!(why.contains("before 1970-01-01T00:00:30Z") && why.contains(later), "{why}");
         }
-        assert!(shown(&moments, 9_999).unwrap_err().contains("from 1970-01-01T00:00:10Z on"));
+        assert!(shown(&moments, 9_999).unwrap_err().contains("starts at 1970-01-01T00:00:10Z"));
         assert!(shown(&[], 9_999).unwrap_err().contains("no retention window"));
     }
 
@@ -362,7 +364,7 @@ mod tests {
             assert_eq!(shown(&moments, date, 60_000), Ok(sequence), "named by its own time");
         }
         assert_eq!([12_000, 55_000].map(|at_ms| shown(&moments, at_ms, 60_000)), [Ok(1), Ok(7)]);
-        // Dates that are still to come were wrong.
+        // Timestamps in the future came from a wrong clock.
         assert_eq!(shown(&moments[..6], 17_000, 18_000), Ok(6));
     }
 }

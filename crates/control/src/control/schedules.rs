@@ -1,5 +1,5 @@
-//! Schedules of snapshots: set by people, and followed by the node that serves the volume. What is due by them says
-//! [`gemel_cluster::rotation`].
+//! Snapshot schedules: set by administrators and run by each volume's primary. [`gemel_cluster::rotation`] decides
+//! which snapshots are due and which have expired.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::{self, Taken};
 use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule, SnapshotSchedules};
+use gemel_message::{Message, message};
 use gemel_node::engine::VolumeSnapshot;
 use gemel_peer::quorum::clock_ms;
 use gemel_rpc::management as messages;
@@ -21,15 +22,15 @@ use gemel_volume::snapshot::SnapshotKind;
 #[derive(Default)]
 struct Followed {
     schedules: SnapshotSchedules,
-    /// When there is something to do next, in milliseconds since 1970.
+    /// When the next work is due, in milliseconds since 1970.
     next_ms: u64,
     past: CertainPast,
-    /// Why none could be taken, as it was told.
+    /// The last reported reason why a snapshot could not be taken.
     failure: Option<String>,
 }
 
 impl Control {
-    /// Sets or ends a schedule by which snapshots are taken.
+    /// Sets or removes a snapshot schedule.
     pub async fn set_snapshot_schedule(
         &self,
         request: messages::SetSnapshotScheduleRequest,
@@ -41,12 +42,7 @@ impl Control {
                 keep: schedule.keep,
                 protect_seconds: schedule.protect_seconds,
             }),
-            (Some(_), _) => {
-                return Err(Refusal::Invalid(
-                    "`every_seconds` says which schedule ends, and `schedule` sets one: name one of them"
-                        .to_owned(),
-                ));
-            }
+            (Some(_), _) => return Err(Refusal::Invalid(message!("schedule-request-ambiguous").into())),
             (None, 0) => ScheduleChange::EndAll,
             (None, every_seconds) => ScheduleChange::End(every_seconds),
         };
@@ -57,27 +53,26 @@ impl Control {
         let command = self.machine.read(|state| state.schedule_command(volume.clone(), change));
         if super::volumes::changed(&self.machine.apply(vec![command]).await?) {
             let message = told(&volume, change);
-            self.events.info("snapshot-schedule", message, &[("volume", volume.to_string())]);
+            self.events.log_info("snapshot-schedule", message, &[("volume", volume.to_string())]);
         }
         self.volume(volume.as_str()).await
     }
 
     fn check_has_schedule(&self, volume: &VolumeName, every_seconds: u64) -> Result<(), Refusal> {
         let has_it = self.machine.read(|state| {
-            // Whether there is such a volume is said by the state itself.
+            // If the volume does not exist, the command itself is rejected.
             let record = state.volume(volume);
             record.is_none_or(|record| record.snapshot_schedules.every(every_seconds).is_some())
         });
         if has_it {
             return Ok(());
         }
-        Err(Refusal::NotFound(format!(
-            "volume {volume} has no schedule that takes a snapshot every {}: `gemel volume show {volume}` tells those that it has",
-            length(every_seconds)
-        )))
+        Err(Refusal::NotFound(
+            message!("schedule-not-found", volume, interval = length(every_seconds)).into(),
+        ))
     }
 
-    /// Takes snapshots by schedule, of the volumes that this node serves, until the task is ended.
+    /// Takes the scheduled snapshots of the volumes that this node serves, until the task is cancelled.
     pub async fn keep_schedules(self: Arc<Self>) {
         let mut all: BTreeMap<VolumeId, Followed> = BTreeMap::new();
         loop {
@@ -102,14 +97,14 @@ impl Control {
                         followed.failure = None;
                         followed.schedules.next_unix_ms(looked_ms)
                     }
-                    // It is being opened, or moves away; the status says so if it stays.
+                    // The volume is being opened or moved. If that lasts, the status shows it.
                     Err(Refusal::Elsewhere(_)) => looked_ms + RETRY_MS,
                     Err(refusal) => {
                         let reason = refusal.to_string();
                         if followed.failure.as_ref() != Some(&reason) {
-                            let message = format!("no snapshot of volume {volume} by schedule: {reason}");
+                            let message = message!("scheduled-snapshot-failed", volume, reason = refusal);
                             let evidence = [("volume", volume.to_string())];
-                            self.events.warning("snapshot-failed", message, &evidence);
+                            self.events.log_warning("snapshot-failed", message, &evidence);
                             followed.failure = Some(reason);
                         }
                         looked_ms + RETRY_MS
@@ -119,7 +114,7 @@ impl Control {
         }
     }
 
-    /// Takes the snapshots that are due, and deletes those that schedules took and do not keep.
+    /// Takes the snapshots that are due, and deletes the scheduled snapshots that have expired.
     async fn follow_schedules(
         &self,
         id: VolumeId,
@@ -134,13 +129,13 @@ impl Control {
         if !due.is_empty() {
             let names: Vec<String> =
                 due.iter().map(|schedule| snapshot_name(schedule.every_seconds, looked_ms)).collect();
-            // Hosts hold still once for all of them.
+            // Hosts are quiesced once for all of them.
             let taking = async {
                 for (schedule, name) in due.iter().zip(&names) {
                     let kind = SnapshotKind::Schedule { every_seconds: schedule.every_seconds };
                     let until_ms = schedule.protected_until_unix_ms(now_ms());
                     let snapshot = self.take(id, volume, name, (kind, until_ms)).await?;
-                    tracing::info!(%volume, name, "snapshot by schedule");
+                    tracing::info!(%volume, name, "scheduled snapshot created");
                     taken.push((snapshot.version, snapshot.record));
                 }
                 Ok::<_, Refusal>(())
@@ -153,7 +148,7 @@ impl Control {
         for (version, record) in superfluous {
             let snapshot = VolumeSnapshot { volume: id, version: *version, record: record.clone() };
             if !self.is_cloned(&snapshot) {
-                // How long it was protected is known already.
+                // The rotation has already checked that its protection has expired.
                 let over_ms = record.protected_until_unix_ms.unwrap_or(0);
                 self.drop_snapshot_at(volume, &snapshot, over_ms).await?;
             }
@@ -162,29 +157,32 @@ impl Control {
     }
 }
 
-/// A schedule as a message.
+/// The protocol message for a schedule.
 pub(super) fn schedule_message(schedule: SnapshotSchedule) -> messages::SnapshotSchedule {
     let SnapshotSchedule { every_seconds, keep, protect_seconds } = schedule;
     messages::SnapshotSchedule { every_seconds, keep, protect_seconds }
 }
 
-/// What became of a volume's schedules.
-fn told(volume: &VolumeName, change: ScheduleChange) -> String {
+/// The event message for a change of a volume's schedules.
+fn told(volume: &VolumeName, change: ScheduleChange) -> Message {
     match change {
         ScheduleChange::Set(SnapshotSchedule { every_seconds, keep, protect_seconds }) => {
-            let every = length(every_seconds);
-            let protection = match protect_seconds {
-                0 => String::new(),
-                seconds => format!("; nobody can delete one for {}", length(seconds)),
-            };
-            format!(
-                "a snapshot of volume {volume} is taken every {every}, and {keep} of them are kept{protection}"
-            )
+            let interval = length(every_seconds);
+            match protect_seconds {
+                0 => message!("schedule-set", volume, interval, keep),
+                seconds => message!(
+                    "schedule-set-with-protection",
+                    volume,
+                    interval,
+                    keep,
+                    protection = length(seconds)
+                ),
+            }
         }
         ScheduleChange::End(every_seconds) => {
-            format!("no snapshot of volume {volume} is taken every {} any more", length(every_seconds))
+            message!("schedule-removed", volume, interval = length(every_seconds))
         }
-        ScheduleChange::EndAll => format!("snapshots of volume {volume} are not taken by schedule any more"),
+        ScheduleChange::EndAll => message!("schedules-all-removed", volume),
     }
 }
 
@@ -192,7 +190,7 @@ fn length(seconds: u64) -> String {
     humantime::format_duration(Duration::from_secs(seconds)).to_string()
 }
 
-/// The name of one that is taken now by the schedule of this interval, which is in it: several may be due at the same time.
+/// The name of a scheduled snapshot taken now. It includes the interval, because several schedules may be due at once.
 fn snapshot_name(every_seconds: u64, now_ms: u64) -> String {
     let units = [(86_400, "d"), (3600, "h"), (60, "m"), (1, "s")];
     let unit = units.into_iter().find(|(unit, _)| every_seconds.is_multiple_of(*unit));
@@ -200,9 +198,9 @@ fn snapshot_name(every_seconds: u64, now_ms: u64) -> String {
     format!("auto-{}{unit}-{}", every_seconds / unit_seconds, show_seconds(now_ms))
 }
 
-/// Between two looks at what is due.
+/// How often to check what is due.
 const TICK: Duration = Duration::from_secs(1);
-/// When what failed is tried again.
+/// The delay before a failed snapshot is retried.
 const RETRY_MS: u64 = 10_000;
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
-//! Secrets of the control state, as a node of a pair works with them: sealed before they are proposed, opened where a login or
-//! an alert needs them.
+//! Handles the secrets in the control state on a node of a pair. They are sealed (encrypted) before they are proposed,
+//! and opened (decrypted) when a login or a notification needs them.
 //!
-//! Guarantees: from the cluster's format 10 on (URLs of webhooks: 12) nothing that this node proposes holds a secret in clear
-//! text; what does not open lets nobody in. A single node has no authority, and its control state, in its own state directory, is
-//! read by nobody else.
+//! Guarantees: from cluster format 10 on (12 for webhook URLs), this node never proposes a secret in clear text; a
+//! secret that cannot be opened allows no login. A single node has no certificate authority and seals nothing: its
+//! control state stays in its own state directory, where no other member reads it.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use super::volumes::changed;
-use super::{Control, Refusal};
+use super::{Control, Refusal, random_failed};
 use gemel_cluster::name::AlertName;
 use gemel_cluster::name::InitiatorName;
 use gemel_cluster::sealing::{NotOpened, SealingKey};
@@ -18,19 +18,20 @@ use gemel_cluster::state::access::{ChapCredentials, InitiatorChap};
 use gemel_cluster::state::alert::AlertTarget;
 use gemel_cluster::state::secret::{Placed, SEALING_FORMAT};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
+use gemel_message::{Message, message};
 use gemel_node::engine::{ChapRule, ChapSecrets};
 use gemel_peer::authority::Authority;
 use gemel_peer::sealing::seal;
 use gemel_peer::settings::PeerSettings;
 use gemel_peer::tls::CA_KEY_NAME;
 
-/// The key by which this node seals and opens, and what it could not open.
+/// This node's sealing key, and the initiators whose secrets it could not open.
 pub(super) struct Secrets {
-    /// Where the authority is, and whose it is; none for a single node.
+    /// The directory of the certificate authority, and its cluster. `None` on a single node.
     authority: Option<(PathBuf, ClusterUuid)>,
-    /// Once it was there.
+    /// Cached after the first successful load.
     key: OnceLock<SealingKey>,
-    // A lock because rules are made by several tasks, which may move between threads; held for copies only.
+    // A lock because rules are built by several tasks, which may move between threads; held only briefly.
     not_opened: Mutex<BTreeSet<InitiatorName>>,
 }
 
@@ -40,12 +41,12 @@ impl Secrets {
         Self { authority, key: OnceLock::new(), not_opened: Mutex::default() }
     }
 
-    /// The key; none where the authority's is missing, or there is none.
+    /// The sealing key. `None` if there is no certificate authority, or its key is missing.
     fn key(&self) -> Option<&SealingKey> {
         if self.key.get().is_none() {
             let (directory, cluster) = self.authority.as_ref()?;
             let key = Authority::load(directory, *cluster).and_then(|authority| authority.sealing_key());
-            // Who was quicker had the same one.
+            // A task that won the race has stored the same key.
             let _ = self.key.set(key.ok()?);
         }
         self.key.get()
@@ -61,31 +62,30 @@ impl Secrets {
 
     fn seal(&self, placed: Placed<'_>) -> Result<(), Refusal> {
         let Some(key) = self.key() else {
-            return Err(Refusal::Broken(format!("this node cannot seal secrets: {}", self.missing_key())));
+            return Err(Refusal::Broken(
+                message!("secrets-cannot-encrypt", reason = self.missing_key()).into(),
+            ));
         };
-        seal(key, placed)
-            .map_err(|error| Refusal::Broken(format!("the system gives no random bytes: {error}")))
+        seal(key, placed).map_err(random_failed)
     }
 
-    fn missing_key(&self) -> String {
+    fn missing_key(&self) -> Message {
         let path =
             self.authority.as_ref().map(|(directory, _)| directory.join(CA_KEY_NAME)).unwrap_or_default();
-        format!(
-            "{} is not there, or not the key of this cluster's authority; copy it from the other node, with the same owner and mode",
-            path.display()
-        )
+        message!("secrets-ca-key-missing", path = path.display())
     }
 }
 
 impl Control {
-    /// Applies a command that sets secrets, which the state is to keep sealed where it can. What the other node is told at the same
-    /// moment is not compared with it.
+    /// Applies a command that sets secrets, and seals them if the cluster supports it. The command is not checked
+    /// against one that the other node receives at the same time.
     pub(super) async fn apply_secret(&self, mut command: Command) -> Result<Vec<Outcome>, Refusal> {
         let format = self.look(ControlState::format);
         if self.machine.quorum().is_some() && format >= SEALING_FORMAT {
-            // What is sealed can't be compared. So the rules are asked here, with all secrets open.
+            // Sealed secrets cannot be compared, so validate the command here, on a copy of the state with all secrets
+            // opened.
             let open = |placed: Placed<'_>| {
-                // What does not open is like no other secret.
+                // A secret that cannot be opened differs from every other one.
                 let _ = self.secrets.open(placed);
             };
             let mut opened = self.look(|state| state.with_secrets(open));
@@ -97,15 +97,13 @@ impl Control {
         self.machine.apply(vec![command]).await
     }
 
-    /// Seals what an older release has left in clear text. The other node may do it at the same time: the second comes to nothing.
+    /// Seals the secrets that an older release left in clear text. If the other node does so at the same time, the
+    /// second command has no effect.
     pub(super) async fn seal_secrets(&self) {
         let command = self.look(|state| {
             state.has_secrets_to_seal().then(|| state.seal_secrets(|placed| self.secrets.seal(placed)))
         });
-        let of_hosts = match &command {
-            Some(Ok(Command::SealSecrets { chap, .. })) if !chap.is_empty() => "CHAP secrets, and ",
-            _ => "",
-        };
+        let has_chap = matches!(&command, Some(Ok(Command::SealSecrets { chap, .. })) if !chap.is_empty());
         let sealed = match command {
             None => return,
             Some(Ok(command)) => self.machine.apply(vec![command]).await,
@@ -113,15 +111,19 @@ impl Control {
         };
         match sealed {
             Ok(outcomes) if changed(&outcomes) => {
-                self.events.info("secrets-sealed", format!("{of_hosts}{SEALED}"), &[]);
+                let message = match has_chap {
+                    true => message!("secrets-encrypted-with-chap"),
+                    false => message!("secrets-encrypted"),
+                };
+                self.events.log_info("secrets-sealed", message, &[]);
             }
             Ok(_) => {}
-            // It is tried again until nothing is left.
+            // Retried until all secrets are sealed.
             Err(refusal) => tracing::debug!(%refusal, "secrets are not sealed yet"),
         }
     }
 
-    /// The CHAP credentials of all initiators, as logins need them.
+    /// The CHAP credentials of all initiators, opened for use in logins.
     pub(super) fn chap_rules(&self, state: &ControlState) -> Vec<ChapRule> {
         let rules = state.chap_initiators().map(|(initiator, chap)| {
             let mut chap = chap.clone();
@@ -132,45 +134,36 @@ impl Control {
         rules.collect()
     }
 
-    /// Says at the start when secrets could not be opened here: before the other node is gone, and a host needs one.
+    /// Warns at startup if this node cannot open secrets, so that the problem is known before a failover needs them.
     pub(super) fn tell_missing_key(&self) {
         if self.secrets.key().is_none() {
-            let missing = self.secrets.missing_key();
-            let message = format!(
-                "this node can't open CHAP secrets, should it have to serve alone, nor send alerts to webhooks: {missing}"
-            );
-            self.events.warning("authority-key-missing", message, &[]);
+            let message = message!("secrets-cannot-decrypt", reason = self.secrets.missing_key());
+            self.events.log_warning("authority-key-missing", message, &[]);
         }
     }
 
-    /// Says of which initiators the secrets do not open, once of each until they do.
+    /// Reports each initiator whose secrets cannot be opened, once until they can be opened again.
     pub(super) fn tell_not_opened(&self, rules: &[ChapRule]) {
         let closed = rules.iter().filter(|rule| rule.secrets.is_none());
         let closed: BTreeSet<InitiatorName> = closed.filter_map(|rule| rule.initiator.parse().ok()).collect();
         let mut known = self.secrets.not_opened.lock().unwrap_or_else(PoisonError::into_inner);
         for initiator in closed.difference(&known) {
             let message = if self.secrets.key().is_some() {
-                format!(
-                    "the CHAP secrets of {initiator} were not sealed by this cluster's key: its logins are refused; set them \
-                     again with `gemel access chap set {initiator}`"
-                )
+                message!("chap-encrypted-with-other-key", initiator)
             } else {
-                let missing = self.secrets.missing_key();
-                format!(
-                    "this node refuses the logins of {initiator}, as it cannot open its CHAP secrets: {missing}"
-                )
+                message!("chap-cannot-decrypt", initiator, reason = self.secrets.missing_key())
             };
-            self.events.error("chap-unreadable", message, &[("initiator", initiator.to_string())]);
+            self.events.log_error("chap-unreadable", message, &[("initiator", initiator.to_string())]);
         }
         *known = closed;
     }
 
-    /// Who is told when something is the matter, with the secrets that this takes; what does not open stays sealed.
+    /// The alert recipients with their secrets opened. A secret that cannot be opened stays sealed.
     pub fn alert_targets(&self) -> Vec<(AlertName, AlertTarget)> {
         self.look(|state| {
             let targets = state.alerts().map(|(name, target)| {
                 let mut target = target.clone();
-                // Whoever delivers it says what is the matter.
+                // The delivery reports a secret that is still sealed.
                 let _ = target.change_secrets(name, state.format(), |placed| self.secrets.open(placed));
                 (name.clone(), target)
             });
@@ -179,10 +172,7 @@ impl Control {
     }
 }
 
-const SEALED: &str = "URLs, passwords and tokens of alerts are sealed from now on: the witness could read those that were set before, \
-                      so change them when you can";
-
-/// Credentials as logins need them; none while one is sealed.
+/// Credentials in the form that logins use. `None` if one of them is still sealed.
 fn secrets(chap: &InitiatorChap) -> Option<ChapSecrets> {
     let pair = |credentials: &ChapCredentials| {
         Some((credentials.user.clone(), credentials.secret.clear()?.as_bytes().to_vec()))

@@ -1,9 +1,10 @@
-//! Snapshots: taken, listed and deleted by the node that serves their volume. Those by schedule are taken in [`super::schedules`].
+//! Commands for snapshots, which run on the volume's primary. Scheduled snapshots are taken in [`super::schedules`].
 
-use super::{Control, Refusal, now_ms};
+use super::{Control, Refusal, now_ms, random_failed};
 use crate::snapshot_commands::Occasion;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
+use gemel_message::message;
 use gemel_node::engine::{EngineError, Request, VolumeSnapshot};
 use gemel_rpc::management as messages;
 use gemel_rpc::time::show_seconds;
@@ -25,12 +26,12 @@ impl Control {
             true => taking.await?,
             false => self.hold_hosts(&[&volume], &name, false, taking).await?,
         };
-        let message = format!("snapshot {volume}@{name} was taken");
-        self.events.info("snapshot-created", message, &[("volume", volume.to_string())]);
+        let message = message!("snapshot-created", volume, snapshot = name);
+        self.events.log_info("snapshot-created", message, &[("volume", volume.to_string())]);
         Ok(self.message_of(&volume, &taken))
     }
 
-    /// The snapshots of a volume that this node serves, or of all of these; oldest first.
+    /// The snapshots of one volume that this node serves or, if `volume` is empty, of all of them. Oldest first.
     pub async fn snapshots(&self, volume: &str) -> Result<Vec<messages::Snapshot>, Refusal> {
         let volumes: Vec<(VolumeId, VolumeName)> = if volume.is_empty() {
             self.machine.read(|state| {
@@ -42,7 +43,7 @@ impl Control {
             vec![(self.find(&name)?.0, name)]
         };
         if !volumes.is_empty() {
-            // Listing them may take as long as a failover; a data thread that hangs is not waited for.
+            // Listing may take as long as a failover, so first make sure that the data plane is not hung.
             self.current_report().await?;
         }
         let mut snapshots = Vec::new();
@@ -60,13 +61,13 @@ impl Control {
         let wanted = self.snapshot_named(id, &volume, &request.name).await?;
         self.check_not_needed_by_import(id, &request.name)?;
         self.drop_snapshot(&volume, &wanted).await?;
-        let message = format!("snapshot {volume}@{} was deleted", request.name);
-        self.events.info("snapshot-deleted", message, &[("volume", volume.to_string())]);
+        let message = message!("snapshot-deleted", volume, snapshot = request.name);
+        self.events.log_info("snapshot-deleted", message, &[("volume", volume.to_string())]);
         Ok(())
     }
 
-    /// Has a volume that this node serves show what it was at a snapshot; what is kept of it as it was before. `sessions` are
-    /// those of hosts that have it now, on all nodes.
+    /// Rolls a volume that this node serves back to a snapshot or recovery point. Returns the snapshot that preserves
+    /// its previous contents. `sessions` is the number of host sessions on the volume, across all nodes.
     pub async fn roll_back(
         &self,
         request: messages::RollBackSnapshotRequest,
@@ -79,21 +80,17 @@ impl Control {
             None => self.snapshot_named(id, &volume, &request.name).await?,
         };
         if sessions > 0 && !request.force {
-            return Err(Refusal::Impossible(format!(
-                "volume {volume} is in use by {sessions} sessions, whose hosts would find other contents under what they have \
-                 in memory: log the initiators out, or do it all the same with --force"
-            )));
+            return Err(Refusal::Impossible(
+                message!("rollback-volume-has-sessions", volume, sessions).into(),
+            ));
         }
         let name = format!("before-rollback-{}", show_seconds(now_ms()));
         let before = Self::record(&name, (SnapshotKind::Manual, None))?;
         let (to, name) = (wanted.version, &wanted.record.name);
         let kept = self.engine.ask(|reply| Request::RollBack(id, to, before, reply)).await;
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
-        let message = format!(
-            "volume {volume} was rolled back to snapshot {volume}@{name}; what it was before is {volume}@{}",
-            kept.record.name
-        );
-        self.events.warning("volume-rolled-back", message, &[("volume", volume.to_string())]);
+        let message = message!("volume-rolled-back", volume, snapshot = name, previous = kept.record.name);
+        self.events.log_warning("volume-rolled-back", message, &[("volume", volume.to_string())]);
         Ok(self.message_of(&volume, &kept))
     }
 
@@ -106,13 +103,11 @@ impl Control {
     ) -> Result<VolumeSnapshot, Refusal> {
         let listed = self.list(id, volume).await?;
         listed.into_iter().find(|snapshot| snapshot.record.name == name).ok_or_else(|| {
-            Refusal::NotFound(format!(
-                "volume {volume} has no snapshot {name}: `gemel snapshot list {volume}` shows them"
-            ))
+            Refusal::NotFound(message!("snapshot-name-not-found", volume, snapshot = name).into())
         })
     }
 
-    /// Takes snapshots between the commands of the site.
+    /// Runs `taking` between the site's pre-snapshot and post-snapshot commands, which quiesce and resume the hosts.
     pub(super) async fn hold_hosts<T>(
         &self,
         volumes: &[&VolumeName],
@@ -124,10 +119,7 @@ impl Control {
         let occasion = Occasion { volumes, snapshot: name.to_owned(), is_scheduled };
         match self.snapshot_commands.hold(occasion, taking).await {
             Ok(taken) => taken,
-            Err(why) => Err(Refusal::Impossible(format!(
-                "no snapshot was taken, as the command before snapshots failed: {why}; put that right, or take one as after a \
-                 power failure with --crash-consistent"
-            ))),
+            Err(reason) => Err(Refusal::Impossible(message!("snapshot-not-quiesced", reason).into())),
         }
     }
 
@@ -141,15 +133,16 @@ impl Control {
         let wanted = vec![(id, Self::record(name, (kind, protected_until_unix_ms))?)];
         let taken = self.engine.ask(|reply| Request::TakeSnapshots(wanted, None, reply)).await;
         let taken = taken.map_err(|error| refusal(volume, name, error))?.into_iter().next();
-        taken.ok_or_else(|| Refusal::Broken(format!("snapshot {volume}@{name} is not there")))
+        taken.ok_or_else(|| {
+            Refusal::Broken(message!("snapshot-missing-after-creation", volume, snapshot = name).into())
+        })
     }
 
     pub(super) fn record(
         name: &str,
         (kind, protected_until_unix_ms): (SnapshotKind, Option<u64>),
     ) -> Result<SnapshotRecord, Refusal> {
-        let number = getrandom::u64()
-            .map_err(|error| Refusal::Broken(format!("the system gives no random bytes: {error}")))?;
+        let number = getrandom::u64().map_err(random_failed)?;
         Ok(SnapshotRecord {
             id: number.max(1),
             name: name.to_owned(),
@@ -167,8 +160,8 @@ impl Control {
     ) -> Result<Vec<VolumeSnapshot>, Refusal> {
         let listed = self.engine.ask(|reply| Request::ListSnapshots(id, reply)).await;
         let listed = listed.map_err(|error| refusal(volume, "", error))?;
-        // What a rollback keeps for itself is no snapshot of the volume. What a replica has kept is one, once an operator has
-        // made that replica the volume.
+        // A rollback's internal snapshot is not listed. One that a replica kept before a resync is listed, once an
+        // administrator has forced that replica to be the primary.
         let is_of_volume =
             |snapshot: &VolumeSnapshot| !matches!(snapshot.record.kind, SnapshotKind::Rollback { .. });
         Ok(listed.into_iter().filter(is_of_volume).collect())
@@ -182,14 +175,14 @@ impl Control {
         self.drop_snapshot_at(volume, snapshot, self.time_for(&snapshot.record)).await
     }
 
-    /// The same at a time with which the end of its protection is compared.
+    /// Drops a snapshot, comparing the end of its protection with `now_ms`.
     pub(super) async fn drop_snapshot_at(
         &self,
         volume: &VolumeName,
         snapshot: &VolumeSnapshot,
         now_ms: u64,
     ) -> Result<(), Refusal> {
-        // None is cloned meanwhile.
+        // The lock keeps the snapshot from being cloned meanwhile.
         let _turn = self.turn().await;
         self.check_not_cloned(volume, snapshot)?;
         let VolumeSnapshot { volume: id, version, record } = snapshot;
@@ -225,7 +218,7 @@ impl Control {
     }
 }
 
-/// A name, the time if there is none, and the end of protection, if they can be.
+/// Validates a snapshot's name and the end of its protection. An empty name defaults to the current time.
 pub(super) fn checked(
     name: String,
     protected_until_ms: Option<u64>,
@@ -233,49 +226,37 @@ pub(super) fn checked(
 ) -> Result<(String, Option<u64>), Refusal> {
     let name = if name.is_empty() { show_seconds(now_ms) } else { name };
     if !SnapshotRecord::is_name(&name) {
-        return Err(Refusal::Invalid(format!(
-            "{name:?} is no name of a snapshot: that has 1 to 128 letters, digits, '.', '_', '-' or ':', and does not begin \
-             with '-'"
-        )));
+        return Err(Refusal::Invalid(message!("snapshot-name-not-allowed", name).into()));
     }
     if protected_until_ms.is_some_and(|until| until <= now_ms) {
-        return Err(Refusal::Invalid("the time of protection is over already".to_owned()));
+        return Err(Refusal::Invalid(message!("protection-date-in-past").into()));
     }
     if protected_until_ms.is_some_and(|until| until - now_ms > LONGEST_PROTECTION_MS) {
-        return Err(Refusal::Invalid(
-            "a snapshot is protected for 10 years at most: nobody could delete it or its volume before, not even after a \
-             mistyped date"
-                .to_owned(),
-        ));
+        return Err(Refusal::Invalid(message!("protection-date-too-far").into()));
     }
     Ok((name, protected_until_ms))
 }
 
 pub(super) fn refusal(volume: &VolumeName, name: &str, error: EngineError) -> Refusal {
     match error {
-        // It is being opened, or closed as it moves away: to be looked for again.
+        // The volume is being opened, or closed for a move: the caller should look up its primary again.
         EngineError::NoSuchVolume(_)
         | EngineError::NotServedHere(_)
-        | EngineError::Snapshot(SnapshotError::Closed) => Refusal::Elsewhere(format!(
-            "volume {volume} is not served at this moment: `gemel status` says why"
-        )),
-        // It was served when that was begun.
-        EngineError::Snapshot(SnapshotError::Store(StoreError::Offline)) => Refusal::Unknown(format!(
-            "volume {volume} went out of service here meanwhile, so it is not known whether that was done: `gemel status` says why, \
-             `gemel snapshot list {volume}` what there is"
-        )),
-        EngineError::Snapshot(SnapshotError::RollingBack) => Refusal::Impossible(format!(
-            "volume {volume} is being rolled back to a snapshot: `gemel volume show {volume}` tells how far that is; until then \
-             none is taken, and the one that it goes back to stays"
-        )),
+        | EngineError::Snapshot(SnapshotError::Closed) => {
+            Refusal::Elsewhere(message!("volume-temporarily-not-served", volume).into())
+        }
+        // The volume was online when the operation began.
+        EngineError::Snapshot(SnapshotError::Store(StoreError::Offline)) => {
+            Refusal::Unknown(message!("snapshot-outcome-unknown", volume).into())
+        }
+        EngineError::Snapshot(SnapshotError::RollingBack) => {
+            Refusal::Impossible(message!("volume-rollback-in-progress", volume).into())
+        }
         EngineError::Snapshot(SnapshotError::Store(StoreError::TooManySnapshots(_))) => {
-            Refusal::Impossible(format!(
-                "volume {volume} has {MAX_SNAPSHOTS} snapshots, which is the most that a volume may have: delete some \
-                 (`gemel snapshot delete {volume}@NAME`); `gemel snapshot list {volume}` shows them, the oldest first"
-            ))
+            Refusal::Impossible(message!("volume-snapshot-limit-reached", volume, max = MAX_SNAPSHOTS).into())
         }
         EngineError::Snapshot(SnapshotError::NameTaken(_)) => {
-            Refusal::Exists(format!("volume {volume} has a snapshot {name} already: choose another name"))
+            Refusal::Exists(message!("volume-snapshot-exists", volume, snapshot = name).into())
         }
         error => error.into(),
     }
@@ -294,7 +275,7 @@ mod tests {
         let until = |until_ms| checked("x".to_owned(), Some(until_ms), now_ms).map(|checked| checked.1);
         let last_ms = now_ms + LONGEST_PROTECTION_MS;
         assert_eq!(until(last_ms).unwrap(), Some(last_ms));
-        for (until_ms, why) in [(now_ms, "over already"), (last_ms + 1, "10 years"), (u64::MAX, "10 years")] {
+        for (until_ms, why) in [(now_ms, "in the past"), (last_ms + 1, "10 years"), (u64::MAX, "10 years")] {
             assert!(until(until_ms).unwrap_err().to_string().contains(why), "{until_ms}");
         }
     }
@@ -310,6 +291,6 @@ mod tests {
     fn a_volume_that_left_meanwhile_is_not_told_as_an_offline_pool() {
         let error = EngineError::Snapshot(SnapshotError::Store(StoreError::Offline));
         let said = refusal(&"vmstore".parse().unwrap(), "x", error).to_string();
-        assert!(said.contains("not known whether that was done") && said.contains("gemel status"), "{said}");
+        assert!(said.contains("may or may not have completed") && said.contains("gemel status"), "{said}");
     }
 }

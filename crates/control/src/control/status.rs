@@ -1,4 +1,5 @@
-//! How things are: the control state and the data thread's report as messages.
+//! Builds the status: the control state and the data plane's report as protocol messages, with the alerts about the
+//! pool.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,24 +12,26 @@ use super::{Control, NextLoss, Refusal};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::Priority;
 use gemel_node::engine::{DiskReport, DiskState, EngineReport, PoolReport};
 use gemel_node::{own_addresses, unused_disks};
 use gemel_pair::PartState;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::{Health, NodeState, PoolState, Severity, VolumeState, WitnessState};
+use gemel_rpc::text::encode;
 use gemel_rpc::time::show_duration;
 use gemel_store_api::space::Room;
 
 impl Control {
-    /// One page: is it healthy, what must be done, what is there.
+    /// The status page: overall health, active alerts, and the nodes, volumes and pool.
     pub async fn status(&self) -> Result<messages::Status, Refusal> {
         let report = self.report_in_time().await?;
         Ok(self.status_by(&report))
     }
 
-    /// How things are on the data thread, for who only looks. Where it hangs, or the node stops, what is known without it; what was
-    /// the matter with the pool still is.
+    /// The data plane's report, for read-only callers. If the data plane hangs or the node is stopping, returns an
+    /// empty report with the pool's last known state, so that the pool's alerts stay active.
     pub async fn report_in_time(&self) -> Result<Box<EngineReport>, Refusal> {
         match tokio::time::timeout(LONGEST_REPORT, self.report()).await {
             Ok(Ok(report)) => Ok(report),
@@ -40,17 +43,19 @@ impl Control {
         }
     }
 
-    /// The same for who can do nothing with what was before: refused where the data thread hangs.
+    /// Like [`Self::report_in_time`], for callers that cannot use stale data: refuses if the data plane hangs.
     pub(super) async fn current_report(&self) -> Result<Box<EngineReport>, Refusal> {
         let report = self.report_in_time().await?;
-        if report.is_silent { Err(Refusal::Silent(self.silence())) } else { Ok(report) }
+        if report.is_silent { Err(Refusal::Silent(self.silence().into())) } else { Ok(report) }
     }
 
-    /// [`Self::status`], where the data thread has said already how things are there.
+    /// Like [`Self::status`], from a report that the caller already has.
     pub fn status_by(&self, report: &EngineReport) -> messages::Status {
         let mut items = self.attention_to_members();
         self.machine.read(|state| {
             let next_loss = self.next_loss(state, report);
+            let (summary, summary_text) =
+                encode(&next_loss.as_ref().map(NextLoss::to_message).unwrap_or_default());
             messages::Status {
                 health: {
                     items.extend(self.attention_to_silence(state, report));
@@ -71,7 +76,8 @@ impl Control {
                 },
                 cluster: state.cluster().map_or_else(String::new, |cluster| cluster.name.to_string()),
                 attention: items,
-                summary: next_loss.as_ref().map_or_else(String::new, ToString::to_string),
+                summary,
+                summary_text,
                 next_loss: next_loss.as_ref().map_or("", NextLoss::name).to_owned(),
                 nodes: {
                     let mut nodes = self.other_nodes(state);
@@ -89,18 +95,19 @@ impl Control {
         })
     }
 
-    /// The node's pool, for who has changed something about it: it waits for as long as the data thread does not answer.
+    /// The node's pool, for a caller that has just changed it. Waits for the data plane without a timeout.
     pub(super) async fn pool(&self) -> Result<messages::Pool, Refusal> {
         let report = self.report().await?;
         Ok(self.machine.read(|state| self.pool_message(state, &report.pool)))
     }
 
-    /// The same for who only looks, with disks that could join. How it last was is no answer: the other node promises space by this.
+    /// The node's pool for read-only callers, with the unused disks that could be added. Never returns stale data,
+    /// because the other node grants space reservations based on it.
     pub async fn look_at_pool(&self) -> Result<messages::Pool, Refusal> {
         let report = self.current_report().await?;
         let disks = report.pool.disks.iter().filter(|disk| disk.state != DiskState::Missing);
         let taken: Vec<PathBuf> = disks.map(|disk| disk.path.clone().into()).collect();
-        // Files of the kernel, which may take their time while a disk dies.
+        // This reads kernel files, which can block while a disk is dying.
         let unused = tokio::task::spawn_blocking(move || unused_disks::find(&taken)).await;
         let unused = unused.unwrap_or_default().into_iter();
         let message =
@@ -109,12 +116,12 @@ impl Control {
         Ok(messages::Pool { unused_disks: unused.map(message).collect(), ..pool })
     }
 
-    /// That the data thread does not answer, in words.
-    pub(super) fn silence(&self) -> String {
-        format!("the data service of node {} does not answer", self.node)
+    /// The message that the data plane is not responding.
+    pub(super) fn silence(&self) -> Message {
+        message!("data-service-not-responding", node = self.node)
     }
 
-    /// A volume as a message.
+    /// The protocol message for a volume.
     pub(super) fn volume_message(
         &self,
         state: &ControlState,
@@ -123,6 +130,11 @@ impl Control {
     ) -> messages::Volume {
         let served = report.volume(record.id);
         let part = served.and_then(|served| served.part.as_ref());
+        let (reason, reason_text) = encode(&record.reason_message());
+        let (trouble, trouble_text) = encode(&match part.and_then(|part| part.problem.as_deref()) {
+            None if report.is_silent && record.primary == self.node => self.silence(),
+            problem => Message::from(problem.unwrap_or_default()),
+        });
         messages::Volume {
             name: record.name.to_string(),
             size_bytes: record.size_bytes,
@@ -136,7 +148,8 @@ impl Control {
             physical_sector_bytes: record.sector.physical_bytes(),
             sessions: clamp(served.map_or(0, |served| served.sessions)),
             created_ms: record.created_unix_ms,
-            reason: record.reason.clone(),
+            reason,
+            reason_text,
             resync: part.and_then(|part| part.resync.as_ref()).map(resync),
             home: record.home.as_ref().map_or_else(String::new, ToString::to_string),
             snapshots: clamp(served.map_or(0, |served| served.snapshots)),
@@ -146,10 +159,8 @@ impl Control {
             rollback_percent: served.and_then(|served| served.rollback).map(|(done, all)| {
                 clamp(u64::try_from(u128::from(done) * 100 / u128::from(all.max(1))).unwrap_or(100))
             }),
-            trouble: match part.and_then(|part| part.problem.clone()) {
-                None if report.is_silent && record.primary == self.node => self.silence(),
-                problem => problem.unwrap_or_default(),
-            },
+            trouble,
+            trouble_text,
             origin: origin(state, record),
             iops_limit: record.limits.iops,
             bytes_per_second_limit: record.limits.bytes_per_second,
@@ -161,7 +172,7 @@ impl Control {
         }
     }
 
-    /// How a volume is, as far as this node knows.
+    /// A volume's state, as far as this node knows.
     pub(super) fn volume_state(&self, record: &VolumeRecord, report: &EngineReport) -> VolumeState {
         let served = report.volume(record.id);
         let part = served.and_then(|served| served.part.as_ref());
@@ -170,7 +181,8 @@ impl Control {
         let is_online = match record.primary == self.node {
             _ if record.recovery.is_some() => false,
             true => served.is_some() && is_served && !report.pool.offline,
-            // Its primary knows better; what is known here is whether it is there, be it by the witness.
+            // Only the primary knows for sure. This node only knows whether the primary is up, directly or through the
+            // witness.
             false => self.is_reachable(&record.primary) || self.is_told_of_other_node(),
         };
         let is_resyncing = part.is_some_and(|part| part.resync.is_some());
@@ -196,7 +208,7 @@ impl Control {
         }
     }
 
-    /// That the data thread hangs. While the node stops it says nothing either, as it should.
+    /// The alert for a hung data plane. There is none during shutdown, when the data plane is not expected to respond.
     fn attention_to_silence(
         &self,
         state: &ControlState,
@@ -207,15 +219,11 @@ impl Control {
         }
         let node = &self.node;
         let has_peer = state.nodes().any(|(name, _)| name != node && self.is_reachable(name));
-        let service = match has_peer {
-            true => "the other node takes over the volumes that are in sync",
-            false => "hosts wait",
+        let message = match has_peer {
+            true => message!("status-data-service-hung-with-peer", node),
+            false => message!("status-data-service-hung", node),
         };
-        let message = format!("the data service of node {node} does not answer: {service}");
-        let action = format!(
-            "if this stays for a minute, restart gemeld on node {node} (systemctl restart gemeld); `journalctl -k` there \
-             tells whether a disk hangs"
-        );
+        let action = message!("action-restart-data-service", node);
         let item = Kind::DataServiceSilent.item(Severity::Error, "", message, action);
         Some(messages::Attention { node: node.to_string(), ..item })
     }
@@ -223,13 +231,12 @@ impl Control {
     fn attention_to_maintenance(&self, state: &ControlState) -> Vec<messages::Attention> {
         let nodes = state.nodes().filter(|(_, node)| node.is_in_maintenance);
         let item = |name: &NodeName| {
-            let then = match mirrored(state).any(|record| record.primary == *name) {
-                false => "it serves no mirrored volume and may be switched off",
-                // As when the other node is gone.
-                true => "it still serves mirrored volumes and must not be switched off",
+            let message = match mirrored(state).any(|record| record.primary == *name) {
+                false => message!("status-maintenance", node = name),
+                // For example, when the other node is down.
+                true => message!("status-maintenance-still-serving", node = name),
             };
-            let message = format!("node {name} is in maintenance: {then}");
-            let action = format!("when the work is done: gemel node maintenance off {name}");
+            let action = message!("action-end-maintenance", node = name);
             Kind::Maintenance.item(Severity::Info, name.as_str(), message, action)
         };
         nodes.map(|(name, _)| item(name)).collect()
@@ -290,7 +297,7 @@ impl Control {
 fn volume_state(record: &VolumeRecord, is_online: bool, is_resyncing: bool) -> VolumeState {
     match record.redundancy {
         _ if !is_online => VolumeState::Offline,
-        // It has all the replicas that it should have.
+        // A local volume has all the replicas that it is meant to have.
         Redundancy::Local => VolumeState::InSync,
         Redundancy::Mirrored if record.in_sync.len() == 2 => VolumeState::InSync,
         Redundancy::Mirrored if is_resyncing => VolumeState::Resyncing,
@@ -298,7 +305,7 @@ fn volume_state(record: &VolumeRecord, is_online: bool, is_resyncing: bool) -> V
     }
 }
 
-/// The scrub of a pool as a message.
+/// The protocol message for a pool's scrub.
 pub(super) fn scrub_message(node: &NodeName, pool: &PoolReport) -> messages::Scrub {
     let scrub = &pool.scrub;
     let done = u64::from(scrub.next_segment) * 100 / u64::from(pool.segments.max(1));
@@ -317,7 +324,7 @@ pub(super) fn scrub_message(node: &NodeName, pool: &PoolReport) -> messages::Scr
     }
 }
 
-/// How a node is by its pool alone. Without it the other node, where there is one, serves.
+/// A node's health, judged by its pool alone. In a pair, the other node serves while this pool is offline.
 fn health(pool: &PoolReport, has_peer: bool) -> Health {
     match pool_state(pool) {
         PoolState::Ok => Health::Ok,
@@ -339,56 +346,44 @@ fn pool_state(pool: &PoolReport) -> PoolState {
     }
 }
 
-/// What the administrator should look at, most urgent first.
+/// Alerts about the pool and its disks, most severe first.
 fn attention(
     state: &ControlState,
     node: &NodeName,
     pool: &PoolReport,
     is_rebuild_stalled: bool,
 ) -> Vec<messages::Attention> {
-    let item =
-        |kind: Kind, severity: Severity, about: &str, message: String, action: &str| messages::Attention {
-            node: node.to_string(),
-            ..kind.item(severity, about, message, action.to_owned())
-        };
+    let item = |kind: Kind, severity: Severity, about: &str, message: Message, action: Message| {
+        messages::Attention { node: node.to_string(), ..kind.item(severity, about, message, action) }
+    };
     let mut items = Vec::new();
     if pool.offline {
-        let message = format!("the pool of node {node} is offline: it serves no volume");
-        let lost = match state.nodes().count() > 1 {
-            true => {
-                "; if they are lost for good, stop gemeld there, put new, blank ones in their places, and start it: it makes a \
-                 new pool by itself, and is filled from the other node"
-            }
-            false => "",
+        let action = match state.nodes().count() > 1 {
+            true => message!("action-restore-or-recreate-pool", node),
+            false => message!("action-restore-pool", node),
         };
-        let action = format!(
-            "find out why its disks are gone (`gemel disk list`, `gemel event list --node {node}`), bring them back, then \
-             restart gemeld on node {node}{lost}"
-        );
-        items.push(item(Kind::PoolOffline, Severity::Error, "", message, &action));
+        items.push(item(
+            Kind::PoolOffline,
+            Severity::Error,
+            "",
+            message!("status-pool-offline", node),
+            action,
+        ));
     }
     items.extend(pool.disks.iter().filter_map(|disk| {
         let (severity, message, action) = attention_to_disk(node, disk, pool)?;
-        let action = if is_rebuild_stalled { "see the alert about the stalled rebuild" } else { &action };
+        let action = if is_rebuild_stalled { message!("action-see-stalled-rebuild") } else { action };
         Some(item(Kind::DiskOutOfService, severity, &disk.id, message, action))
     }));
     items.extend(pool.disks.iter().filter_map(|disk| {
-        let (id, path, silence) = (&disk.id, &disk.path, show_duration(disk.silence?.as_secs()));
-        let message = format!("disk {id} ({path}) of node {node} has not answered for {silence}");
-        let action =
-            "check the disk, its cable and its controller (`journalctl -k`); replace the disk if this recurs";
-        Some(item(Kind::DiskSlow, Severity::Warning, id, message, action))
+        let (id, path, duration) = (&disk.id, &disk.path, show_duration(disk.silence?.as_secs()));
+        let message = message!("status-disk-slow", disk = id, path, node, duration);
+        Some(item(Kind::DiskSlow, Severity::Warning, id, message, message!("action-check-slow-disk")))
     }));
     if pool.scrub.unrecoverable > 0 {
-        let message = format!(
-            "the last scrub of node {node} found {} blocks that parity can't give back",
-            pool.scrub.unrecoverable
-        );
-        let action = format!(
-            "gemel pool scrub status --node {node} names the first ones; those of a mirrored volume come from the other \
-             node, others are to be written again or restored; then: gemel pool scrub start --node {node}"
-        );
-        items.push(item(Kind::DataUnrecoverable, Severity::Warning, "", message, &action));
+        let message = message!("status-blocks-unrecoverable", node, count = pool.scrub.unrecoverable);
+        let action = message!("action-recover-blocks", node);
+        items.push(item(Kind::DataUnrecoverable, Severity::Warning, "", message, action));
     }
     let (warning, error) = state.settings().space_thresholds_percent();
     let thresholds = [(error, Severity::Error), (warning, Severity::Warning)];
@@ -405,70 +400,61 @@ fn attention(
     items
 }
 
-/// That the pool fills up, or is full, and what to do.
+/// The message and action for a pool that is filling up or full.
 fn attention_to_full_pool(
     state: &ControlState,
     node: &NodeName,
     pool: &PoolReport,
     percent: u8,
-) -> (String, &'static str) {
+) -> (Message, Message) {
     let free_bytes = pool.capacity_bytes.saturating_sub(pool.used_bytes);
     if !(Room { capacity_bytes: pool.capacity_bytes, free_bytes }).is_nearly_full() {
-        let action = "delete what is not needed, or have hosts unmap free space, before writes that need new space fail";
-        return (format!("the pool of node {node} is more than {percent} % full"), action);
+        return (message!("status-pool-filling", node, percent), message!("action-free-space-soon"));
     }
-    let whose = match state.nodes().count() > 1 {
-        true => ", also to mirrored volumes that the other node serves",
-        false => "",
+    let message = match state.nodes().count() > 1 {
+        true => message!("status-pool-full-in-pair", node),
+        false => message!("status-pool-full", node),
     };
-    let message = format!("the pool of node {node} is full: writes that need new space fail{whose}");
-    let action = "delete what is not needed, snapshots first, or have hosts unmap free space; then continue virtual machines that \
-                  were paused";
-    (message, action)
+    (message, message!("action-free-space-now"))
 }
 
-/// What is the matter with a disk, and what to do.
+/// The severity, message and action for a disk that is out of service or being rebuilt.
 fn attention_to_disk(
     node: &NodeName,
     disk: &DiskReport,
     pool: &PoolReport,
-) -> Option<(Severity, String, String)> {
-    let place = if disk.path.is_empty() { String::new() } else { format!(" ({})", disk.path) };
+) -> Option<(Severity, Message, Message)> {
+    let name = if disk.path.is_empty() { disk.id.clone() } else { format!("{} ({})", disk.id, disk.path) };
     match disk.state {
         DiskState::Ok | DiskState::Spare => None,
         DiskState::Rebuilding => {
-            let how_far = disk.rebuild.map_or_else(String::new, |rebuild| {
-                let percent = rebuild.done_bytes * 100 / rebuild.total_bytes.max(1);
-                let rest =
-                    rebuild.remaining.map(|rest| format!(", about {} left", show_duration(rest.as_secs())));
-                format!(": {percent} % done{}", rest.unwrap_or_default())
-            });
-            let message = format!(
-                "disk {}{place} of node {node} is being rebuilt{how_far}; until then the next disk that fails takes the \
-                 pool offline",
-                disk.id
-            );
-            Some((Severity::Warning, message, "nothing: it heals by itself".to_owned()))
+            let progress = disk
+                .rebuild
+                .map(|rebuild| (rebuild.done_bytes * 100 / rebuild.total_bytes.max(1), rebuild.remaining));
+            let message = match progress {
+                None => message!("status-disk-rebuilding", disk = name, node),
+                Some((percent, None)) => {
+                    message!("status-disk-rebuilding-progress", disk = name, node, percent)
+                }
+                Some((percent, Some(left))) => {
+                    let left = show_duration(left.as_secs());
+                    message!("status-disk-rebuilding-estimate", disk = name, node, percent, left)
+                }
+            };
+            Some((Severity::Warning, message, message!("no-action-rebuild")))
         }
         DiskState::Failed | DiskState::Missing => {
-            let redundancy = match pool.redundancy {
-                0 => "the next disk that fails takes the pool offline",
-                _ => "new data is redundant",
+            let reason = &disk.reason;
+            let message = match pool.redundancy {
+                0 => message!("status-disk-out-no-redundancy", disk = name, node, reason),
+                _ => message!("status-disk-out", disk = name, node, reason),
             };
-            let message = format!(
-                "disk {}{place} of node {node} is out of service: {}; {redundancy}",
-                disk.id, disk.reason
-            );
-            let action = format!(
-                "check the disk and its cable, or put a new one in; then: gemel disk replace {} PATH",
-                disk.id
-            );
-            Some((Severity::Warning, message, action))
+            Some((Severity::Warning, message, message!("action-replace-disk", disk = disk.id)))
         }
     }
 }
 
-/// The snapshot that a clone was made of, for people.
+/// A clone's origin as `volume@snapshot`; empty for other volumes.
 fn origin(state: &ControlState, record: &VolumeRecord) -> String {
     let of = record.origin.as_ref().and_then(|origin| Some((origin, state.volume_by_id(origin.volume)?)));
     of.map_or_else(String::new, |(origin, of)| format!("{}@{}", of.name, origin.snapshot_name))
@@ -478,7 +464,8 @@ fn clamp(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// Longest that who only looks waits for the data thread: less than the other node, which asks too, waits for the status.
+/// How long a read-only call waits for the data plane. Shorter than the timeout with which the other node asks for the
+/// status.
 const LONGEST_REPORT: Duration = Duration::from_millis(1500);
 
 #[cfg(test)]
@@ -497,7 +484,7 @@ mod tests {
     use gemel_node::event_log::{self, EventWriter};
     use gemel_node::state_directory::StateDirectory;
 
-    /// A single node, and what its data thread is asked.
+    /// A single node, and the receiver of its requests to the data plane.
     fn node(place: &Path) -> (Control, Receiver<Request>, EventWriter, Runtime) {
         let records = Arc::new(StateDirectory::open(place).unwrap());
         let (events, log, writer) = event_log::open(records.clone(), 10).unwrap();
@@ -516,7 +503,7 @@ mod tests {
         let kinds = |status: &messages::Status| -> Vec<String> {
             status.attention.iter().map(|item| item.kind.clone()).collect()
         };
-        // It answers once; then nobody takes what is asked.
+        // The data plane answers once and then hangs.
         let answer = async {
             let disk = DiskReport { id: "1".to_owned(), state: DiskState::Failed, ..DiskReport::default() };
             let pool = PoolReport { disks: vec![disk], ..PoolReport::default() };
@@ -527,11 +514,11 @@ mod tests {
         let (status, ()) = runtime.block_on(async { tokio::join!(control.status(), answer) });
         assert_eq!(kinds(&status.unwrap()), [Kind::DiskOutOfService.name()]);
         let status = runtime.block_on(control.status()).unwrap();
-        // What was the matter with the pool is not over.
+        // The pool's alert stays active.
         assert_eq!(kinds(&status), [Kind::DataServiceSilent.name(), Kind::DiskOutOfService.name()]);
         assert_eq!((status.health(), status.pools.len()), (Health::Degraded, 0));
 
-        // A data thread that has ended is a fault, but not while the node stops.
+        // A data plane that has exited is an error, except during shutdown.
         drop(requests);
         assert!(runtime.block_on(control.status()).is_err());
         control.begin_stop();
@@ -558,10 +545,10 @@ mod tests {
         });
         let volume = volume.unwrap();
         assert_eq!((volume.state(), volume.size_bytes), (VolumeState::Offline, 64 << 20));
-        assert_eq!(volume.trouble, "the data service of node a does not answer");
+        assert_eq!(volume.trouble, "the data service on node a is not responding");
         assert_eq!(volumes.unwrap(), [volume]);
         assert!(matches!(snapshots, Err(Refusal::Silent(_))));
-        assert!(known.is_err(), "who deletes only what nobody uses has to know");
+        assert!(known.is_err(), "a caller that needs the session count must wait");
     }
 
     #[test]
@@ -576,7 +563,7 @@ mod tests {
         let (disks, pool) = look();
         let disks = disks.unwrap();
         assert_eq!((disks.len(), disks[0].id.as_str()), (1, "1"));
-        assert_eq!(disks[0].reason, "the data service of node a does not answer");
+        assert_eq!(disks[0].reason, "the data service on node a is not responding");
         assert!(matches!(pool, Err(Refusal::Silent(_))));
     }
 
@@ -590,7 +577,7 @@ mod tests {
         };
         let (status, start) = runtime.block_on(async { tokio::join!(scrub("status"), scrub("start")) });
         assert!(matches!(status, Ok(Err(Refusal::Silent(_)))));
-        assert!(start.is_err(), "whether it has begun is not known");
+        assert!(start.is_err(), "it is not known whether the scrub has started");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What a node does when the whole cluster is switched off: it stops its volumes on purpose, and says how far that is.
+//! A node's share of a cluster shutdown: it stops its volumes cleanly and reports the progress.
 
 use std::time::Duration;
 
@@ -6,17 +6,18 @@ use super::operation::mirrored;
 use super::{Control, Refusal};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::message;
 use gemel_node::engine::Request;
 use gemel_node::volume_names::list;
 
-/// How far the stop of all mirrored volumes is, by the control state.
+/// The progress of stopping all mirrored volumes, according to the control state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StopProgress {
-    /// Stopped, with the certificate that both replicas are equal.
+    /// Stopped, and certified to be identical on both replicas.
     pub on_both: Vec<String>,
-    /// On both nodes, and not stopped yet.
+    /// In sync, and not stopped yet.
     pub open: Vec<String>,
-    /// With all data on one node alone.
+    /// In sync on only one node, which is given with the name.
     pub alone: Vec<(String, NodeName)>,
 }
 
@@ -32,15 +33,15 @@ impl StopProgress {
         }
     }
 
-    /// What has all data on one node alone, in a sentence.
+    /// The message that names the volumes that are in sync on only one node.
     #[must_use]
     pub fn alone_in_words(&self) -> String {
         let names: Vec<String> = self.alone.iter().map(|(volume, _)| volume.clone()).collect();
         let node = self.alone.first().map_or("", |(_, node)| node.as_str());
-        format!("all data of {} is on one node alone ({node})", list(&names))
+        message!("stop-volumes-on-one-node", volumes = list(&names), node).into()
     }
 
-    /// What is not stopped yet, in a sentence.
+    /// The volumes that are not stopped yet, as text for a message.
     #[must_use]
     pub fn open_in_words(&self) -> String {
         list(&self.open)
@@ -48,20 +49,14 @@ impl StopProgress {
 }
 
 impl Control {
-    /// Whether the cluster can be switched off as things are. With `force` also where a volume can be started by one node
-    /// only afterwards.
+    /// Checks that the cluster can be shut down now. `force` also allows it if only one of the nodes will be able to
+    /// start some volume afterwards.
     pub fn check_cluster_stop(&self, force: bool) -> Result<(), Refusal> {
         let Some(quorum) = self.machine.quorum() else {
-            return Err(Refusal::Impossible(
-                "this is a single node: `gemel node shutdown` stops it".to_owned(),
-            ));
+            return Err(Refusal::Impossible(message!("cluster-shutdown-needs-pair").into()));
         };
         if !quorum.status().view.has_majority() {
-            return Err(Refusal::Impossible(
-                "this node is not in contact with a majority, which has to decide that volumes are stopped: bring the \
-                 others back (`gemel cluster show`), or stop this node alone with `gemel node shutdown`"
-                    .to_owned(),
-            ));
+            return Err(Refusal::Impossible(message!("cluster-shutdown-needs-quorum").into()));
         }
         if force {
             return Ok(());
@@ -70,28 +65,24 @@ impl Control {
             .machine
             .read(|state| state.nodes().map(|(name, _)| name.clone()).find(|name| !self.is_reachable(name)));
         if let Some(gone) = gone {
-            return Err(Refusal::Impossible(format!(
-                "node {gone} cannot be reached: bring it back first, so that either node can start everything later; \
-                 --force switches off what is there, and then only the node that has all data of a volume can start it"
-            )));
+            return Err(Refusal::Impossible(
+                message!("cluster-shutdown-node-unreachable", node = gone).into(),
+            ));
         }
         let progress = self.stop_progress();
         if !progress.alone.is_empty() {
-            return Err(Refusal::Impossible(format!(
-                "{}: wait until both are in sync (`gemel status`), so that either node can start everything later; \
-                 --force does not wait, and then only that node can start it",
-                progress.alone_in_words()
-            )));
+            let problem = progress.alone_in_words();
+            return Err(Refusal::Impossible(message!("cluster-shutdown-not-in-sync", problem).into()));
         }
         Ok(())
     }
 
-    /// Has this node stop what it serves of mirrored volumes, and begin none for so long; zero ends that.
+    /// Stops the mirrored volumes that this node serves, and starts none for `how_long`. Zero cancels that.
     pub async fn stop_volumes(&self, how_long: Duration) -> Result<(), Refusal> {
         Ok(self.engine.ask(|reply| Request::StopVolumes(how_long, reply)).await?)
     }
 
-    /// How far the stop is.
+    /// The progress of the cluster shutdown.
     pub fn stop_progress(&self) -> StopProgress {
         self.machine.read(|state| {
             let mut progress = StopProgress::default();
@@ -100,7 +91,7 @@ impl Control {
         })
     }
 
-    /// The other nodes that can be reached.
+    /// The other nodes that are reachable.
     pub fn reachable_others(&self) -> Vec<NodeName> {
         self.machine.read(|state| {
             let names = state.nodes().map(|(name, _)| name);
@@ -108,7 +99,7 @@ impl Control {
         })
     }
 
-    /// Whether there is a witness that can be reached.
+    /// Whether there is a witness and it is reachable.
     pub fn is_witness_reachable(&self) -> bool {
         self.witness().is_some_and(|witness| witness.state() == gemel_rpc::management::WitnessState::Up)
     }

@@ -1,25 +1,27 @@
-//! Commands on who may sign in to the console, and on tokens of scripts.
+//! Commands for console users and API tokens.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::volumes::changed;
-use super::{Control, Refusal, now_ms};
+use super::{Control, Refusal, now_ms, random_failed};
 use crate::accounts::key::{self, Key};
 use crate::accounts::password::{self, PasswordError};
 use gemel_cluster::name::{TokenName, UserName};
 use gemel_cluster::state::user::{ApiToken, Invitation, NoRole, PasswordHash, Role, User};
 use gemel_cluster::state::{Command, Rejection};
+use gemel_message::{Message, argument, message};
 use gemel_rpc::management as messages;
 
-/// Changes of tokens in [`CHANGES_TIME`] of one who is no administrator: each leaves events, and the log is bounded.
+/// Maximum token changes per [`CHANGES_TIME`] for a user who is not an administrator. Each change logs events, and the
+/// log is bounded.
 const MOST_TOKEN_CHANGES: usize = 20;
 const CHANGES_TIME: Duration = Duration::from_secs(3600);
-/// How long a link is good.
+/// How long a password link is valid.
 const LINK: Duration = Duration::from_secs(24 * 3600);
 
 impl Control {
-    /// Who may sign in.
+    /// The users.
     #[must_use]
     pub fn users(&self) -> Vec<messages::User> {
         self.machine.read(|state| state.users().map(|(name, user)| message(name, user)).collect())
@@ -36,22 +38,22 @@ impl Control {
         let _turn = self.turn().await;
         let command = Command::AddUser { name: name.clone(), role, password, invitation };
         self.machine.apply(vec![command]).await?;
-        self.events.info("user-added", format!("{name} may sign in as {role}"), &[]);
+        self.events.log_info("user-added", message!("user-added", user = name, role = role_name(role)), &[]);
         Ok(access(&name, link))
     }
 
-    /// Takes that back.
+    /// Removes a user.
     pub async fn remove_user(&self, name: &str) -> Result<(), Refusal> {
         let name: UserName = name.parse()?;
         let _turn = self.turn().await;
         if !changed(&self.machine.apply(vec![Command::RemoveUser { name: name.clone() }]).await?) {
             return Err(Rejection::NoSuchUser(name).into());
         }
-        self.events.info("user-removed", format!("{name} may not sign in any more"), &[]);
+        self.events.log_info("user-removed", message!("user-removed", user = name), &[]);
         Ok(())
     }
 
-    /// Changes what a user may do, from now on.
+    /// Changes a user's role, with immediate effect.
     pub async fn set_user_role(
         &self,
         request: messages::SetUserRoleRequest,
@@ -59,13 +61,17 @@ impl Control {
         let (name, role): (UserName, Role) = (request.name.parse()?, request.role.parse()?);
         let _turn = self.turn().await;
         if changed(&self.machine.apply(vec![Command::SetUserRole { name: name.clone(), role }]).await?) {
-            self.events.info("user-role", format!("{name} is {role} now"), &[]);
+            self.events.log_info(
+                "user-role",
+                message!("user-role-changed", user = name, role = role_name(role)),
+                &[],
+            );
         }
         let shown = self.machine.read(|state| state.user(&name).map(|user| message(&name, user)));
         shown.ok_or_else(|| Rejection::NoSuchUser(name).into())
     }
 
-    /// Sets a user's password, or gives him a link to do so himself.
+    /// Sets a user's password, or creates a link with which the user can set it.
     pub async fn set_password(
         &self,
         request: messages::SetPasswordRequest,
@@ -73,14 +79,14 @@ impl Control {
         let name: UserName = request.name.parse()?;
         if !request.password.is_empty() {
             self.set_own_password(&name, &request.password).await?;
-            self.events.info("password-set", format!("the password of {name} was set"), &[]);
+            self.events.log_info("password-set", message!("user-password-set", user = name), &[]);
             return Ok(access(&name, None));
         }
         let link = Link::new(&name)?;
         let _turn = self.turn().await;
         let command = Command::InviteUser { name: name.clone(), invitation: link.invitation.clone() };
         self.machine.apply(vec![command]).await?;
-        self.events.info("user-invited", format!("{name} may set a password by a link"), &[]);
+        self.events.log_info("user-invited", message!("user-password-link-created", user = name), &[]);
         Ok(access(&name, Some(link)))
     }
 
@@ -89,7 +95,7 @@ impl Control {
         self.keep_password(name, password, None).await
     }
 
-    /// Sets the password of who has a link with this key.
+    /// Sets a user's password, given the key of a valid password link.
     pub async fn set_password_by_link(
         &self,
         name: &str,
@@ -127,7 +133,7 @@ impl Control {
         Ok(hash)
     }
 
-    /// Gives a user a token for scripts, which may do no more than he, nor than who asks for it.
+    /// Creates an API token for a user. Its role cannot exceed the user's or the caller's (`asking`).
     pub async fn create_api_token(
         &self,
         request: messages::CreateApiTokenRequest,
@@ -138,9 +144,9 @@ impl Control {
         let most = users.ok_or_else(|| Rejection::NoSuchUser(user.clone()))?.min(asking);
         let role = if request.role.is_empty() { most } else { request.role.parse()? };
         if role > most {
-            return Err(Refusal::Impossible(format!(
-                "{user} is {most}, so a token of theirs cannot be {role}"
-            )));
+            let message =
+                message!("api-token-role-too-high", user, max = role_name(most), role = role_name(role));
+            return Err(Refusal::Impossible(message.into()));
         }
         self.count_token_change(&user, asking)?;
         let (key, now_ms) = (random_key()?, now_ms());
@@ -150,7 +156,11 @@ impl Control {
         let _turn = self.turn().await;
         let command = Command::AddToken { user: user.clone(), name: name.clone(), token };
         self.machine.apply(vec![command]).await?;
-        self.events.info("token-created", format!("{user} has a token {name} as {role}"), &[]);
+        self.events.log_info(
+            "token-created",
+            message!("api-token-created", name, user, role = role_name(role)),
+            &[],
+        );
         Ok(messages::ApiToken {
             token: key::token(&user, &name, &key),
             user: user.to_string(),
@@ -160,7 +170,7 @@ impl Control {
         })
     }
 
-    /// Takes that back.
+    /// Removes an API token.
     pub async fn remove_api_token(
         &self,
         request: messages::RemoveApiTokenRequest,
@@ -171,11 +181,9 @@ impl Control {
         let _turn = self.turn().await;
         let command = Command::RemoveToken { user: user.clone(), name: name.clone() };
         if !changed(&self.machine.apply(vec![command]).await?) {
-            return Err(Refusal::NotFound(format!(
-                "{user} has no token {name}: `gemel user token list {user}` shows them"
-            )));
+            return Err(Refusal::NotFound(message!("api-token-not-found", user, name).into()));
         }
-        self.events.info("token-removed", format!("token {name} of {user} was removed"), &[]);
+        self.events.log_info("token-removed", message!("api-token-removed", name, user), &[]);
         Ok(())
     }
 
@@ -184,18 +192,18 @@ impl Control {
         if asking == Role::Administrator || changes.count(user, Instant::now()) {
             return Ok(());
         }
-        Err(Refusal::Impossible(format!(
-            "{user} has changed tokens {MOST_TOKEN_CHANGES} times within an hour: try again later, or ask an administrator"
-        )))
+        Err(Refusal::Impossible(
+            message!("api-token-changes-exceeded", user, max = MOST_TOKEN_CHANGES).into(),
+        ))
     }
 }
 
-/// When users had their own tokens changed lately.
+/// The times of each user's recent token changes.
 #[derive(Debug, Default)]
 pub(super) struct TokenChanges(BTreeMap<UserName, Vec<Instant>>);
 
 impl TokenChanges {
-    /// Counts a change, unless there were too many; whether it was counted.
+    /// Counts a change unless the limit is reached. Returns whether the change is allowed.
     fn count(&mut self, user: &UserName, now: Instant) -> bool {
         self.0.retain(|_, changes| {
             changes.retain(|at| now.duration_since(*at) < CHANGES_TIME);
@@ -210,7 +218,7 @@ impl TokenChanges {
     }
 }
 
-/// A link to be given to a user.
+/// A link with which a user sets a password.
 struct Link {
     path: String,
     invitation: Invitation,
@@ -220,7 +228,7 @@ impl Link {
     fn new(name: &UserName) -> Result<Self, Refusal> {
         let key = random_key()?;
         let until_unix_ms = now_ms().saturating_add(u64::try_from(LINK.as_millis()).unwrap_or(u64::MAX));
-        // Neither needs to be written otherwise in an address.
+        // Neither value needs URL encoding.
         let path = format!("/welcome?user={name}&key={key}");
         Ok(Self { path, invitation: Invitation { key: key.digest(), until_unix_ms } })
     }
@@ -233,7 +241,15 @@ fn access(name: &UserName, link: Option<Link>) -> messages::UserAccess {
 }
 
 fn random_key() -> Result<Key, Refusal> {
-    Key::random().map_err(|error| Refusal::Broken(format!("the system gives no random bytes: {error}")))
+    Key::random().map_err(random_failed)
+}
+
+fn role_name(role: Role) -> Message {
+    match role {
+        Role::Viewer => message!("user-role-viewer"),
+        Role::Operator => message!("user-role-operator"),
+        Role::Administrator => message!("user-role-administrator"),
+    }
 }
 
 fn message(name: &UserName, user: &User) -> messages::User {
@@ -254,14 +270,14 @@ fn message(name: &UserName, user: &User) -> messages::User {
 
 impl From<PasswordError> for Refusal {
     fn from(error: PasswordError) -> Self {
-        let text = error.to_string();
+        let text = String::from(argument!(error));
         if error == PasswordError::Length { Self::Invalid(text) } else { Self::Broken(text) }
     }
 }
 
 impl From<NoRole> for Refusal {
     fn from(error: NoRole) -> Self {
-        Self::Invalid(error.to_string())
+        Self::Invalid(argument!(error).into())
     }
 }
 
@@ -275,8 +291,8 @@ mod tests {
         let [anne, paul]: [UserName; 2] = ["anne", "paul"].map(|name| name.parse().unwrap());
         let allowed = (0..1000).filter(|_| changes.count(&anne, start)).count();
         assert_eq!(allowed, MOST_TOKEN_CHANGES);
-        assert!(changes.count(&paul, start), "others may go on");
-        assert!(changes.count(&anne, start + CHANGES_TIME), "and so may he later");
-        assert_eq!(changes.0.len(), 1, "who is quiet is forgotten");
+        assert!(changes.count(&paul, start), "other users are not affected");
+        assert!(changes.count(&anne, start + CHANGES_TIME), "the limit expires");
+        assert_eq!(changes.0.len(), 1, "inactive users are forgotten");
     }
 }

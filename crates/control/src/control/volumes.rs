@@ -1,4 +1,4 @@
-//! Commands on volumes and disks.
+//! Commands for volumes: create, move, resize, set limits, delete and list.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +8,7 @@ use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::limits::VolumeLimits;
 use gemel_cluster::state::volume::{Redundancy, SectorSize, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Outcome, Rejection};
+use gemel_message::{Message, argument, message};
 use gemel_node::engine::{EngineError, EngineReport, Request};
 use gemel_rpc::management as messages;
 use gemel_rpc::size::show as show_size;
@@ -25,7 +26,7 @@ impl Control {
         let physical_bytes =
             if request.physical_sector_bytes == 0 { 4096 } else { request.physical_sector_bytes };
         let sector = SectorSize::new(sector_bytes, physical_bytes)
-            .map_err(|error| Refusal::Invalid(error.to_string()))?;
+            .map_err(|error| Refusal::Invalid(argument!(error).into()))?;
         let is_mirrored = self.machine.quorum().is_some() && !request.local;
         let primary = match request.primary.as_str() {
             "" if is_mirrored => self.machine.read(|state| self.less_busy_node(state)),
@@ -33,12 +34,10 @@ impl Control {
             given => given.parse()?,
         };
         if !is_mirrored && primary != self.node {
-            return Err(Refusal::Elsewhere(format!(
-                "node {primary} has to create what is to be on it alone"
-            )));
+            return Err(Refusal::Elsewhere(message!("local-volume-on-wrong-node", node = primary).into()));
         }
         let mut turn = self.turn().await;
-        // The number of the new volume must not be that of one in the pool.
+        // The new volume's ID must differ from that of every volume in the pool.
         self.reconcile().await?;
         let size_bytes = request.size_bytes;
         let create = Command::CreateVolume {
@@ -51,13 +50,16 @@ impl Control {
         };
         self.machine.apply(vec![create]).await?;
         self.serve_new(&name, is_mirrored, &mut turn).await?;
-        let mirrored = if is_mirrored { "mirrored " } else { "" };
-        let message = format!("{mirrored}volume {name} of {} was created", show_size(size_bytes));
-        self.events.info("volume-created", message, &[]);
+        let size = show_size(size_bytes);
+        let message = match is_mirrored {
+            true => message!("mirrored-volume-created", volume = name, size),
+            false => message!("local-volume-created", volume = name, size),
+        };
+        self.events.log_info("volume-created", message, &[]);
         self.volume(name.as_str()).await
     }
 
-    /// Has a volume that was just created served.
+    /// Brings a newly created volume online.
     pub(super) async fn serve_new(
         &self,
         name: &VolumeName,
@@ -65,10 +67,10 @@ impl Control {
         opened: &mut BTreeSet<VolumeId>,
     ) -> Result<(), Refusal> {
         if is_mirrored {
-            // Its primary begins to serve it as soon as it hears of it.
+            // Its primary starts to serve it as soon as it sees the record.
             let begun = |record: &VolumeRecord| record.epoch > 0;
             if !self.volume_becomes(name, begun).await {
-                tracing::warn!(%name, "is not served yet");
+                tracing::warn!(%name, "the new volume is not online yet");
             }
             return Ok(());
         }
@@ -76,7 +78,7 @@ impl Control {
             self.machine.read(|state| state.volume(name).map(|record| super::machine::spec(state, record)));
         let spec = spec.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
         if let Err(error) = self.engine.ask(|reply| Request::OpenVolume(spec, reply)).await {
-            // What cannot be served must not look as if it could.
+            // Do not leave a record of a volume that cannot be served.
             let deleted_unix_ms = now_ms();
             let delete = Command::DeleteVolume { name: name.clone(), force: true, deleted_unix_ms };
             self.machine.apply(vec![delete]).await?;
@@ -99,45 +101,45 @@ impl Control {
         })?;
         let (id, primary) = (record.id, record.primary);
         if !is_known {
-            return Err(Refusal::NotFound(format!("there is no node {to}; `gemel node list` shows them")));
+            return Err(Refusal::NotFound(message!("move-node-not-found", node = to).into()));
         }
         if primary == to {
             return self.volume(name.as_str()).await;
         }
         if record.redundancy == Redundancy::Local {
-            return Err(Refusal::Impossible(format!(
-                "volume {name} has no mirror: it is on node {primary} alone, and cannot be served by another"
-            )));
+            return Err(Refusal::Impossible(
+                message!("move-volume-not-mirrored", volume = name, node = primary).into(),
+            ));
         }
         if primary != self.node {
-            return Err(Refusal::Elsewhere(format!("volume {name} is served by node {primary}")));
+            return Err(Refusal::Elsewhere(
+                message!("volume-served-by-other-node", volume = name, node = primary).into(),
+            ));
         }
         if record.home.as_ref().is_some_and(|home| *home != to) {
-            // It would return by itself in a minute.
+            // Otherwise it would fail back to its home within a minute.
             let command = Command::SetHome { volume: name.clone(), home: Some(to.clone()) };
             self.machine.apply(vec![command]).await?;
         }
         if !self.engine.ask(|reply| Request::HandOver(id, reply)).await? {
-            return Err(Refusal::Impossible(format!(
-                "volume {name} is not in sync on both nodes, so {to} cannot take it: `gemel status` says how far it is"
-            )));
+            return Err(Refusal::Impossible(
+                message!("move-volume-not-in-sync", volume = name, node = to).into(),
+            ));
         }
         if !self.volume_becomes(&name, |record| record.primary == to).await {
-            return Err(Refusal::Impossible(format!(
-                "volume {name} was not taken by {to} in time; `gemel status` says who serves it"
-            )));
+            return Err(Refusal::Impossible(message!("move-timed-out", volume = name, node = to).into()));
         }
         self.volume(name.as_str()).await
     }
 
-    /// The node that is primary of fewer volumes.
+    /// The node that is the primary of the fewest volumes.
     fn less_busy_node(&self, state: &ControlState) -> NodeName {
         let load = |node: &NodeName| state.volumes().filter(|record| record.primary == *node).count();
         let nodes = state.nodes().filter(|(_, node)| !node.is_in_maintenance).map(|(name, _)| name);
         nodes.min_by_key(|name| load(name)).cloned().unwrap_or_else(|| self.node.clone())
     }
 
-    /// Waits a while until a volume of a pair is what is wanted.
+    /// Waits, with a timeout, until a volume's record satisfies `is_wanted`. Always false on a single node.
     pub(super) async fn volume_becomes(
         &self,
         name: &VolumeName,
@@ -159,23 +161,23 @@ impl Control {
         let resize = Command::ResizeVolume { name: name.clone(), size_bytes, may_shrink };
         self.machine.check(resize.clone())?;
         let refusal = |error| match error {
-            // It is being opened, or closed as it moves away: to be looked for again.
+            // The volume is being opened, or closed for a move: the caller should look up its primary again.
             EngineError::NoSuchVolume(_) => {
-                Refusal::Elsewhere(format!("volume {name} is not served at this moment"))
+                Refusal::Elsewhere(message!("volume-temporarily-not-served", volume = name).into())
             }
             error => error.into(),
         };
         if size_bytes >= before_bytes {
-            // An earlier shrink may have left something beyond the old end.
+            // An earlier shrink may have left data beyond the old end.
             let prepared = self.engine.ask(|reply| Request::PrepareGrowth(id, size_bytes, reply)).await;
             prepared.map_err(refusal)?;
         }
-        // Recorded before hosts see it. What they write beyond a size that is not on record is lost when the volume is
-        // opened again; and when it shrinks, what lies beyond the end may be half gone after a crash.
+        // Record the size before hosts see it. Writes beyond the recorded size would be lost when the volume is
+        // reopened, and after a crash during a shrink the data beyond the new end may be partly gone.
         self.machine.apply(vec![resize]).await.map_err(|error| match error {
-            Refusal::Unknown(text) => Refusal::Unknown(format!(
-                "{text}; if volume {name} has the new size then, repeat the command all the same: hosts see it after that"
-            )),
+            Refusal::Unknown(error) => {
+                Refusal::Unknown(message!("resize-outcome-unknown", error, volume = name).into())
+            }
             error => error,
         })?;
         let label = self.look(|state| super::machine::spec(state, state.volume_by_id(id)?).label);
@@ -184,13 +186,13 @@ impl Control {
         let resized = self.engine.ask(|reply| Request::ResizeVolume(id, size_bytes, reply)).await;
         resized.map_err(refusal)?;
         let (from, to) = (show_size(before_bytes), show_size(size_bytes));
-        self.events.info("volume-resized", format!("volume {name} was resized from {from} to {to}"), &[]);
+        self.events.log_info("volume-resized", message!("volume-resized", volume = name, from, to), &[]);
         self.volume(name.as_str()).await
     }
 
-    /// Sets what a volume that this node serves may take of what all share.
+    /// Sets the rate limits, quota and space reservation of a volume that this node serves.
     ///
-    /// `peer` is the pool of the other node, if there is one and it can be reached.
+    /// `peer` is the other node's pool, if there is another node and it is reachable.
     pub async fn set_volume(
         &self,
         request: messages::SetVolumeRequest,
@@ -203,9 +205,7 @@ impl Control {
         let mut limits = record.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?.limits;
         for bytes in [request.quota_bytes, request.reserved_bytes].into_iter().flatten() {
             if (1..gemel_cluster::state::volume::SMALLEST_VOLUME_BYTES).contains(&bytes) {
-                return Err(Refusal::Invalid(format!(
-                    "{bytes} bytes is too small for a quota or a reservation: add a unit, as in 200G, or write 0 for none"
-                )));
+                return Err(Refusal::Invalid(message!("quota-or-reservation-too-small", bytes).into()));
             }
         }
         limits.iops = request.iops.unwrap_or(limits.iops);
@@ -217,7 +217,7 @@ impl Control {
         }
         let set = Command::SetVolumeLimits { volume: name.clone(), limits };
         if changed(&self.machine.apply(vec![set]).await?) {
-            // Of a mirrored volume the data thread hears by the state, on whichever node serves it.
+            // For a mirrored volume, the data plane of its primary gets the limits from the control state.
             let told = self
                 .engine
                 .ask(|reply| Request::SetLimits(id, rate_limits(limits), space_rule(limits), reply))
@@ -225,20 +225,25 @@ impl Control {
             if !matches!(told, Ok(()) | Err(EngineError::NoSuchVolume(_))) {
                 told?;
             }
-            let show = |limit: u64, shown: String| if limit == 0 { "no limit".to_owned() } else { shown };
-            let message = format!(
-                "limits of volume {name} are: operations in a second {}, bytes in a second {}, space {}; reserved for it: {}",
-                show(limits.iops, limits.iops.to_string()),
-                show(limits.bytes_per_second, show_size(limits.bytes_per_second)),
-                show(limits.quota_bytes, show_size(limits.quota_bytes)),
-                show_size(limits.reserved_bytes)
+            let show = |limit: u64, shown: String| match limit {
+                0 => message!("volume-limit-none"),
+                _ => Message::plain(shown),
+            };
+            let message = message!(
+                "volume-limits-set",
+                volume = name,
+                iops = show(limits.iops, limits.iops.to_string()),
+                bandwidth =
+                    show(limits.bytes_per_second, format!("{}/s", show_size(limits.bytes_per_second))),
+                quota = show(limits.quota_bytes, show_size(limits.quota_bytes)),
+                reserved = show_size(limits.reserved_bytes),
             );
-            self.events.info("volume-limits", message, &[("volume", name.to_string())]);
+            self.events.log_info("volume-limits", message, &[("volume", name.to_string())]);
         }
         self.volume(name.as_str()).await
     }
 
-    /// Refuses what the pools could not keep for a volume beside what they keep for others.
+    /// Refuses a space reservation that the pools cannot honor in addition to those of other volumes.
     async fn check_reservation(
         &self,
         id: VolumeId,
@@ -248,7 +253,7 @@ impl Control {
         let report = self.report().await?;
         let taken = |id| report.volume(id).map_or(0, |volume| volume.used_bytes + volume.snapshot_bytes);
         let (missing, is_mirrored) = self.machine.read(|state| {
-            // What is kept and not filled yet, of the volumes that are on the pool of this node.
+            // The reserved space that is still unused, for the volumes in this node's pool.
             let missing = |record: &VolumeRecord| {
                 let reserved = if record.id == id { reserved_bytes } else { record.limits.reserved_bytes };
                 let is_here = record.redundancy == Redundancy::Mirrored || record.primary == self.node;
@@ -259,12 +264,8 @@ impl Control {
             (sum, record.is_some_and(|record| record.redundancy == Redundancy::Mirrored))
         });
         let too_much = |node: &str, free: u64| {
-            Refusal::Impossible(format!(
-                "the pool of node {node} has {} free, and {} would have to be kept for volumes: less can be reserved, or \
-                 space is to be made first",
-                show_size(free),
-                show_size(missing)
-            ))
+            let (free, needed) = (show_size(free), show_size(missing));
+            Refusal::Impossible(message!("space-reservation-too-large", node, free, needed).into())
         };
         let own = &report.pool;
         let free = own.capacity_bytes.saturating_sub(own.used_bytes);
@@ -276,16 +277,15 @@ impl Control {
                 let free = pool.capacity_bytes.saturating_sub(pool.used_bytes);
                 if missing > free { Err(too_much(&pool.node, free)) } else { Ok(()) }
             }
-            None if is_mirrored && reserved_bytes > 0 => Err(Refusal::Impossible(
-                "the other node cannot be asked whether its pool has the space: try again when it is there"
-                    .to_owned(),
-            )),
+            None if is_mirrored && reserved_bytes > 0 => {
+                Err(Refusal::Impossible(message!("space-reservation-needs-peer").into()))
+            }
             _ => Ok(()),
         }
     }
 
-    /// Deletes a volume and gives its space back. That no host is logged in to it, through whichever node, is the caller's
-    /// to see to.
+    /// Deletes a volume and reclaims its space. The caller must ensure that no host is logged in to it through either
+    /// node.
     pub async fn delete_volume(&self, request: messages::DeleteVolumeRequest) -> Result<(), Refusal> {
         let name: VolumeName = request.name.parse()?;
         let mut turn = self.turn().await;
@@ -297,15 +297,12 @@ impl Control {
         self.machine.apply(vec![delete]).await?;
         self.send_access().await?;
         self.purge(&mut turn).await?;
-        self.events.info(
-            "volume-deleted",
-            format!("volume {name} of {} was deleted", show_size(size_bytes)),
-            &[],
-        );
+        let message = message!("volume-deleted", volume = name, size = show_size(size_bytes));
+        self.events.log_info("volume-deleted", message, &[]);
         Ok(())
     }
 
-    /// Gives the space of deleted volumes back, as far as that can be; says what failed.
+    /// Reclaims the space of as many deleted volumes as possible. Returns an error if any of them fails.
     pub(super) async fn purge(&self, opened: &mut BTreeSet<VolumeId>) -> Result<(), Refusal> {
         let mut outcome = Ok(());
         for id in self.volumes_to_purge() {
@@ -327,13 +324,13 @@ impl Control {
         self.machine.read(|state| state.volume(&name).map(|record| record.primary.clone()))
     }
 
-    /// One volume, for who goes by its sessions: it waits for as long as the data thread does not answer.
+    /// One volume, for a caller that relies on its session count. Waits for the data plane without a timeout.
     pub async fn volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
         let report = self.report().await?;
         self.volume_by(name, &report)
     }
 
-    /// The same for who only looks.
+    /// One volume, for read-only callers. Does not wait for a hung data plane.
     pub async fn look_at_volume(&self, name: &str) -> Result<messages::Volume, Refusal> {
         let report = self.report_in_time().await?;
         self.volume_by(name, &report)
@@ -347,7 +344,7 @@ impl Control {
         })
     }
 
-    /// All volumes, for who only looks.
+    /// All volumes, for read-only callers.
     pub async fn volumes(&self) -> Result<Vec<messages::Volume>, Refusal> {
         let report = self.report_in_time().await?;
         Ok(self.machine.read(|state| {
@@ -355,35 +352,33 @@ impl Control {
         }))
     }
 
-    /// Number and size of a volume that this node serves.
+    /// The ID and size of a volume that this node serves.
     pub(super) fn find(&self, name: &VolumeName) -> Result<(VolumeId, u64), Refusal> {
         self.machine.read(|state| {
             let record = state.volume(name).ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?;
             if record.primary != self.node {
-                return Err(Refusal::Elsewhere(format!(
-                    "volume {name} is served by node {}",
-                    record.primary
-                )));
+                let message = message!("volume-served-by-other-node", volume = name, node = record.primary);
+                return Err(Refusal::Elsewhere(message.into()));
             }
             Ok((record.id, record.size_bytes))
         })
     }
 }
 
-/// Longest that a change of who serves a volume is waited for.
+/// Timeout for a change of a volume's primary.
 const LONGEST_CHANGE: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// What a volume may take of the pool, as the data thread takes it.
+/// A volume's quota and space reservation, in the data plane's form.
 pub fn space_rule(limits: VolumeLimits) -> SpaceRule {
     SpaceRule { quota_bytes: limits.quota_bytes, reserved_bytes: limits.reserved_bytes }
 }
 
-/// Limits as the data thread takes them.
+/// A volume's rate limits, in the data plane's form.
 pub fn rate_limits(limits: VolumeLimits) -> RateLimits {
     RateLimits { operations_per_second: limits.iops, bytes_per_second: limits.bytes_per_second }
 }
 
-/// Whether a command changed something, for those that may be repeated.
+/// Whether idempotent commands changed anything.
 pub(super) fn changed(outcomes: &[Outcome]) -> bool {
     outcomes
         .iter()

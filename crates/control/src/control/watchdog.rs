@@ -1,5 +1,5 @@
-//! Finds what does not heal by itself: a state directory that can't be written, a mirror connection that does not come about,
-//! and a resync or a rebuild that makes no progress.
+//! Detects problems that do not resolve themselves: an unwritable state directory, a mirror connection that stays down,
+//! and a resync or rebuild that makes no progress.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -9,15 +9,16 @@ use super::attention::Kind;
 use super::operation::mirrored;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
+use gemel_message::{Message, message};
 use gemel_node::engine::{DiskState, EngineReport};
 use gemel_rpc::management::{Attention, Severity};
 use gemel_rpc::time::show_duration;
 
-/// What the watchdog has seen.
+/// The watchdog's observations.
 #[derive(Default)]
 pub(super) struct Findings {
     /// Why the state directory can't be written.
-    state_trouble: Option<String>,
+    state_trouble: Option<Message>,
     /// The other node is reachable, and the mirror connection to it is down.
     mirror_down: Unchanged<()>,
     /// Volumes that the other node lacks, blocks copied, and the sum of the cursors.
@@ -37,24 +38,25 @@ impl<T: PartialEq> Unchanged<T> {
         }
     }
 
-    /// For how long, if that is at least `limit`.
+    /// How long the value has been unchanged, if that is at least `limit`.
     fn for_at_least(&self, limit: Duration) -> Option<Duration> {
         self.0.as_ref().map(|(_, since)| since.elapsed()).filter(|elapsed| *elapsed >= limit)
     }
 }
 
 impl Control {
-    /// Watches until the node should start again: its Raft log has failed with the state directory, which works again.
+    /// Runs the watchdog. Returns when the node should restart: its Raft log failed while the state directory was
+    /// unwritable, and the directory is writable again.
     pub async fn watch(self: Arc<Self>) {
         let mut was_unwritable = false;
         loop {
             let records = self.records.clone();
             let trouble = tokio::task::spawn_blocking(move || records.trouble()).await.unwrap_or_default();
             let is_writable = trouble.is_none();
-            self.note_state_trouble(trouble);
+            self.note_state_trouble(trouble.map(Message::from));
             let status = self.quorum().map(|quorum| quorum.status());
             let failed = status.filter(|status| status.view.failure.is_some());
-            // Alone it could not begin to serve again.
+            // Without a reachable member, the node could not resume service after a restart.
             if was_unwritable
                 && is_writable
                 && failed.as_ref().is_some_and(|status| status.peers.iter().any(|peer| peer.is_reachable))
@@ -69,23 +71,26 @@ impl Control {
         }
     }
 
-    fn note_state_trouble(&self, trouble: Option<String>) {
+    fn note_state_trouble(&self, trouble: Option<Message>) {
         let before = std::mem::replace(&mut self.findings().state_trouble, trouble.clone());
         match (before, trouble) {
-            (None, Some(trouble)) => self.events.error("state-unwritable", self.state_message(&trouble), &[]),
+            (None, Some(trouble)) => {
+                self.events.log_error("state-unwritable", self.state_message(&trouble), &[])
+            }
             (Some(_), None) => {
-                let message = format!("the state directory of node {} can be written again", self.node);
-                self.events.info("state-writable", message, &[]);
+                let message = message!("state-directory-writable-again", node = self.node);
+                self.events.log_info("state-writable", message, &[]);
             }
             _ => {}
         }
     }
 
-    fn state_message(&self, trouble: &str) -> String {
-        format!(
-            "the state directory of node {} ({}) cannot be written: {trouble}",
-            self.node,
-            self.records.path().display()
+    fn state_message(&self, reason: &Message) -> Message {
+        message!(
+            "status-state-directory-unwritable",
+            node = self.node,
+            path = self.records.path().display(),
+            reason
         )
     }
 
@@ -115,9 +120,7 @@ impl Control {
     ) -> Vec<Attention> {
         let (node, mut items) = (&self.node, Vec::new());
         if let Some(trouble) = self.findings().state_trouble.clone() {
-            let action = format!(
-                "free space on the system disk of node {node}, or repair it: the node then recovers by itself"
-            );
+            let action = message!("action-repair-system-disk", node);
             items.push(Kind::StateUnwritable.item(
                 Severity::Error,
                 node.as_str(),
@@ -126,48 +129,53 @@ impl Control {
             ));
         }
         if let Some((peer, reason)) = self.reachable_peer(state).zip(self.mirror_failure(report)) {
-            let message = format!("node {node} has no mirror connection to node {peer} ({reason})");
-            let action = format!(
-                "check the network and the firewall to that address. If node {peer} has a new address, correct pair.peers on \
-                 node {node} (docs/operation.md, \"Changing an address\")"
-            );
+            let message = message!("status-mirror-connection-down", node, peer, reason);
+            let action = message!("action-check-mirror-network", node, peer);
             items.push(Kind::LinkLost.item(Severity::Warning, &format!("{peer}/mirror"), message, action));
         }
-        let stalled = |about: &str, what: &str, time: Duration, cause: String| {
-            let message =
-                format!("{what} has made no progress for {}: {cause}", show_duration(time.as_secs()));
-            let action = format!(
-                "remove the cause; `gemel event list --node {node}` has details. It then goes on by itself"
-            );
-            Kind::RecoveryStalled.item(Severity::Error, about, message, action)
+        let stalled = |about: &str, message: Message| {
+            Kind::RecoveryStalled.item(
+                Severity::Error,
+                about,
+                message,
+                message!("action-unblock-recovery", node),
+            )
         };
         if let Some((peer, time)) = self.reachable_peer(state).zip(self.resync_stall()) {
-            let of_replica =
-                || report.volumes.iter().find_map(|volume| volume.part.as_ref()?.replica_trouble.clone());
+            let of_replica = || {
+                let trouble =
+                    report.volumes.iter().find_map(|volume| volume.part.as_ref()?.replica_trouble.clone());
+                trouble.map(Message::from)
+            };
             let cause = self.mirror_failure(report).or_else(of_replica).or_else(|| disk_trouble(report));
-            let cause = cause.unwrap_or_else(|| format!("node {peer} is slow to answer"));
-            items.push(stalled(peer.as_str(), &format!("the resync of node {peer}"), time, cause));
+            let cause = cause.unwrap_or_else(|| message!("stall-peer-slow", node = peer));
+            let duration = show_duration(time.as_secs());
+            items.push(stalled(
+                peer.as_str(),
+                message!("status-resync-stalled", node = peer, duration, cause),
+            ));
         }
         if let Some(time) = self.rebuild_stall() {
-            let cause = disk_trouble(report)
-                .unwrap_or_else(|| "the pool lacks space, or other disks cannot be read".to_owned());
-            items.push(stalled("", &format!("the rebuild on node {node}"), time, cause));
+            let cause = disk_trouble(report).unwrap_or_else(|| message!("stall-no-space-or-unreadable"));
+            let duration = show_duration(time.as_secs());
+            items.push(stalled("", message!("status-rebuild-stalled", node, duration, cause)));
         }
         items.into_iter().map(|item| Attention { node: node.to_string(), ..item }).collect()
     }
 
-    /// Why there is no mirror connection to the other node, when that has lasted.
-    pub(super) fn mirror_failure(&self, report: &EngineReport) -> Option<String> {
+    /// Why the mirror connection to the other node is down, once the grace period has passed.
+    pub(super) fn mirror_failure(&self, report: &EngineReport) -> Option<Message> {
         self.findings().mirror_down.for_at_least(MIRROR_GRACE)?;
-        report.mirror.as_ref().filter(|mirror| mirror.address.is_none()).map(|mirror| mirror.reason.clone())
+        let mirror = report.mirror.as_ref().filter(|mirror| mirror.address.is_none())?;
+        Some(Message::from(mirror.reason.as_str()))
     }
 
-    /// For how long the resync of the other node has stood still, when that is an alert.
+    /// How long the other node's resync has been stalled, if that is long enough for an alert.
     pub(super) fn resync_stall(&self) -> Option<Duration> {
         self.findings().resync.for_at_least(STALL)
     }
 
-    /// The same for the rebuild of a disk.
+    /// How long a disk's rebuild has been stalled, if that is long enough for an alert.
     pub(super) fn rebuild_stall(&self) -> Option<Duration> {
         self.findings().rebuild.for_at_least(STALL)
     }
@@ -181,15 +189,15 @@ impl Control {
     }
 }
 
-fn disk_trouble(report: &EngineReport) -> Option<String> {
+fn disk_trouble(report: &EngineReport) -> Option<Message> {
     let silent = report.pool.disks.iter().find(|disk| disk.silence.is_some());
-    silent.map(|disk| format!("disk {} does not answer", disk.path))
+    silent.map(|disk| message!("stall-disk-not-responding", path = disk.path))
 }
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// Longer than a node takes to start after its quorum's links are up, unless it has much to replay.
+/// Longer than a node needs to start once its quorum links are up, unless it has a long log to replay.
 const MIRROR_GRACE: Duration = Duration::from_secs(10);
-/// A recovery that stands still for so long is an alert.
+/// A resync or rebuild that makes no progress for this long raises an alert.
 const STALL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

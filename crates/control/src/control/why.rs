@@ -1,4 +1,4 @@
-//! Why something is the matter: the decisions and losses that led to it, from the node's event log.
+//! Explains active alerts: finds the decisions and failures that caused them in the node's event log.
 
 use std::ops::ControlFlow;
 
@@ -8,14 +8,14 @@ use gemel_node::engine::PoolReport;
 use gemel_node::event_log::{Event as LoggedEvent, EventLog};
 use gemel_rpc::management::{Attention, Event};
 
-/// Events that explain a matter, at most one of a kind.
+/// Maximum number of events that explain an alert. Each event kind appears at most once.
 const MOST: usize = 3;
 
 impl Control {
-    /// Says of each matter why it is so, where nobody has said it yet.
+    /// Adds the causing events to each alert that has none yet.
     pub(super) fn explain(&self, matters: &mut [Attention], pool: &PoolReport) {
         for matter in matters.iter_mut().filter(|matter| matter.why.is_empty()) {
-            // Events of disks name them by their path.
+            // Disk events identify a disk by its path.
             let disk = pool.disks.iter().find(|disk| disk.id == matter.about).map_or("", |disk| &disk.path);
             if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.name() == matter.kind) {
                 matter.why = self.why(kind, &[&matter.about, disk]);
@@ -23,8 +23,8 @@ impl Control {
         }
     }
 
-    /// The newest events that led to a matter of this kind, oldest first. They are about one of `subjects`: names of volumes or
-    /// members, identities of disks; about anything when there are none.
+    /// The newest events that caused an alert of this kind, oldest first. Each concerns one of `subjects`: volume
+    /// names, member names or disk IDs. With no subjects, any event of the right kind matches.
     pub(super) fn why(&self, kind: Kind, subjects: &[&str]) -> Vec<Event> {
         let subjects: Vec<&str> = subjects.iter().copied().filter(|subject| !subject.is_empty()).collect();
         causes(&self.log, kind, &subjects)
@@ -49,7 +49,7 @@ fn causes(log: &EventLog, kind: Kind, subjects: &[&str]) -> Vec<Event> {
     found
 }
 
-/// Whether an event is about something: says so in its evidence, or in words.
+/// Whether an event concerns `subject`: its evidence has that value, or its message has that word.
 fn names(event: &LoggedEvent, subject: &str) -> bool {
     let is_end = |character: char| character.is_whitespace() || ":,;()".contains(character);
     event.evidence.iter().any(|(_, value)| value == subject)
@@ -57,18 +57,19 @@ fn names(event: &LoggedEvent, subject: &str) -> bool {
 }
 
 impl Kind {
-    /// Whether events of this kind lead to such a matter.
+    /// Whether events of kind `event` can cause an alert of this kind.
     pub(super) fn is_led_to_by(self, event: &str) -> bool {
         self.events().0.contains(&event)
     }
 
-    /// Whether events of this kind lead to a matter of any kind.
+    /// Whether events of kind `event` can cause an alert of any kind.
     #[must_use]
     pub fn is_any_led_to_by(event: &str) -> bool {
         Self::ALL.into_iter().any(|kind| kind.is_led_to_by(event))
     }
 
-    /// Kinds of events that lead to a matter of this kind, and those that end it: what is older has nothing to do with it.
+    /// The event kinds that cause an alert of this kind, and those that clear it. Events before a clearing event are
+    /// unrelated.
     fn events(self) -> (&'static [&'static str], &'static [&'static str]) {
         match self {
             Self::NotServed | Self::NotRedundant => (
@@ -143,16 +144,16 @@ mod tests {
     fn the_newest_events_about_it_explain_a_matter() {
         let of = |name: &str| [("volume", name.to_owned())];
         let log = log_of(|events| {
-            events.warning("volume-solo", "volume x: long ago".into(), &of("x"));
-            events.info("volume-in-sync", "volume x: it is on both nodes again".into(), &of("x"));
-            events.warning("member-lost", "node b cannot be reached".into(), &[("member", "b".into())]);
-            events.warning("volume-solo", "volume y: of another one".into(), &of("y"));
-            events.warning("volume-solo", "volume x: node a goes on alone".into(), &of("x"));
-            events.info("sign-in", "anne".into(), &[]);
+            events.log_warning("volume-solo", "volume x: long ago", &of("x"));
+            events.log_info("volume-in-sync", "volume x: in sync on both nodes again", &of("x"));
+            events.log_warning("member-lost", "node b is unreachable", &[("member", "b".into())]);
+            events.log_warning("volume-solo", "volume y: another volume", &of("y"));
+            events.log_warning("volume-solo", "volume x: mirroring suspended on node a", &of("x"));
+            events.log_info("sign-in", "anne", &[]);
         });
         let why = causes(&log, Kind::NotRedundant, &["x", "b"]);
         assert_eq!(kinds(&why), ["member-lost", "volume-solo"]);
-        assert_eq!(why[1].message, "volume x: node a goes on alone");
+        assert_eq!(why[1].message, "volume x: mirroring suspended on node a");
         assert_eq!(kinds(&causes(&log, Kind::MemberUnreachable, &["b"])), ["member-lost"]);
         assert!(causes(&log, Kind::MemberUnreachable, &["c"]).is_empty());
     }
@@ -160,8 +161,8 @@ mod tests {
     #[test]
     fn an_event_is_about_what_its_words_name() {
         let log = log_of(|events| {
-            events.warning("disk-failed", "disk 1 (/dev/sdb) failed: EIO".into(), &[]);
-            events.warning("disk-failed", "disk 2 (/dev/sdbb) failed: EIO".into(), &[]);
+            events.log_warning("disk-failed", "disk 1 (/dev/sdb) failed: EIO", &[]);
+            events.log_warning("disk-failed", "disk 2 (/dev/sdbb) failed: EIO", &[]);
         });
         let why = causes(&log, Kind::DiskOutOfService, &["/dev/sdb"]);
         assert_eq!(why.len(), 1);

@@ -1,64 +1,65 @@
-//! What is due for a retention window: when a moment is to be taken, which ones may go, and when there is none at all.
+//! The policy of a retention window: when to take a recovery point, which ones to drop, and when to close the window.
 //!
-//! Guarantees: a window has no moments while there is no room for them, so that hosts can overwrite what they have; its moments
-//! do not grow too many; and a clock that is set forward makes none older than it is. Left to others: doing it ([`super::retention`]).
+//! Guarantees: a window holds no recovery points while there is no space for them, so that hosts can still overwrite
+//! their data; the number of recovery points is bounded; and setting the clock forward does not age them. Left to
+//! others: carrying out the decisions ([`super::retention`]).
 
 use gemel_base::clocks::{CertainPast, Clocks};
 use gemel_store_api::MAX_MOMENTS;
 use gemel_volume::Surplus;
 
-/// How a window and its space are.
+/// The current state of a window and of the pool's space.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Look {
-    /// Zero without a window.
+    /// Zero if the volume has no window.
     pub window_ms: u64,
-    /// At least one.
+    /// The number of recovery points; at least one.
     pub moments: u64,
-    /// Moments have to go so that hosts can write.
+    /// Space is low: recovery points must be dropped so that hosts can write.
     pub is_short: bool,
-    /// Of the pool.
+    /// The space used in the pool.
     pub used_bytes: u64,
 }
 
-/// What is to be done with the moments that there are.
+/// What to do with the existing recovery points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Due {
     Nothing,
-    /// The older half goes, for want of space.
+    /// Drop the older half, because space is low.
     Shorten,
     Drop(Surplus),
 }
 
-/// What has been done for a window. Times are of [`Clocks::uptime_ms`].
+/// The work done so far for a window. Times are on the [`Clocks::uptime_ms`] scale.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Progress {
-    /// The volume has been asked for a moment in this window.
+    /// A recovery point has been requested in this window.
     has_begun: bool,
     taken_ms: Option<u64>,
     dropped_ms: Option<u64>,
-    /// While space is short: how much of the pool was used when it was shortened, or at the least since then, and when that was.
+    /// While space is low: when the window was shortened or the pool's usage last fell, and the usage at that time.
     shortened: Option<(u64, u64)>,
-    /// There is no room for moments.
+    /// The window is closed because there is no space for recovery points.
     is_closed: bool,
-    /// When that was found last, and for how long there has to be room before a new window begins.
+    /// When a lack of space was last seen, and how long space must then be available before a new window begins.
     lacking_ms: u64,
     pause_ms: u64,
-    /// Since when none could be taken, until that is told.
+    /// Since when taking a recovery point has been failing, and whether that has been reported.
     failing_ms: Option<u64>,
     is_failure_told: bool,
     past: CertainPast,
-    /// Since when the other node is not in sync.
+    /// Since when the other node has been out of sync.
     alone_ms: Option<u64>,
-    /// At how many looks in a row the other node was being brought up to date.
+    /// The number of consecutive checks at which the other node was resyncing.
     looks_at_resync: u32,
 }
 
 impl Progress {
-    /// Whether a moment is to be taken.
+    /// Whether a recovery point is due.
     pub fn is_moment_due(&self, clocks: Clocks, pace_ms: u64) -> bool {
         let since = |then_ms: u64| clocks.uptime_ms.saturating_sub(then_ms);
         let pace_ms = pace_ms.max(match self.alone_ms.map(since) {
-            // A resync plans anew behind each moment, so a long one is left in peace.
+            // A resync replans after each recovery point, so take few of them during a long one.
             _ if self.looks_at_resync > 1 => SLOWEST_PACE_MS,
             Some(alone_ms) if alone_ms > FINE_ALONE_MS => (alone_ms / PACES_ALONE).min(SLOWEST_PACE_MS),
             _ => 0,
@@ -69,13 +70,13 @@ impl Progress {
         }
     }
 
-    /// It was looked whether the other node is behind, and is being brought up to date.
+    /// Records whether the other node is out of sync, and whether it is resyncing.
     pub fn looked(&mut self, clocks: Clocks, is_behind: bool, is_resyncing: bool) {
         self.alone_ms = is_behind.then(|| self.alone_ms.unwrap_or(clocks.uptime_ms));
         self.looks_at_resync = if is_resyncing { self.looks_at_resync.saturating_add(1) } else { 0 };
     }
 
-    /// One was taken, or nothing was new. Whether a new window begins with it.
+    /// Records that a recovery point was taken, or that nothing had changed. Returns whether this reopens the window.
     pub fn taken(&mut self, clocks: Clocks) -> bool {
         self.has_begun = true;
         self.taken_ms = Some(clocks.uptime_ms);
@@ -83,17 +84,18 @@ impl Progress {
         std::mem::replace(&mut self.is_closed, false)
     }
 
-    /// None could be taken. Whether that is to be told: it has gone on for long.
+    /// Records a failure to take a recovery point. Returns true once, when it has lasted long enough to report.
     pub fn failed(&mut self, clocks: Clocks) -> bool {
         let since_ms = *self.failing_ms.get_or_insert(clocks.uptime_ms);
         let is_long = clocks.uptime_ms.saturating_sub(since_ms) >= TOLD_AFTER_MS;
         is_long && !std::mem::replace(&mut self.is_failure_told, true)
     }
 
-    /// There is no room for a moment, or was none for a write. Whether all that there are have to go now: there was a window.
+    /// Records that a recovery point or a write found no space. Returns whether this closes an open window, in which
+    /// case all its recovery points must be dropped.
     pub fn lacked_room(&mut self, clocks: Clocks) -> bool {
         if !std::mem::replace(&mut self.has_begun, true) {
-            // It may have been long ago. If it is still so, the next answer says it.
+            // The lack of space may date from long ago. If it persists, the next reply reports it again.
             return false;
         }
         let is_new = !std::mem::replace(&mut self.is_closed, true);
@@ -106,22 +108,22 @@ impl Progress {
         is_new
     }
 
-    /// There is no window: a new one begins at once.
+    /// Records that the window is disabled. If it is enabled again, it begins at once.
     pub fn ended(&mut self) {
         (self.has_begun, self.is_closed, self.pause_ms) = (false, false, 0);
     }
 
-    /// Moments were dropped.
+    /// Records that recovery points were dropped.
     pub fn dropped(&mut self, clocks: Clocks) {
         self.dropped_ms = Some(clocks.uptime_ms);
     }
 
-    /// The older half was dropped. Whether that is the first time since there was space.
+    /// Records that the older half was dropped. Returns whether this is the first time since space became low.
     pub fn shortened(&mut self, clocks: Clocks, used_bytes: u64) -> bool {
         self.shortened.replace((clocks.uptime_ms, used_bytes)).is_none()
     }
 
-    /// What may go, or has to.
+    /// Decides which recovery points to drop.
     pub fn due(&mut self, clocks: Clocks, look: Look) -> Due {
         let oldest_ms = self.past.before_ms(clocks, look.window_ms);
         let is_past = |then_ms: Option<u64>, pause_ms: u64| {
@@ -150,27 +152,32 @@ impl Progress {
     }
 }
 
-/// From how many on moments are thinned: more than a window has of its own, and so few that there is room for others meanwhile.
+/// The count at which recovery points are thinned out. It is more than a window normally holds, and leaves headroom for
+/// new ones during the thinning.
 const MOST_MOMENTS: u64 = MAX_MOMENTS as u64 * 15 / 16;
-/// More moments than these the other node is not given: redundancy comes before a fine window.
+/// Maximum recovery points that a resync copies: redundancy matters more than a fine-grained window.
 pub(super) const MOST_FOR_REPLICA: usize = 1024;
-/// For so long the other node may be away before moments become rarer: a server restarts in that time.
+/// How long the other node may be down before recovery points are taken less often. Enough for a server to reboot.
 const FINE_ALONE_MS: u64 = 600_000;
-/// From then on they are this part of its absence apart, so that it lacks fewer than it may be given after a day.
+/// After that, the interval is the downtime divided by this number. After a day, the node still lacks fewer recovery
+/// points than a resync copies.
 const PACES_ALONE: u64 = 64;
-/// Between two moments at most, and while it is brought up to date.
+/// The maximum interval between recovery points, which also applies during a resync.
 const SLOWEST_PACE_MS: u64 = 900_000;
-/// How often moments are dropped in the time of a window: so much longer than it is it may be.
+/// How many times expired recovery points are dropped per window length. A window can exceed its length by one such
+/// step.
 const DROPS_A_WINDOW: u64 = 64;
 const LONGEST_BETWEEN_DROPS_MS: u64 = 900_000;
-/// How often a volume without a window is looked at for moments that clones had needed.
+/// How often a volume without a window is checked for recovery points that clones no longer need.
 const BETWEEN_DROPS_OF_ALL_MS: u64 = 10_000;
-/// What dropped moments give back is counted little by little, by merges of the map: for so long nothing has come when that is all.
+/// Map merges account for freed space gradually. The accounting is considered complete once usage has not fallen for
+/// this long.
 const RECOUNT_MS: u64 = 60_000;
-/// For how long there has to be room before a new window begins: at first, and when each one ends for want of room.
+/// How long space must be available before a new window begins: initially, and at most, if windows keep closing for
+/// lack of space.
 const PAUSE_MS: u64 = 600_000;
 const LONGEST_PAUSE_MS: u64 = 86_400_000;
-/// For how long no moment can be taken before that is told.
+/// How long taking recovery points must fail before that is reported.
 const TOLD_AFTER_MS: u64 = 60_000;
 
 #[cfg(test)]
@@ -180,7 +187,7 @@ mod tests {
     const BEGIN: u64 = 1_800_000_000_000;
     const HOUR: u64 = 3_600_000;
 
-    /// So long after the start, by a clock that is ahead.
+    /// The clocks at `uptime_ms`, with a system clock that is `ahead_ms` fast.
     fn clocks(uptime_ms: u64, ahead_ms: u64) -> Clocks {
         let steady_ms = BEGIN + uptime_ms;
         Clocks { unix_ms: steady_ms + ahead_ms, steady_ms, uptime_ms }
@@ -196,20 +203,23 @@ mod tests {
         assert!(progress.is_moment_due(clocks(0, 0), 900));
         assert!(!progress.taken(clocks(0, 0)));
         assert!(!progress.is_moment_due(clocks(500, 0), 900) && progress.is_moment_due(clocks(900, 0), 900));
-        assert!(progress.lacked_room(clocks(1000, 0)), "all go");
-        assert!(!progress.lacked_room(clocks(5000, 0)), "they have gone");
+        assert!(progress.lacked_room(clocks(1000, 0)), "all recovery points are dropped");
+        assert!(!progress.lacked_room(clocks(5000, 0)), "the window is already closed");
         assert!(!progress.is_moment_due(clocks(4000 + PAUSE_MS, 0), 900));
-        // Those that could not be dropped at once.
+        // Recovery points that could not be dropped at once are dropped later.
         assert_eq!(progress.due(clocks(6000, 0), look()), Due::Drop(Surplus::All));
         assert!(progress.is_moment_due(clocks(5000 + PAUSE_MS, 0), 900));
         assert!(progress.taken(clocks(5000 + PAUSE_MS, 0)), "a new window");
-        // Soon again: then it takes longer.
+        // If space runs out again soon, the pause is longer.
         assert!(progress.lacked_room(clocks(2 * PAUSE_MS, 0)));
         assert!(!progress.is_moment_due(clocks(3 * PAUSE_MS, 0), 900));
         assert!(progress.is_moment_due(clocks(4 * PAUSE_MS, 0), 900));
         progress.ended();
-        assert!(progress.is_moment_due(clocks(2 * PAUSE_MS, 0), 900), "who sets it anew has it at once");
-        assert!(!progress.lacked_room(clocks(2 * PAUSE_MS, 0)), "there was none before it began");
+        assert!(
+            progress.is_moment_due(clocks(2 * PAUSE_MS, 0), 900),
+            "a window that is set again begins at once"
+        );
+        assert!(!progress.lacked_room(clocks(2 * PAUSE_MS, 0)), "the lack of space predates the window");
         assert!(progress.is_moment_due(clocks(4 * PAUSE_MS, 0), 900));
     }
 
@@ -224,7 +234,7 @@ mod tests {
         assert_eq!(progress.due(clocks(10_000, 0), short(89)), Due::Nothing, "it is being counted");
         assert_eq!(progress.due(clocks(5000 + RECOUNT_MS, 0), short(89)), Due::Nothing);
         assert_eq!(progress.due(clocks(10_000 + RECOUNT_MS, 0), short(89)), Due::Shorten);
-        assert!(!progress.shortened(clocks(10_000 + RECOUNT_MS, 0), 89), "told already");
+        assert!(!progress.shortened(clocks(10_000 + RECOUNT_MS, 0), 89), "already reported");
         assert_eq!(progress.due(clocks(15_000 + RECOUNT_MS, 0), look()), Due::Nothing);
         assert!(progress.shortened(clocks(HOUR, 0), 90), "there was space in between");
     }
@@ -238,7 +248,10 @@ mod tests {
         for (hours, step) in [(1, 1), (8, 1), (9, 2), (24, 3), (168, 21), (720, 90)] {
             let seconds = hours * 3600;
             assert_eq!(gemel_volume::seconds_between_moments(seconds), step);
-            assert!((seconds + seconds / DROPS_A_WINDOW) / step < MOST_MOMENTS, "none is thinned by itself");
+            assert!(
+                (seconds + seconds / DROPS_A_WINDOW) / step < MOST_MOMENTS,
+                "a normal window is not thinned"
+            );
         }
     }
 
@@ -281,9 +294,9 @@ mod tests {
         let forward = 100 * HOUR;
         assert_eq!(oldest(2 * HOUR, forward), BEGIN - 6 * HOUR);
         assert_eq!(oldest(9 * HOUR, forward), BEGIN + HOUR);
-        // By now all there are have been taken by the present clock.
+        // By now, all remaining recovery points were taken with the current clock setting.
         assert_eq!(oldest(10 * HOUR, forward), BEGIN + forward + 2 * HOUR);
-        // Put right, and forward once more.
+        // The clock is corrected, then set forward again.
         assert_eq!(oldest(11 * HOUR, 0), BEGIN + 3 * HOUR);
         assert_eq!(oldest(12 * HOUR, forward), BEGIN + 4 * HOUR);
     }

@@ -1,36 +1,37 @@
-//! How disks conduct themselves in the pool: how many of their blocks had to be rebuilt, and how long they take, by comparison
-//! with the others.
+//! Detects failing disks from their behaviour in the pool: how many of their blocks had to be rebuilt, and their
+//! latency compared with the other disks.
 //!
-//! What a disk is blamed for is far beyond what a healthy one does, and the others do not: load makes all disks slow, and
-//! all of them have the same load.
+//! A disk is flagged only if it is far worse than a healthy disk and than the other disks. All disks carry the same
+//! load, so load slows them all equally.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use gemel_message::{Message, message};
 use gemel_node::engine::{DiskReport, DiskState};
 
-/// What is known of the disks.
+/// The observed behaviour of the disks.
 #[derive(Default)]
 pub(super) struct Conduct {
-    /// By identity.
+    /// By disk ID.
     disks: BTreeMap<String, Record>,
 }
 
 #[derive(Default)]
 struct Record {
-    /// Errors since the start, as they were at times of the last day.
+    /// Samples of the cumulative error count over the last day.
     errors: VecDeque<(Instant, u64)>,
-    /// Operations and their time, at the last look.
+    /// Operation count and total time at the last poll.
     operations: (u64, Duration),
-    /// Looks in a row in which it was much slower than the others, or was not after it had been.
+    /// Consecutive polls in which the disk was much slower than the others (`slow`), or was not (`well`).
     slow: u32,
     well: u32,
-    /// What it was blamed for last: time for an operation, its own and the others'.
+    /// While the disk is flagged as slow: its time per operation, and that of the others.
     slowness: Option<(Duration, Duration)>,
 }
 
 impl Conduct {
-    /// Takes note of how the disks are, and says which ones are not to be trusted and why, by path.
+    /// Records the disks' counters. Returns the failing disks by path, each with the reason.
     pub(super) fn observe(&mut self, now: Instant, disks: &[DiskReport]) -> BTreeMap<String, String> {
         let members: Vec<&DiskReport> = disks.iter().filter(|disk| disk.state == DiskState::Ok).collect();
         self.disks.retain(|id, _| members.iter().any(|disk| disk.id == *id));
@@ -47,29 +48,29 @@ impl Conduct {
                 record.compare(own, others);
             }
             if let Some(reason) = record.blame() {
-                blamed.insert(disk.path.clone(), reason);
+                blamed.insert(disk.path.clone(), String::from(reason));
             }
         }
         blamed
     }
 
-    /// Whether a disk is blamed for being slow.
+    /// Whether a disk is flagged as slow.
     pub(super) fn is_slow(&self, disk: &DiskReport) -> bool {
         self.disks.get(&disk.id).is_some_and(|record| record.slowness.is_some())
     }
 }
 
 impl Record {
-    /// Takes the figures of a look; the time that an operation took on average since the last one, if there were enough.
+    /// Records one poll. Returns the mean time per operation since the previous poll, if there were enough operations.
     fn note(&mut self, now: Instant, disk: &DiskReport) -> Option<Duration> {
         let errors = disk.errors[0];
         if self.errors.back().is_some_and(|(_, before)| *before > errors) {
-            self.errors.clear(); // counted anew
+            self.errors.clear(); // the counter was reset
         }
         while self.errors.get(1).is_some_and(|(at, _)| now.duration_since(*at) >= WINDOW) {
             self.errors.pop_front();
         }
-        // The newest one is replaced until it is old enough to stay.
+        // The newest sample is overwritten until it is old enough to keep.
         let last = self.errors.len().checked_sub(2).and_then(|before| self.errors.get(before));
         if last.is_some_and(|(at, _)| now.duration_since(*at) < STEP) {
             self.errors.pop_back();
@@ -96,17 +97,17 @@ impl Record {
         }
     }
 
-    fn blame(&self) -> Option<String> {
+    fn blame(&self) -> Option<Message> {
         let errors = match (self.errors.front(), self.errors.back()) {
             (Some((_, first)), Some((_, last))) => last - first,
             _ => 0,
         };
         if errors >= MANY_ERRORS {
-            return Some(format!("within a day {errors} of its blocks could not be read or were wrong"));
+            return Some(message!("disk-health-many-errors", count = errors));
         }
         let (own, others) = self.slowness?;
         let (own, others) = (own.as_secs_f64() * 1e3, others.as_secs_f64() * 1e3);
-        Some(format!("it is slow: {own:.0} ms for a read or write, the other disks {others:.1} ms"))
+        Some(message!("disk-health-slow", own = format!("{own:.0}"), others = format!("{others:.1}")))
     }
 }
 
@@ -115,15 +116,15 @@ fn median(mut times: Vec<Duration>) -> Option<Duration> {
     times.get(times.len() / 2).copied()
 }
 
-/// How long errors count.
+/// The period over which errors are counted.
 const WINDOW: Duration = Duration::from_secs(24 * 3600);
-/// How far apart the counts of errors are that are kept.
+/// Interval between retained error samples.
 const STEP: Duration = Duration::from_secs(600);
-/// More in a day than a disk has that is well: makers promise less than one in 10^14 bits that are read.
+/// More errors per day than a healthy disk has: manufacturers specify fewer than one per 10^14 bits read.
 const MANY_ERRORS: u64 = 100;
-/// Fewer between two looks say nothing.
+/// Minimum number of operations between two polls for a meaningful mean.
 const FEWEST_OPERATIONS: u32 = 20;
-/// Whoever is faster is not slow.
+/// A disk with a lower latency is never flagged as slow.
 const SLOW: Duration = Duration::from_millis(50);
 const TIMES_SLOWER: u32 = 8;
 const LOOKS_TO_BLAME: u32 = 30;
@@ -150,7 +151,7 @@ mod tests {
             Self { now: Instant::now(), conduct: Conduct::default(), disks: (0..3).map(disk).collect() }
         }
 
-        /// Until the next look the disks took so many milliseconds for each of so many operations.
+        /// Simulates one poll interval in which each disk did `count` operations of the given duration.
         fn look(&mut self, count: u64, millis: [u64; 3]) -> Vec<String> {
             self.now += BETWEEN_LOOKS;
             for (disk, millis) in self.disks.iter_mut().zip(millis) {
@@ -172,7 +173,7 @@ mod tests {
         for _ in 0..29 {
             assert!(pool.look(100, slow).is_empty());
         }
-        let blamed = "it is slow: 400 ms for a read or write, the other disks 5.0 ms";
+        let blamed = "high latency: 400 ms per operation, compared with 5.0 ms on the other disks";
         assert_eq!(pool.look(100, slow), [blamed]);
         assert!(pool.conduct.is_slow(&pool.disks[1]) && !pool.conduct.is_slow(&pool.disks[0]));
         assert_eq!(pool.look(10, well), [blamed], "too little to tell");
@@ -198,12 +199,12 @@ mod tests {
         pool.disks[2].errors[0] = 70;
         assert_eq!(minutes(&mut pool, 10), Some(vec![]), "they were there at the start");
         pool.disks[2].errors[0] = 170;
-        let blamed = "within a day 100 of its blocks could not be read or were wrong";
+        let blamed = "100 unreadable or corrupt blocks in 24 hours";
         assert_eq!(minutes(&mut pool, 1), Some(vec![blamed.to_owned()]));
         assert_eq!(minutes(&mut pool, 23 * 60), Some(vec![blamed.to_owned()]));
         assert_eq!(minutes(&mut pool, 2 * 60), Some(vec![]));
         assert!(pool.conduct.disks["id2"].errors.len() < 200, "bounded");
-        // Another disk is in its place.
+        // The disk has been replaced.
         pool.disks[2].errors[0] = 0;
         assert_eq!(minutes(&mut pool, 1), Some(vec![]));
     }

@@ -1,10 +1,10 @@
-//! Which of the pool's disks are not to be trusted: by what devices say of themselves ([`smart`]), and by how they
-//! conduct themselves in the pool ([`conduct`]). What is found is told in an event and in the status.
+//! Detects failing pool disks, from their own health data ([`smart`]) and from their behaviour in the pool
+//! ([`conduct`]). Findings appear as events and in the status.
 //!
-//! Such a disk is retired before it fails, when that puts nothing at risk: a spare waits, and all other disks are well and
-//! have all that they should have. Else it goes on being used, and it is up to the administrator.
+//! A failing disk is retired before it fails, if that is safe: a spare is available, and all other disks are healthy
+//! and fully rebuilt. Otherwise it stays in use and the administrator decides.
 //!
-//! Left to others: disks that fail a write or hang, which the pool gives up by itself.
+//! The pool itself handles disks that fail a write or hang.
 
 mod conduct;
 mod smart;
@@ -16,24 +16,25 @@ use std::time::{Duration, Instant};
 
 use self::conduct::Conduct;
 use super::control::Control;
+use gemel_message::message;
 use gemel_node::engine::{DiskReport, DiskState, PoolReport};
 use gemel_node::event_log::EventReporter;
 
-/// What a device says of its health.
+/// The health of a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// It is a file, which has none of its own.
+    /// The disk is a file, which has no health data.
     File,
-    /// Nothing is known, for this reason.
+    /// The health is unknown, for this reason.
     Unknown(String),
-    /// It is well; what else it says.
+    /// The device is healthy; the text has further details.
     Good(String),
-    /// It is about to fail, or has begun to.
+    /// The device is failing or about to fail.
     Failing(String),
 }
 
 impl Health {
-    /// A word for it.
+    /// The state as one word.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -44,7 +45,7 @@ impl Health {
         }
     }
 
-    /// What the device says, or why nothing is known.
+    /// The device's details, or why its health is unknown.
     #[must_use]
     pub fn detail(&self) -> &str {
         match self {
@@ -54,10 +55,10 @@ impl Health {
     }
 }
 
-/// By a disk's path.
+/// Health by disk path.
 pub type HealthByPath = BTreeMap<String, Health>;
 
-/// Looks for ever; retires what is not to be trusted, if that is wanted.
+/// Monitors the disks forever. Retires failing disks if `retires` is set.
 pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
     let (mut devices, mut known, mut conduct) =
         (HealthByPath::new(), HealthByPath::new(), Conduct::default());
@@ -85,7 +86,7 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
             known.clone_from(&now);
             control.set_disk_health(now);
             let wanted = to_be_retired(&report.pool, &known).filter(|_| retires);
-            // One that was refused once is told of, and left to the administrator.
+            // If retiring a disk is refused, that is reported once and left to the administrator.
             if let Some((disk, reason)) = wanted.filter(|(disk, _)| !refused.contains(&disk.id))
                 && !control.retire_disk(disk, reason, !conduct.is_slow(disk)).await
             {
@@ -100,7 +101,7 @@ fn is_there(disk: &&DiskReport) -> bool {
     !disk.path.is_empty() && !matches!(disk.state, DiskState::Failed | DiskState::Missing)
 }
 
-/// The disk that is not to be trusted, and why, when there is one alone and nothing is put at risk without it.
+/// The disk to retire and the reason, if exactly one disk is failing and it can be retired safely.
 fn to_be_retired<'a>(pool: &'a PoolReport, known: &'a HealthByPath) -> Option<(&'a DiskReport, &'a str)> {
     let failing = |disk: &'a DiskReport| match known.get(&disk.path) {
         Some(Health::Failing(reason)) => Some((disk, reason.as_str())),
@@ -109,7 +110,7 @@ fn to_be_retired<'a>(pool: &'a PoolReport, known: &'a HealthByPath) -> Option<(&
     let (spares, members): (Vec<_>, Vec<_>) =
         pool.disks.iter().partition(|disk| disk.state == DiskState::Spare);
     let is_whole = members.iter().all(|disk| disk.state == DiskState::Ok) && !pool.offline;
-    // Which one of several takes its place is not for this to say.
+    // The pool chooses the spare, so all spares must be healthy.
     let has_spare = !spares.is_empty() && spares.into_iter().all(|spare| failing(spare).is_none());
     let failing: Vec<_> = members.into_iter().filter_map(failing).collect();
     match failing.as_slice() {
@@ -124,21 +125,20 @@ fn tell(events: &EventReporter, node: &str, disk: &DiskReport, before: Option<&H
     let was_failing = matches!(before, Some(Health::Failing(_)));
     match now {
         Health::Failing(detail) if !was_failing => {
-            let message =
-                format!("disk {} ({}) of node {node} is not to be trusted: {detail}", disk.id, disk.path);
-            events.warning("disk-failing", message, &evidence);
+            let message = message!("disk-health-failing", disk = disk.id, path = disk.path, node, detail);
+            events.log_warning("disk-failing", message, &evidence);
         }
         Health::Good(_) if was_failing => {
-            let message = format!("disk {} ({}) of node {node} is well again", disk.id, disk.path);
-            events.info("disk-well", message, &evidence);
+            let message = message!("disk-health-recovered", disk = disk.id, path = disk.path, node);
+            events.log_info("disk-well", message, &evidence);
         }
         _ => {}
     }
 }
 
-/// How often the pool's own figures are looked at.
+/// Interval between polls of the pool's counters.
 const BETWEEN_LOOKS: Duration = Duration::from_secs(10);
-/// How often devices are asked, about.
+/// Approximate interval between SMART queries.
 const BETWEEN_QUESTIONS: Duration = Duration::from_secs(15 * 60);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What a device says of its own health: SMART, as smartmontools (`smartctl`) reads it.
+//! Reads a device's SMART health data with `smartctl` from smartmontools.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,29 +6,34 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::Health;
+use gemel_message::{Message, message};
 
-/// Asks the device under `path`. `suspicions` counts the answers in a row that had bad sectors.
+/// Queries the device behind `path`. `suspicions` counts the consecutive queries that reported bad sectors.
 pub(super) async fn look(path: &Path, suspicions: &mut u32) -> Health {
     let device = match device_under(path) {
         Ok(Some(device)) => device,
         Ok(None) => return Health::File,
-        Err(error) => return Health::Unknown(format!("{} cannot be looked at: {error}", path.display())),
+        Err(error) => {
+            return Health::Unknown(
+                message!("smart-device-inaccessible", path = path.display(), error).into(),
+            );
+        }
     };
     let mut command = tokio::process::Command::new(PROGRAM);
     command.args(["--json", "--info", "--health", "--attributes"]).arg(&device).kill_on_drop(true);
     command.stdin(std::process::Stdio::null()).stderr(std::process::Stdio::null());
     match tokio::time::timeout(LIMIT, command.output()).await {
-        // What its status says is in the answer too.
+        // The exit status is redundant: the output has the same information.
         Ok(Ok(output)) => understand(&output.stdout, suspicions),
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
-            Health::Unknown("smartctl is missing: Debian's package smartmontools".to_owned())
+            Health::Unknown(message!("smartctl-not-installed").into())
         }
-        Ok(Err(error)) => Health::Unknown(format!("smartctl cannot be run: {error}")),
-        Err(_) => Health::Unknown(format!("it did not answer smartctl within {} s", LIMIT.as_secs())),
+        Ok(Err(error)) => Health::Unknown(message!("smartctl-not-started", error).into()),
+        Err(_) => Health::Unknown(message!("smartctl-timed-out", seconds = LIMIT.as_secs()).into()),
     }
 }
 
-/// The whole device that a path leads to, by links and partitions; none for a file.
+/// The whole device behind a path, resolving links and partitions. `None` for a file.
 fn device_under(path: &Path) -> std::io::Result<Option<PathBuf>> {
     use std::os::unix::fs::FileTypeExt;
     let path = path.canonicalize()?;
@@ -45,7 +50,7 @@ fn device_under(path: &Path) -> std::io::Result<Option<PathBuf>> {
     Ok(Some(whole.unwrap_or(path)))
 }
 
-/// What `smartctl --json` prints, as far as it matters here.
+/// The relevant parts of the output of `smartctl --json`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Answer {
@@ -62,11 +67,11 @@ struct Answer {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Messages {
-    messages: Vec<Message>,
+    messages: Vec<Diagnostic>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Message {
+struct Diagnostic {
     string: String,
 }
 
@@ -120,7 +125,7 @@ struct NvmeHealth {
 fn understand(text: &[u8], suspicions: &mut u32) -> Health {
     let answer: Answer = match serde_json::from_slice(text) {
         Ok(answer) => answer,
-        Err(error) => return Health::Unknown(format!("smartctl's answer is not understood: {error}")),
+        Err(error) => return Health::Unknown(message!("smartctl-output-invalid", error).into()),
     };
     let (mut failing, bad_sectors) = (answer.failing(), answer.bad_sectors());
     *suspicions = if bad_sectors.is_empty() { 0 } else { suspicions.saturating_add(1) };
@@ -128,90 +133,95 @@ fn understand(text: &[u8], suspicions: &mut u32) -> Health {
         failing.extend(bad_sectors);
     }
     if !failing.is_empty() {
-        return Health::Failing(failing.join(", "));
+        return Health::Failing(Message::list(failing).into());
     }
     if answer.smart_status.is_some() {
-        return Health::Good(answer.figures().join(", "));
+        return Health::Good(Message::list(answer.figures()).into());
     }
     let said = answer.smartctl.messages.first().map(|message| message.string.clone());
     let has_none = answer.smart_support.as_ref().is_some_and(|support| !support.available);
     let why = if has_none { None } else { said };
-    Health::Unknown(why.unwrap_or_else(|| "the device has no SMART".to_owned()))
+    Health::Unknown(why.unwrap_or_else(|| message!("smart-not-supported").into()))
 }
 
 impl Answer {
-    /// A count among an ATA device's attributes, by the names in smartctl's database: makers use the numbers for other things too.
+    /// The raw count of an ATA attribute, looked up by its names in smartctl's database. Vendors reuse the attribute
+    /// numbers for other purposes.
     fn attribute(&self, names: &[&str]) -> u64 {
         let found =
             self.ata_smart_attributes.table.iter().find(|attribute| names.contains(&attribute.name.as_str()));
-        // The upper bytes are the maker's own.
+        // The upper bytes are vendor-specific.
         found.map_or(0, |attribute| attribute.raw.value & 0xffff_ffff)
     }
 
-    fn bad_sectors(&self) -> Vec<String> {
-        let counts = [
-            (self.attribute(PENDING), "cannot be read"),
-            (self.attribute(UNCORRECTABLE), "are beyond correction"),
+    fn bad_sectors(&self) -> Vec<Message> {
+        let (pending, uncorrectable) = (self.attribute(PENDING), self.attribute(UNCORRECTABLE));
+        let found = [
+            (pending > 0).then(|| message!("smart-pending-sectors", count = pending)),
+            (uncorrectable > 0).then(|| message!("smart-uncorrectable-sectors", count = uncorrectable)),
         ];
-        counts
-            .iter()
-            .filter(|(sectors, _)| *sectors > 0)
-            .map(|(sectors, what)| format!("{sectors} sectors {what}"))
-            .collect()
+        found.into_iter().flatten().collect()
     }
 
-    /// Why it is not to be trusted.
-    fn failing(&self) -> Vec<String> {
+    /// The reasons why the device counts as failing.
+    fn failing(&self) -> Vec<Message> {
         let mut why = Vec::new();
         if self.smart_status.as_ref().is_some_and(|status| !status.passed) {
-            why.push("by its own judgement it is about to fail".to_owned());
+            why.push(message!("smart-self-assessment-failed"));
         }
         if let Some(nvme) = &self.nvme_smart_health_information_log {
-            let said = NVME_WARNINGS.iter().enumerate();
-            let said = said.filter(|(bit, _)| nvme.critical_warning & (1 << bit) != 0);
-            why.extend(said.map(|(_, what)| (*what).to_owned()));
+            why.extend(
+                (0..8u8).filter(|bit| nvme.critical_warning & (1u8 << bit) != 0).filter_map(nvme_warning),
+            );
             if nvme.percentage_used >= 100 {
-                why.push(format!("{} % of what may be written to it is used up", nvme.percentage_used));
+                why.push(message!("smart-endurance-used", percent = nvme.percentage_used));
             }
         }
         why
     }
 
-    /// What is worth knowing of one that is well.
-    fn figures(&self) -> Vec<String> {
+    /// Details worth showing for a healthy device.
+    fn figures(&self) -> Vec<Message> {
         let nvme = self.nvme_smart_health_information_log.as_ref();
-        let counted = |count: u64, what: &str| (count > 0).then(|| format!("{count} {what}"));
+        let nonzero = |count: u64| (count > 0).then_some(count);
+        let degrees = self.temperature.as_ref().and_then(|it| it.current);
+        let hours = self.power_on_time.as_ref().and_then(|it| it.hours);
         let figures = [
-            self.temperature.as_ref().and_then(|it| it.current).map(|degrees| format!("{degrees} °C")),
-            self.power_on_time.as_ref().and_then(|it| it.hours).map(|hours| format!("{hours} h")),
-            nvme.map(|nvme| format!("{} % worn", nvme.percentage_used)),
-            counted(self.attribute(REALLOCATED), "sectors replaced"),
-            counted(self.scsi_grown_defect_list.unwrap_or_default(), "defects grown"),
-            counted(nvme.map_or(0, |nvme| nvme.media_errors), "media errors"),
+            degrees.map(|degrees| message!("smart-temperature", degrees)),
+            hours.map(|hours| message!("smart-power-on-hours", hours)),
+            nvme.map(|nvme| message!("smart-endurance-used", percent = nvme.percentage_used)),
+            nonzero(self.attribute(REALLOCATED)).map(|count| message!("smart-reallocated-sectors", count)),
+            self.scsi_grown_defect_list.and_then(nonzero).map(|count| message!("smart-grown-defects", count)),
+            nvme.and_then(|nvme| nonzero(nvme.media_errors))
+                .map(|count| message!("smart-media-errors", count)),
         ];
         figures.into_iter().flatten().collect()
     }
 }
 
+/// The meaning of a bit in the NVMe critical warning field.
+fn nvme_warning(bit: u8) -> Option<Message> {
+    match bit {
+        0 => Some(message!("nvme-spare-low")),
+        1 => Some(message!("nvme-temperature-out-of-range")),
+        2 => Some(message!("nvme-reliability-degraded")),
+        3 => Some(message!("nvme-read-only")),
+        4 => Some(message!("nvme-power-loss-protection-failed")),
+        5 => Some(message!("nvme-persistent-memory-read-only")),
+        _ => None,
+    }
+}
+
 const PROGRAM: &str = "smartctl";
-/// How long a device may take to answer.
+/// Timeout of `smartctl`.
 const LIMIT: Duration = Duration::from_secs(30);
-/// Attributes of ATA devices: sectors that were replaced, wait to be, and could not be read off line.
+/// ATA attributes: reallocated, pending and offline uncorrectable sectors.
 const REALLOCATED: &[&str] = &["Reallocated_Sector_Ct"];
 const PENDING: &[&str] = &["Current_Pending_Sector", "Pending_Sector_Count"];
 const UNCORRECTABLE: &[&str] =
     &["Offline_Uncorrectable", "Uncorrectable_Sector_Ct", "Offline_Scan_UNC_SectCt"];
 /// Healthy SSDs of some makes report a pending sector for minutes at a time.
 const ANSWERS_IN_A_ROW: u32 = 3;
-/// Bits of the critical warning.
-const NVME_WARNINGS: [&str; 6] = [
-    "its spare space runs out",
-    "its temperature is out of range",
-    "it has become unreliable",
-    "it can only be read any more",
-    "its protection against power loss has failed",
-    "its persistent memory can only be read any more",
-];
 
 #[cfg(test)]
 mod tests {
@@ -226,37 +236,37 @@ mod tests {
             (
                 r#"{"smart_status":{"passed":true},"temperature":{"current":34},"power_on_time":{"hours":812},
                     "ata_smart_attributes":{"table":[{"name":"Reallocated_Sector_Ct","raw":{"value":2}},{"id":197,"raw":{"value":0}}]}}"#,
-                good("34 °C, 812 h, 2 sectors replaced"),
+                good("34 °C, 812 power-on hours, 2 reallocated sectors"),
             ),
             (
                 r#"{"smart_status":{"passed":true},"ata_smart_attributes":{"table":[{"id":198,"name":"Host_Reads_GiB","raw":{"value":8}}]}}"#,
                 good(""),
             ),
-            (r#"{"smart_status":{"passed":false}}"#, failing("by its own judgement it is about to fail")),
+            (r#"{"smart_status":{"passed":false}}"#, failing("SMART predicts imminent failure")),
             (
                 r#"{"smart_status":{"passed":true},
                     "nvme_smart_health_information_log":{"critical_warning":0,"percentage_used":3,"media_errors":1}}"#,
-                good("3 % worn, 1 media errors"),
+                good("3 % of write endurance used, 1 media error"),
             ),
             (
                 r#"{"smart_status":{"passed":true},
                     "nvme_smart_health_information_log":{"critical_warning":4,"percentage_used":101}}"#,
-                failing("it has become unreliable, 101 % of what may be written to it is used up"),
+                failing("reliability is degraded, 101 % of write endurance used"),
             ),
-            (r#"{"smart_status":{"passed":true},"scsi_grown_defect_list":7}"#, good("7 defects grown")),
+            (r#"{"smart_status":{"passed":true},"scsi_grown_defect_list":7}"#, good("7 grown defects")),
             (
                 r#"{"smartctl":{"exit_status":1,"messages":[{"string":"/dev/vda: Unable to detect device type"}]}}"#,
                 unknown("/dev/vda: Unable to detect device type"),
             ),
             (
                 r#"{"smartctl":{"messages":[{"string":"x"}]},"smart_support":{"available":false}}"#,
-                unknown("the device has no SMART"),
+                unknown("the device does not support SMART"),
             ),
-            ("{}", unknown("the device has no SMART")),
+            ("{}", unknown("the device does not support SMART")),
         ] {
             assert_eq!(understand(answer.as_bytes(), &mut 9), health, "{answer}");
         }
-        assert!(matches!(understand(b"no", &mut 0), Health::Unknown(why) if why.contains("not understood")));
+        assert!(matches!(understand(b"no", &mut 0), Health::Unknown(why) if why.contains("cannot parse")));
     }
 
     #[test]
@@ -267,7 +277,7 @@ mod tests {
             let answer = serde_json::json!({ "smart_status": { "passed": true }, "ata_smart_attributes": { "table": table } });
             understand(answer.to_string().as_bytes(), &mut suspicions).detail().to_owned()
         });
-        let failing = "8 sectors cannot be read";
+        let failing = "8 unreadable (pending) sectors";
         assert_eq!(names, ["", "", "", "", "", "", "", failing, failing, ""]);
     }
 
@@ -278,6 +288,8 @@ mod tests {
         std::fs::write(&file, "").unwrap();
         assert_eq!(look(&file, &mut 0).await, Health::File);
         let gone = look(&place.path().join("gone"), &mut 0).await;
-        assert!(matches!(gone, Health::Unknown(why) if why.contains("gone cannot be looked at")));
+        assert!(
+            matches!(gone, Health::Unknown(why) if why.starts_with("cannot access") && why.contains("gone:"))
+        );
     }
 }

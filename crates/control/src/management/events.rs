@@ -8,15 +8,15 @@ use super::Events;
 use gemel_node::event_log::EventLog;
 use gemel_rpc::{HEEDS_NODE, management as messages};
 
-/// Events of the node whose are asked for.
+/// A response marked to show that the events are those of the requested node.
 pub(super) fn heeding_node(events: Events) -> Response<Events> {
     let mut response = Response::new(events);
     response.metadata_mut().insert(HEEDS_NODE, MetadataValue::from_static("1"));
     response
 }
 
-/// Sends the newest `limit` events, and later ones for as long as the receiver wants them. One who
-/// takes them more slowly than they come misses those that the log has dropped in the meantime.
+/// Sends the newest `limit` events, then, with `follow`, new events until the receiver disconnects. A slow receiver
+/// misses the events that the log drops in the meantime.
 pub(super) async fn send_events(
     events: EventLog,
     limit: usize,

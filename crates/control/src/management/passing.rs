@@ -1,23 +1,25 @@
-//! Whom a call belongs to: what only another node can do is passed on to it, once, and looked for again when the volume has
-//! just moved.
+//! Routes calls to the right node. A call that only the other node can handle is forwarded to it, at most one hop, and
+//! is retried if the volume has just moved.
 
 use std::time::Duration;
 
 use tonic::transport::Channel;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
-use super::{ManagementService, status};
+use super::{ManagementService, failed_precondition, invalid_name, status};
 use crate::control::attention::Kind;
 use crate::control::{NextLoss, Refusal};
 use crate::history::Activity;
-use gemel_cluster::name::{NameError, NodeName};
+use gemel_cluster::name::NodeName;
+use gemel_message::{ToMessage, message};
 use gemel_node::others::{Others, is_passed_on, passed_on};
+use gemel_rpc::error;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::time::show_seconds;
 
 impl ManagementService {
-    /// Who has to do what is asked for: another node, or this one.
+    /// A client for `node` if the call has to be forwarded to it. `None` if this node handles the call.
     pub(crate) async fn elsewhere(
         &self,
         node: Option<NodeName>,
@@ -30,7 +32,7 @@ impl ManagementService {
         }
     }
 
-    /// The cluster, with where this node calls the other one.
+    /// The cluster, with the addresses at which this node reaches the other node.
     pub(super) fn cluster(&self) -> messages::Cluster {
         let mut cluster = self.control.cluster();
         for member in &mut cluster.members {
@@ -40,7 +42,7 @@ impl ManagementService {
         cluster
     }
 
-    /// The pool of the other node, as far as that can be asked.
+    /// The other node's pool, if that node responds.
     pub(super) async fn other_pool(&self) -> Option<messages::Pool> {
         let other = self.others.iter().flat_map(Others::names).next()?.clone();
         let asked = async {
@@ -52,7 +54,8 @@ impl ManagementService {
         Some(answered.into_inner())
     }
 
-    /// Snapshots that one node alone has, of a volume or of all; and a node that can't be asked for them.
+    /// The set-aside snapshots, which exist on one node only, of one volume or of all. Also returns a node that could
+    /// not be queried, if any.
     pub(super) async fn set_aside(&self, volume: &str) -> (Vec<messages::Snapshot>, Option<NodeName>) {
         if self.control.forced_volumes(volume).is_empty() {
             return (Vec::new(), None);
@@ -68,7 +71,7 @@ impl ManagementService {
                 Some(other.list_snapshots(passed_on(message)).await.ok()?.into_inner().snapshots)
             };
             match tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok().flatten() {
-                // An older release tells of the volume's own.
+                // An older release ignores `only_here` and returns the volume's regular snapshots.
                 Some(told) => snapshots.extend(told.into_iter().filter(|told| !told.only_on.is_empty())),
                 None => silent = Some(node),
             }
@@ -76,25 +79,21 @@ impl ManagementService {
         (snapshots, silent)
     }
 
-    /// Refuses while a node keeps protected snapshots of a volume that this one lacks, or may.
+    /// Refuses while a node has, or may have, protected set-aside snapshots of the volume.
     pub(super) async fn check_nothing_aside(&self, volume: &str) -> Result<(), Refusal> {
         let (aside, silent) = self.set_aside(volume).await;
         let why = match (aside.first(), silent) {
-            (Some(messages::Snapshot { name, only_on, protected_until_ms, .. }), _) => format!(
-                "node {only_on} keeps {volume}@{name}, which is protected until {}: nobody deletes it before",
-                show_seconds(protected_until_ms.unwrap_or_default())
-            ),
-            (None, Some(node)) => format!(
-                "node {node}, which may keep protected snapshots from before, cannot be asked: a part of what volume {volume} was has \
-                 been given up once, by force or in a take-over. Bring the node back first, or take it out of the cluster for good \
-                 (`gemel cluster remove {node}`)"
-            ),
+            (Some(messages::Snapshot { name, only_on, protected_until_ms, .. }), _) => {
+                let until = show_seconds(protected_until_ms.unwrap_or_default());
+                message!("volume-delete-set-aside-snapshot", node = only_on, volume, snapshot = name, until)
+            }
+            (None, Some(node)) => message!("volume-delete-set-aside-unknown", node, volume),
             (None, None) => return Ok(()),
         };
-        Err(Refusal::Impossible(why))
+        Err(Refusal::Impossible(why.into()))
     }
 
-    /// What this node has done lately, and then the other one, as far as that can be asked.
+    /// The recent activity of this node, followed by that of the other node if it responds.
     pub async fn activities(&self) -> Vec<Activity> {
         let mut activities = vec![self.own_activity()];
         let others: Vec<NodeName> = self.names_of_others().collect();
@@ -113,7 +112,7 @@ impl ManagementService {
         self.history.activity(self.control.node().as_str())
     }
 
-    /// The node that a request names, unless that is this one or it names none.
+    /// A client for the node that a request names. `None` if it names this node or no node.
     pub(super) async fn named<T>(
         &self,
         request: &Request<T>,
@@ -122,24 +121,23 @@ impl ManagementService {
         self.elsewhere(self.known(node)?, is_passed_on(request)).await
     }
 
-    /// A node by its name; none when that is empty.
-    #[allow(clippy::result_large_err)] // as the service wants it
+    /// Validates a node name. `None` if the name is empty.
+    #[allow(clippy::result_large_err)] // the type that tonic requires
     pub(super) fn known(&self, node: &str) -> Result<Option<NodeName>, Status> {
         if node.is_empty() {
             return Ok(None);
         }
-        let node: NodeName =
-            node.parse().map_err(|error: NameError| Status::invalid_argument(error.to_string()))?;
+        let node: NodeName = node.parse().map_err(invalid_name)?;
         let is_known = node == *self.control.node()
             || self.others.iter().flat_map(Others::names).any(|other| *other == node);
         if !is_known {
-            return Err(Status::not_found(format!("there is no node {node}: `gemel node list` shows them")));
+            return Err(error::status(Code::NotFound, message!("node-name-unknown", node)));
         }
         Ok(Some(node))
     }
 
-    /// The node that is to do something with a disk, unless that is this one: the one that is named, else the one that has
-    /// the disk. A name that each node has a disk for is refused.
+    /// A client for the node that has to handle a disk operation: the named node, or else the node that has the disk.
+    /// `None` if that is this node. A disk name that matches on both nodes is refused.
     pub(super) async fn with_disk<T>(
         &self,
         request: &Request<T>,
@@ -150,18 +148,16 @@ impl ManagementService {
             return self.named(request, node).await;
         }
         let (listed, silent) = self.disks_and_silent(self.names_of_others().collect()).await?;
-        let having = listed.node_with(disk).map_err(Status::invalid_argument)?;
-        // Paths and places are the same on both nodes.
+        let having = listed.node_with(disk).map_err(|reason| error::status(Code::InvalidArgument, reason))?;
+        // Only disk IDs are unique: the same path or slot can exist on both nodes.
         match silent.filter(|_| listed.disks.iter().all(|known| known.id != disk)) {
-            Some(node) => Err(Status::failed_precondition(format!(
-                "node {node}, which may have a disk {disk}, does not say which it has: say whose you mean with --node"
-            ))),
-            // Where there is none, this node says so.
+            Some(node) => Err(failed_precondition(message!("disk-owner-unknown", node, disk))),
+            // If no node has the disk, this node returns the error.
             None => self.named(request, having.unwrap_or_default()).await,
         }
     }
 
-    /// The disks of this node and of `others`, and one of those that does not say which it has.
+    /// The disks of this node and of `others`. Also returns a node that did not respond, if any.
     pub(super) async fn disks_and_silent(
         &self,
         others: Vec<NodeName>,
@@ -188,15 +184,15 @@ impl ManagementService {
         self.others.iter().flat_map(Others::names).cloned()
     }
 
-    /// The other nodes, unless one of them asks.
+    /// The other nodes, or none if the request was forwarded by one of them.
     pub(super) fn other_nodes<T>(&self, request: &Request<T>) -> Vec<NodeName> {
         let others = self.others.iter().filter(|_| !is_passed_on(request));
         others.flat_map(Others::names).cloned().collect()
     }
 }
 
-/// Has a call done by the node that is named by `$node`, an expression of the request, and looks again when it is
-/// not that one any more.
+/// Runs a call on the node given by `$node`, an expression of the request. Re-evaluates it and retries if the volume
+/// has moved.
 macro_rules! where_it_belongs {
     ($self:ident, $request:ident, $method:ident, |$message:ident| $node:expr, $here:expr) => {{
         let was_passed_on = is_passed_on(&$request);
@@ -218,7 +214,7 @@ macro_rules! where_it_belongs {
     }};
 }
 
-/// Puts what another node says of itself into the status of this one.
+/// Merges another node's status into this node's.
 pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, node: &str) {
     for volume in theirs.volumes.into_iter().filter(|volume| volume.primary == node) {
         let known = status.volumes.iter_mut().find(|known| known.id == volume.id);
@@ -230,7 +226,7 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
     if let (Some(own), Some(known)) = (own, status.nodes.iter_mut().find(|known| known.name == node)) {
         *known = own;
     }
-    // Only the node that has all data knows whether the resync of this one gets on.
+    // Only the up-to-date node knows whether this node's resync is progressing.
     let is_of_resync_here =
         |item: &messages::Attention| item.kind == Kind::NotRedundant.name() && item.about != node;
     if theirs.attention.iter().any(is_of_resync_here) && status.attention.iter().any(is_of_resync_here) {
@@ -240,7 +236,8 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
     if status.next_loss == NextLoss::StopsNothing.name()
         && theirs.next_loss == NextLoss::NodeStopsService.name()
     {
-        (status.next_loss, status.summary) = (theirs.next_loss, theirs.summary);
+        status.next_loss = theirs.next_loss;
+        (status.summary, status.summary_text) = (theirs.summary, theirs.summary_text);
     }
     status.attention.extend(theirs.attention.into_iter().filter(|item| item.node == node));
     status.attention.sort_by_key(|item| std::cmp::Reverse(item.severity));
@@ -251,16 +248,16 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
     let is_lost = status.volumes.iter().any(|volume| volume.state() == messages::VolumeState::Offline);
     if is_lost {
         status.health = messages::Health::Down.into();
-        status.summary = NextLoss::LostInPart.to_string();
+        (status.summary, status.summary_text) = gemel_rpc::text::encode(&NextLoss::LostInPart.to_message());
         status.next_loss = NextLoss::LostInPart.name().to_owned();
     } else if is_reduced && status.health() == messages::Health::Ok {
         status.health = messages::Health::Degraded.into();
     }
 }
 
-/// How often the node that has to do something is looked for, and how long in between: a take-over goes by.
+/// Maximum number of attempts to route a call. With `BETWEEN_TRIES`, this is long enough to outlast a failover.
 pub(super) const MOST_TRIES: u32 = 10;
-/// Longest that what another node says of itself is waited for.
+/// Timeout of a query to the other node.
 pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const BETWEEN_TRIES: Duration = Duration::from_millis(300);
 
@@ -282,7 +279,7 @@ mod tests {
             kind: "not-served".to_owned(),
             ..Attention::default()
         };
-        // From afar it looks well, as the node is there.
+        // From this node the volume looks healthy, because its primary is reachable.
         let mut asked = status(Health::Ok, VolumeState::InSync, Vec::new());
         merge(&mut asked, status(Health::Down, VolumeState::Offline, vec![item]), "b");
         assert_eq!((asked.health(), asked.attention.len()), (Health::Down, 1));

@@ -1,57 +1,57 @@
-//! What a node does when the power goes: a rule of its own UPS and of the other room's. Pure.
+//! Decides what a node does in a power failure, from the state of its own UPS and of the other room's. Pure.
 
 use std::time::Duration;
 
 use gemel_node::upsd::Reading;
 
-/// How the power of a room is.
+/// The state of a room's power supply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Supply {
-    /// There is power.
+    /// On mains power.
     Online,
-    /// The UPS gives what its battery has.
+    /// On battery.
     OnBattery,
-    /// It will not for much longer.
+    /// The battery is low.
     Low,
-    /// The UPS does not say.
+    /// The UPS does not report its state.
     Unknown,
 }
 
-/// When a battery counts as nearly empty, though the UPS does not say so yet.
+/// Thresholds at which a battery counts as low, even if the UPS does not report that yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// At this charge.
+    /// Battery charge.
     pub charge_percent: u32,
-    /// With this time left.
+    /// Remaining runtime.
     pub runtime_seconds: u64,
 }
 
 /// The other room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Other {
-    /// There is none.
+    /// There is no other node.
     None,
     /// Its node cannot be reached.
     Unreachable,
-    /// Its node says so.
+    /// Its node reports this state.
     Says(Supply),
 }
 
-/// What is done.
+/// The action to take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing.
+    /// Do nothing.
     Wait,
-    /// The other room serves on; this node ends.
+    /// Move the volumes to the other node, and shut down this node.
     HandOver,
-    /// Hosts are warned, then both nodes end, so that either can start everything.
+    /// Warn the hosts, then shut down both nodes so that either can start all volumes.
     StopBoth,
-    /// Hosts are warned, then this node ends: there is nobody to hand over to.
+    /// Warn the hosts, then shut down this node. No other node can take over.
     StopAlone,
 }
 
 impl Supply {
-    /// What a reading says.
+    /// Classifies a UPS reading.
     #[must_use]
     pub fn of(reading: Reading, limits: Limits) -> Self {
         let is_at_most =
@@ -67,7 +67,8 @@ impl Supply {
         }
     }
 
-    /// What to assume when the UPS said this last, and has been silent since. A battery that can't be watched counts as low.
+    /// The state to assume if the UPS last reported `self` and has not responded since. A battery that cannot be
+    /// monitored counts as low.
     #[must_use]
     pub fn after_silence(self, silent_for: Duration) -> Self {
         match self {
@@ -77,7 +78,7 @@ impl Supply {
         }
     }
 
-    /// Its name.
+    /// The state's name in the API.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -88,7 +89,7 @@ impl Supply {
         }
     }
 
-    /// By its name.
+    /// Parses a state's name.
     #[must_use]
     pub fn named(name: &str) -> Self {
         let all = [Self::Online, Self::OnBattery, Self::Low];
@@ -96,8 +97,8 @@ impl Supply {
     }
 }
 
-/// What to do when this room has been `own` for `since`, and the other one is `other`. When both batteries are low, the
-/// first of both nodes stops both; the other one does so when that one does not.
+/// The action when this room has been in the state `own` for `since`, and the other room is in the state `other`. If
+/// both batteries are low, the first node shuts down both; the second node does so if the first does not.
 #[must_use]
 pub fn decide(own: Supply, since: Duration, other: Other, is_first: bool) -> Step {
     if own != Supply::Low || since < SURE {
@@ -107,14 +108,14 @@ pub fn decide(own: Supply, since: Duration, other: Other, is_first: bool) -> Ste
         Other::None | Other::Unreachable => Step::StopAlone,
         Other::Says(Supply::Low) if !is_first && since < PATIENCE => Step::Wait,
         Other::Says(Supply::Low | Supply::OnBattery) => Step::StopBoth,
-        // Of whose power nothing is known, nothing bad is known.
+        // A room whose power state is unknown is assumed to have power.
         Other::Says(Supply::Online | Supply::Unknown) => Step::HandOver,
     }
 }
 
-/// A battery is low when it is so for a second look too.
+/// A low battery must be confirmed by a second poll.
 const SURE: Duration = Duration::from_secs(1);
-/// As `DEADTIME` of NUT's upsmon.
+/// Matches `DEADTIME` of NUT's upsmon.
 const SILENCE_ON_BATTERY: Duration = Duration::from_secs(15);
 /// How long the second node waits for the first one.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -134,7 +135,7 @@ mod tests {
         let runtime = Limits { charge_percent: 0, runtime_seconds: 300 };
         assert_eq!(Supply::of(Reading { runtime_seconds: Some(299), ..on_battery }, runtime), Supply::Low);
         assert_eq!(Supply::of(Reading { charge_percent: Some(0), ..on_battery }, runtime), Supply::OnBattery);
-        // Charging again after it was empty is no reason to stop.
+        // Recharging an empty battery is no reason to stop.
         let charging =
             Reading { is_on_line: true, is_low: true, charge_percent: Some(3), ..Reading::default() };
         assert_eq!(Supply::of(charging, LIMITS), Supply::Online);
@@ -169,7 +170,7 @@ mod tests {
         assert_eq!(step(Supply::Low, Other::Unreachable), Step::StopAlone);
         assert_eq!(step(Supply::Low, Other::None), Step::StopAlone);
         assert_eq!(decide(Supply::Low, Duration::ZERO, Other::None, true), Step::Wait, "seen once only");
-        // Both low: one of the two does it, the other one when that one does not.
+        // Both are low: the first node acts, and the second only if the first does not.
         let both = Other::Says(Supply::Low);
         assert_eq!(decide(Supply::Low, long, both, true), Step::StopBoth);
         assert_eq!(decide(Supply::Low, long, both, false), Step::Wait);

@@ -1,9 +1,9 @@
-//! The power of this node's room, as its UPS tells by Network UPS Tools, and what the node does when it goes.
+//! Monitors this room's UPS through Network UPS Tools, and handles power failures.
 //!
-//! On battery, people are told. With a battery that is nearly empty the node hands over and ends, and the other room
-//! serves on. When both rooms are on battery, hosts are warned by a command of the site, then both nodes end, each
-//! volume certified equal on both, so that either room may start everything. A node that ended for want of power is started
-//! again by the service manager, and waits until there is power.
+//! On battery, the node raises an alert. On low battery, it moves its volumes to the other node and shuts down. If both
+//! rooms are on battery, a configured command warns the hosts, and then both nodes shut down with every volume
+//! certified identical on both, so that either node can start all volumes. The service manager restarts a node that
+//! shut down for a power failure, and the node then waits for power.
 
 mod decide;
 
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use self::decide::{Limits, Other, Step, Supply, decide};
 use super::cluster_stop;
 use super::control::Control;
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::ups::UpsConfig;
 use gemel_node::event_log::EventReporter;
 use gemel_node::others::{Others, passed_on};
@@ -24,12 +25,13 @@ use gemel_rpc::management::{self as messages, GetStatusRequest, ShutdownNodeRequ
 use gemel_rpc::time::show_duration;
 use gemel_service::notify;
 
-/// With a command that has hosts stop the battery counts as nearly empty early enough for that, whatever is said.
+/// The low-battery thresholds. If a host shutdown command is configured, the runtime threshold is raised to leave time
+/// for it.
 fn limits(config: &UpsConfig) -> Limits {
     let charge_percent = u32::try_from(config.low_charge_percent.get()).unwrap_or(0);
     let low = config.low_runtime_s.get();
     let needed = config.warn_hosts_s.get() + FOR_THE_NODES.as_secs() + 1;
-    // With zero the UPS says when.
+    // Zero leaves the decision to the UPS.
     let is_enough = low == 0 || config.warn_hosts.is_empty();
     Limits { charge_percent, runtime_seconds: if is_enough { low } else { low.max(needed) } }
 }
@@ -38,19 +40,19 @@ fn poll_interval(config: &UpsConfig) -> Duration {
     Duration::from_secs(config.poll_s.get())
 }
 
-/// The power of this node's room, as it is known.
+/// The last known power state of this node's room.
 #[derive(Clone, Debug)]
 pub struct PowerReport {
     ups: String,
     supply: Supply,
     reading: Reading,
-    /// Why nothing is known.
-    trouble: String,
+    /// Why the state is unknown.
+    trouble: Message,
     is_silent_for_long: bool,
 }
 
 impl PowerReport {
-    /// As a message.
+    /// The report in its API form.
     #[must_use]
     pub fn message(&self) -> messages::Power {
         messages::Power {
@@ -58,73 +60,85 @@ impl PowerReport {
             state: self.supply.name().to_owned(),
             charge_percent: self.reading.charge_percent,
             runtime_seconds: self.reading.runtime_seconds,
-            trouble: self.trouble.clone(),
+            trouble: self.trouble.clone().into(),
         }
     }
 
-    /// What is the matter with the power of `node`: kind by name, how bad, what, and what to do.
+    /// The active power alert of `node`, if any.
     #[must_use]
     pub fn matter(&self, node: &str) -> Option<PowerMatter> {
-        let left = self.left();
         match self.supply {
             Supply::OnBattery => Some(PowerMatter {
                 is_silence: false,
                 is_error: false,
-                message: format!("node {node} is on battery{left}"),
-                action: "find out why its room has no power; when the battery is nearly empty the node hands over and \
-                         ends, and comes back by itself with the power"
-                    .to_owned(),
+                message: self.on_battery(node).into(),
+                action: message!("power-on-battery-action").into(),
             }),
             Supply::Low => Some(PowerMatter {
                 is_silence: false,
                 is_error: true,
-                message: format!("the battery of node {node} is nearly empty{left}"),
-                action: "nothing: the node hands over and ends; it comes back by itself with the power".to_owned(),
+                message: self.battery_low(node).into(),
+                action: message!("no-action-battery-low").into(),
             }),
             Supply::Unknown if self.is_silent_for_long => Some(PowerMatter {
                 is_silence: true,
                 is_error: false,
-                message: format!("nothing is known of the power of node {node}: {}", self.trouble),
-                action: format!("`upsc {}` on node {node} tells more: look at its NUT, and at the cable to the UPS", self.ups),
+                message: message!("power-state-unknown", node, reason = self.trouble).into(),
+                action: message!("power-state-unknown-action", ups = self.ups, node).into(),
             }),
             _ => None,
         }
     }
 
-    fn left(&self) -> String {
-        let charge = self.reading.charge_percent.map(|percent| format!("{percent} %"));
-        let runtime = self.reading.runtime_seconds.map(|seconds| format!("{} left", show_duration(seconds)));
-        let parts: Vec<_> = charge.into_iter().chain(runtime).collect();
-        if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
+    fn on_battery(&self, node: &str) -> Message {
+        match self.battery() {
+            Some(battery) => message!("power-on-battery-detail", node, battery),
+            None => message!("power-on-battery", node),
+        }
+    }
+
+    fn battery_low(&self, node: &str) -> Message {
+        match self.battery() {
+            Some(battery) => message!("power-battery-low-detail", node, battery),
+            None => message!("power-battery-low", node),
+        }
+    }
+
+    /// The battery's charge and remaining runtime, if the UPS reports either.
+    fn battery(&self) -> Option<Message> {
+        let charge = self.reading.charge_percent.map(|percent| message!("power-battery-charge", percent));
+        let runtime = self.reading.runtime_seconds.map(show_duration);
+        let runtime = runtime.map(|time| message!("power-battery-runtime", time));
+        Some(Message::list(charge.into_iter().chain(runtime))).filter(|battery| !battery.is_empty())
     }
 }
 
-/// What is the matter with a room's power.
+/// An active alert about a room's power.
 pub struct PowerMatter {
-    /// The UPS does not say anything.
+    /// The UPS is not reporting its state.
     pub is_silence: bool,
-    /// Whether service or redundancy is going.
+    /// Whether service or redundancy is about to be lost.
     pub is_error: bool,
-    /// What.
+    /// A description of the problem.
     pub message: String,
     /// What to do.
     pub action: String,
 }
 
-/// Watches a UPS, and acts.
+/// Monitors a UPS and acts on its state.
 pub struct Power {
     config: UpsConfig,
     control: Arc<Control>,
     others: Option<Arc<Others>>,
     events: EventReporter,
-    /// What was last said of a stop, so that it is said once.
-    said: String,
-    /// Hosts have been told, since the battery became low.
+    /// The last shutdown message, so that it is not repeated.
+    said: Message,
+    /// Whether hosts have been warned since the battery became low.
     is_warned: bool,
 }
 
 impl Power {
-    /// Of a node.
+    /// The UPS monitor of a node.
     #[must_use]
     pub fn new(
         config: UpsConfig,
@@ -132,10 +146,10 @@ impl Power {
         others: Option<Arc<Others>>,
         events: EventReporter,
     ) -> Self {
-        Self { config, control, others, events, said: String::new(), is_warned: false }
+        Self { config, control, others, events, said: Message::default(), is_warned: false }
     }
 
-    /// Watches until the node is told to end.
+    /// Monitors the UPS until it shuts the node down.
     pub async fn run(mut self) {
         let mut known: Option<(Supply, Instant)> = None;
         let (mut answered, mut last_said) = (Instant::now(), (Supply::Unknown, Instant::now()));
@@ -172,9 +186,9 @@ impl Power {
             Ok(reading) => {
                 let supply = Supply::of(reading, limits(&self.config));
                 let trouble = if supply == Supply::Unknown {
-                    "the UPS tells no state".to_owned()
+                    message!("power-ups-reports-no-state")
                 } else {
-                    String::new()
+                    Message::default()
                 };
                 PowerReport { ups, supply, reading, trouble, is_silent_for_long: true }
             }
@@ -182,49 +196,38 @@ impl Power {
                 ups,
                 supply: Supply::Unknown,
                 reading: Reading::default(),
-                trouble: error.to_string(),
+                trouble: error.to_message(),
                 is_silent_for_long,
             },
         }
     }
 
     fn tell(&self, before: Option<Supply>, report: &PowerReport) {
-        let (node, left) = (self.control.node(), report.left());
+        let node = self.control.node().as_str();
         match report.supply {
-            Supply::OnBattery => {
-                self.events.warning("power-lost", format!("node {node} is on battery{left}"), &[])
-            }
+            Supply::OnBattery => self.events.log_warning("power-lost", report.on_battery(node), &[]),
             Supply::Low if !report.trouble.is_empty() => {
-                let message = format!(
-                    "the UPS of node {node} went silent on battery, which counts as empty: {}",
-                    report.trouble
-                );
-                self.events.error("power-low", message, &[]);
+                let message = message!("power-ups-lost-on-battery", node, reason = report.trouble);
+                self.events.log_error("power-low", message, &[]);
             }
-            Supply::Low => {
-                self.events.error(
-                    "power-low",
-                    format!("the battery of node {node} is nearly empty{left}"),
-                    &[],
-                );
-            }
+            Supply::Low => self.events.log_error("power-low", report.battery_low(node), &[]),
             Supply::Online if before.is_some_and(|before| before != Supply::Unknown) => {
-                self.events.info("power-back", format!("node {node} has power again"), &[]);
+                self.events.log_info("power-back", message!("power-restored", node), &[]);
             }
             Supply::Online => {}
             Supply::Unknown => {
-                let message = format!("UPS {} does not answer: {}", report.ups, report.trouble);
-                self.events.warning("ups-silent", message, &[]);
+                let message = message!("power-ups-not-responding", ups = report.ups, reason = report.trouble);
+                self.events.log_warning("ups-silent", message, &[]);
             }
         }
     }
 
-    /// Does what there is to do with a battery that is low. Whether the node ends now.
+    /// Acts on a low battery. Returns whether the node is shutting down.
     async fn act(&mut self, since: Duration) -> bool {
         let (began, is_late) = (Instant::now(), since >= LATE);
         let mut step = self.decide(since).await;
         if matches!(step, Step::StopAlone | Step::StopBoth) && self.warn_hosts().await {
-            // That may have taken minutes: there may be power again, here or in the other room.
+            // Warning the hosts may have taken minutes, and power may be back in either room.
             if self.is_power_back().await {
                 return false;
             }
@@ -232,57 +235,44 @@ impl Power {
         }
         match step {
             Step::Wait => false,
-            Step::HandOver => {
-                let message = "the other room has power: this node hands over and ends".to_owned();
-                self.stop_alone(is_late, message)
-            }
-            Step::StopAlone => {
-                let message = "there is nobody to hand over to: this node ends".to_owned();
-                self.stop_alone(true, message)
-            }
+            Step::HandOver => self.stop_alone(is_late, message!("power-stop-handover")),
+            Step::StopAlone => self.stop_alone(true, message!("power-stop-alone")),
             Step::StopBoth => {
-                let message =
-                    "both rooms are on battery: both nodes end, every volume the same on both".to_owned();
-                self.say(message);
+                self.say(message!("power-stop-both"));
                 let stopped = cluster_stop::run(&self.control, self.others.as_deref(), is_late, true).await;
                 if let Err(status) = &stopped {
-                    self.say(format!(
-                        "both nodes cannot end together: {}; it is tried again",
-                        status.message()
-                    ));
+                    self.say(message!("power-stop-both-failed", error = gemel_rpc::error::message(status)));
                 }
                 stopped.is_ok()
             }
         }
     }
 
-    /// What there is to do with a battery that has been low for `since`, as both rooms are now.
+    /// The action for a battery that has been low for `since`, given the current state of both rooms.
     async fn decide(&self, since: Duration) -> Step {
         let (other, name) = self.other().await;
         let is_first = name.is_none_or(|other| self.control.node().as_str() < other.as_str());
         decide(Supply::Low, since, other, is_first)
     }
 
-    fn stop_alone(&mut self, force: bool, message: String) -> bool {
+    fn stop_alone(&mut self, force: bool, message: Message) -> bool {
         let request = ShutdownNodeRequest { force, power: true, ..ShutdownNodeRequest::default() };
         let stopped = self.control.shutdown(&request);
         match &stopped {
             Ok(()) => self.say(message),
-            Err(refusal) => {
-                self.say(format!("this node cannot end yet: {refusal}; it does so all the same soon"))
-            }
+            Err(refusal) => self.say(message!("power-stop-delayed", refusal)),
         }
         stopped.is_ok()
     }
 
-    fn say(&mut self, message: String) {
+    fn say(&mut self, message: Message) {
         if self.said != message {
-            self.events.warning("power-stop", message.clone(), &[]);
+            self.events.log_warning("power-stop", message.clone(), &[]);
             self.said = message;
         }
     }
 
-    /// The other node, and how its room is.
+    /// The power state of the other room, and the name of its node.
     async fn other(&self) -> (Other, Option<String>) {
         let Some(name) = self.others.as_ref().and_then(|others| others.names().next().cloned()) else {
             return (Other::None, None);
@@ -304,14 +294,14 @@ impl Power {
         (answered.map_or(Other::Unreachable, says), Some(name.to_string()))
     }
 
-    /// Has hosts stop, once. Whether that was done now.
+    /// Runs the host shutdown command, once per low-battery period. Returns whether it ran now.
     async fn warn_hosts(&mut self) -> bool {
         if std::mem::replace(&mut self.is_warned, true) {
             return false;
         }
         let Some((program, arguments)) = self.config.warn_hosts.split_first() else { return false };
         let limit = Duration::from_secs(self.config.warn_hosts_s.get());
-        self.events.warning("hosts-warned", format!("hosts are told to stop: {program}"), &[]);
+        self.events.log_warning("hosts-warned", message!("power-hosts-stopping", program), &[]);
         let left = self.control.power().and_then(|power| power.reading.runtime_seconds).unwrap_or(0);
         let command = tokio::process::Command::new(program)
             .args(arguments)
@@ -325,7 +315,7 @@ impl Power {
             if let Ok(ended) = tokio::time::timeout(poll_interval(&self.config), &mut command).await {
                 break ended;
             }
-            // The other node decides by what this one says of its power.
+            // Keep the state current, because the other node bases its decision on it.
             let taken = Reading::take(&self.config.name).await;
             let report = self.report(taken, Duration::ZERO);
             if report.supply != Supply::Unknown {
@@ -333,46 +323,46 @@ impl Power {
             }
         };
         let how = match ended {
-            Ok(Ok(status)) if status.success() => "hosts have been told to stop".to_owned(),
-            Ok(Ok(status)) => format!("the command that has hosts stop ended with {status}"),
-            Ok(Err(error)) => format!("the command that has hosts stop cannot be run: {error}"),
-            Err(_) => format!("the command that has hosts stop took longer than {} s", limit.as_secs()),
+            Ok(Ok(status)) if status.success() => message!("power-hosts-command-done"),
+            Ok(Ok(status)) => message!("power-hosts-command-failed", status),
+            Ok(Err(error)) => message!("power-hosts-command-not-started", error),
+            Err(_) => message!("power-hosts-command-timed-out", seconds = limit.as_secs()),
         };
-        self.events.warning("hosts-warned", how, &[]);
+        self.events.log_warning("hosts-warned", how, &[]);
         true
     }
 
-    /// Whether there is power again in this room, after hosts were told to stop.
+    /// Whether power has returned to this room since the hosts were told to shut down.
     async fn is_power_back(&self) -> bool {
         let now =
             Reading::take(&self.config.name).await.map(|reading| Supply::of(reading, limits(&self.config)));
         let is_back = matches!(now, Ok(Supply::Online));
         if is_back {
-            self.events.info("power-back", "the power is back in time: nothing is stopped".to_owned(), &[]);
+            self.events.log_info("power-back", message!("power-restored-in-time"), &[]);
         }
         is_back
     }
 }
 
-/// Remembers that the node ended for want of power.
+/// Records that the node shut down for a power failure.
 pub fn remember_stop(state_dir: &Path) {
     if let Err(error) = std::fs::write(marker(state_dir), b"") {
-        tracing::warn!(%error, "it cannot be remembered that the power was gone: the next start does not wait for it");
+        tracing::warn!(%error, "cannot record the power failure: the next start will not wait for power");
     }
 }
 
-/// Waits until there is power, where the node ended for want of it.
+/// Waits for power, if the node last shut down for a power failure.
 pub async fn wait_for_power(config: Option<&UpsConfig>, state_dir: &Path) {
     let marker = marker(state_dir);
     if !marker.exists() {
         return;
     }
     if let Some(config) = config {
-        tracing::info!(ups = %config.name, "this node ended for want of power: it waits until there is some");
+        tracing::info!(ups = %config.name, "this node shut down for a power failure: waiting for power");
         let needed = Duration::from_secs(config.resume_after_s.get());
         let (mut online_since, mut silent_since) = (None, None);
         loop {
-            // Longer than until the next look: the service manager is to wait too.
+            // Extend the service manager's start timeout beyond the next poll.
             notify::notify("EXTEND_TIMEOUT_USEC=180000000\nSTATUS=waiting for power");
             let now = Instant::now();
             match Reading::take(&config.name).await.map(|reading| Supply::of(reading, limits(config))) {
@@ -385,7 +375,7 @@ pub async fn wait_for_power(config: Option<&UpsConfig>, state_dir: &Path) {
                 Ok(Supply::OnBattery | Supply::Low) => (online_since, silent_since) = (None, None),
                 Ok(Supply::Unknown) | Err(_) => {
                     if now - *silent_since.get_or_insert(now) >= GIVE_UP {
-                        tracing::warn!(ups = %config.name, "the UPS does not answer: the node begins without knowing");
+                        tracing::warn!(ups = %config.name, "the UPS is not responding: starting with unknown power state");
                         break;
                     }
                 }
@@ -394,17 +384,17 @@ pub async fn wait_for_power(config: Option<&UpsConfig>, state_dir: &Path) {
         }
     }
     if let Err(error) = std::fs::remove_file(&marker) {
-        tracing::warn!(%error, "the mark that the power was gone cannot be removed");
+        tracing::warn!(%error, "cannot remove the power failure marker");
     }
 }
 
-/// Runs what switches the machine off.
+/// Runs the command that powers off the machine.
 pub fn after_stop(config: Option<&UpsConfig>) {
     let Some((program, arguments)) = config.and_then(|config| config.after_stop.split_first()) else {
         return;
     };
     if let Err(error) = std::process::Command::new(program).args(arguments).status() {
-        tracing::error!(%error, program, "the machine cannot be switched off");
+        tracing::error!(%error, program, "cannot power off the machine");
     }
 }
 
@@ -412,15 +402,15 @@ fn marker(state_dir: &Path) -> PathBuf {
     state_dir.join("ended-for-want-of-power")
 }
 
-/// What both nodes need to end, once hosts have stopped.
+/// Time that both nodes need to shut down after the hosts have stopped.
 const FOR_THE_NODES: Duration = Duration::from_secs(30);
-/// A UPS that does not answer for so long is a matter.
+/// A UPS that is unresponsive for this long raises an alert.
 const SILENT: Duration = Duration::from_secs(60);
-/// With a battery that has been low for so long, nothing is waited for any more.
+/// After the battery has been low for this long, the shutdown is forced.
 const LATE: Duration = Duration::from_secs(120);
-/// How long the other node may take to say how its room is.
+/// Timeout for querying the other room's power state.
 const ASK: Duration = Duration::from_secs(3);
-/// At the start, a UPS that does not answer for so long is not waited for.
+/// At startup, stop waiting for a UPS that has been unresponsive for this long.
 const GIVE_UP: Duration = Duration::from_secs(120);
-/// Least time between two looks.
+/// Minimum polling interval.
 const SHORTEST: Duration = Duration::from_secs(1);

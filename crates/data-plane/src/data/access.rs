@@ -1,4 +1,4 @@
-//! Who may use which volume, as the data thread knows it.
+//! The data plane's copy of the access rules: which initiator may use which volume.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -6,10 +6,10 @@ use std::collections::{HashMap, HashSet};
 use gemel_base::units::VolumeId;
 use gemel_node::engine::{AccessRules, ChapRule};
 
-/// Stands for every initiator in an access list.
+/// Matches every initiator in an access list.
 pub const EVERYONE: &str = "*";
 
-/// The rules now in force, indexed for logins.
+/// The current rules, indexed for logins.
 #[derive(Default)]
 pub struct Access {
     allowed: RefCell<HashMap<VolumeId, HashSet<String>>>,
@@ -18,13 +18,13 @@ pub struct Access {
 }
 
 impl Access {
-    /// Nobody may use anything.
+    /// Rules that deny all access.
     #[must_use]
     pub fn new(require_chap: bool) -> Self {
         Self { require_chap: Cell::new(require_chap), ..Self::default() }
     }
 
-    /// Replaces the rules. The volumes that somebody may not use any more.
+    /// Replaces the rules. Returns the volumes to which an initiator has lost access.
     pub fn replace(&self, rules: AccessRules) -> Vec<VolumeId> {
         let normal = |name: String| name.to_ascii_lowercase();
         let allowed = rules.allowed.into_iter();
@@ -39,7 +39,7 @@ impl Access {
         narrowed
     }
 
-    /// Whether an initiator, by its name in lower case, may use a volume.
+    /// Whether an initiator may use a volume. The name must be in lower case.
     pub fn may_use(&self, initiator: &str, volume: VolumeId) -> bool {
         let allowed = self.allowed.borrow();
         let names = allowed.get(&volume);

@@ -1,4 +1,4 @@
-//! Finds the disks of a node's pool: at the start, where some may be late, and when one that was absent comes back.
+//! Finds the disks of a node's pool: at startup, when some may appear late, and when a missing disk returns.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -12,12 +12,13 @@ use super::encryption::{Encryption, Refusal};
 use gemel_array::superblock::Cause;
 use gemel_disk::open::OpenRefusal;
 use gemel_disk::{Disk, Engine, OpenOptions, Opened};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::PoolConfig;
 use gemel_node::event_log::EventReporter;
 use gemel_service::notify;
 use gemel_store::Store;
 
-/// Opens disks as the pool sees them.
+/// Opens disks for use by the pool.
 #[derive(Clone)]
 pub(super) struct Discovery {
     pub(super) engine: Engine,
@@ -26,7 +27,7 @@ pub(super) struct Discovery {
     pub(super) events: EventReporter,
 }
 
-/// The disks that were found at the start.
+/// The disks found at startup.
 #[derive(Default)]
 pub(super) struct Found {
     pub(super) disks: Vec<Rc<dyn Disk>>,
@@ -34,11 +35,11 @@ pub(super) struct Found {
 }
 
 impl Discovery {
-    /// Opens the disks of the configuration and of the book. While the pool lacks a member and a path leads nowhere, it waits
-    /// for `pool.wait_for_disks_s` at most.
-    pub(super) async fn find(&self, config: &PoolConfig, known: &Pages) -> Result<Found, String> {
+    /// Opens the disks in the configuration and in the disk registry. While the pool is incomplete and a path does not
+    /// exist, waits for up to `pool.wait_for_disks_s`.
+    pub(super) async fn find(&self, config: &PoolConfig, known: &Pages) -> Result<Found, Message> {
         let added = known.disks.iter().filter(|path| !config.disks.contains(path));
-        // One that was left behind may be a spare now.
+        // A former member may have become a spare.
         let others = config.disks.iter().chain(added).filter(|path| !known.spares.contains(path));
         let mut wanted: Vec<_> =
             others.map(|path| (path, false)).chain(known.spares.iter().map(|path| (path, true))).collect();
@@ -56,7 +57,7 @@ impl Discovery {
             if absent.is_empty() || began.elapsed() >= limit || gemel_array::is_complete(&all).await {
                 absent
                     .iter()
-                    .for_each(|error| self.events.warning("disk-missing", format!("disk {error}"), &[]));
+                    .for_each(|error| self.events.log_warning("disk-missing", open_failed(error), &[]));
                 return Ok(found);
             }
             if !std::mem::replace(&mut is_announced, true) {
@@ -73,27 +74,27 @@ impl Discovery {
         }
     }
 
-    /// Adds the disk at `path` to `found`. Gives the error if it may still appear.
+    /// Adds the disk at `path` to `found`. Returns the open error if the disk may still appear.
     async fn open(
         &self,
         path: &Path,
         is_spare: bool,
         found: &mut Found,
-    ) -> Result<Option<gemel_disk::OpenError>, String> {
+    ) -> Result<Option<gemel_disk::OpenError>, Message> {
         match gemel_disk::open(&self.engine, path, &OpenOptions::default()) {
             Ok(disk) => match self.unlock(disk).await {
                 Ok(disk) if is_spare => found.spares.push(disk),
                 Ok(disk) => found.disks.push(disk),
                 Err(refusal) if is_spare || matches!(refusal, Refusal::Damaged { .. }) => {
-                    self.events.warning("disk-unused", refusal.to_string(), &[]);
+                    self.events.log_warning("disk-unused", refusal.to_message(), &[]);
                 }
-                Err(refusal) => return Err(refusal.to_string()),
+                Err(refusal) => return Err(refusal.to_message()),
             },
             Err(error) if matches!(error.reason, OpenRefusal::NotFound | OpenRefusal::System { .. }) => {
                 return Ok(Some(error));
             }
-            Err(error) if is_spare => self.events.warning("disk-missing", format!("disk {error}"), &[]),
-            Err(error) => return Err(format!("disk {error}")),
+            Err(error) if is_spare => self.events.log_warning("disk-missing", open_failed(&error), &[]),
+            Err(error) => return Err(open_failed(&error)),
         }
         Ok(None)
     }
@@ -102,7 +103,7 @@ impl Discovery {
         self.encryption.open(Rc::new(DrivenDisk::new(disk, self.kick.clone()))).await
     }
 
-    /// Takes the disk at `path` back into the pool, if it is the one that left and needs only what it missed.
+    /// Readmits the disk at `path` to the pool, if it is the one that left and needs only the writes that it missed.
     pub(super) async fn readmit(&self, store: &Store, path: &Path) -> bool {
         let Some((slot, _)) = store.array().awaited_slot() else { return false };
         store.array().let_go(slot);
@@ -113,7 +114,7 @@ impl Discovery {
         store.readmit_disk(disk).await.unwrap_or(false)
     }
 
-    /// Takes back a disk that was absent as soon as it is at a known path again, for as long as the pool serves.
+    /// Readmits a missing disk as soon as it reappears at a known path. Runs while the pool is online.
     pub(super) async fn await_returns(self, store: Store, book: Rc<DiskBook>, configured: Vec<PathBuf>) {
         // Each device is opened once for each time that it appears: opening it makes udev probe it.
         let mut tried: BTreeMap<PathBuf, (u64, u64)> = BTreeMap::new();
@@ -142,7 +143,12 @@ impl Discovery {
     }
 }
 
-/// Between two looks for a disk.
+/// The message for a disk that cannot be opened.
+pub(super) fn open_failed(error: &gemel_disk::OpenError) -> Message {
+    message!("pool-disk-open-failed", error)
+}
+
+/// How often to check for a disk.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// What the service manager is asked to allow for the rest of the start.
+/// The additional startup time to request from the service manager.
 const TIME_TO_OPEN: Duration = Duration::from_secs(300);

@@ -1,8 +1,8 @@
-//! What a node remembers of its disks besides their superblocks: disks that came after the configuration was
-//! written, spares, how fast to rebuild, how far the scrub is, and what was begun and is to be finished.
+//! The disk registry: what a node records about its disks outside their superblocks. It holds disks that are not in the
+//! configuration, spares, the rebuild priority, scrub progress, and unfinished operations.
 //!
-//! A file in the state directory. A write leaves the old contents or the new ones. Which disk belongs, and where,
-//! only the superblocks say: a path in here is a place to look at, nothing more.
+//! It is a file in the state directory that is replaced atomically. Only the superblocks determine which disk belongs
+//! in which slot; a path in the registry is just a location to probe.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use futures::lock::Mutex;
 use serde::{Deserialize, Serialize};
 
+use gemel_message::{argument, message};
 use gemel_node::disks::{Priority, ScrubPages};
 use gemel_peer::authority::write_secret;
 
-/// The book of a node.
+/// The disk registry of a node.
 pub struct DiskBook {
     path: PathBuf,
     pages: RefCell<Pages>,
@@ -22,23 +23,24 @@ pub struct DiskBook {
     writing: Mutex<()>,
 }
 
-/// Its contents.
+/// The contents of the disk registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pages {
-    /// Disks beside those of the configuration.
+    /// Pool disks that are not in the configuration.
     pub disks: Vec<PathBuf>,
-    /// Disks that wait for another one to fail.
+    /// Spare disks.
     pub spares: Vec<PathBuf>,
-    /// Where each disk of the pool was last, by its identity: what to look for when it is missing.
+    /// The last path of each pool disk by its UUID, to identify a missing disk.
     pub last_paths: BTreeMap<String, PathBuf>,
-    /// How fast to rebuild.
+    /// The rebuild priority.
     pub rebuild_priority: Priority,
-    /// The scrub.
+    /// The state of the scrub.
     pub scrub: ScrubPages,
-    /// Pools that the disks may hold parts of while a new one is made in their place, which the next start finishes. Else none.
+    /// While the pool is being recreated: the pools that the disks may hold parts of. The next start finishes the
+    /// recreation. Otherwise empty.
     pub being_made: Vec<String>,
-    /// Blocks, as volume and address, that these disks can't give back, and the other node has yet to.
+    /// Blocks (volume and address) that are unreadable here and still have to be fetched from the other node.
     pub awaited: Vec<(u32, u64)>,
     /// The pool that the node used last.
     pub pool: Option<PoolSeen>,
@@ -56,7 +58,7 @@ pub struct PoolSeen {
 }
 
 impl Pages {
-    /// Has the disks at these paths, which are in use, as disks: a spare that joined is none any more.
+    /// Records these paths as pool members. A spare that has joined the pool is no longer a spare.
     pub fn note_members(&mut self, members: impl Iterator<Item = PathBuf>, configured: &[PathBuf]) {
         for path in members {
             self.spares.retain(|spare| *spare != path);
@@ -68,7 +70,7 @@ impl Pages {
 }
 
 impl Pages {
-    /// Notes where the disks of the pool are. Those that are nowhere stay where they were; who is none of them is forgotten.
+    /// Records the paths of the pool's disks. Missing disks keep their last path, and former members are removed.
     pub fn note_paths(&mut self, disks: Vec<(String, Option<PathBuf>)>) {
         let mut before = std::mem::take(&mut self.last_paths);
         let known = disks.into_iter().filter_map(|(id, path)| {
@@ -80,24 +82,26 @@ impl Pages {
 }
 
 impl DiskBook {
-    /// The book in a state directory; an empty one where there is none.
+    /// Opens the registry in a state directory. It is empty if the file does not exist.
     pub fn open(state_dir: &Path) -> Result<Self, String> {
         let path = state_dir.join(NAME);
         let pages = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
-                .map_err(|error| format!("{} is not readable: {error}", path.display()))?,
+                .map_err(|error| message!("disk-registry-invalid", path = path.display(), error))?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Pages::default(),
-            Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
+            Err(error) => {
+                return Err(message!("disk-registry-read-failed", path = path.display(), error).into());
+            }
         };
         Ok(Self { path, pages: RefCell::new(pages), writing: Mutex::new(()) })
     }
 
-    /// Forgets all that was written in the book of a state directory.
+    /// Deletes the registry in a state directory.
     pub fn begin_anew(state_dir: &Path) -> Result<(), String> {
         let path = state_dir.join(NAME);
         match std::fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(format!("cannot remove {}: {error}", path.display()))
+                Err(message!("disk-registry-remove-failed", path = path.display(), error).into())
             }
             _ => Ok(()),
         }
@@ -109,13 +113,13 @@ impl DiskBook {
         write(&book.path, &Pages { accepts_older_pool: true, ..book.pages() })
     }
 
-    /// What is in it.
+    /// A copy of the contents.
     #[must_use]
     pub fn pages(&self) -> Pages {
         self.pages.borrow().clone()
     }
 
-    /// Changes it durably, or not at all.
+    /// Changes the contents durably. On failure they stay unchanged.
     pub async fn change(&self, change: impl FnOnce(&mut Pages)) -> Result<(), String> {
         let _one_at_a_time = self.writing.lock().await;
         let before = self.pages();
@@ -135,7 +139,7 @@ impl DiskBook {
 
 fn write(path: &Path, pages: &Pages) -> Result<(), String> {
     let text = serde_json::to_string_pretty(pages).map_err(|error| error.to_string())?;
-    write_secret(path, &text).map_err(|error| error.to_string())
+    write_secret(path, &text).map_err(|error| argument!(error).into())
 }
 
 /// Name of the file.
@@ -156,7 +160,7 @@ mod tests {
         assert_eq!(again.pages(), book.pages());
         std::fs::write(place.path().join(NAME), "{").unwrap();
         assert!(DiskBook::open(place.path()).is_err());
-        // What can't be written is not said either, and is tried again.
+        // A change that cannot be saved is undone in memory, so that it can be retried.
         let known = book.pages();
         drop(place);
         assert!(book.change(|pages| pages.spares.clear()).await.is_err());
@@ -172,7 +176,7 @@ mod tests {
         let known: Vec<_> = pages.last_paths.iter().map(|(id, path)| (id.as_str(), path.to_str())).collect();
         assert_eq!(known, [("1", Some("/dev/a")), ("2", Some("/dev/c"))]);
         pages.note_paths(vec![disk("2", None)]);
-        assert_eq!(pages.last_paths.len(), 1, "what another disk took the place of is forgotten");
+        assert_eq!(pages.last_paths.len(), 1, "a replaced disk is forgotten");
     }
 
     #[test]

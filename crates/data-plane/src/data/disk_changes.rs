@@ -1,13 +1,13 @@
-//! What an administrator does with disks while the pool serves: take one out, put another one in its place, keep
-//! spares, scrub, and say how fast to rebuild.
+//! Disk administration while the pool is online: failing and replacing disks, spares, scrubs, and the rebuild priority.
 //!
-//! A path is written in the node's book before the disk at it joins, so that it is looked at after a restart. A disk
-//! that is refused is left as it was.
+//! A path is added to the disk registry before its disk joins the pool, so that it is probed after a restart. A
+//! rejected disk is not modified.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::discovery::open_failed;
 use super::disk_pool::DiskPool;
 use super::driver::DrivenDisk;
 use super::new_pool;
@@ -16,6 +16,7 @@ use gemel_array::superblock::Uuid;
 use gemel_array::{DiskState, DiskStatus, ReplaceError, Slot, pool_of};
 use gemel_disk::encrypted::record::DATA_START;
 use gemel_disk::{Disk, OpenOptions, Opened};
+use gemel_message::{ToMessage, message};
 use gemel_node::disks::DiskChange;
 
 impl DiskPool {
@@ -48,20 +49,17 @@ impl DiskPool {
     async fn fail(&self, disk: &str, force: bool) -> Result<(), PoolError> {
         let status = self.find(disk)?;
         let array = self.store.array();
-        let reason = "it was failed by the administrator";
+        let reason = String::from(message!("disk-reason-failed-by-administrator"));
         let failed = if force {
-            array.fail_regardless(status.slot, reason).await
+            array.fail_regardless(status.slot, &reason).await
         } else {
-            array.fail(status.slot, reason).await
+            array.fail(status.slot, &reason).await
         };
         failed.or_else(|_| {
             if force {
-                return Ok(()); // the pool is offline, as was wanted
+                return Ok(()); // the pool is offline, as requested
             }
-            Err(PoolError::Failed(format!(
-                "the pool cannot do without disk {disk}: it has no redundancy left, and would go out of service. To do \
-                 it all the same, give --confirm {disk}"
-            )))
+            Err(message!("disk-fail-without-redundancy", disk).into())
         })
     }
 
@@ -71,8 +69,7 @@ impl DiskPool {
             true => self.store.retire_disk(slot, reason).await,
             false => self.store.array().fail(slot, reason).await,
         };
-        retired
-            .map_err(|_| PoolError::Failed(format!("the pool cannot do without disk {disk} at the moment")))
+        retired.map_err(|_| message!("disk-still-needed", disk).into())
     }
 
     async fn replace(&self, disk: Option<&str>, path: PathBuf, force: bool) -> Result<(), PoolError> {
@@ -85,57 +82,45 @@ impl DiskPool {
         if array.live().contains(slot) {
             self.change_over(slot, &path, force).await?;
         } else {
-            // The disk that left may come back at its path, or another one be there now.
+            // The path may hold the original disk again, or a different one.
             array.let_go(slot);
             let is_known = self.configured.contains(&path) || self.book.pages().disks.contains(&path);
             if !(is_known && self.discovery.readmit(&self.store, &path).await) {
                 self.join(slot, &path, force).await?;
             }
         }
-        // It may belong to somebody else when this is looked at again.
+        // Forget the old path: it may be used for something else by the next start.
         if let Some(before) = before.filter(|before| *before != path) {
             let forgotten = self.book.change(|pages| pages.disks.retain(|known| *known != before)).await;
             forgotten.map_err(PoolError::Failed)?;
             if self.configured.contains(&before) {
-                self.events.info(
-                    "disk-configuration",
-                    format!(
-                        "disk {} was replaced by {}: write the new path in the place of the old one in pool.disks in the \
-                         configuration of this node, of which alone a new pool would be made",
-                        before.display(),
-                        path.display()
-                    ),
-                    &[],
-                );
+                let message =
+                    message!("disk-configuration-outdated", old = before.display(), new = path.display());
+                self.events.log_info("disk-configuration", message, &[]);
             }
         }
         Ok(())
     }
 
-    /// Puts the disk at a path into the place of one that works, which is read until the new one has everything.
+    /// Replaces a working disk with the one at `path`. The old disk is still read until the rebuild is complete.
     async fn change_over(&self, slot: Slot, path: &Path, force: bool) -> Result<(), PoolError> {
         let array = self.store.array();
         if !array.is_whole() {
-            return Err(PoolError::Failed(
-                "disks of this pool are missing or being rebuilt: one that works is replaced when that is over (`gemel disk list` \
-                 shows how far it is)"
-                    .to_owned(),
-            ));
+            return Err(message!("disk-replace-while-degraded").into());
         }
         let new = path.display().to_string();
         self.add_spare(path.to_owned(), force).await?;
         let refused = match array.try_spare(&new).await {
-            Err(error) => Some(format!("disk {new} takes no data ({error}): nothing was changed")),
+            Err(error) => Some(message!("disk-replacement-not-writable", new, error)),
             Ok(()) => {
-                let retired = self.store.retire_disk(slot, "it was replaced by the administrator").await;
-                let text =
-                    || "the pool cannot do without that disk at the moment: nothing was changed".to_owned();
-                retired.is_err().then(text)
+                let reason = String::from(message!("disk-reason-replaced-by-administrator"));
+                let retired = self.store.retire_disk(slot, &reason).await;
+                retired.is_err().then(|| message!("disk-replace-still-needed"))
             }
         };
         if let Some(refused) = refused {
             self.remove_spare(path).await?;
-            return Err(PoolError::Failed(refused));
+            return Err(refused.into());
         }
         for _ in 0..JOINING.as_millis() / BETWEEN_LOOKS.as_millis() {
             if array.status()[slot.index()].path.as_ref() == Some(&new) {
@@ -143,14 +128,11 @@ impl DiskPool {
             }
             tokio::time::sleep(BETWEEN_LOOKS).await;
         }
-        Err(PoolError::Failed(format!(
-            "disk {new} has not taken the place: `gemel event list` says why. The old one is out of service; to have it back: gemel \
-             disk add PATH"
-        )))
+        Err(message!("disk-replacement-did-not-join", new).into())
     }
 
-    /// Puts the disk at a path into an empty place. A path is looked at after a restart unless its disk was refused: what
-    /// is on that one would keep the node from starting.
+    /// Adds the disk at `path` to an empty slot. The path stays in the registry unless the disk is rejected, because
+    /// the contents of a rejected disk would prevent the node from starting.
     async fn join(&self, slot: Slot, path: &Path, force: bool) -> Result<(), PoolError> {
         let (disk, uuid) = (self.open_disk(path, force).await?, new_uuid()?);
         let is_encrypted = disk.properties().is_encrypted;
@@ -163,7 +145,7 @@ impl DiskPool {
         });
         written.await.map_err(PoolError::Failed)?;
         let Err(error) = self.store.array().replace(slot, disk, uuid, force).await else { return Ok(()) };
-        // One that failed while it joined has this pool's superblock, and may be a member by what the others say.
+        // A disk that failed while joining has this pool's superblock, and the other disks may list it as a member.
         if !matches!(error, ReplaceError::Array) {
             let forgotten = self.book.change(|pages| {
                 pages.disks.retain(|disk| is_known || disk != path);
@@ -177,18 +159,14 @@ impl DiskPool {
     fn empty_place(&self) -> Result<Slot, PoolError> {
         let status = self.store.array().status();
         let is_empty = |status: &&DiskStatus| matches!(status.state, DiskState::Failed | DiskState::Missing);
-        status.iter().find(is_empty).map(|status| status.slot).ok_or_else(|| {
-            PoolError::Failed(
-                "all places of the pool are taken; `gemel disk spare add` keeps a disk for the next one that fails"
-                    .to_owned(),
-            )
-        })
+        let slot = status.iter().find(is_empty).map(|status| status.slot);
+        slot.ok_or_else(|| message!("pool-no-empty-slot").into())
     }
 
     async fn add_spare(&self, path: PathBuf, force: bool) -> Result<(), PoolError> {
         let disk = self.open_disk(&path, force).await?;
         let is_encrypted = disk.properties().is_encrypted;
-        // Written down first: from the moment that it is a spare it may join.
+        // Record it first: a spare can join the pool at any time.
         let written = self.book.change(|pages| {
             pages.spares.retain(|spare| *spare != path);
             pages.spares.push(path.clone());
@@ -206,10 +184,7 @@ impl DiskPool {
         let was_kept = self.store.array().remove_spare(&path.display().to_string());
         let members = self.store.array().status().into_iter().filter_map(|disk| disk.path);
         if !was_kept && members.map(PathBuf::from).any(|member| member == path) {
-            return Err(PoolError::Failed(format!(
-                "disk {0} is no spare: it belongs to the pool. To take it out of service: gemel disk fail {0}",
-                path.display()
-            )));
+            return Err(message!("disk-is-not-a-spare", path = path.display()).into());
         }
         let was_known = self.book.pages().spares.iter().any(|spare| spare == path);
         if !was_kept && !was_known {
@@ -220,11 +195,11 @@ impl DiskPool {
 
     async fn open_disk(&self, path: &Path, force: bool) -> Result<Rc<dyn Disk>, PoolError> {
         let at = path.to_owned();
-        // A claimed device is waited for, and one behind an adapter that recovers takes minutes: this thread has to serve.
+        // Opening must not block this thread: it waits for a claimed device, and takes minutes if the adapter is
+        // recovering.
         let opened = tokio::task::spawn_blocking(move || Opened::open(&at, &OpenOptions::default())).await;
-        let opened =
-            opened.map_err(|error| PoolError::Failed(format!("disk {}: {error}", path.display())))?;
-        let opened = opened.map_err(|error| PoolError::Failed(format!("disk {error}")))?;
+        let opened = opened.map_err(|error| message!("pool-disk-problem", path = path.display(), error))?;
+        let opened = opened.map_err(|error| open_failed(&error))?;
         let disk = opened.carried_by(&self.discovery.engine);
         let disk: Rc<dyn Disk> = Rc::new(DrivenDisk::new(disk, self.discovery.kick.clone()));
         let array = self.store.array();
@@ -237,42 +212,37 @@ impl DiskPool {
             false => new_pool::contents(&disk, &self.encryption).await,
         };
         if let Some(contents) = contents.as_ref().filter(|_| !force) {
-            return Err(PoolError::Failed(format!("{contents}; to destroy what is on it, use --force")));
+            return Err(message!("disk-needs-force", contents).into());
         }
         let opened = self.encryption.open_new(disk, Some(array.pool()), force).await;
-        let disk = opened.map_err(|refusal| PoolError::Failed(refusal.to_string()))?;
+        let disk = opened.map_err(|refusal| refusal.to_message())?;
         if contents.is_some() {
             let fits = array.refuse_unfit(&disk, force).await;
             fits.map_err(|error| with_hint(&error, disk.properties().is_encrypted))?;
-            new_pool::wipe_signatures(&disk.properties().path).map_err(PoolError::Failed)?;
+            new_pool::wipe_signatures(&disk.properties().path)?;
         }
         Ok(disk)
     }
 }
 
-/// Longest that a disk takes to join.
+/// Maximum time for a disk to join the pool.
 const JOINING: Duration = Duration::from_secs(10);
 const BETWEEN_LOOKS: Duration = Duration::from_millis(20);
 
-fn failed(error: &ReplaceError) -> PoolError {
-    PoolError::Failed(error.to_string())
-}
-
-/// Why a disk was not taken; in a pool that began in the clear one of equal size may be too small for its encryption.
+/// Explains why a disk was rejected. In a pool that was created unencrypted, a disk of equal size may be too small once
+/// it is encrypted.
 fn with_hint(error: &ReplaceError, is_encrypted: bool) -> PoolError {
     match error {
-        ReplaceError::TooSmall { path, bytes, needed } if is_encrypted => PoolError::Failed(format!(
-            "disk {path} has {} bytes, and the pool's disks hold {needed}, besides the {DATA_START} that encryption takes: \
-             it is too small. Take one that is larger",
-            bytes + DATA_START
-        )),
-        _ => failed(error),
+        ReplaceError::TooSmall { path, bytes, needed } if is_encrypted => {
+            let bytes = bytes + DATA_START;
+            message!("disk-too-small-for-encryption", path, bytes, needed, header = DATA_START).into()
+        }
+        _ => error.to_message().into(),
     }
 }
 
 pub(super) fn new_uuid() -> Result<Uuid, PoolError> {
     let mut uuid = [0; 16];
-    getrandom::fill(&mut uuid)
-        .map_err(|error| PoolError::Failed(format!("the system gives no random bytes: {error}")))?;
+    getrandom::fill(&mut uuid).map_err(|error| message!("pool-no-random-bytes", error))?;
     Ok(Uuid(uuid))
 }

@@ -1,4 +1,4 @@
-//! The pool on real disks: opening it, and its store as the daemon's [`Pool`].
+//! The pool on real disks: opens it, and implements [`Pool`] for its store.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -31,6 +31,7 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::{PACKING_FORMAT, SHARING_FORMAT};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_disk::{Disk, Engine};
+use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::Coverage;
 use gemel_node::config::Config;
 use gemel_node::disks::DiskChange;
@@ -48,12 +49,12 @@ pub struct DiskPool {
     pub(super) store: Store,
     pub(super) discovery: Discovery,
     pub(super) events: EventReporter,
-    /// Disks of the configuration; others are in the book.
+    /// The disks in the configuration. Others are in the disk registry.
     pub(super) configured: Vec<PathBuf>,
     pub(super) book: Rc<DiskBook>,
     pub(super) scrubber: Rc<Scrubber>,
     pub(super) encryption: Rc<Encryption>,
-    /// Whether blocks may be shared, and written as unreadable: then older releases can't open the pool.
+    /// Whether blocks may be shared or marked unreadable. Older releases cannot open a pool that has such blocks.
     may_share: Cell<bool>,
     records: VolumeRecords,
     /// Whether the pool is an older copy of itself.
@@ -61,13 +62,13 @@ pub struct DiskPool {
     is_rotational: bool,
 }
 
-/// Why a pool can't be opened. The text says what to do.
+/// Why a pool cannot be opened. The message says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Unopened {
-    /// More of its disks are missing than parity covers, and there is another node.
+    /// More disks are missing than parity covers, and the node is part of a pair.
     #[error("{0}")]
     TooFew(String),
-    /// Anything else.
+    /// Any other reason.
     #[error("{0}")]
     Other(String),
 }
@@ -75,6 +76,12 @@ pub enum Unopened {
 impl From<String> for Unopened {
     fn from(reason: String) -> Self {
         Self::Other(reason)
+    }
+}
+
+impl From<Message> for Unopened {
+    fn from(reason: Message) -> Self {
+        Self::Other(reason.into())
     }
 }
 
@@ -91,8 +98,8 @@ impl DiskPool {
         Self::open_for(&ControlState::new(), (engine, kick), config, runtime, buffers, events).await
     }
 
-    /// Opens the pool on the configured disks and recovers it, if it is the one that `state` and the node's book expect. Disks
-    /// that are not there are reported and done without, as far as parity allows.
+    /// Opens and recovers the pool on the configured disks, if it is the one that `state` and the disk registry expect.
+    /// Missing disks are reported, and the pool opens degraded if parity allows.
     pub async fn open_for(
         state: &ControlState,
         (engine, kick): (&Engine, &Kick),
@@ -105,11 +112,11 @@ impl DiskPool {
         let book = DiskBook::open(&node.state_dir)?;
         let known = book.pages();
         let encryption = Encryption::load(config.key_file.as_deref(), buffers.clone());
-        let encryption = Rc::new(encryption.map_err(|error| error.to_string())?);
+        let encryption = Rc::new(encryption.map_err(|error| error.to_message())?);
         let (engine, kick) = (engine.clone(), kick.clone());
         let discovery = Discovery { engine, kick, encryption: encryption.clone(), events: events.clone() };
         let Found { mut disks, spares } = discovery.find(config, &known).await?;
-        // A spare that joined is a member like the others, whatever the book says; one that was a member before is a spare.
+        // The superblocks override the registry: a spare that has joined is a member, and a former member is a spare.
         let (returned, mut spares) = split_by_pool(&disks, spares).await;
         disks.extend(returned.iter().cloned());
         let sink = sink(events.clone());
@@ -121,29 +128,27 @@ impl DiskPool {
         for (path, reason) in found.unused {
             match returned.iter().find(|disk| disk.properties().path == path) {
                 Some(spare) => spares.push(spare.clone()),
-                None => events.warning("disk-unused", format!("disk {path} is not used: {reason}"), &[]),
+                None => events.log_warning("disk-unused", message!("pool-disk-not-used", path, reason), &[]),
             }
         }
-        let in_the_clear =
+        let unencrypted =
             array.status().into_iter().filter(|disk| !disk.is_encrypted).filter_map(|disk| disk.path);
-        let in_the_clear = in_the_clear.collect::<Vec<_>>().join(", ");
-        if encryption.is_wanted() && !in_the_clear.is_empty() {
-            let message = format!(
-                "there is a key file, and these disks of the pool are in the clear until they are replaced: {in_the_clear}"
-            );
-            events.warning("disk-not-encrypted", message, &[]);
+        let unencrypted = unencrypted.collect::<Vec<_>>().join(", ");
+        if encryption.is_wanted() && !unencrypted.is_empty() {
+            let message = message!("pool-disks-not-encrypted", disks = unencrypted);
+            events.log_warning("disk-not-encrypted", message, &[]);
         }
         let defragment = config.defragment.then(Quiet::default);
         let mut options = StoreOptions { discard: config.discard, defragment, ..StoreOptions::default() }
             .with_map_memory(config.map_memory.0);
         if has_peer {
-            // Until somebody says through which version the peer has everything.
+            // Keep all holes until the version up to which the peer is in sync is known.
             options.forget_holes_through = Version::default();
-            options.packs_map = false; // until the cluster's format says so
+            options.packs_map = false; // until the cluster's format allows it
         }
         let (store, report) = Store::open(array, runtime, options, sink)
             .await
-            .map_err(|error| format!("the pool cannot be opened: {error}"))?;
+            .map_err(|error| message!("pool-cannot-be-opened", error))?;
         tracing::info!(
             replayed_batches = report.replayed_batches,
             discarded_batches = report.discarded_batches,
@@ -152,15 +157,15 @@ impl DiskPool {
         store.set_rebuild_priority(known.rebuild_priority.into());
         for spare in spares {
             let path = spare.properties().path.clone();
-            let uuid = new_uuid().map_err(|error| error.to_string())?;
+            let uuid = new_uuid().map_err(|error| error.to_message())?;
             let added = match encryption.renewed(spare, store.array().pool()).await {
                 Ok(spare) => {
-                    store.array().add_spare(spare, uuid, false).await.map_err(|error| error.to_string())
+                    store.array().add_spare(spare, uuid, false).await.map_err(|error| error.to_message())
                 }
-                Err(refusal) => Err(refusal.to_string()),
+                Err(refusal) => Err(refusal.to_message()),
             };
             if let Err(error) = added {
-                events.warning("spare-unusable", format!("spare disk {path} cannot be used: {error}"), &[]);
+                events.log_warning("spare-unusable", message!("pool-spare-unusable", path, error), &[]);
             }
         }
         let book = Rc::new(book);
@@ -174,16 +179,14 @@ impl DiskPool {
             scrubber: Scrubber::new(store.clone(), book.clone(), events.clone(), interval),
             book,
             encryption,
-            // In a pair the cluster's format says so.
+            // In a pair, the cluster's format decides.
             may_share: Cell::new(!has_peer),
             records: VolumeRecords::new(store.clone()),
             is_rolled_back: verified.staleness.is_some(),
             is_rotational: paths.any(|path| gemel_disk::is_rotational(Path::new(&path))),
             store,
         };
-        pool.claim(verified, node, state)
-            .await
-            .map_err(|error| format!("the pool cannot be opened: {error}"))?;
+        pool.claim(verified, node, state).await.map_err(|error| message!("pool-cannot-be-opened", error))?;
         pool.start_tasks();
         Ok(pool)
     }
@@ -196,7 +199,7 @@ impl DiskPool {
         state: &ControlState,
     ) -> Result<(), PoolError> {
         let owned = self.store.array().set_owner(&verified.owner).await;
-        owned.map_err(|error| PoolError::Failed(error.to_string()))?;
+        owned.map_err(|error| PoolError::from(error.to_message()))?;
         let Some(reason) = verified.staleness else { return Ok(()) };
         let is_only_here = |id: VolumeId| {
             state.volume_by_id(id).is_some_and(|record| record.in_sync.iter().eq([&config.node]))
@@ -205,11 +208,11 @@ impl DiskPool {
         let replicas = stored.filter(|(id, stored)| stored.is_replica && !is_only_here(*id));
         let nothing = Coverage::through(Version::default()).encode();
         try_join_all(replicas.map(|(id, _)| self.save_volume_record(id, &nothing))).await?;
-        let consequence = match config.pair {
-            Some(_) => "Its mirrored volumes are resynced in full from the other node",
-            None => "Later writes are lost",
+        let message = match config.pair {
+            Some(_) => message!("pool-stale-resync", node = config.node, reason),
+            None => message!("pool-stale-writes-lost", node = config.node, reason),
         };
-        self.events.warning("pool-stale", format!("on node {}, {reason}. {consequence}", config.node), &[]);
+        self.events.log_warning("pool-stale", message, &[]);
         Ok(())
     }
 
@@ -231,7 +234,7 @@ impl DiskPool {
     }
 }
 
-/// Those of `spares` that carry the superblock of the pool of `disks`, and the others.
+/// Splits `spares` into those with a superblock of the pool on `disks`, and the rest.
 async fn split_by_pool(
     disks: &[Rc<dyn Disk>],
     spares: Vec<Rc<dyn Disk>>,
@@ -250,7 +253,7 @@ async fn split_by_pool(
     (ours, others)
 }
 
-/// Keeps the book right about who is in use, for as long as the pool serves: spares join by themselves.
+/// Keeps the registry's list of members current while the pool is online, because spares join automatically.
 async fn follow_members(array: Array, book: Rc<DiskBook>, configured: Vec<PathBuf>, events: EventReporter) {
     let mut has_failed = false;
     while !array.is_offline() {
@@ -265,7 +268,7 @@ async fn follow_members(array: Array, book: Rc<DiskBook>, configured: Vec<PathBu
         };
         let noted = book.change(change).await;
         if let (Err(error), false) = (&noted, has_failed) {
-            events.warning("disk-book", format!("cannot note which disks are in use: {error}"), &[]);
+            events.log_warning("disk-book", message!("disk-registry-members-not-saved", error), &[]);
         }
         has_failed = noted.is_err();
         changed.await;
@@ -274,23 +277,20 @@ async fn follow_members(array: Array, book: Rc<DiskBook>, configured: Vec<PathBu
 
 fn with_hint(error: &gemel_array::OpenError, has_peer: bool) -> Unopened {
     match error {
-        gemel_array::OpenError::TooFew { .. } if has_peer => Unopened::TooFew(format!(
-            "{error}. The other node serves meanwhile. If they are lost for good, stop gemeld here, put new, blank ones in their \
-             places, and start it: it makes a new pool by itself, and is filled from the other node"
-        )),
-        gemel_array::OpenError::NoPool(_) => {
-            Unopened::Other(format!("{error}, with: gemeld format --config PATH"))
+        gemel_array::OpenError::TooFew { .. } if has_peer => {
+            Unopened::TooFew(message!("pool-too-few-disks-in-pair", error).into())
         }
-        _ => Unopened::Other(error.to_string()),
+        gemel_array::OpenError::NoPool(_) => message!("pool-needs-format", error).into(),
+        _ => error.to_message().into(),
     }
 }
 
-/// Events of the layers below as events of the node.
+/// Forwards events of the array and the store to the node's event log.
 fn sink(events: EventReporter) -> EventSink {
     Rc::new(move |event: Event| match event.severity {
-        Severity::Info => events.info(event.kind, event.message, &[]),
-        Severity::Warning => events.warning(event.kind, event.message, &[]),
-        Severity::Critical => events.error(event.kind, event.message, &[]),
+        Severity::Info => events.log_info(event.kind, event.message, &[]),
+        Severity::Warning => events.log_warning(event.kind, event.message, &[]),
+        Severity::Critical => events.log_error(event.kind, event.message, &[]),
     })
 }
 
@@ -518,9 +518,7 @@ impl Pool for DiskPool {
                 self.create(volume, &[], origin).await?;
                 Ok(1)
             }
-            None => Err(PoolError::Failed(
-                "its data is not in the pool; if the pool was formatted anew, delete the volume".to_owned(),
-            )),
+            None => Err(message!("pool-volume-data-missing").into()),
         }
     }
 
@@ -603,7 +601,7 @@ impl Pool for DiskPool {
         self.store.set_on_both(volume, false);
         match self.records.drop_volume(volume).await {
             Ok(()) | Err(StoreError::NoSuchVolume(_)) => Ok(()),
-            Err(error) => Err(PoolError::Failed(error.to_string())),
+            Err(error) => Err(PoolError::from(error.to_message())),
         }
     }
 
@@ -627,14 +625,14 @@ impl Pool for DiskPool {
 
     async fn close(&self) -> Result<(), PoolError> {
         self.store.close().await;
-        // Without it the pool is as safe; only a copy from shortly before is not recognized.
+        // A failure here loses no data. A very recent copy of the pool would just not be detected as stale.
         let _ = self.book.change(|pages| ownership::note_generation(self.store.array(), pages)).await;
         Ok(())
     }
 }
 
 impl DiskPool {
-    /// Makes a volume known.
+    /// Creates a volume in the store.
     async fn create(
         &self,
         volume: VolumeId,
@@ -648,7 +646,7 @@ impl DiskPool {
                 self.store.clone_volume(volume, version, record, origin, snapshot).await
             }
         };
-        created.map_err(|error| PoolError::Failed(error.to_string()))
+        created.map_err(|error| PoolError::from(error.to_message()))
     }
 
     fn disks(&self) -> Vec<DiskReport> {
@@ -666,7 +664,7 @@ impl DiskPool {
         for missing in (0..disks.len()).filter(|disk| disks[*disk].path.is_empty()).collect::<Vec<_>>() {
             let last = self.book.pages().last_paths.remove(&disks[missing].id);
             let last = last.map_or_else(String::new, |path| path.display().to_string());
-            // Another one may be there now, and is who is meant by it.
+            // If another disk has that path now, the path refers to that disk.
             if disks.iter().all(|disk| disk.path != last) {
                 disks[missing].path = last;
             }
@@ -691,7 +689,7 @@ impl DiskPool {
                 DiskState::Rebuilding => ReportedState::Rebuilding,
             },
             reason: status.reason.clone().unwrap_or_default(),
-            // A disk leaves with its first write error.
+            // A disk is failed on its first write error.
             errors: [status.read_errors, 0, status.repairs],
             operations: status.operations,
             silence: stalled.iter().find(|(slot, _)| *slot == status.slot).map(|(_, silence)| *silence),
@@ -705,5 +703,5 @@ impl DiskPool {
     }
 }
 
-/// How long a disk may complete nothing before the other node may serve: renewing a lease takes a store that works.
+/// How long a disk may stall before the other node may take over. Only a node with a working store renews its lease.
 const LONGEST_SILENCE: Duration = Duration::from_secs(1);

@@ -1,12 +1,11 @@
 //! Runs the disk engine inside the data thread's event loop.
 //!
-//! A disk operation wakes the driver task. It runs after the tasks that were ready before it, so what
-//! they all have queued goes to the kernel in one call. While there is work about it looks for
-//! completions, and lets the event loop look for network traffic, without sleeping: the wake-up of
-//! an idle processor costs more than a short disk operation. It stops looking when nothing has come
-//! for the configured time, and does not even start when work comes too rarely for that to pay, so
-//! an idle node costs nothing. While a worker of the kernel carries out a flush it offers it the processor
-//! before each look. It does not look when it finds that others want its processor: whoever never sleeps runs last.
+//! A disk operation wakes the driver task. It runs after the tasks that were already ready, so all their requests are
+//! submitted in one system call. Under load it busy-polls for completions and lets the event loop poll the network,
+//! because waking an idle processor costs more than a short disk operation. Polling stops after the configured idle
+//! time, and does not start if requests are too infrequent, so an idle node uses no processor time. While a kernel
+//! worker executes a flush, the driver yields the processor before each poll. It also stops polling when other threads
+//! compete for its processor, because the scheduler penalizes a thread that never sleeps.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -22,7 +21,7 @@ use tokio::io::unix::AsyncFd;
 use gemel_base::buffer::AlignedBuf;
 use gemel_disk::{Disk, DiskFuture, DiskProperties, Engine};
 
-/// Tells the driver that there is work.
+/// Wakes the driver.
 #[derive(Clone, Default)]
 pub struct Kick {
     shared: Rc<Shared>,
@@ -35,7 +34,7 @@ struct Shared {
 }
 
 impl Kick {
-    /// There is something to submit, or to look out for.
+    /// Signals that there is something to submit or to poll for.
     pub fn kick(&self) {
         if !self.shared.kicked.replace(true)
             && let Some(waker) = self.shared.waker.borrow_mut().take()
@@ -62,8 +61,8 @@ impl Kick {
 
 /// Drives `engine` until the task is dropped.
 pub async fn drive(engine: Engine, kick: Kick, spin: Duration) -> std::io::Result<()> {
-    // SAFETY: the descriptor is the engine's, which `Descriptor` holds a handle of: it stays open, and
-    // the same, until the `AsyncFd` is dropped.
+    // SAFETY: the descriptor belongs to the engine, and `Descriptor` holds a handle to the engine. So it stays open and
+    // unchanged until the `AsyncFd` is dropped.
     let descriptor =
         unsafe { AsyncFd::register_with_interest(Descriptor(engine.clone()), Interest::READABLE)? };
     let mut pace = Pace::new(spin);
@@ -74,7 +73,7 @@ pub async fn drive(engine: Engine, kick: Kick, spin: Duration) -> std::io::Resul
             pace.work(Instant::now());
         }
         if pace.is_worth_waiting_for(Instant::now()) && engine.give_way() {
-            // The event loop looks at sockets and timers, without sleeping, and comes back.
+            // The event loop polls sockets and timers without sleeping, then returns here.
             tokio::task::yield_now().await;
             continue;
         }
@@ -91,15 +90,15 @@ pub async fn drive(engine: Engine, kick: Kick, spin: Duration) -> std::io::Resul
     }
 }
 
-/// How often work comes, and whether the next is worth waiting for.
+/// Tracks the request rate, and decides whether busy-polling pays off.
 struct Pace {
     spin: Duration,
     last: Option<Instant>,
     /// Moving average of the time between two pieces of work.
     gap: Duration,
-    /// The last look without a result, since the last sleep.
+    /// The last empty poll since the last sleep.
     looked: Option<Instant>,
-    /// Others wanted the processor: no waiting before this.
+    /// Other threads wanted the processor: no busy-polling before this time.
     yielded_until: Option<Instant>,
 }
 
@@ -119,7 +118,7 @@ impl Pace {
         }
     }
 
-    /// Whether to look again instead of sleeping; asked after each look.
+    /// Whether to poll again instead of sleeping. Called after each poll.
     fn is_worth_waiting_for(&mut self, now: Instant) -> bool {
         if self.looked.take().is_some_and(|looked| now.duration_since(looked) > PREEMPTED) {
             self.yielded_until = Some(now + YIELD);
@@ -132,20 +131,19 @@ impl Pace {
         worth
     }
 
-    /// The time until the next look is slept away, not lost to others.
+    /// Records a deliberate sleep, so that it is not mistaken for preemption.
     fn sleep(&mut self) {
         self.looked = None;
     }
 }
 
-/// A turn that took longer had lost the processor to somebody, or had much to do: either way
-/// looking is not what the time is needed for.
+/// An iteration that takes longer was preempted or had much to do. In both cases busy-polling wastes time.
 const PREEMPTED: Duration = Duration::from_millis(1);
 
-/// How long nothing is waited for after that.
+/// How long busy-polling is suspended after that.
 const YIELD: Duration = Duration::from_millis(50);
 
-/// The engine as something to be polled.
+/// Exposes the engine's file descriptor for polling.
 struct Descriptor(Engine);
 
 impl AsRawFd for Descriptor {
@@ -161,7 +159,7 @@ pub struct DrivenDisk {
 }
 
 impl DrivenDisk {
-    /// `disk`, with the driver behind `kick`.
+    /// Wraps `disk` so that its operations trigger `kick`.
     #[must_use]
     pub fn new(disk: Rc<dyn Disk>, kick: Kick) -> Self {
         Self { disk, kick }

@@ -1,11 +1,11 @@
-//! Which disks of a node are encrypted, and under which key: every disk of the pool is opened through this.
+//! Disk encryption and key selection. Every disk of the pool is opened through this module.
 //!
-//! With a key file, what comes new to the pool is encrypted. A disk that is in the clear stays so until it is replaced,
-//! and is reported. A disk that is encrypted and can't be opened is refused, and left as it was. When the key file has
-//! another key in front, the disks' records are written anew under it, while everything goes on. So is a record of which one
-//! copy is out of date.
+//! If a key file is configured, new disks are encrypted. An unencrypted disk is reported and stays unencrypted until it
+//! is replaced. An encrypted disk that cannot be unlocked is rejected and not modified. When the key file has a new
+//! first key, the disks' encryption headers are rewrapped with it while the pool stays online. A header with an
+//! outdated copy is rewritten too.
 //!
-//! Left to others: the cipher and the record (`disk::encrypted`), the file (`pool_keys`).
+//! The cipher and the header are in `disk::encrypted`, and the key file is in `pool_keys`.
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use zeroize::Zeroizing;
 
+use super::discovery::open_failed;
 use crate::pool_keys::{KeyFileError, PoolKeys};
 use gemel_array::superblock::Uuid;
 use gemel_array::{OpenError, pool_of, refuse_unless_blank};
@@ -24,89 +25,91 @@ use gemel_disk::encrypted::record::{Found, KeyName, Record, RecordError};
 use gemel_disk::encrypted::{EncryptedDisk, Fresh, read_record};
 use gemel_disk::open::OpenRefusal;
 use gemel_disk::{Disk, DiskError, Engine, OpenOptions};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::event_log::EventReporter;
 
-/// Opens disks through their encryption.
+/// Unlocks and encrypts disks.
 pub struct Encryption {
     key_file: Option<PathBuf>,
     keys: RefCell<Option<PoolKeys>>,
     buffers: BufferPool,
-    /// Those that are open, for a change of keys.
+    /// The open encrypted disks, for key rotation.
     disks: RefCell<Vec<Known>>,
 }
 
-/// An encrypted disk that was opened. Whoever uses it decides how long it is open.
+/// An open encrypted disk. The reference is weak, so its user decides when it is closed.
 struct Known {
     disk: Weak<EncryptedDisk>,
-    /// The key under which its record could not be written: not tried again, as such a disk is to be replaced.
+    /// The key with which rewrapping its header failed. It is not retried, because such a disk must be replaced.
     given_up: Option<KeyName>,
 }
 
-/// Why a disk can't be opened. Nothing was written to it.
+/// Why a disk cannot be opened. Nothing was written to it.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum Refusal {
-    /// It can't be read.
-    #[error(transparent)]
+    /// The disk is unreadable.
     Disk(#[from] DiskError),
-    /// Both copies of its record are damaged: nobody can read it any more.
-    #[error(
-        "disk {path}: both copies of its encryption's record are damaged, so nobody can read it any more: replace it"
-    )]
+    /// Both copies of its encryption header are damaged, so its data is permanently lost.
     Damaged {
         /// The disk.
         path: String,
     },
-    /// It is under a key that is not here, or of a newer release.
-    #[error("disk {path} {reason}")]
-    Locked {
-        /// The disk.
-        path: String,
-        /// Why, and what to do.
-        reason: String,
-    },
-    /// It holds something, and is to become a new one.
-    #[error("{0}; to destroy what is on it, use --force")]
-    NotBlank(String),
-    /// There are no random bytes.
-    #[error("the system gives no random bytes: {0}")]
+    /// Its key is not available, or a newer release wrote its header.
+    Locked(Message),
+    /// It would be overwritten, but holds data.
+    NotBlank(Message),
+    /// The system's random number generator failed.
     Random(getrandom::Error),
 }
 
+impl ToMessage for Refusal {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Disk(error) => error.to_message(),
+            Self::Damaged { path } => message!("encryption-header-damaged", path),
+            Self::Locked(reason) => reason.clone(),
+            Self::NotBlank(contents) => message!("disk-needs-force", contents),
+            Self::Random(error) => message!("pool-no-random-bytes", error),
+        }
+    }
+}
+
 impl Encryption {
-    /// That of the keys in a file; without one, new disks are in the clear.
+    /// Loads the keys from `key_file`. Without a key file, new disks are not encrypted.
     pub fn load(key_file: Option<&Path>, buffers: BufferPool) -> Result<Self, KeyFileError> {
         let keys = key_file.map(PoolKeys::load).transpose()?;
         let key_file = key_file.map(Path::to_owned);
         Ok(Self { key_file, keys: RefCell::new(keys), buffers, disks: RefCell::default() })
     }
 
-    /// Whether disks are to be encrypted.
+    /// Whether new disks are encrypted.
     #[must_use]
     pub fn is_wanted(&self) -> bool {
         self.key_file.is_some()
     }
 
-    /// A disk that may be in the pool already: as it is.
+    /// Opens a disk that may already be in the pool, without modifying it.
     pub async fn open(&self, disk: Rc<dyn Disk>) -> Result<Rc<dyn Disk>, Refusal> {
-        // What can't be read here is not to be read above either, and one copy there may be enough.
+        // On a read error, let the array decide: one of its superblock copies may be enough.
         let Ok(found) = read_record(&disk).await else { return Ok(disk) };
         let path = disk.properties().path.clone();
         match found {
             Err(RecordError::None) => Ok(disk),
             Err(RecordError::Damaged) => Err(Refusal::Damaged { path }),
             Err(error @ RecordError::NewerVersion { .. }) => {
-                Err(Refusal::Locked { path, reason: format!("is not read by this release: {error}") })
+                Err(Refusal::Locked(message!("encryption-header-unsupported", path, error)))
             }
             Ok(found) => match self.unlocked(disk, &found) {
                 Some(disk) => Ok(self.known(disk)),
-                None => Err(Refusal::Locked { path, reason: self.what_is_missing(&found.record) }),
+                None => Err(Refusal::Locked(self.why_locked(&path, &found.record))),
             },
         }
     }
 
-    /// A disk that is to come to the pool, `pool` if there is one already. It has to be blank or have been in that one,
-    /// unless `force`; it is encrypted from the first write on, where there is a key, and under a key of its own that was
-    /// never used before.
+    /// Opens a disk that will join `pool`, or a new pool if that is `None`. Unless `force` is set, the disk must be
+    /// blank or a former member of that pool. If there is a pool key, the disk is encrypted from its first write, with
+    /// a new data key.
     pub async fn open_new(
         &self,
         disk: Rc<dyn Disk>,
@@ -114,14 +117,14 @@ impl Encryption {
         force: bool,
     ) -> Result<Rc<dyn Disk>, Refusal> {
         let found = match read_record(&disk).await {
-            // A power cut in its first write may have left it so; writing mends that.
+            // A power failure during its first write may have left it unreadable. Writing repairs that.
             Err(_) if force => Err(RecordError::None),
             found => found?,
         };
         let former_pool = self.pool_on(&disk, &found).await;
         let was_ours = pool.is_some() && former_pool == pool;
         if !force && !was_ours && !matches!(found, Err(RecordError::None)) {
-            return self.open(disk).await.map_err(|refusal| Refusal::NotBlank(refusal.to_string()));
+            return self.open(disk).await.map_err(|refusal| Refusal::NotBlank(refusal.to_message()));
         }
         let Some(key) = self.keys.borrow().as_ref().map(|keys| keys.present().clone()) else {
             return Ok(disk);
@@ -129,12 +132,14 @@ impl Encryption {
         if !force && !was_ours {
             let refused = refuse_unless_blank(&disk).await;
             refused.map_err(|error| match error {
-                OpenError::NotBlank { path, reason } => Refusal::NotBlank(format!("disk {path}: {reason}")),
-                other => Refusal::NotBlank(other.to_string()),
+                OpenError::NotBlank { path, reason } => {
+                    Refusal::NotBlank(message!("pool-disk-problem", path, error = reason))
+                }
+                other => Refusal::NotBlank(other.to_message()),
             })?;
         }
         let (generation, was_blank) = match found {
-            // What it holds is encrypted, too.
+            // Its existing contents are encrypted too.
             Ok(Found { record, .. }) if former_pool.is_some() => (record.generation + 1, record.was_blank),
             found => (found.map_or(1, |found| found.record.generation + 1), looks_blank(&disk).await),
         };
@@ -143,7 +148,7 @@ impl Encryption {
         Ok(self.known(EncryptedDisk::fresh(disk, &key, &fresh, self.buffers.clone())))
     }
 
-    /// The pool that a disk was in, as far as it can be read.
+    /// The pool that a disk belonged to, if that can be read.
     async fn pool_on(&self, disk: &Rc<dyn Disk>, found: &Result<Found, RecordError>) -> Option<Uuid> {
         match found {
             Ok(found) => {
@@ -155,7 +160,7 @@ impl Encryption {
         }
     }
 
-    /// A disk that waits to come to `pool`, encrypted if it can be.
+    /// Prepares a spare for `pool`, with encryption if there is a key.
     pub async fn renewed(&self, disk: Rc<dyn Disk>, pool: Uuid) -> Result<Rc<dyn Disk>, Refusal> {
         match disk.properties().is_encrypted {
             true => Ok(disk),
@@ -163,7 +168,7 @@ impl Encryption {
         }
     }
 
-    /// Follows the key file for as long as the pool serves: a new key in front of it is that of all disks soon after.
+    /// Polls the key file while the pool is online, and rewraps all disks when it has a new first key.
     pub async fn follow(self: Rc<Self>, events: EventReporter) {
         let Some(path) = self.key_file.clone() else { return };
         let mut trouble = None;
@@ -175,14 +180,11 @@ impl Encryption {
                     self.keys.replace(Some(keys));
                     None
                 }
-                Ok(Err(error)) => Some(error.to_string()),
+                Ok(Err(error)) => Some(error.to_message()),
                 Err(_) => None,
             };
             if let Some(problem) = problem.as_ref().filter(|problem| trouble.as_ref() != Some(*problem)) {
-                let message = format!(
-                    "the key file of the pool is needed when this node starts again, and something is wrong with it: {problem}"
-                );
-                events.warning("pool-key-trouble", message, &[]);
+                events.log_warning("pool-key-trouble", message!("key-file-unusable", problem), &[]);
             }
             trouble = problem;
             self.rewrap(&events, LONGEST_REWRAP).await;
@@ -190,17 +192,17 @@ impl Encryption {
         }
     }
 
-    /// Writes the records anew of those disks that need a former key, each within `limit`, and says which still do.
+    /// Rewraps the headers that use an old key, each within `limit`, and reports the disks on which that failed.
     async fn rewrap(&self, events: &EventReporter, limit: Duration) {
         let Some(keys) = self.keys.borrow().clone() else { return };
         let name = keys.present().name();
         let disks = self.disks_to_rewrap(name);
         let is_new_key = disks.iter().any(|disk| disk.record().key != name);
         let rewrap = async |disk: &Rc<EncryptedDisk>| {
-            let nonce = nonce().map_err(|error| error.to_string())?;
+            let nonce = nonce().map_err(|error| error.to_message())?;
             match tokio::time::timeout(limit, disk.rewrap(keys.present(), nonce)).await {
-                Ok(rewrapped) => rewrapped.map_err(|error| error.to_string()),
-                Err(_) => Err(format!("it has not done it within {} s", limit.as_secs())),
+                Ok(rewrapped) => rewrapped.map_err(|error| error.to_message()),
+                Err(_) => Err(message!("key-rewrap-timed-out", seconds = limit.as_secs())),
             }
         };
         let results = join_all(disks.iter().map(rewrap)).await;
@@ -208,25 +210,18 @@ impl Encryption {
         for (disk, result) in disks.iter().zip(results) {
             let Err(error) = result else { continue };
             self.give_up(disk, name);
-            left.push(format!("{} ({error})", disk.properties().path));
+            left.push(message!("key-rewrap-disk-error", path = disk.properties().path, error));
         }
         if !left.is_empty() {
-            let message = format!(
-                "these disks may still need a former key, as their records could not be written: {}. All others are under key \
-                 {name}. Replace them; then: gemeld key forget",
-                left.join(", ")
-            );
-            events.warning("pool-key-trouble", message, &[("key", name.to_string())]);
+            let message = message!("key-rewrap-incomplete", disks = Message::list(left), key = name);
+            events.log_warning("pool-key-trouble", message, &[("key", name.to_string())]);
         } else if is_new_key {
-            let message = format!(
-                "all disks in use on this node are under key {name} now. Keep a copy of the key file elsewhere; the former \
-                 keys are taken out of it by: gemeld key forget"
-            );
-            events.info("pool-key-changed", message, &[("key", name.to_string())]);
+            let message = message!("key-rewrap-complete", key = name);
+            events.log_info("pool-key-changed", message, &[("key", name.to_string())]);
         }
     }
 
-    /// Disks whose record is not under this key in both copies, but for those that were given up.
+    /// The disks on which a header copy does not use `key`, except those on which rewrapping has failed.
     fn disks_to_rewrap(&self, key: KeyName) -> Vec<Rc<EncryptedDisk>> {
         let disks = self.disks.borrow();
         let tried = disks.iter().filter(|known| known.given_up != Some(key));
@@ -253,29 +248,18 @@ impl Encryption {
         disk
     }
 
-    fn what_is_missing(&self, record: &Record) -> String {
-        let wanted = record.key;
-        let is_there = |keys: &PoolKeys| keys.names().contains(&wanted);
-        let todo = match (&self.key_file, self.keys.borrow().as_ref()) {
-            (Some(file), Some(keys)) if is_there(keys) => {
-                return format!(
-                    "has a record of its encryption that somebody has changed: key {wanted} of {} does not open it",
-                    file.display()
-                );
-            }
-            (Some(file), _) => {
-                format!("put that key as a line into {}, from your copy of it", file.display())
-            }
-            (None, _) => "name the file that has it as pool.key_file in the configuration".to_owned(),
-        };
-        format!(
-            "is encrypted under key {wanted}, which is not here: {todo}, and start gemeld again. Nothing is lost, and in a \
-             pair the other node serves meanwhile. (If the disk is none of this pool, take it out of pool.disks.)"
-        )
+    fn why_locked(&self, path: &str, record: &Record) -> Message {
+        let key = record.key;
+        let has_key = self.keys.borrow().as_ref().is_some_and(|keys| keys.names().contains(&key));
+        match &self.key_file {
+            Some(file) if has_key => message!("encryption-header-modified", path, key, file = file.display()),
+            Some(file) => message!("encryption-key-missing", path, key, file = file.display()),
+            None => message!("encryption-key-file-not-configured", path, key),
+        }
     }
 }
 
-/// Whether a disk seems never to have been used: nothing is at its beginning, nor in many places all over it.
+/// Whether a disk appears unused: its start and many sampled blocks are empty.
 async fn looks_blank(disk: &Rc<dyn Disk>) -> bool {
     if refuse_unless_blank(disk).await.is_err() {
         return false;
@@ -289,17 +273,17 @@ async fn looks_blank(disk: &Rc<dyn Disk>) -> bool {
     join_all((0..PLACES).map(look)).await.into_iter().all(|is_blank| is_blank)
 }
 
-/// Destroys the records of disks, or does nothing when one is in use. Gives how many keys were destroyed, and what is left to
-/// be done.
-pub fn erase(engine: &Engine, paths: &[PathBuf]) -> Result<(usize, Vec<String>), String> {
-    let (mut disks, mut left) = (Vec::new(), Vec::new());
+/// Destroys the encryption headers of disks. Does nothing if any disk is in use. Returns the number of destroyed keys,
+/// and the disks that need further action.
+pub fn erase(engine: &Engine, paths: &[PathBuf]) -> Result<(usize, Vec<String>), Message> {
+    let (mut disks, mut left) = (Vec::new(), Vec::<Message>::new());
     for path in paths {
         match gemel_disk::open(engine, path, &OpenOptions::default()) {
             Ok(disk) => disks.push(disk),
             Err(error) if matches!(error.reason, OpenRefusal::InUse { .. } | OpenRefusal::Claimed) => {
-                return Err(format!("disk {error}"));
+                return Err(open_failed(&error));
             }
-            Err(error) => left.push(format!("disk {error}")),
+            Err(error) => left.push(open_failed(&error)),
         }
     }
     let mut erased = 0;
@@ -308,48 +292,41 @@ pub fn erase(engine: &Engine, paths: &[PathBuf]) -> Result<(usize, Vec<String>),
         match engine.block_on(erase_disk(&disk)) {
             Ok((keys, rest)) => {
                 erased += keys;
-                left.extend(
-                    rest.map(|reason| {
-                        format!("disk {path} {reason}: overwrite all of it (shred, blkdiscard)")
-                    }),
-                );
+                left.extend(rest);
             }
-            Err(error) => left.push(format!("disk {path}: {error}")),
+            Err(error) => left.push(message!("pool-disk-problem", path, error)),
         }
     }
-    Ok((erased, left))
+    Ok((erased, left.into_iter().map(String::from).collect()))
 }
 
-/// Destroys the record of a disk. Gives how many keys that were, and what is to be read all the same.
-async fn erase_disk(disk: &Rc<dyn Disk>) -> Result<(usize, Option<&'static str>), DiskError> {
+/// Destroys the encryption header of a disk. Returns the number of destroyed keys, and why data may still be readable.
+async fn erase_disk(disk: &Rc<dyn Disk>) -> Result<(usize, Option<Message>), DiskError> {
+    let path = &disk.properties().path;
     let found = read_record(disk).await;
     if matches!(found, Ok(Err(RecordError::None))) {
         let is_blank = refuse_unless_blank(disk).await.is_ok();
-        return Ok((0, (!is_blank).then_some("is in the clear")));
+        return Ok((0, (!is_blank).then(|| message!("erase-disk-unencrypted", path))));
     }
     let was_blank = found.is_ok_and(|found| found.is_ok_and(|found| found.record.was_blank));
     gemel_disk::encrypted::erase(disk).await?;
-    Ok((
-        1,
-        (!was_blank)
-            .then_some("may still hold, in the clear, parts of what was on it before it was encrypted"),
-    ))
+    Ok((1, (!was_blank).then(|| message!("erase-disk-has-old-data", path))))
 }
 
-/// A random one.
+/// A random nonce.
 fn nonce() -> Result<[u8; 12], Refusal> {
     let mut nonce = [0; 12];
     getrandom::fill(&mut nonce).map_err(Refusal::Random)?;
     Ok(nonce)
 }
 
-/// How often the key file is looked at.
+/// How often the key file is checked.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// How long a disk may take to write its record. It is written on while others wait for it.
+/// How long to wait for a disk to write its header. The write continues after the timeout.
 const LONGEST_REWRAP: Duration = Duration::from_secs(30);
 
-/// Blocks that are looked at to tell whether a disk was used.
+/// The number of blocks sampled to decide whether a disk was used.
 const PLACES: u64 = 128;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! The mirrored volumes as this node presents them to hosts: their logical units, what these are told of the states of their
-//! paths, and both ends of what is forwarded.
+//! The mirrored volumes that this node exports to hosts: their logical units, their ALUA path states, and both ends of
+//! command forwarding.
 //!
-//! Guarantees: a unit is told a state once, when it has changed; who is to lose its device is told before. Left to others: which
-//! volumes there are, and who serves them (`mirrored`, [`gemel_pair`]).
+//! Guarantees: a logical unit is notified once of each state change, and before it loses its device. `mirrored` and
+//! [`gemel_pair`] decide which volumes exist and which node serves them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,6 +18,7 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::volume::{Transition, VolumeRecord};
+use gemel_message::{Message, message};
 use gemel_pair::{Hosts, ServedStore};
 use gemel_scsi::asymmetric_access::{AccessState, GroupAccess};
 use gemel_scsi::forward::front::Front;
@@ -25,28 +26,28 @@ use gemel_scsi::forward::service::Service;
 use gemel_scsi::reservation::PersistedReservations;
 use gemel_volume::Volume;
 
-/// The volumes as this node presents them, and both ends of what is forwarded.
+/// The exported LUNs of this node, and both ends of command forwarding.
 pub(super) struct Faces<P: Pool> {
     pub(super) own: NodeName,
     pub(super) known: RefCell<BTreeMap<VolumeId, Face<P>>>,
     pub(super) front: Front,
     pub(super) service: Service<Volume<ServedStore<P>>>,
     runtime: RuntimeHandle,
-    /// Whether this node has had no lease for so long that the other one may serve in its place.
+    /// Whether this node has been without a lease for so long that the other node may have taken over.
     pub(super) is_isolated: Cell<bool>,
 }
 
-/// A volume as this node presents it.
+/// An exported LUN: a mirrored volume as this node presents it to hosts.
 pub(super) struct Face<P: Pool> {
     pub(super) unit: Rc<Unit<P>>,
     pub(super) saver_epoch: Rc<Cell<u32>>,
     pub(super) record: Arc<VolumeRecord>,
-    /// Whether the unit had its device when it was told that: then it was not told all.
+    /// Whether the unit had its device at the last update. If so, parts of that update were skipped.
     pub(super) had_device: bool,
     pub(super) groups: Vec<(NodeName, u16)>,
-    /// What the unit was told of its groups.
+    /// The group states last sent to the unit.
     pub(super) told: Vec<GroupAccess>,
-    /// Since when commands are not forwarded, where they are not.
+    /// When forwarding became unavailable. Meaningful only while commands are not forwarded.
     pub(super) unreached: Instant,
 }
 impl<P: Pool> Faces<P> {
@@ -76,7 +77,7 @@ impl<P: Pool> Faces<P> {
         }
     }
 
-    /// Tells the units the states of their groups, as far as they have changed.
+    /// Sends changed group states to all units.
     pub(super) fn tell_all(&self) {
         let volumes: Vec<VolumeId> = self.known.borrow().keys().copied().collect();
         volumes.into_iter().for_each(|volume| self.tell(volume));
@@ -87,7 +88,7 @@ impl<P: Pool> Faces<P> {
         self.tell_as(volume, has_device);
     }
 
-    /// Tells a unit the states of its groups. `serves`: its node has the device, and keeps it.
+    /// Sends a unit its group states if they have changed. `serves`: this node has the device and keeps it.
     pub(super) fn tell_as(&self, volume: VolumeId, serves: bool) {
         let (unit, states) = {
             let mut known = self.known.borrow_mut();
@@ -109,15 +110,15 @@ impl<P: Pool> Faces<P> {
         unit.set_access_states(&states);
     }
 
-    /// Whether this node is the primary by an old record, while the other one may have taken over.
+    /// Whether this node is the primary according to a possibly stale record, while the other node may have taken over.
     fn may_be_replaced(&self, face: &Face<P>) -> bool {
         self.is_isolated.get() && face.record.primary == self.own && face.record.in_sync.len() == 2
     }
 
-    /// The states of this node's group and of the other one's.
+    /// The states of this node's group and of the other node's group.
     fn states(&self, volume: VolumeId, face: &Face<P>, serves: bool) -> (AccessState, AccessState) {
         if serves {
-            // What the other node can't forward it refuses.
+            // The other node rejects commands that it cannot forward.
             let is_reached = self.service.has_front();
             let peer = if is_reached { AccessState::ActiveNonOptimized } else { AccessState::Standby };
             return (AccessState::ActiveOptimized, peer);
@@ -126,20 +127,20 @@ impl<P: Pool> Faces<P> {
             return (AccessState::ActiveNonOptimized, AccessState::ActiveOptimized);
         }
         if self.may_be_replaced(face) {
-            // Hosts believe what one path says of the other group, so that must not be standby.
+            // Hosts trust what one path reports about the other group, so that group must not be standby.
             return (AccessState::Standby, AccessState::ActiveOptimized);
         }
         if face.record.primary == self.own {
             return (AccessState::Transitioning, AccessState::Standby);
         }
-        // Soon it will be reached, or this node takes over; else hosts had better use the other path.
+        // Soon the peer is reachable again or this node takes over. After that time, hosts should use the other path.
         let is_hopeful = face.unreached.elapsed() < LONGEST_TRANSITION;
         let own = if is_hopeful { AccessState::Transitioning } else { AccessState::Standby };
         (own, AccessState::ActiveOptimized)
     }
 }
 
-/// Lets hosts use what the node serves.
+/// Attaches the volumes that this node serves to their logical units.
 pub(super) struct Presented<P: Pool> {
     pub(super) faces: Rc<Faces<P>>,
     pub(super) pool: Rc<P>,
@@ -151,12 +152,11 @@ impl<P: Pool> Presented<P> {
         known.get(&volume).map(|face| (face.unit.clone(), face.record.clone()))
     }
 
-    fn let_in(&self, id: VolumeId, volume: Volume<ServedStore<P>>) -> Result<(), String> {
-        let (unit, record) = self.face(id).ok_or("it is not presented to hosts yet")?;
-        let unreadable =
-            |error: &dyn std::fmt::Display| format!("its saved reservations cannot be read: {error}");
+    fn let_in(&self, id: VolumeId, volume: Volume<ServedStore<P>>) -> Result<(), Message> {
+        let (unit, record) = self.face(id).ok_or_else(|| message!("lun-not-exported"))?;
+        let unreadable = |error: &dyn std::fmt::Display| message!("lun-reservations-unreadable", error);
         let saved = reservations(&record).map_err(|error| unreadable(&error))?;
-        // Deposed, the other node can't change anything any more: what is in limbo ends.
+        // The other node is fenced and can no longer change anything, so forwarded commands in doubt can end.
         self.faces.front.serves_itself(id);
         unit.attach_device(volume, &saved).map_err(|error| unreadable(&error))?;
         self.pool.bind_space(id, true);
@@ -176,18 +176,18 @@ impl<P: Pool> Hosts<P> for Presented<P> {
         let (id, is_handed_over) = (record.id, record.began_by == Some(Transition::Move));
         Box::pin(async move {
             if is_handed_over {
-                // The other node's last answers may still be on their way: without them hosts would repeat what has
-                // taken effect.
+                // The other node's last responses may still be in transit. Without them, hosts would retry commands
+                // that have taken effect.
                 let faces = &presented.faces;
                 let said = Box::pin(faces.front.handed_over(id));
                 select(said, faces.runtime.sleep(LONGEST_FAREWELL)).await;
             }
-            presented.let_in(id, volume)
+            presented.let_in(id, volume).map_err(String::from)
         })
     }
 
     fn detach(&self, volume: VolumeId) -> LocalBoxFuture<'static, ()> {
-        // What the other node acknowledges from now on has to find its place here.
+        // Writes that the other node acknowledges from now on must be accepted here, regardless of space limits.
         self.pool.bind_space(volume, false);
         let Some((unit, _)) = self.face(volume) else { return Box::pin(std::future::ready(())) };
         self.faces.unreached(volume);
@@ -205,10 +205,10 @@ impl<P: Pool> Hosts<P> for Presented<P> {
     }
 }
 
-/// How long a path is said to be in transition when commands can't be forwarded: longer than a take-over takes.
+/// How long a path is reported as transitioning when commands cannot be forwarded: longer than a failover.
 const LONGEST_TRANSITION: Duration = Duration::from_secs(5);
 
-/// How long the former serving node's last answers are waited for after a planned move.
+/// How long to wait for the previous primary's last responses after a planned move.
 const LONGEST_FAREWELL: Duration = Duration::from_millis(500);
 
 pub(super) fn reservations(record: &VolumeRecord) -> Result<PersistedReservations, serde_json::Error> {

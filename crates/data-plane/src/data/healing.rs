@@ -1,8 +1,8 @@
-//! Blocks that the disks of one node can't give back come from the other node: what the scrub and rebuilding have found
-//! is asked for, and what came and went is told as events.
+//! Repairs unreadable blocks from the other node. Requests the blocks that a scrub or rebuild found damaged, and
+//! reports repairs in both directions as events.
 //!
-//! Left to `mirror`: how that is done so that nothing old or unsettled is ever shown or written. What hosts read
-//! is brought by itself, there.
+//! `mirror` ensures that a repair never exposes or writes stale or unsettled data. It also repairs the blocks that
+//! hosts read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -14,12 +14,14 @@ use super::mirrored::Mirrored;
 use super::pool::Pool;
 use gemel_base::units::VolumeId;
 use gemel_cluster::lease::StoreHealth;
+use gemel_message::message;
 use gemel_node::event_log::EventReporter;
 
-/// Goes on for as long as the pool serves.
+/// Runs while the pool is online.
 pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, events: EventReporter) {
     let mut known: BTreeMap<VolumeId, (u64, u64)> = BTreeMap::new();
-    // What is asked for now; and what could not be had, as the other node was away or lacked it as well, and when that is asked for again.
+    // The blocks to request now; those that could not be fetched, because the other node was down or lacked them too;
+    // and when to retry those.
     let (mut damaged, mut left, mut again) = (BTreeSet::new(), pool.awaited(), Instant::now());
     let (mut pause, mut noted, mut is_told) = (SHORTEST_PAUSE, None::<Instant>, false);
     while pool.health() != StoreHealth::Gone {
@@ -27,7 +29,7 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
         if !found.is_empty() {
             pause = SHORTEST_PAUSE;
             again = again.min(Instant::now() + pause);
-            // Of the others there is nothing elsewhere.
+            // Local volumes have no other copy.
             damaged.extend(found.into_iter().filter(|(volume, _)| mirrored.is_mirrored(*volume)));
         }
         if again <= Instant::now() {
@@ -36,13 +38,13 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
             pause = (2 * pause).min(LONGEST_PAUSE);
         }
         if noted.is_none_or(|at| at.elapsed() >= PERIOD) {
-            // A restart forgets what was found, and no scrub finds again what the cleaner has given up.
+            // Persist the list: a restart would lose it, and a scrub cannot find blocks that the cleaner has discarded.
             let written = pool.note_awaited(&damaged.union(&left).copied().collect()).await;
             if let Err(reason) = &written
                 && !is_told
             {
-                let message = format!("cannot note which blocks the other node has to give back: {reason}");
-                events.warning("disk-book", message, &[]);
+                let message = message!("disk-registry-repairs-not-saved", reason);
+                events.log_warning("disk-book", message, &[]);
             }
             (noted, is_told) = (Some(Instant::now()), written.is_err());
         }
@@ -53,14 +55,14 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
             }
         }
         if !damaged.is_empty() {
-            // What hosts ask for comes first.
+            // Host I/O has priority.
             tokio::time::sleep(BETWEEN_TURNS).await;
             continue;
         }
         tokio::time::sleep(PERIOD).await;
         let healed = mirrored.node().healed();
         for (volume, (came, went)) in &healed {
-            // A mirror that begins counts from zero.
+            // The counters restart with each new mirror.
             let before = known.get(volume).copied().unwrap_or_default();
             let before = if before.0 <= *came && before.1 <= *went { before } else { (0, 0) };
             tell(&events, *volume, came - before.0, went - before.1);
@@ -71,34 +73,24 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
 
 fn tell(events: &EventReporter, volume: VolumeId, came: u64, went: u64) {
     if came > 0 {
-        events.warning(
-            "block-from-peer",
-            format!(
-                "{came} blocks of volume {} that the disks here could not give back came from the other node, verified, \
-                 and were written here again. Nothing is lost; look at this node's disks",
-                volume.0
-            ),
-            &[],
-        );
+        let message = message!("blocks-repaired-from-peer", count = came, volume = volume.0);
+        events.log_warning("block-from-peer", message, &[]);
     }
     if went > 0 {
-        events.info(
+        events.log_info(
             "block-to-peer",
-            format!(
-                "{went} blocks of volume {} went to the other node, whose disks could not give them back",
-                volume.0
-            ),
+            message!("blocks-sent-to-peer", count = went, volume = volume.0),
             &[],
         );
     }
 }
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// Until what could not be had is asked for again, at first and at last: nobody may have it, and each try reads disks that are not well.
+/// Minimum and maximum retry delay. The block may be lost on both nodes, and each attempt reads failing disks.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(60);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
-/// Most of that: as many as the store tells of.
+/// Maximum number of blocks to retry: as many as the store reports.
 const MOST_LEFT: usize = 1 << 16;
-/// Blocks that are healed without a rest.
+/// Blocks repaired between pauses.
 const TURN: u32 = 64;
 const BETWEEN_TURNS: Duration = Duration::from_millis(20);

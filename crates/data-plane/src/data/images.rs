@@ -1,5 +1,4 @@
-//! The contents of the volumes that this node serves, for the management service: read as they are at snapshots, and
-//! written, in pieces of bounded size.
+//! Volume data for the management service: reads from snapshots, and writes, in chunks of bounded size.
 
 use std::ops::Range;
 
@@ -18,7 +17,7 @@ impl<P: Pool> DataThread<P> {
         Ok(volume.ranges(wanted.at, wanted.since, wanted.blocks).await?)
     }
 
-    /// Whether a shrink has cut off what a snapshot shows behind the end of its volume.
+    /// Whether a shrink has truncated data that a snapshot shows beyond the end of its volume.
     pub(super) async fn is_cut_off(
         &self,
         id: VolumeId,
@@ -28,7 +27,7 @@ impl<P: Pool> DataThread<P> {
         Ok(self.device(id)?.is_cut_off(snapshot, end).await?)
     }
 
-    /// Blocks as they are at a snapshot.
+    /// Reads blocks from a snapshot.
     pub(super) async fn read_snapshot(
         &self,
         id: VolumeId,

@@ -1,132 +1,44 @@
-//! A pool in memory, for measuring the protocol alone.
-//! Nothing survives the process. A snapshot is a second table of the same blocks; its space is not counted.
+//! A pool in memory, for benchmarks of the protocol alone: [`MemoryStore`] behind the [`Pool`] interface.
+//!
+//! Nothing survives the process. It supports snapshots and clones, but no mirrors, rollbacks or quotas.
 
-use std::cell::{Cell, RefCell};
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::future::{Future, ready};
+use std::collections::BTreeSet;
+use std::future::Future;
 
 use bytes::Bytes;
 
 use super::pool::{Pool, PoolError};
+use super::runtime::TokioRuntime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
+use gemel_message::ToMessage;
 use gemel_node::engine::{DiskChange, PoolReport};
 use gemel_store_api::space::{Room, Rooms, SpaceRule};
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, SnapshotEntry, SnapshotStore,
     SnapshotSummary, StoreError, kept_since, moment_of,
 };
+use gemel_testkit::memory_store::MemoryStore;
 
-/// Blocks by volume and address.
+/// A pool that keeps its blocks in memory.
 pub struct MemoryPool {
-    volumes: RefCell<HashMap<VolumeId, Blocks>>,
-    snapshots: RefCell<HashMap<VolumeId, Snapshots>>,
-    capacity_blocks: u64,
-    used_blocks: Cell<u64>,
-    zeros: Bytes,
+    store: MemoryStore,
+    capacity_bytes: u64,
 }
-
-/// Blocks that hold data, by address.
-type Blocks = BTreeMap<u64, Bytes>;
-/// Record and blocks of each snapshot.
-type Snapshots = BTreeMap<Version, (Bytes, Blocks)>;
 
 impl MemoryPool {
     /// An empty pool of `capacity_bytes`.
     #[must_use]
     pub fn new(capacity_bytes: u64) -> Self {
-        Self {
-            volumes: RefCell::default(),
-            snapshots: RefCell::default(),
-            capacity_blocks: capacity_bytes / BLOCK_SIZE as u64,
-            used_blocks: Cell::new(0),
-            zeros: gemel_base::buffer::AlignedBuf::zeroed(BLOCK_SIZE).freeze(),
-        }
+        let capacity_blocks = capacity_bytes / BLOCK_BYTES;
+        let store = MemoryStore::for_benchmarks(TokioRuntime::start().handle());
+        store.limit_space(capacity_blocks);
+        Self { store, capacity_bytes: capacity_blocks * BLOCK_BYTES }
     }
 
-    fn write(&self, volume: VolumeId, version: Version, writes: Vec<BlockWrite>) -> Result<(), StoreError> {
-        let mut volumes = self.volumes.borrow_mut();
-        let blocks = volumes.get_mut(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
-        let is_new = |write: &&BlockWrite| match write {
-            BlockWrite::Data { address, .. } => !blocks.contains_key(&address.0),
-            _ => false,
-        };
-        let new = writes.iter().filter(is_new).count() as u64;
-        if self.used_blocks.get() + new > self.capacity_blocks {
-            return Err(StoreError::OutOfSpace);
-        }
-        // Both are said only of blocks on disks.
-        for write in &writes {
-            match write {
-                BlockWrite::Shared { blocks, .. } => return Err(StoreError::NotShared(blocks.source)),
-                BlockWrite::Unreadable { address, .. } => {
-                    return Err(StoreError::Medium { volume, address: *address });
-                }
-                _ => {}
-            }
-        }
-        let before = blocks.len();
-        for write in writes {
-            match write {
-                BlockWrite::Shared { .. } | BlockWrite::Unreadable { .. } => {}
-                // A copy: what arrives is a slice of a larger buffer that must not be kept for it.
-                BlockWrite::Data { address, data, .. } => {
-                    blocks.insert(address.0, gemel_base::buffer::AlignedBuf::copy_of(&data).freeze());
-                }
-                BlockWrite::Hole { address, count } => {
-                    let end = address.0.saturating_add(count);
-                    let holes: Vec<_> = blocks.range(address.0..end).map(|(address, _)| *address).collect();
-                    holes.iter().for_each(|address| drop(blocks.remove(address)));
-                }
-                BlockWrite::Snapshot { record } => {
-                    let mut snapshots = self.snapshots.borrow_mut();
-                    snapshots.entry(volume).or_default().insert(version, (record, blocks.clone()));
-                }
-                BlockWrite::SnapshotDropped { snapshot } => {
-                    self.snapshots.borrow_mut().get_mut(&volume).map(|known| known.remove(&snapshot));
-                }
-            }
-        }
-        self.used_blocks.set(self.used_blocks.get() + blocks.len() as u64 - before as u64);
-        Ok(())
+    fn free_bytes(&self) -> u64 {
+        self.capacity_bytes.saturating_sub(self.store.used_block_count() * BLOCK_BYTES)
     }
-
-    fn read_of(&self, blocks: &Blocks, address: BlockAddress, count: u64) -> Vec<Bytes> {
-        let block = |address| blocks.get(&address).unwrap_or(&self.zeros).clone();
-        (address.0..address.0 + count).map(block).collect()
-    }
-
-    /// What `look` makes of the blocks of a snapshot.
-    fn with_snapshot<T>(
-        &self,
-        volume: VolumeId,
-        snapshot: Version,
-        look: impl FnOnce(&Blocks) -> T,
-    ) -> Result<T, StoreError> {
-        let snapshots = self.snapshots.borrow();
-        let found = snapshots.get(&volume).and_then(|snapshots| snapshots.get(&snapshot));
-        found.map(|(_, blocks)| look(blocks)).ok_or(StoreError::NoSuchSnapshot { volume, snapshot })
-    }
-}
-
-/// Runs of mapped and unmapped blocks.
-fn runs_of(blocks: &Blocks, address: BlockAddress, count: u64, limit: usize) -> Vec<BlockRun> {
-    let end = address.0 + count;
-    let mut runs = Vec::new();
-    let mut at = address.0;
-    while at < end && runs.len() < limit {
-        let next = blocks.range(at..end).next().map_or(end, |(address, _)| *address);
-        let (mapped, until) = if next > at {
-            (false, next)
-        } else {
-            let gap = blocks.range(at..end).zip(at..).find(|((address, _), expected)| *address != expected);
-            (true, gap.map_or_else(|| at + blocks.range(at..end).count() as u64, |(_, expected)| expected))
-        };
-        runs.push(BlockRun { address: BlockAddress(at), count: until - at, mapped });
-        at = until;
-    }
-    runs
 }
 
 impl BlockStore for MemoryPool {
@@ -136,11 +48,11 @@ impl BlockStore for MemoryPool {
         version: Version,
         writes: Vec<BlockWrite>,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.write(volume, version, writes).map(|()| ready(Ok(())))
+        self.store.start_append(volume, version, writes)
     }
 
-    async fn prepare(&self, _: VolumeId, _: &[BlockWrite]) -> Prepared {
-        Prepared::NOTHING
+    async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
+        self.store.prepare(volume, writes).await
     }
 
     async fn read(
@@ -149,9 +61,7 @@ impl BlockStore for MemoryPool {
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
-        let volumes = self.volumes.borrow();
-        let blocks = volumes.get(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
-        Ok(self.read_of(blocks, address, count))
+        self.store.read(volume, address, count).await
     }
 
     async fn allocation(
@@ -161,49 +71,39 @@ impl BlockStore for MemoryPool {
         count: u64,
         limit: usize,
     ) -> Result<Vec<BlockRun>, StoreError> {
-        let volumes = self.volumes.borrow();
-        let blocks = volumes.get(&volume).ok_or(StoreError::NoSuchVolume(volume))?;
-        Ok(runs_of(blocks, address, count, limit))
+        self.store.allocation(volume, address, count, limit).await
     }
 
     async fn flush(&self) -> Result<(), StoreError> {
-        Ok(())
+        self.store.flush().await
     }
 }
 
-/// Keeps no versions: a pool in memory is not mirrored (`start` refuses it in a pair).
 impl ChangeLog for MemoryPool {
     async fn changed_since(
         &self,
         volume: VolumeId,
-        _: Version,
-        _: BlockAddress,
-        _: usize,
+        since: Version,
+        from: BlockAddress,
+        limit: usize,
     ) -> Result<Changes, StoreError> {
-        Err(StoreError::NoSuchVolume(volume))
+        self.store.changed_since(volume, since, from, limit).await
     }
 
     async fn history_since(
         &self,
         volume: VolumeId,
-        _: Version,
-        _: BlockAddress,
-        _: u64,
+        since: Version,
+        from: BlockAddress,
+        count: u64,
     ) -> Result<(Vec<ChangedRun>, BlockAddress), StoreError> {
-        Err(StoreError::NoSuchVolume(volume))
+        self.store.history_since(volume, since, from, count).await
     }
 }
 
 impl SnapshotStore for MemoryPool {
     fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError> {
-        if !self.volumes.borrow().contains_key(&volume) {
-            return Err(StoreError::NoSuchVolume(volume));
-        }
-        let snapshots = self.snapshots.borrow();
-        let all = snapshots.get(&volume).into_iter().flatten();
-        Ok(all
-            .map(|(version, (record, _))| SnapshotEntry { version: *version, record: record.clone() })
-            .collect())
+        self.store.snapshots(volume)
     }
 
     async fn read_at(
@@ -213,7 +113,7 @@ impl SnapshotStore for MemoryPool {
         address: BlockAddress,
         count: u64,
     ) -> Result<Vec<Bytes>, StoreError> {
-        self.with_snapshot(volume, at, |blocks| self.read_of(blocks, address, count))
+        self.store.read_at(volume, at, address, count).await
     }
 
     async fn allocation_at(
@@ -224,9 +124,10 @@ impl SnapshotStore for MemoryPool {
         count: u64,
         limit: usize,
     ) -> Result<Vec<BlockRun>, StoreError> {
-        self.with_snapshot(volume, at, |blocks| runs_of(blocks, address, count, limit))
+        self.store.allocation_at(volume, at, address, count, limit).await
     }
 
+    /// Always fails, which makes a volume reject rollbacks: [`MemoryStore`] does not implement them.
     async fn changed_between(
         &self,
         volume: VolumeId,
@@ -241,19 +142,18 @@ impl SnapshotStore for MemoryPool {
     fn start_append_at(
         &self,
         volume: VolumeId,
-        _: Version,
-        _: Vec<BlockWrite>,
+        version: Version,
+        writes: Vec<BlockWrite>,
     ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        Err::<std::future::Ready<_>, _>(StoreError::NoSuchVolume(volume))
+        self.store.start_append_at(volume, version, writes)
     }
 }
 
 impl Pool for MemoryPool {
     fn report(&self) -> PoolReport {
-        let block = BLOCK_SIZE as u64;
         PoolReport {
-            capacity_bytes: self.capacity_blocks * block,
-            used_bytes: self.used_blocks.get() * block,
+            capacity_bytes: self.capacity_bytes,
+            used_bytes: self.store.used_block_count() * BLOCK_BYTES,
             ..PoolReport::default()
         }
     }
@@ -263,13 +163,12 @@ impl Pool for MemoryPool {
     }
 
     fn used_bytes(&self, volume: VolumeId) -> u64 {
-        self.volumes.borrow().get(&volume).map_or(0, |blocks| blocks.len() as u64 * BLOCK_SIZE as u64)
+        self.store.mapped_block_count_of(volume) * BLOCK_BYTES
     }
 
     fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
-        let snapshots = self.snapshots.borrow();
-        let records: Vec<&Bytes> =
-            snapshots.get(&volume).into_iter().flatten().map(|(_, (record, _))| record).collect();
+        let snapshots = self.store.snapshots(volume).unwrap_or_default();
+        let records: Vec<&Bytes> = snapshots.iter().map(|entry| &entry.record).collect();
         let moments = records.iter().filter_map(|record| moment_of(record));
         SnapshotSummary {
             moment_count: moments.clone().count(),
@@ -279,26 +178,23 @@ impl Pool for MemoryPool {
     }
 
     fn has_room(&self, _volume: VolumeId, bytes: u64) -> bool {
-        self.used_blocks.get() + bytes.div_ceil(BLOCK_SIZE as u64) <= self.capacity_blocks
+        bytes <= self.free_bytes()
     }
 
     fn snapshot_bytes(&self, _volume: VolumeId) -> u64 {
-        // Blocks are shared with what was written before; what is kept for snapshots alone is not counted.
+        // The store does not count these per volume.
         0
     }
 
     async fn open_volume(
         &self,
         volume: VolumeId,
-        _is_new: bool,
+        is_new: bool,
         origin: Option<(VolumeId, Version)>,
     ) -> Result<u64, PoolError> {
-        // After a restart every volume begins anew: that is what the pool is for.
-        let begin = |(origin, snapshot)| self.with_snapshot(origin, snapshot, Blocks::clone).ok();
-        let blocks = origin.and_then(begin).unwrap_or_default();
-        if let Entry::Vacant(place) = self.volumes.borrow_mut().entry(volume) {
-            self.used_blocks.set(self.used_blocks.get() + blocks.len() as u64);
-            place.insert(blocks);
+        // After a restart every volume is empty, including clones.
+        if let Some((origin, snapshot)) = origin.filter(|_| is_new) {
+            self.store.clone_volume(volume, origin, snapshot).map_err(|error| error.to_message())?;
         }
         Ok(1)
     }
@@ -341,16 +237,12 @@ impl Pool for MemoryPool {
     fn set_peer_room(&self, _: Option<Room>) {}
 
     fn rooms(&self, _: VolumeId) -> Rooms {
-        let (capacity, used) = (self.capacity_blocks, self.used_blocks.get());
-        let bytes = |blocks: u64| blocks * BLOCK_SIZE as u64;
-        let pool = Room { capacity_bytes: bytes(capacity), free_bytes: bytes(capacity.saturating_sub(used)) };
+        let pool = Room { capacity_bytes: self.capacity_bytes, free_bytes: self.free_bytes() };
         Rooms { pool, ..Rooms::default() }
     }
 
     async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError> {
-        self.snapshots.borrow_mut().remove(&volume);
-        let freed = self.volumes.borrow_mut().remove(&volume).map_or(0, |blocks| blocks.len() as u64);
-        self.used_blocks.set(self.used_blocks.get() - freed);
+        self.store.remove(volume);
         Ok(())
     }
 
@@ -376,8 +268,10 @@ impl Pool for MemoryPool {
 }
 
 fn not_mirrored() -> PoolError {
-    PoolError::Failed("a pool in memory is not mirrored".to_owned())
+    PoolError::Failed("a pool in memory cannot be mirrored".to_owned())
 }
+
+const BLOCK_BYTES: u64 = BLOCK_SIZE as u64;
 
 #[cfg(test)]
 mod tests {
@@ -399,7 +293,9 @@ mod tests {
         pool.open_volume(volume, true, None).await.unwrap();
         pool.append(volume, version, vec![data(1, 1), data(2, 2), data(5, 5)]).await.unwrap();
         assert_eq!(pool.append(volume, version, vec![data(9, 9)]).await, Err(StoreError::OutOfSpace));
-        pool.append(volume, version, vec![data(2, 7)]).await.unwrap();
+        let overwrite = vec![data(2, 7)];
+        let _prepared = pool.prepare(volume, &overwrite).await;
+        pool.append(volume, version, overwrite).await.unwrap();
         let hole = BlockWrite::Hole { address: BlockAddress(5), count: 1 };
         pool.append(volume, version, vec![hole]).await.unwrap();
         let read = pool.read(volume, BlockAddress(0), 6).await.unwrap();
@@ -411,12 +307,12 @@ mod tests {
         let taken = Version { epoch: 1, sequence: 9 };
         let snapshot = BlockWrite::Snapshot { record: Bytes::from_static(b"monday") };
         pool.append(volume, taken, vec![snapshot]).await.unwrap();
-        pool.append(volume, version, vec![data(2, 9)]).await.unwrap();
+        pool.append(volume, Version { sequence: 10, ..taken }, vec![data(2, 9)]).await.unwrap();
         assert_eq!(pool.read(volume, BlockAddress(2), 1).await.unwrap()[0][0], 9);
         assert_eq!(pool.read_at(volume, taken, BlockAddress(2), 1).await.unwrap()[0][0], 7);
         assert_eq!(pool.snapshots(volume).unwrap()[0].version, taken);
         let dropped = BlockWrite::SnapshotDropped { snapshot: taken };
-        pool.append(volume, version, vec![dropped]).await.unwrap();
+        pool.append(volume, Version { sequence: 11, ..taken }, vec![dropped]).await.unwrap();
         let gone = StoreError::NoSuchSnapshot { volume, snapshot: taken };
         assert_eq!(pool.read_at(volume, taken, BlockAddress(2), 1).await, Err(gone));
         pool.delete_volume(volume).await.unwrap();

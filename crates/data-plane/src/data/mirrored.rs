@@ -1,8 +1,9 @@
-//! The mirrored volumes of a node: their logical units, which every node of the pair presents, and the node's part
-//! in them ([`gemel_pair`]), which gives the one that serves its device.
+//! The mirrored volumes of a node: their logical units, which both nodes export, and this node's replicas
+//! ([`gemel_pair`]). The primary replica provides the logical unit's device.
 //!
-//! Guarantees: a state of the control plane is taken in order, and counts for the lease only when the parts have
-//! it; a unit gets its device with the reservations of the newest state. Left to others: what the parts do.
+//! Guarantees: control states are applied in order, and a state counts for the lease only after the replicas have
+//! received it. A unit gets its device together with the reservations of the newest state. The replica logic is in
+//! `gemel_pair`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -29,6 +30,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::volume::{Redundancy, Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
+use gemel_message::{Message, argument, message};
 use gemel_mirror::Coverage;
 use gemel_mirror_stream::{MirrorConnections, MirrorSetup};
 use gemel_node::config::floating::FloatingConfig;
@@ -46,19 +48,19 @@ use gemel_scsi::forward::front::FrontUnit;
 use gemel_service::listen::listen;
 use gemel_volume::device::DeviceGeometry;
 
-/// What a node of a pair is started with.
+/// The startup parameters of a node in a pair.
 pub struct PairSetup {
     /// Name of the node.
     pub own: NodeName,
-    /// Name of the other one.
+    /// Name of the other node.
     pub peer: NodeName,
     /// The quorum.
     pub quorum: QuorumHandle,
-    /// Where promises are kept.
+    /// Stores promised epochs.
     pub records: Arc<StateDirectory>,
-    /// By which protected snapshots are kept.
+    /// The clock against which snapshot protection is checked.
     pub clock: Arc<SteadyClock>,
-    /// What the data thread needs to know of a volume.
+    /// Derives the data plane's description of a volume.
     pub spec: fn(&ControlState, &VolumeRecord) -> VolumeSpec,
     /// Whether hosts may move volumes.
     pub explicit_alua: bool,
@@ -80,36 +82,36 @@ pub struct Mirrored<P: Pool> {
     spec: fn(&ControlState, &VolumeRecord) -> VolumeSpec,
     explicit_alua: bool,
     patience: Patience,
-    /// Through which index of the control state the parts know it.
+    /// The index of the last control state that the replicas have received.
     seen_index: Rc<Cell<u64>>,
-    /// How the store was when it was last looked at.
+    /// The health of the store at the last check.
     health: Rc<Cell<StoreHealth>>,
     /// The node is about to stop: its store counts as gone.
     is_leaving: Cell<bool>,
     has_given_back: Cell<bool>,
-    /// The greatest number of a volume that was there before this node's records were, once it is known.
+    /// The highest ID of a volume that predates this node's state directory, once known.
     older_volumes: Cell<Option<u32>>,
-    /// Volumes that this node was in sync with, by the control state, and whose data was gone when it was started.
+    /// Volumes that the control state lists as in sync on this node, but whose data was missing at startup.
     lost: RefCell<BTreeSet<VolumeId>>,
-    /// Volumes that could not be presented yet, clones that wait for what they are made of among them.
+    /// Volumes that could not be exported yet, such as clones that wait for their origin.
     awaited: RefCell<BTreeSet<VolumeId>>,
     faces: Rc<Faces<P>>,
     floating: RefCell<Option<Floating>>,
 }
 
-/// Ends the sessions at these addresses, and lets none begin there.
+/// Ends the sessions at these addresses, and rejects new ones.
 pub type RefuseAt = Box<dyn Fn(&[IpAddr])>;
 
-/// Addresses that float.
+/// The floating addresses and their state.
 struct Floating {
     addresses: FloatingAddresses,
     refuse_at: RefuseAt,
-    /// Since when it is done, before the addresses are given up.
+    /// When sessions began to be rejected, in preparation for releasing the addresses.
     refusing_since: Option<Instant>,
 }
 
 impl<P: Pool> Mirrored<P> {
-    /// Starts with nothing known and nothing served.
+    /// Creates the state without any volumes.
     pub fn new(
         setup: PairSetup,
         own_group: u16,
@@ -184,22 +186,21 @@ impl<P: Pool> Mirrored<P> {
         })
     }
 
-    /// Connects the two nodes' data threads, for as long as the result is kept.
+    /// Connects the data planes of the two nodes. Dropping the result closes the connections.
     ///
     /// # Errors
-    /// Why that can't be; the text says what to do.
+    /// If the connections cannot be set up. The message says what to do.
     pub fn connect(&self, settings: &PeerSettings) -> Result<MirrorConnections, String> {
-        let keys = Keys::load(&settings.tls_dir, settings.cluster_uuid).map_err(|error| error.to_string())?;
+        let keys = Keys::load(&settings.tls_dir, settings.cluster_uuid).map_err(|error| argument!(error))?;
         let keys = keys.knowing(self.quorum.watch());
         let (events, other) = (self.events.clone(), self.peer.clone());
         let tell_refused = Arc::new(move |service: &'static str, reason: &str| {
-            let message = format!("node {other} and this node refuse each other's {service}: {reason}");
-            events.warning("member-refused", message, &[("member", other.to_string())]);
+            let message = message!("data-connection-refused", node = other, service, reason);
+            events.log_warning("member-refused", message, &[("member", other.to_string())]);
         });
         let peer = settings.peers.iter().find(|peer| !peer.witness);
         let listeners = settings.mirror_listen().into_iter().map(|address| {
-            listen(address, "mirrors of the other node", "pair.mirror_listen")
-                .map_err(|error| error.to_string())
+            listen(address, "mirror connections", "pair.mirror_listen").map_err(|error| error.to_string())
         });
         let setup = MirrorSetup {
             introduction: Introduction {
@@ -210,7 +211,7 @@ impl<P: Pool> Mirrored<P> {
                 speaks: settings.speaks,
             },
             keys,
-            peer: peer.cloned().ok_or("pair.peers names no other node")?,
+            peer: peer.cloned().ok_or_else(|| message!("pair-peers-has-no-node"))?,
             listeners: listeners.collect::<Result<_, _>>()?,
             tell_refused,
         };
@@ -224,19 +225,19 @@ impl<P: Pool> Mirrored<P> {
         .map_err(|error| error.to_string())
     }
 
-    /// The node is stopping: no command waits for the other node any more.
+    /// Stops forwarding at shutdown, so that no command waits for the other node.
     pub fn stop_forwarding(&self) {
         self.floating.take();
         self.faces.front.close();
     }
 
-    /// The node's part in the volumes.
+    /// The node's replicas.
     #[must_use]
     pub fn node(&self) -> &Node<P> {
         &self.node
     }
 
-    /// Whether the other node should have what this one has of a volume.
+    /// Whether the volume is mirrored.
     pub fn is_mirrored(&self, volume: VolumeId) -> bool {
         let state = self.quorum.state();
         state.volume_by_id(volume).is_some_and(|record| record.redundancy == Redundancy::Mirrored)
@@ -259,7 +260,7 @@ impl<P: Pool> Mirrored<P> {
             if self.quorum.lease().is_held(clock_ms(), self.seen_index.get()) {
                 lease_seen_at = tokio::time::Instant::now();
             }
-            // Before the parts let their hosts go, so that these are told where to turn.
+            // Set this before the replicas detach their devices, so that hosts are directed to the other node.
             self.faces
                 .is_isolated
                 .set(lease_seen_at.elapsed() >= self.patience.isolation() - self.patience.tick * 4);
@@ -278,19 +279,19 @@ impl<P: Pool> Mirrored<P> {
         }
     }
 
-    /// Puts on record what was acknowledged, so that a node whose disks lose it is found out.
+    /// Records the acknowledged versions in the control state, to detect a node whose disks lose them.
     fn record_watermarks(&self) {
         let watermarks = self.node.watermarks();
         if !watermarks.is_empty() {
             let quorum = self.quorum.clone();
-            // One that comes to nothing is followed by a newer one.
+            // A failed proposal is superseded by the next one.
             tokio::task::spawn_local(
                 async move { quorum.apply(Command::RecordWatermarks { watermarks }).await },
             );
         }
     }
 
-    /// Has this node hold floating addresses from now on, whenever it is the one to do so.
+    /// Enables floating addresses. This node holds them whenever it is the chosen one.
     pub fn hold_floating(&self, config: FloatingConfig, refuse_at: RefuseAt) {
         let addresses = FloatingAddresses::new(config);
         *self.floating.borrow_mut() = Some(Floating { addresses, refuse_at, refusing_since: None });
@@ -299,11 +300,11 @@ impl<P: Pool> Mirrored<P> {
     fn tick_floating(&self, state: &ControlState) {
         if let Some(floating) = &mut *self.floating.borrow_mut() {
             let serves = || self.faces.known.borrow().keys().any(|volume| self.node.may_serve(*volume));
-            // Whoever may not serve knows the state late, perhaps: the other node may be the one by now.
+            // A node that may not serve may have a stale state, in which case the other node may be the chosen one.
             let has_right = self.quorum.lease().is_held(clock_ms(), self.seen_index.get()) || serves();
             let may_hold = has_right && !self.is_leaving.get() && is_chosen(state, &self.own);
             if !may_hold && floating.addresses.are_held() {
-                // Sessions' end is said while the address is there.
+                // End the sessions while the address is still up, so that hosts notice.
                 let refusing_since = *floating.refusing_since.get_or_insert_with(|| {
                     (floating.refuse_at)(&floating.addresses.addresses());
                     Instant::now()
@@ -319,20 +320,20 @@ impl<P: Pool> Mirrored<P> {
         }
     }
 
-    /// Tells everybody how the store is. When it is gone the lease is given back, so that nobody has to wait for its
-    /// end.
+    /// Publishes the health of the store. If the store is gone, releases the lease, so that the peer need not wait for
+    /// it to expire.
     async fn tell_health(&self) {
         let of_pool = self.pool.health();
         let is_ending = self.is_leaving.get() || of_pool == StoreHealth::Gone;
-        // Whose data was lost is nobody to wait for either: once the peer goes on alone, it is brought up to date.
+        // A node that has lost data also counts as gone. It is resynced once the peer runs solo.
         let has_lost = !self.lost.borrow().is_empty();
         let health = if is_ending || has_lost { StoreHealth::Gone } else { of_pool };
         let before = self.health.replace(health);
         if health != before {
-            tracing::warn!(?before, now = ?health, "the store");
+            tracing::warn!(?before, now = ?health, "store health changed");
             self.quorum.lease().set_store_health(health);
         }
-        // Given back for good, in this life of the node.
+        // The lease is released until the node restarts.
         if is_ending && !self.has_given_back.replace(true) {
             self.quorum.give_back().await;
         }
@@ -343,7 +344,9 @@ impl<P: Pool> Mirrored<P> {
             let present = state.volumes().map(|record| record.id.0).max().unwrap_or(0);
             match self.records.older_volumes(present) {
                 Ok(older) => self.older_volumes.set(Some(older)),
-                Err(error) => tracing::error!(%error, "volumes count as older than the state directory"),
+                Err(error) => {
+                    tracing::error!(%error, "assuming that all volumes predate the state directory")
+                }
             }
         }
         self.pool.allow_format(state.format());
@@ -354,7 +357,7 @@ impl<P: Pool> Mirrored<P> {
             let is_known = self.faces.known.borrow().contains_key(&record.id);
             if !is_known && let Err(error) = self.present(state, record).await {
                 if self.awaited.borrow_mut().insert(record.id) {
-                    tracing::error!(volume = %record.name, error, "cannot be presented");
+                    tracing::error!(volume = %record.name, error, "cannot export the volume");
                 }
                 continue;
             }
@@ -378,7 +381,7 @@ impl<P: Pool> Mirrored<P> {
         self.seen_index.set(state.applied_index());
     }
 
-    /// Makes a volume known to the pool, and its logical unit to initiators.
+    /// Creates a volume's replica in the pool, and exports its logical unit.
     async fn present(
         self: &Rc<Self>,
         state: &ControlState,
@@ -389,29 +392,29 @@ impl<P: Pool> Mirrored<P> {
             self.node.exclude(record.id);
             return Err(error.to_string());
         }
-        // What was never served lacks nothing. What is new to a pool that joins an older volume lacks everything. So does
-        // what is new to the pool of a node that has promised an epoch of the volume before: its disks are others
-        // than those that it had then. And so does what was served before the node's records were there: the machine
-        // has taken another one's place. (A newcomer's first state is a snapshot that names it, never an old entry.)
+        // A new replica is complete only if the volume was never served. It is empty if the pool joins an older volume;
+        // if this node has promised an epoch of the volume before, because its disks have then been replaced; or if the
+        // volume predates the state directory, because this machine has then replaced another. (A new member's first
+        // state is a snapshot that includes it, never an old log entry.)
         let is_older = self.older_volumes.get().is_none_or(|older| record.id.0 <= older);
         let is_promised = self.records.promise(record.id.0).map_or(true, |promised| promised > 0);
-        // A clone that was made while this node lacked something of what it is made of is behind from the beginning.
+        // A clone created while its origin was out of sync on this node starts out of sync.
         let is_member = record.in_sync.contains(&self.own);
         let is_unserved =
             record.epoch == 0 || (record.epoch == 1 && !is_older) || record.is_forced_onto(&self.own);
         let is_new = !is_promised && is_member && is_unserved;
         let coverage = if is_new { Coverage::Whole } else { Coverage::through(Version::default()) };
-        // What an operator has made the volume, though this node lacked something of it, is all of it; only that may not be on
-        // record here yet.
+        // A replica that an administrator forced to become primary counts as complete, although its record here may not
+        // say so yet.
         let is_decreed =
             self.pool.volume_record(record.id).is_some() && record.began_by == Some(Transition::Force);
         let created = match self.origin(state, record) {
             Ok(origin) => self.pool.create_replica(record.id, &coverage.encode(), origin).await,
-            Err(why) => Err(PoolError::Failed(why)),
+            Err(why) => Err(PoolError::from(why)),
         };
         let is_whole = recorded_coverage(&*self.pool, record.id) == Coverage::Whole;
         if !is_whole && is_member && !is_decreed && self.lost.borrow_mut().insert(record.id) {
-            tracing::warn!(volume = %record.name, "the pool does not have what this node was in sync with");
+            tracing::warn!(volume = %record.name, "the replica was in sync, but its data is not in the pool");
         }
         created.map_err(|error| error.to_string())?;
         let saver_epoch = Rc::new(Cell::new(record.epoch));
@@ -440,24 +443,24 @@ impl<P: Pool> Mirrored<P> {
         Ok(())
     }
 
-    /// What a clone that is new to the pool is made of. That has to be whole here before: from then on what its snapshot
-    /// shows does not change any more, but to what the other node has.
+    /// The origin of a clone. Before the clone is created here, its origin must be in sync. After that, the origin
+    /// snapshot can change only to match the other node.
     fn origin(
         &self,
         state: &ControlState,
         record: &VolumeRecord,
-    ) -> Result<Option<(VolumeId, Version)>, String> {
+    ) -> Result<Option<(VolumeId, Version)>, Message> {
         let Some(origin) = &record.origin else { return Ok(None) };
         let is_known = self.pool.volume_record(record.id).is_some();
         let is_whole = state.volume_by_id(origin.volume).is_some_and(|of| of.in_sync.contains(&self.own))
             && recorded_coverage(&*self.pool, origin.volume) == Coverage::Whole;
         if !is_known && !is_whole {
-            return Err("what it is a clone of is not up to date on this node".to_owned());
+            return Err(message!("clone-origin-out-of-sync"));
         }
         Ok(Some((origin.volume, origin.version())))
     }
 
-    /// Tells a unit what has changed.
+    /// Applies a changed volume record to its unit.
     fn update(&self, state: &ControlState, record: &Arc<VolumeRecord>, groups: &[(NodeName, u16)]) {
         {
             let mut faces = self.faces.known.borrow_mut();
@@ -474,7 +477,7 @@ impl<P: Pool> Mirrored<P> {
             let spec = (self.spec)(state, record);
             if let Some(label) = spec.label {
                 let (pool, id) = (self.pool.clone(), record.id);
-                // It fails only with the pool, or when the volume is deleted.
+                // This fails only if the pool fails or the volume is deleted.
                 tokio::task::spawn_local(async move { pool.set_label(id, label).await });
             }
             face.unit.rate_limiter().set(spec.limits);
@@ -492,12 +495,11 @@ impl<P: Pool> Mirrored<P> {
         self.faces.tell(record.id);
     }
 
-    /// Hands what this node serves over to the other one, as far as that has everything of it, and lets that go on
-    /// alone with all the rest, so that hosts need not wait for the end of a lease or for an answer of this node;
-    /// bounded in time.
+    /// Prepares for shutdown, within a time limit: moves the volumes that are in sync to the other node, and lets that
+    /// node run solo with the rest. Hosts then need not wait for a lease to expire or for this node to time out.
     pub async fn leave(&self) {
         let volumes: Vec<VolumeId> = self.faces.known.borrow().keys().copied().collect();
-        let reason = format!("node {} stops", self.own);
+        let reason = String::from(message!("move-reason-node-stopping", node = self.own));
         let leaving: Vec<VolumeId> =
             volumes.iter().copied().filter(|id| self.node.hand_over(*id, &reason)).collect();
         self.until_none(&leaving, |record| record.primary == self.own).await;
@@ -523,7 +525,7 @@ impl<P: Pool> Mirrored<P> {
     }
 }
 
-/// Who decides about access to a mirrored volume's logical unit.
+/// Decides on access to a mirrored volume's logical unit.
 struct Authority<P: Pool> {
     own_group: u16,
     volume: VolumeId,
@@ -549,17 +551,19 @@ impl<P: Pool> AccessAuthority for Authority<P> {
     }
 
     fn activate(&self, portal_group: u16) -> LocalBoxFuture<'_, Result<(), ActivationFailed>> {
-        let failed = |why: &str| Err(ActivationFailed(why.to_owned()));
+        let failed = |why: Message| Err(ActivationFailed(why.into()));
         Box::pin(async move {
-            let Some(mirrored) = self.mirrored.upgrade() else { return failed("this node is stopping") };
+            let Some(mirrored) = self.mirrored.upgrade() else {
+                return failed(message!("activation-node-stopping"));
+            };
             if portal_group == self.own_group {
                 return match self.may_serve() {
                     true => Ok(()),
-                    false => failed("only the node that serves it can move it: ask through its ports"),
+                    false => failed(message!("activation-not-primary")),
                 };
             }
-            if !mirrored.node.hand_over(self.volume, "a host asked for it") {
-                return failed("the volume is not in sync on both nodes");
+            if !mirrored.node.hand_over(self.volume, &String::from(message!("move-reason-host"))) {
+                return failed(message!("activation-not-in-sync"));
             }
             let moved = |state: &ControlState| {
                 let record = state.volume_by_id(self.volume);
@@ -567,16 +571,16 @@ impl<P: Pool> AccessAuthority for Authority<P> {
             };
             match mirrored.quorum.state_becomes(LONGEST_MOVE, moved).await {
                 true => Ok(()),
-                false => failed("the other node did not take it in time"),
+                false => failed(message!("activation-timed-out")),
             }
         })
     }
 }
 
-/// How often what was acknowledged is put on record.
+/// How often the acknowledged versions are recorded.
 const WATERMARK_PERIOD: Duration = Duration::from_secs(1);
 
-/// Says again and again that the data thread goes on. A task of its own, as others wait for disks.
+/// Sends the data plane's heartbeat. It is a separate task, because the others may wait for disks.
 async fn say_alive(lease: LeaseView) {
     loop {
         lease.set_alive(clock_ms());
@@ -584,12 +588,12 @@ async fn say_alive(lease: LeaseView) {
     }
 }
 
-/// How often is looked whether a step of a stop is done, and how many times: a second at most.
+/// The polling interval and number of polls for each shutdown step: one second at most.
 const LEAVE_TICK: Duration = Duration::from_millis(10);
 const LONGEST_LEAVE_TICKS: u32 = 100;
 
-/// How long floating addresses stay for what is said to hosts last.
+/// How long floating addresses stay up for the last packets to hosts.
 const FAREWELL: Duration = Duration::from_millis(20);
 
-/// Longest that a host waits for a move that it has asked for.
+/// How long a host waits for a move that it has requested.
 const LONGEST_MOVE: Duration = Duration::from_secs(10);

@@ -1,8 +1,7 @@
-//! The data thread: disks, store, volumes and iSCSI sessions, on one thread and one event loop.
+//! The data plane: disks, store, volumes and iSCSI sessions, on one thread and one event loop.
 //!
-//! Nothing of an I/O ever leaves this thread. Invariant: what changes which volumes there are, who may
-//! use them or which disks serve happens one change after the other, in the order of the requests;
-//! only reports, and what concerns snapshots and the contents of volumes, overtake.
+//! An I/O never leaves this thread. Invariant: changes to volumes, access rules and disks are applied one at a time, in
+//! request order. Only reports and requests for snapshots or volume data can overtake them.
 
 pub mod access;
 mod discovery;
@@ -50,6 +49,7 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::VolumeId;
 use gemel_cluster::state::ControlState;
 use gemel_disk::{Engine, EnginePreference};
+use gemel_message::{Message, argument, message};
 use gemel_mirror_stream::MirrorConnections;
 use gemel_node::config::{Config, EngineChoice};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
@@ -64,41 +64,47 @@ use pool::Pool;
 use runtime::TokioRuntime;
 use volumes::Volumes;
 
-/// What the data thread starts with.
+/// The startup parameters of the data plane.
 pub struct Setup {
     /// The configuration.
     pub config: Config,
-    /// A pool in memory of so many bytes, in the place of the configured disks.
+    /// The size in bytes of an in-memory pool to use instead of the configured disks.
     #[cfg(feature = "memory-pool")]
     pub memory_pool: Option<u64>,
-    /// The control state, as far as this node knows it at the start.
+    /// The control state known to this node at startup.
     pub state: ControlState,
-    /// Volumes to serve, unless the pool has an inventory: then the control thread says which.
+    /// Volumes to serve. If the pool has an inventory, the control thread provides the list instead.
     pub volumes: Vec<VolumeSpec>,
-    /// Deleted volumes whose space is still to be given back.
+    /// Deleted volumes whose space has not been freed yet.
     pub purge: Vec<VolumeId>,
     /// The portal group of this node.
     pub portal_group_tag: u16,
-    /// Who may use them.
+    /// The access rules.
     pub access: AccessRules,
-    /// Where events go.
+    /// The event log.
     pub events: EventReporter,
-    /// Where reservations are made durable.
+    /// Sends requests to the control thread, for example to persist reservations.
     pub control: ControlHandle,
-    /// The identity of the pool, if that is to be made anew.
+    /// The UUID of the pool, if it must be recreated.
     pub renewal: Option<String>,
-    /// What a node of a pair needs besides.
+    /// Additional parameters for a node in a pair.
     pub pair: Option<PairSetup>,
     /// Requests from the control thread.
     pub requests: mpsc::Receiver<Request>,
 }
 
-/// Why the data thread could not start. The text says what to do.
+/// Why the data plane could not start. The message says what to do.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct StartError(pub String);
 
-/// Starts the data thread. It tells `started` when initiators can log in, or why they never will.
+impl From<Message> for StartError {
+    fn from(message: Message) -> Self {
+        Self(message.into())
+    }
+}
+
+/// Starts the data plane's thread. `started` receives success once initiators can log in, or the startup error.
 pub fn spawn(
     setup: Setup,
     started: oneshot::Sender<Result<(), StartError>>,
@@ -107,7 +113,7 @@ pub fn spawn(
         let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => runtime,
             Err(error) => {
-                let _ = started.send(Err(StartError(format!("cannot set up the data thread: {error}"))));
+                let _ = started.send(Err(StartError(format!("cannot start the data service: {error}"))));
                 return;
             }
         };
@@ -125,12 +131,12 @@ async fn run(setup: Setup, started: oneshot::Sender<Result<(), StartError>>) {
     }
     match open_disks(&setup, &world).await {
         Ok((pool, engine)) => run_on(setup, world, pool, engine, started).await,
-        // Nobody waits for it when the control thread has given up.
+        // The receiver is gone if the control thread has aborted the start.
         Err(error) => drop(started.send(Err(error))),
     }
 }
 
-/// What everything on the thread shares.
+/// The resources shared by everything on the thread.
 struct World {
     runtime: RuntimeHandle,
     buffers: BufferPool,
@@ -147,7 +153,7 @@ async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static 
     let driven = driver::drive(engine.clone(), kick.clone(), spin);
     tokio::task::spawn_local(async move {
         if let Err(error) = driven.await {
-            // Without completions nothing can go on, and what is acknowledged is safe.
+            // No I/O can complete without the engine. Acknowledged data is safe.
             tracing::error!(%error, "the disk engine cannot be polled");
             std::process::abort();
         }
@@ -158,19 +164,19 @@ async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static 
     };
     let maker =
         setup.pair.as_ref().map(|pair| PoolMaker::new((&engine, &kick), &setup.config, pair, &setup.events));
-    let maker = maker.transpose().map_err(StartError)?;
+    let maker = maker.transpose()?;
     if let Some(maker) = &maker {
         if let Some(pool) = &setup.renewal
             && let Err(reason) = maker.renew(pool).await
         {
-            pool_renewal::tell_refused(&setup.events, &setup.config.node, &reason);
+            pool_renewal::tell_refused(&setup.events, &setup.config.node, &String::from(reason));
         }
-        maker.finish().await.map_err(StartError)?;
+        maker.finish().await?;
     }
     let pool = match (open().await, &maker) {
         (Err(Unopened::TooFew(why)), Some(maker)) => {
             let replaced = maker.replace().await;
-            replaced.map_err(|reason| StartError(format!("{why}. It has not done so: {reason}")))?;
+            replaced.map_err(|reason| message!("pool-recreation-not-done", why, reason))?;
             open().await
         }
         (opened, _) => opened,
@@ -187,7 +193,7 @@ async fn run_on<P: Pool>(
 ) {
     match DataThread::start(setup, world, Rc::new(pool), engine).await {
         Ok((thread, requests)) => {
-            // Nobody waits for it when the control thread has given up.
+            // The receiver is gone if the control thread has aborted the start.
             let _ = started.send(Ok(()));
             tokio::task::spawn_local(say_alive());
             thread.serve(requests).await;
@@ -196,8 +202,8 @@ async fn run_on<P: Pool>(
     }
 }
 
-/// Says to the service manager that this thread goes on. A task of its own, which waits for no disk, host or other node: only
-/// a thread that stands still, and so serves nobody, is silent.
+/// Pings the service manager's watchdog. This task waits for no disk, host or node, so the pings stop only if the whole
+/// thread is stalled and serves no host.
 async fn say_alive() {
     let Some(period) = notify::watchdog_period() else { return };
     loop {
@@ -213,23 +219,23 @@ fn start_engine(config: &Config) -> Result<Engine, StartError> {
         EngineChoice::Threads => EnginePreference::Threads,
     };
     Engine::start(preference).map_err(|error| {
-        StartError(format!("{error}; pool.engine in the configuration chooses how disks are accessed"))
+        StartError(format!("{error}; set pool.engine in the configuration to select another disk engine"))
     })
 }
 
-/// The data thread in service.
+/// The running data plane.
 struct DataThread<P: Pool> {
     pool: Rc<P>,
     volumes: Rc<Volumes<P>>,
     access: Rc<Access>,
     server: Rc<IscsiServer<P>>,
     mirrored: Option<Rc<Mirrored<P>>>,
-    /// Those between the two nodes' data threads.
+    /// The connections between the data planes of the two nodes.
     connections: Option<MirrorConnections>,
     engine: &'static str,
     drain_timeout: Duration,
     runtime: RuntimeHandle,
-    /// One snapshot after the other is taken or dropped.
+    /// Serializes taking and dropping snapshots.
     snapshot_turn: tokio::sync::Mutex<()>,
 }
 
@@ -256,7 +262,7 @@ impl<P: Pool> DataThread<P> {
         let specs = match pool.inventory().filter(|_| pair.is_none()) {
             Some(inventory) => {
                 let opened = control.ask(|reply| ControlRequest::PoolOpened(inventory, reply)).await;
-                opened.map_err(|error| StartError(format!("cannot open the volumes: {error}")))?
+                opened.map_err(|error| message!("start-cannot-open-volumes", error))?
             }
             None => specs,
         };
@@ -272,13 +278,10 @@ impl<P: Pool> DataThread<P> {
             soft_threshold_percent,
         );
         for volume in purge {
-            volumes
-                .purge(volume)
-                .await
-                .map_err(|error| StartError(format!("cannot delete a volume: {error}")))?;
+            volumes.purge(volume).await.map_err(|error| message!("start-cannot-delete-volume", error))?;
         }
         let opened = volumes.open_known(specs, &events).await;
-        opened.map_err(|error| StartError(format!("cannot open the volumes: {error}")))?;
+        opened.map_err(|error| message!("start-cannot-open-volumes", error))?;
         let told = events.clone();
         let other = pair.as_ref().and_then(|pair| OtherNode::new(&config, pair));
         let mirrored = pair.map(|pair| {
@@ -332,7 +335,7 @@ impl<P: Pool> DataThread<P> {
         ))
     }
 
-    /// Answers requests until it is told to stop, or nobody can ask any more.
+    /// Serves requests until it receives a stop request or the channel closes.
     async fn serve(self: Rc<Self>, mut requests: mpsc::Receiver<Request>) {
         let (changes, queue) = mpsc::channel(gemel_node::engine::QUEUE);
         let changing = tokio::task::spawn_local(self.clone().change(queue));
@@ -405,14 +408,14 @@ impl<P: Pool> DataThread<P> {
                     let thread = self.clone();
                     self.beside(reply, async move { thread.fill(id, block, filling).await });
                 }
-                // A disk that is slow to open, or whatever else is being changed, does not hold this up.
+                // Handled here, so that a slow disk or another queued change cannot delay it.
                 Request::StopVolumes(how_long, reply) => {
                     if let Some(mirrored) = &self.mirrored {
                         mirrored.node().stop_on_purpose(how_long);
                     }
                     answer(reply, Ok(()));
                 }
-                // The queue ends only with this function.
+                // The queue stays open until this function returns.
                 change => drop(changes.send(change).await),
             }
         }
@@ -427,7 +430,7 @@ impl<P: Pool> DataThread<P> {
         }
     }
 
-    /// Does something that nothing waits for but the one who asked for it.
+    /// Handles a request in a background task.
     fn beside<T: 'static>(
         &self,
         reply: Reply<T>,
@@ -436,7 +439,7 @@ impl<P: Pool> DataThread<P> {
         tokio::task::spawn_local(async move { answer(reply, work.await) });
     }
 
-    /// Makes changes one after the other.
+    /// Applies changes one at a time.
     async fn change(self: Rc<Self>, mut queue: mpsc::Receiver<Request>) {
         while let Some(request) = queue.recv().await {
             match request {
@@ -464,7 +467,7 @@ impl<P: Pool> DataThread<P> {
                 Request::HandOver(id, reply) => {
                     let mirrored = self.mirrored.as_ref();
                     let is_moving = mirrored.is_some_and(|mirrored| {
-                        mirrored.node().hand_over(id, "an administrator asked for it")
+                        mirrored.node().hand_over(id, &String::from(message!("move-reason-administrator")))
                     });
                     answer(reply, Ok(is_moving));
                 }
@@ -473,12 +476,12 @@ impl<P: Pool> DataThread<P> {
                         Some(mirrored) => mirrored.node().force(id).await,
                         None => Err(ForceRefused::Unknown),
                     };
-                    answer(reply, forced.map_err(|error| EngineError::Failed(error.to_string())));
+                    answer(reply, forced.map_err(|error| EngineError::Failed(argument!(error).into())));
                 }
                 Request::ChangeDisks(change, reply) => {
                     answer(reply, self.pool.change_disks(change).await.map_err(EngineError::from));
                 }
-                // `serve` answers these itself.
+                // `serve` handles these itself.
                 Request::StopVolumes(..)
                 | Request::Report(..)
                 | Request::Inventory(..)
@@ -503,10 +506,10 @@ impl<P: Pool> DataThread<P> {
         }
     }
 
-    /// Logs initiators out, waits for what is in progress, and closes the pool.
+    /// Logs out initiators, waits for commands in progress, and closes the pool.
     async fn stop(&self) -> Result<(), EngineError> {
         if let Some(mirrored) = self.mirrored.clone() {
-            // A command that waits for the other node must not keep this one from stopping.
+            // A command that waits for the other node must not block the shutdown.
             let patience = self.drain_timeout;
             tokio::task::spawn_local(async move {
                 tokio::time::sleep(patience).await;
@@ -536,21 +539,21 @@ impl<P: Pool> DataThread<P> {
     }
 }
 
-/// Nobody waits any more for the answer of a call that was given up.
+/// Sends a reply. The receiver is gone if the call was cancelled.
 fn answer<T>(reply: Reply<T>, result: Result<T, EngineError>) {
     let _ = reply.send(result);
 }
 
-/// Destroys what encrypted disks say. Gives how many there were, and what stands in the way at the others.
+/// Destroys the keys of encrypted disks. Returns the number of erased disks, and the problems with the others.
 pub fn erase(config: &Config, disks: &[PathBuf]) -> Result<(usize, Vec<String>), StartError> {
     let engine = start_engine(config)?;
-    encryption::erase(&engine, disks).map_err(StartError)
+    encryption::erase(&engine, disks).map_err(StartError::from)
 }
 
 /// Creates a new pool on the configured disks.
 pub fn format(config: &Config, force: bool) -> Result<(), StartError> {
     let engine = start_engine(config)?;
     disk_pool::format(&engine, &config.pool, force).map_err(StartError)?;
-    // Disks that came to the old pool do not belong to the new one.
+    // Disks that were added to the old pool do not belong to the new one.
     disk_book::DiskBook::begin_anew(&config.state_dir).map_err(StartError)
 }

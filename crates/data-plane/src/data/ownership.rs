@@ -1,7 +1,7 @@
-//! Makes sure at the start that the disks hold this node's current pool, and records which one that is.
+//! Verifies at startup that the disks hold this node's current pool, and records its identity.
 //!
-//! Guarantees: nothing is written to another node's pool. An older copy of the node's own pool is opened only if the other
-//! node has every volume, or after `gemeld accept-pool`; its replicas are resynced before they count.
+//! Guarantees: nothing is written to another node's pool. An older copy of the node's own pool is opened only if the
+//! other node has every volume, or after `gemeld accept-pool`; its replicas are resynced before they count.
 
 use super::disk_book::{DiskBook, PoolSeen};
 use gemel_array::Array;
@@ -13,13 +13,13 @@ use gemel_node::volume_names::only_on;
 
 /// The outcome of [`verify`].
 pub(super) struct Verified {
-    /// What the pool is to say about its owner.
+    /// The owner to record in the pool.
     pub(super) owner: Owner,
-    /// Why the pool lacks writes that it once had, if it does.
+    /// If the pool is stale, the evidence for that.
     pub(super) staleness: Option<String>,
 }
 
-/// Compares the pool on `array` with what the node's book and the cluster say. An error says what to do.
+/// Compares the pool on `array` with the disk registry and the control state. An error says what to do.
 pub(super) async fn verify(
     array: &Array,
     book: &DiskBook,
@@ -46,8 +46,8 @@ pub(super) async fn verify(
         Verdict::Stale(reason) => Some(reason),
         Verdict::Foreign(whose) => {
             return Err(format!(
-                "this is node {node} of cluster {cluster}, but {whose}. Nothing was changed. Put this node's own disks back, \
-                 or correct pool.disks"
+                "this is node {node} of cluster {cluster}, but {whose}. Nothing was changed. Reinstall this node's own \
+                 disks, or correct pool.disks"
             ));
         }
     };
@@ -57,8 +57,8 @@ pub(super) async fn verify(
             only_on(state, node).or_else(|| config.pair.is_none().then(|| "there is no other node".into()))
     {
         return Err(format!(
-            "{reason}, and {only_here}. Nothing was changed. Put the current disks back. To go on with these and give up the \
-             later writes: gemeld accept-pool --confirm {cluster}/{node}"
+            "{reason}, and {only_here}. Nothing was changed. Reinstall the current disks. To use these disks and \
+             permanently lose all later writes: gemeld accept-pool --confirm {cluster}/{node}"
         ));
     }
     // A stale pool stays stale, whatever generation it reaches, until its replicas are marked.
@@ -71,12 +71,14 @@ pub(super) async fn verify(
     Ok(Verified { owner, staleness })
 }
 
-/// Records how far the pool has come, so that an older copy of it is recognized.
+/// Records the pool's generation, so that an older copy of it is detected.
 pub(super) fn note_generation(array: &Array, pages: &mut super::disk_book::Pages) {
     pages.pool = Some(PoolSeen { id: array.pool().to_string(), generation: array.confirmed_generation() });
     pages.accepts_older_pool = false;
 }
 
 fn parse(uuid: &str) -> Option<Uuid> {
-    u128::from_str_radix(&uuid.replace('-', ""), 16).ok().map(|number| Uuid(number.to_be_bytes()))
+    let mut bytes = [0; 16];
+    hex::decode_to_slice(uuid.replace('-', ""), &mut bytes).ok()?;
+    Some(Uuid(bytes))
 }

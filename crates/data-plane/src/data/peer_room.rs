@@ -1,7 +1,7 @@
-//! Tells the other node how much room the pool here has, and the pool here how much the other one has.
+//! Exchanges free space reports between the pools of the two nodes.
 //!
-//! The pool relies on it that what it is told was found out there after the report before that had come here (`store::peer_space`).
-//! So a report that follows another one too soon is left out: pings come over several links at a time.
+//! The pool assumes that each report was measured after the previous one arrived here (`store::peer_space`). Pings
+//! arrive over several links at once, so a report that follows another too closely is skipped.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use gemel_pair::Patience;
 use gemel_peer::quorum::QuorumHandle;
 use gemel_store_api::space::Room;
 
-/// Goes on until the quorum has ended.
+/// Runs until the quorum service ends.
 pub(super) async fn exchange<P: Pool>(pool: Rc<P>, quorum: QuorumHandle) {
     let mut rooms = quorum.watch_peer_room();
     let mut told_at: Option<Instant> = None;
@@ -30,11 +30,11 @@ pub(super) async fn exchange<P: Pool>(pool: Rc<P>, quorum: QuorumHandle) {
     pool.set_peer_room(None);
 }
 
-/// What others take there is heard of later, and writes from here may be on their way for longer than from one report to the next: some
-/// room is left for both.
+/// Subtracts a margin for other writes that are reported late, and for this node's writes that are in transit for
+/// longer than a reporting interval.
 fn without_margin(room: Room) -> Room {
     Room { free_bytes: room.free_bytes.saturating_sub(room.margin_bytes()), ..room }
 }
 
-/// Less than from one ping to the next, and more than a report takes.
+/// Shorter than the ping interval, and longer than a report's transit time.
 const BETWEEN_REPORTS: Duration = Duration::from_millis(200);

@@ -1,4 +1,4 @@
-//! What the data thread needs of a pool besides blocks: volumes, disks, space, and a clean end.
+//! The pool interface of the data plane beyond block I/O: volumes, disks, space and shutdown.
 
 use std::collections::BTreeSet;
 
@@ -7,37 +7,38 @@ use bytes::Bytes;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::{DiskChange, PoolReport};
 use gemel_store_api::space::{Room, Rooms, SpaceRule};
 use gemel_store_api::{ChangeLog, SnapshotStore, SnapshotSummary};
 
-/// A store of blocks as the daemon runs it.
+/// A block store with the management operations that the daemon needs.
 #[allow(async_fn_in_trait)] // single-threaded by design: no Send bound is wanted
 pub trait Pool: SnapshotStore + ChangeLog + 'static {
-    /// How it is.
+    /// The status of the pool.
     fn report(&self) -> PoolReport;
-    /// How it is, for the lease and for the other node.
+    /// The health of the pool, for the lease and for the other node.
     fn health(&self) -> StoreHealth;
-    /// Bytes of a volume's mapped blocks, before parity.
+    /// Bytes in a volume's mapped blocks, excluding parity.
     fn used_bytes(&self, volume: VolumeId) -> u64;
-    /// Bytes that are kept for a volume's snapshots alone, before parity.
+    /// Bytes used only by a volume's snapshots, excluding parity.
     fn snapshot_bytes(&self, volume: VolumeId) -> u64;
-    /// Gives the first sequence number for a volume's writes. A new volume is made known, as a clone of the
-    /// snapshot `origin` if there is one; one that is not new and not known has lost its data, which is an error.
+    /// Opens a volume and returns the first sequence number for its writes. A new volume is created, as a clone of the
+    /// snapshot `origin` if given. An existing volume that is not in the pool has lost its data, which is an error.
     async fn open_volume(
         &self,
         volume: VolumeId,
         is_new: bool,
         origin: Option<(VolumeId, Version)>,
     ) -> Result<u64, PoolError>;
-    /// What there is of a volume's snapshots: cheap, however many moments it has.
+    /// A summary of a volume's snapshots. Cheap even with many recovery points.
     fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary;
-    /// Whether a volume may take so many bytes more now.
+    /// Whether a volume can currently allocate `bytes` more.
     fn has_room(&self, volume: VolumeId, bytes: u64) -> bool;
     /// The newest version of anything in a volume.
     fn newest(&self, volume: VolumeId) -> Version;
-    /// Makes a mirrored volume known, with this record if it is new; as a clone of the snapshot `origin` if there is
-    /// one, which has to be whole here.
+    /// Creates a replica with `record`, unless it exists. With `origin`, it is a clone of that snapshot, which must be
+    /// in sync here.
     async fn create_replica(
         &self,
         volume: VolumeId,
@@ -46,7 +47,7 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     ) -> Result<(), PoolError>;
     /// The record of a volume.
     fn volume_record(&self, volume: VolumeId) -> Option<Bytes>;
-    /// Replaces it durably.
+    /// Replaces the record durably.
     async fn save_volume_record(&self, volume: VolumeId, record: &[u8]) -> Result<(), PoolError>;
     /// The label of a volume.
     fn label(&self, _volume: VolumeId) -> Option<VolumeLabel> {
@@ -56,17 +57,16 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     async fn set_label(&self, _volume: VolumeId, _label: VolumeLabel) -> Result<(), PoolError> {
         Ok(())
     }
-    /// Refuses a volume under whose number the pool holds another one.
+    /// Fails if the pool holds a different volume with the same ID.
     fn check_label(&self, volume: VolumeId, label: Option<&VolumeLabel>) -> Result<(), PoolError> {
         match self.label(volume).zip(label) {
-            Some((stored, label)) if !stored.is_same_volume(label) => Err(PoolError::Failed(format!(
-                "the pool holds another volume ({}) under its number; that data is neither served nor overwritten",
-                stored.name
-            ))),
+            Some((stored, label)) if !stored.is_same_volume(label) => {
+                Err(message!("pool-volume-id-conflict", name = stored.name).into())
+            }
             _ => Ok(()),
         }
     }
-    /// What the pool holds; none if it does not outlast the process.
+    /// The volumes in the pool; `None` if the pool is not persistent.
     fn inventory(&self) -> Option<Inventory> {
         None
     }
@@ -74,43 +74,58 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     fn is_rotational(&self) -> bool {
         false
     }
-    /// Every replica of the volume has everything through this version.
+    /// Reports that all replicas of the volume are in sync up to this version.
     fn keep_holes_after(&self, volume: VolumeId, through: Version);
-    /// All members know this format of the control state: older releases can't open a pool that has what came with it.
+    /// Enables the features of a control state format that all members support. Older releases cannot open a pool that
+    /// uses them.
     fn allow_format(&self, format: u32);
-    /// What a volume takes at most, and what is kept for it.
+    /// Sets a volume's quota and reservation.
     fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule);
-    /// Whether such rules bind a volume, as it is served here.
+    /// Sets whether space limits are enforced for a volume. They are while this node serves it.
     fn bind_space(&self, volume: VolumeId, is_bound: bool);
-    /// Whether the other node has everything of a volume, so that its pool bounds what the volume takes.
+    /// Sets whether a volume is in sync on the other node, whose pool then also limits its space.
     fn set_on_both(&self, volume: VolumeId, is_on_both: bool);
-    /// How much room there is for what the other node writes to such volumes; none while that can't be said.
+    /// The space available for the other node's writes to such volumes; `None` while unknown.
     fn room(&self) -> Option<Room>;
-    /// What the other node says of its own pool.
+    /// Sets the space that the other node reports for its pool.
     fn set_peer_room(&self, room: Option<Room>);
-    /// All that bounds what a volume takes.
+    /// All limits on a volume's space.
     fn rooms(&self, volume: VolumeId) -> Rooms;
-    /// Frees everything of a volume that nothing uses any more. One that is not known has nothing.
+    /// Frees all space of a volume that is no longer in use. An unknown volume is not an error.
     async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError>;
-    /// Blocks that were found damaged beyond parity since this was asked last.
+    /// The blocks found since the last call that parity cannot repair.
     fn take_damaged(&self) -> Vec<(VolumeId, BlockAddress)>;
-    /// Those that the other node had yet to give back when that was noted last, also before a restart.
+    /// The last saved list of blocks to fetch from the other node. It survives restarts.
     fn awaited(&self) -> BTreeSet<(VolumeId, BlockAddress)>;
-    /// Notes durably which those are.
+    /// Saves that list durably.
     async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), String>;
-    /// Does something with the disks.
+    /// Applies a change to the disks.
     async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError>;
-    /// Ends service so that the next start has nothing to recover.
+    /// Closes the pool cleanly, so that the next start needs no recovery.
     async fn close(&self) -> Result<(), PoolError>;
 }
 
-/// Why a pool could not do what it was asked.
+/// Why a pool operation failed.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum PoolError {
     /// No disk has this identity or path.
-    #[error("the pool has no disk {0}; `gemel disk list` shows them")]
     NoSuchDisk(String),
     /// The pool is offline or failed.
-    #[error("{0}")]
     Failed(String),
+}
+
+impl ToMessage for PoolError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::NoSuchDisk(disk) => message!("pool-has-no-such-disk", disk),
+            Self::Failed(reason) => reason.to_message(),
+        }
+    }
+}
+
+impl From<Message> for PoolError {
+    fn from(message: Message) -> Self {
+        Self::Failed(message.into())
+    }
 }

@@ -1,7 +1,8 @@
-//! Saves promised epochs (I6) in the state directory: all that wait with one commit, as a node that takes over has one for each
-//! volume.
+//! Saves promised epochs (I6) in the state directory. All pending promises share one commit, because a failover makes
+//! one for each volume.
 //!
-//! Guarantees: a promise is answered when it is on stable media. A part waits for one at a time, which bounds the queue.
+//! Guarantees: a promise is confirmed only when it is on stable media. Each replica has at most one pending, which
+//! bounds the queue.
 
 use std::sync::Arc;
 
@@ -11,12 +12,12 @@ use tokio::sync::{mpsc, oneshot};
 use gemel_base::units::VolumeId;
 use gemel_node::state_directory::StateDirectory;
 
-/// The way to the task that saves; that ends with it.
+/// A handle to the task that saves promises. Dropping it ends the task.
 pub(super) struct PromiseSaver {
     queue: mpsc::UnboundedSender<Promise>,
 }
 
-/// Volume and epoch, and who is told whether they were saved.
+/// Volume and epoch, and the channel that reports whether they were saved.
 type Promise = ((u32, u32), oneshot::Sender<bool>);
 
 impl PromiseSaver {
@@ -26,10 +27,10 @@ impl PromiseSaver {
         Self { queue }
     }
 
-    /// Whether it worked.
+    /// Saves a promise. The future reports success.
     pub(super) fn save(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool> {
         let (reply, saved) = oneshot::channel();
-        // Without the task the reply is dropped, which says the same.
+        // If the task has ended, the reply is dropped, which reports failure.
         let _ = self.queue.send(((volume.0, epoch), reply));
         Box::pin(async move { saved.await == Ok(true) })
     }
@@ -42,7 +43,7 @@ async fn save_all(records: Arc<StateDirectory>, mut queue: mpsc::UnboundedReceiv
         let records = records.clone();
         let saved = tokio::task::spawn_blocking(move || records.save_promises(&promises)).await;
         for reply in replies {
-            // A part that has ended waits no more.
+            // The replica may have stopped waiting.
             let _ = reply.send(matches!(saved, Ok(Ok(()))));
         }
     }

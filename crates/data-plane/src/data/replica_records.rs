@@ -1,4 +1,4 @@
-//! What a replica has on record in its pool: how much of a volume it has, and which snapshots it must not give up.
+//! A replica's persistent state in its pool: how much of the volume it has, and which snapshots it must keep.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -8,13 +8,14 @@ use futures::future::LocalBoxFuture;
 use super::pool::Pool;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::NodeName;
+use gemel_message::message;
 use gemel_mirror::{Coverage, Records};
 use gemel_node::event_log::EventReporter;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_peer::quorum::{QuorumHandle, clock_ms, unix_ms};
 use gemel_volume::snapshot::SnapshotRecord;
 
-/// What a replica keeps in its pool.
+/// Implements [`Records`] on the pool.
 pub(super) struct Kept<P: Pool> {
     pub(super) own: NodeName,
     pub(super) pool: Rc<P>,
@@ -26,7 +27,7 @@ pub(super) struct Kept<P: Pool> {
 pub(super) fn recorded_coverage(pool: &impl Pool, volume: VolumeId) -> Coverage {
     let record = pool.volume_record(volume);
     let coverage = record.and_then(|record| Coverage::decode(&record));
-    // What can't be read proves nothing.
+    // A missing or undecodable record counts as an empty replica.
     coverage.unwrap_or_else(|| Coverage::through(Version::default()))
 }
 
@@ -63,12 +64,9 @@ impl<P: Pool> Records for Kept<P> {
         let must_stay = of.has_given_up(snapshot);
         if must_stay {
             let (own, name) = (&self.own, &of.name);
-            let message = format!(
-                "volume {name} lacks its protected snapshot {name}@{} since its primary was forced: node {own} keeps it apart. \
-                 `gemel snapshot list {name}` shows it; to have its contents, move the volume to node {own} and export it",
-                record.name
-            );
-            self.events.warning("snapshot-set-aside", message, &[("volume", name.to_string())]);
+            let message =
+                message!("protected-snapshot-set-aside", volume = name, snapshot = record.name, node = own);
+            self.events.log_warning("snapshot-set-aside", message, &[("volume", name.to_string())]);
         }
         Some(must_stay)
     }

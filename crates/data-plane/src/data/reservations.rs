@@ -1,4 +1,4 @@
-//! Keeps persistent reservations over restarts, with the control thread's help.
+//! Saves persistent reservations across restarts, through the control thread.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,7 +17,7 @@ pub struct ReservationSaver {
 }
 
 impl ReservationSaver {
-    /// For `volume`, served in `epoch`, which whoever moves on keeps up to date.
+    /// A saver for `volume`. The caller keeps `epoch` current.
     #[must_use]
     pub fn new(volume: VolumeId, epoch: Rc<Cell<u32>>, control: ControlHandle) -> Self {
         Self { volume, epoch, control }

@@ -1,4 +1,4 @@
-//! Time, timers, tasks and randomness of the data thread, from tokio.
+//! Time, timers, tasks and randomness for the data plane, based on tokio.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -6,23 +6,23 @@ use std::time::Duration;
 
 use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime, RuntimeHandle};
 
-/// The world of the data thread. Tasks run on the `LocalSet` that the caller is in.
+/// The runtime of the data plane. Tasks run on the caller's `LocalSet`.
 pub struct TokioRuntime {
     start: std::time::Instant,
     random: Cell<u64>,
 }
 
 impl TokioRuntime {
-    /// A world whose clock starts now.
+    /// A runtime whose clock starts now.
     #[must_use]
     pub fn start() -> Rc<Self> {
         let start = std::time::Instant::now();
-        // Without the system's randomness the clock has to do: this is not for secrets.
+        // Fall back to the process ID if the system has no randomness: this is not for secrets.
         let seed = getrandom::u64().unwrap_or_else(|_| u64::from(std::process::id()) << 32 | 1);
         Rc::new(Self { start, random: Cell::new(seed | 1) })
     }
 
-    /// The same as a handle for the layers below.
+    /// A handle for the lower layers.
     #[must_use]
     pub fn handle(self: &Rc<Self>) -> RuntimeHandle {
         self.clone()
@@ -44,7 +44,7 @@ impl Runtime for TokioRuntime {
     }
 
     fn give_way(&self) -> LocalBoxFuture<'static, ()> {
-        // A task that wakes itself runs some sixty times before tokio looks at its sockets.
+        // A task that wakes itself runs about sixty times before tokio polls its sockets.
         Box::pin(tokio::task::yield_now())
     }
 

@@ -1,8 +1,7 @@
-//! The scrub of a node's pool: segment by segment through the whole pool, on a schedule or when asked, a quarter
-//! of the time, resumed after a restart.
+//! Scrubs a node's pool segment by segment, on a schedule or on request. A scrub is active a quarter of the time, and
+//! resumes after a restart.
 //!
-//! Left to the store: what scrubbing a segment is (`store::scrub`). Left to the pair: blocks that parity can't give
-//! back.
+//! The store verifies each segment (`store::scrub`). The pair repairs the blocks that parity cannot.
 
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -11,6 +10,7 @@ use tokio::sync::Notify;
 
 use super::disk_book::{DiskBook, Pages};
 use gemel_array::SegmentIndex;
+use gemel_message::{ToMessage, message};
 use gemel_node::disks::ScrubPages;
 use gemel_node::event_log::EventReporter;
 use gemel_store::{ScrubReport, Store};
@@ -20,13 +20,13 @@ pub struct Scrubber {
     store: Store,
     book: Rc<DiskBook>,
     events: EventReporter,
-    /// How often by itself; never without it.
+    /// The interval between scheduled scrubs; `None` disables them.
     interval: Option<Duration>,
     wake: Notify,
 }
 
 impl Scrubber {
-    /// A scrubber that goes on where the book says.
+    /// A scrubber that resumes at the position in the disk registry.
     pub fn new(
         store: Store,
         book: Rc<DiskBook>,
@@ -36,7 +36,7 @@ impl Scrubber {
         Rc::new(Self { store, book, events, interval, wake: Notify::new() })
     }
 
-    /// Begins a scrub, unless one is under way.
+    /// Starts a scrub, unless one is running.
     pub async fn start(&self) -> Result<(), String> {
         let begin = |scrub: &mut ScrubPages| {
             if !scrub.is_running {
@@ -55,12 +55,12 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Ends the one that is under way; what it has found stands.
+    /// Stops the running scrub. Its results so far are kept.
     pub async fn stop(&self) -> Result<(), String> {
         self.book.change(|pages| pages.scrub.is_running = false).await
     }
 
-    /// Scrubs whenever it is due, for as long as the pool serves.
+    /// Runs scrubs when they are due, while the pool is online.
     pub async fn run(self: Rc<Self>) {
         while !self.store.is_offline() {
             let worked = if self.book.pages().scrub.is_running {
@@ -69,8 +69,8 @@ impl Scrubber {
                 self.wait_until_due().await
             };
             if let Err(error) = worked {
-                // It is tried again: what it says is seen in the status, and nothing depends on it.
-                tracing::warn!(error, "the scrub cannot go on for now");
+                // Just retry: the status shows the progress, and nothing depends on the scrub.
+                tracing::warn!(error, "the scrub failed and will be retried");
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -89,13 +89,13 @@ impl Scrubber {
         if passed >= interval {
             return self.start().await;
         }
-        // Looked at now and then, as clocks are set.
+        // Recheck periodically, because the clock may be adjusted.
         let wait = (interval - passed).min(LONGEST_WAIT);
         let _ = tokio::time::timeout(wait, self.wake.notified()).await;
         Ok(())
     }
 
-    /// Scrubs until it is time to write down how far it is.
+    /// Scrubs until it is time to save the progress.
     async fn scrub_some(&self) -> Result<(), String> {
         let ScrubPages { next_segment: mut next, started_unix_ms, .. } = self.book.pages().scrub;
         let count = self.store.array().geometry().segment_count;
@@ -106,7 +106,7 @@ impl Scrubber {
         while next < count && began.elapsed() < SAVE_AFTER && self.book.pages().scrub.is_running {
             let work = tokio::time::Instant::now();
             let found =
-                self.store.scrub_segment(SegmentIndex(next)).await.map_err(|error| error.to_string())?;
+                self.store.scrub_segment(SegmentIndex(next)).await.map_err(|error| error.to_message())?;
             let pauses = if found.found > 0 { PAUSES_IN_ROT } else { PAUSES };
             report.add(found);
             next += 1;
@@ -116,7 +116,7 @@ impl Scrubber {
             .change(|pages| {
                 let scrub = &mut pages.scrub;
                 if scrub.started_unix_ms != started_unix_ms {
-                    return; // another one has begun meanwhile
+                    return; // another scrub has started meanwhile
                 }
                 scrub.next_segment = next;
                 scrub.checked_blocks += report.checked_blocks;
@@ -132,10 +132,10 @@ impl Scrubber {
             .await
     }
 
-    /// Ends the scrub that began then and has looked at everything, unless it was stopped.
+    /// Completes the scrub that started at `started_unix_ms`, unless it was stopped.
     async fn finish(&self, started_unix_ms: Option<u64>) -> Result<(), String> {
-        // A restart must not need what nobody can read any more, and not all of that is seen here.
-        self.store.renew_checkpoint().await.map_err(|error| error.to_string())?;
+        // A restart must not depend on unreadable data, and the scrub does not see all the data that a restart reads.
+        self.store.renew_checkpoint().await.map_err(|error| error.to_message())?;
         let mut has_ended = false;
         let end = |pages: &mut Pages| {
             let scrub = &mut pages.scrub;
@@ -154,13 +154,16 @@ impl Scrubber {
 
     fn tell_the_end(&self) {
         let scrub = self.book.pages().scrub;
-        let message = format!(
-            "the scrub of the pool has ended: {} blocks looked at, {} damaged, {} repaired, {} beyond what parity gives back",
-            scrub.checked_blocks, scrub.found, scrub.repaired, scrub.unrecoverable
+        let message = message!(
+            "pool-scrub-finished",
+            checked = scrub.checked_blocks,
+            damaged = scrub.found,
+            repaired = scrub.repaired,
+            unrecoverable = scrub.unrecoverable
         );
         match scrub.found {
-            0 => self.events.info("scrub-finished", message, &[]),
-            _ => self.events.warning("scrub-finished", message, &[]),
+            0 => self.events.log_info("scrub-finished", message, &[]),
+            _ => self.events.log_warning("scrub-finished", message, &[]),
         }
     }
 }
@@ -170,14 +173,14 @@ fn now_ms() -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Time that passes idly for each of work.
+/// The ratio of idle time to working time.
 const PAUSES: u32 = 3;
-/// The same where something was damaged: more of it may be, and the next disk that fails makes it final.
+/// The ratio after finding damage: there may be more, and the next disk failure would make it permanent.
 const PAUSES_IN_ROT: u32 = 1;
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
-/// How often it is written down how far the scrub is.
+/// How often the progress is saved.
 const SAVE_AFTER: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(10);
 const LONGEST_WAIT: Duration = Duration::from_secs(3600);
-/// Most blocks that are named.
+/// Maximum number of unrecoverable blocks that are listed.
 const MOST_NAMED: usize = 32;

@@ -1,7 +1,7 @@
-//! Snapshots of the volumes that this node serves, as an administrator or a schedule wants them.
+//! Snapshot requests from administrators and schedules, for the volumes that this node serves.
 //!
-//! One is taken or dropped after the other, so that names are unique; nothing else waits for them, as they may wait for
-//! the other node.
+//! Snapshots are taken and dropped one at a time, so that names are unique. They may wait for the other node, so they
+//! block no other requests.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{InStep, Moment, SnapshotError, Surplus, Volume, take_group_snapshot};
 
 impl<P: Pool> DataThread<P> {
-    /// Takes a snapshot of each of these volumes, at one cut, which may be that of others too.
+    /// Takes a crash-consistent snapshot of these volumes, synchronized with the other node if `in_step` is given.
     pub(super) async fn take_snapshots(
         &self,
         wanted: Vec<(VolumeId, SnapshotRecord)>,
@@ -43,8 +43,8 @@ impl<P: Pool> DataThread<P> {
         within_patience(volume.drop_snapshot(snapshot, now_unix_ms)).await
     }
 
-    /// Takes a moment if one is due and there is room for it. Whether that is lacking, or was for a write since this was asked
-    /// last.
+    /// Takes a recovery point if one is due and there is enough space. Returns whether space is short, or a write has
+    /// failed for lack of space since the last call.
     pub(super) async fn take_moment(
         &self,
         id: VolumeId,
@@ -52,7 +52,7 @@ impl<P: Pool> DataThread<P> {
         cloned: &[Version],
     ) -> Result<bool, EngineError> {
         let volume = self.device(id)?;
-        // Behind a moment each block that is overwritten needs space once, until somebody looks again.
+        // After a recovery point, each overwritten block needs new space once. Allow for that until the next check.
         let room_bytes = (self.pool.used_bytes(id) / ROOM_SHARE).min(MOST_ROOM_BYTES);
         if volume.take_want_of_space() || !self.pool.has_room(id, room_bytes) {
             return Ok(true);
@@ -63,7 +63,7 @@ impl<P: Pool> DataThread<P> {
         Ok(false)
     }
 
-    /// Drops moments that are not needed any more.
+    /// Drops recovery points that are no longer needed.
     pub(super) async fn drop_moments(
         &self,
         id: VolumeId,
@@ -74,12 +74,12 @@ impl<P: Pool> DataThread<P> {
         within_patience(volume.drop_moments(surplus, needed)).await
     }
 
-    /// The moments in the window of a volume, oldest first.
+    /// The recovery points in a volume's retention window, oldest first.
     pub(super) fn moments(&self, id: VolumeId) -> Result<Vec<Moment>, EngineError> {
         Ok(self.device(id)?.window().map_err(SnapshotError::from)?)
     }
 
-    /// Has a volume show what it was at a snapshot, and tells its initiators. What is kept of it as it was before.
+    /// Rolls a volume back to a snapshot and notifies its initiators. Returns the snapshot of the previous state.
     pub(super) async fn roll_back(
         &self,
         id: VolumeId,
@@ -89,7 +89,7 @@ impl<P: Pool> DataThread<P> {
         let _turn = self.snapshot_turn.lock().await;
         let volume = self.device(id)?;
         let rolled_back = within_patience(volume.roll_back(to, &before)).await;
-        // After an error it may have come about all the same.
+        // The rollback may have taken effect despite an error.
         if let Some(served) = self.volumes.get(id) {
             served.unit.contents_changed();
         }
@@ -104,7 +104,7 @@ impl<P: Pool> DataThread<P> {
         Ok(snapshots.map(|(version, record)| VolumeSnapshot { volume: id, version, record }).collect())
     }
 
-    /// What the pool keeps apart of a volume.
+    /// The snapshots of a volume that the pool has set aside.
     pub(super) fn set_aside(&self, id: VolumeId) -> Vec<VolumeSnapshot> {
         let aside = self.pool.set_aside(id).into_iter();
         let decoded = |SnapshotEntry { version, record }| {
@@ -113,9 +113,9 @@ impl<P: Pool> DataThread<P> {
         aside.filter_map(decoded).collect()
     }
 
-    /// Drops one of these: no matter of the other node's.
+    /// Drops a snapshot that was set aside. The other node is not involved.
     pub(super) async fn drop_set_aside(&self, id: VolumeId, snapshot: Version) -> Result<(), EngineError> {
-        // It may have become the volume's again.
+        // It may belong to the volume again.
         if !self.pool.set_aside(id).iter().any(|kept| kept.version == snapshot) {
             return Ok(());
         }
@@ -137,8 +137,8 @@ async fn within_patience<T>(work: impl Future<Output = Result<T, SnapshotError>>
     Ok(outcome.unwrap_or(Err(SnapshotError::TimedOut))?)
 }
 
-/// Longest that both replicas are waited for: a failover takes less.
+/// How long to wait for both replicas: longer than a failover.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// There is room for a moment when this part of what the volume has could be written anew, or [`MOST_ROOM_BYTES`].
+/// A recovery point needs free space for this fraction of the volume's data, up to [`MOST_ROOM_BYTES`].
 const ROOM_SHARE: u64 = 16;
 const MOST_ROOM_BYTES: u64 = 4 << 30;

@@ -1,4 +1,4 @@
-//! The cluster as a node's parts in mirrored volumes see it: proposals, the lease, the other node, and promises.
+//! The cluster context of a node's replicas: proposals, the lease, the other node, and promised epochs.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,12 +12,13 @@ use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::volume::VolumeRecord;
+use gemel_message::message;
 use gemel_node::event_log::EventReporter;
 use gemel_node::state_directory::StateDirectory;
 use gemel_pair::Surroundings;
 use gemel_peer::quorum::{QuorumHandle, clock_ms, unix_ms};
 
-/// The cluster, for the parts.
+/// Implements [`Surroundings`] for a running node.
 pub(super) struct Around {
     pub(super) own: NodeName,
     pub(super) peer: NodeName,
@@ -55,7 +56,7 @@ impl Surroundings for Around {
 
     fn is_peer_alive(&self) -> bool {
         let status = self.quorum.status();
-        // Without a link the witness knows: only the network between the nodes may be cut, and not that of the mirrors.
+        // Without a direct link, rely on the witness: the cluster network may be down while the mirror network works.
         status.view.is_told_of_other_node
             || status.peers.iter().any(|peer| peer.name == self.peer && peer.is_reachable)
     }
@@ -69,22 +70,20 @@ impl Surroundings for Around {
     fn peer_trouble(&self) -> String {
         let status = self.quorum.status();
         let Some(peer) = status.peers.iter().find(|peer| peer.name == self.peer) else {
-            return "is not configured".to_owned();
+            return message!("peer-trouble-not-configured").into();
         };
-        match (peer.is_reachable, peer.store) {
-            (true, StoreHealth::Gone) => "has stopped, or its pool is offline".to_owned(),
-            (true, StoreHealth::Stuck) => {
-                "cannot serve: its disks complete nothing, or it takes no part in decisions any more"
-                    .to_owned()
-            }
-            (true, StoreHealth::Well) => "gives no answer over the connection for mirrors".to_owned(),
-            (false, _) if peer.reason.is_empty() => "cannot be reached".to_owned(),
-            (false, _) => format!("cannot be reached ({})", peer.reason),
-        }
+        let trouble = match (peer.is_reachable, peer.store) {
+            (true, StoreHealth::Gone) => message!("peer-trouble-stopped"),
+            (true, StoreHealth::Stuck) => message!("peer-trouble-stalled"),
+            (true, StoreHealth::Well) => message!("peer-trouble-not-responding"),
+            (false, _) if peer.reason.is_empty() => message!("peer-trouble-unreachable"),
+            (false, _) => message!("peer-trouble-unreachable-because", reason = peer.reason),
+        };
+        trouble.into()
     }
 
     fn promised(&self, volume: VolumeId) -> u32 {
-        // A directory that can't be read has no promise to break: saving the next one fails too.
+        // If the state directory is unreadable, assume the highest promise. Saving a new one fails too.
         self.records.promise(volume.0).unwrap_or(u32::MAX)
     }
 
@@ -93,6 +92,6 @@ impl Surroundings for Around {
     }
 
     fn event(&self, volume: &VolumeRecord, message: String) {
-        self.events.warning("volume-mirror", message, &[("volume", volume.name.to_string())]);
+        self.events.log_warning("volume-mirror", message, &[("volume", volume.name.to_string())]);
     }
 }

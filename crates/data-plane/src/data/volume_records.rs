@@ -1,7 +1,7 @@
-//! The record that the store keeps for each volume: what a replica has of it, and its label.
+//! The store's record for each volume: the replica's coverage, and the volume's label.
 //!
-//! Without a label the record is the replica's part alone. With one it is the byte 2, the length of the replica's part (two
-//! bytes), that part, and the label as JSON.
+//! Without a label, the record is just the replica part. With a label, it is the byte 2, the length of the replica part
+//! (two bytes), that part, and the label as JSON.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,6 +14,7 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::state::clone::Origin;
 use gemel_cluster::state::recovery::{Inventory, StoredCopy, StoredVolume, VolumeLabel};
+use gemel_message::ToMessage;
 use gemel_mirror::Coverage;
 use gemel_store::Store;
 use gemel_store_api::StoreError;
@@ -21,8 +22,8 @@ use gemel_store_api::StoreError;
 /// Reads and changes the records of a store.
 pub(super) struct VolumeRecords {
     store: Store,
-    /// The newest record that was sent to the store, so that two changes at a time keep both parts. None once the volume is
-    /// being dropped: a record would create it again.
+    /// The newest record submitted to the store, so that concurrent changes keep both parts. `None` while the volume is
+    /// being dropped, because writing a record would recreate it.
     submitted: RefCell<BTreeMap<VolumeId, Option<(Record, Version)>>>,
 }
 
@@ -53,7 +54,7 @@ impl VolumeRecords {
         let stored =
             || self.store.volume_record(volume).map(|(bytes, version)| (Record::decode(&bytes), version));
         let newest = self.submitted.borrow().get(&volume).cloned().unwrap_or_else(stored);
-        let failed = |error: StoreError| PoolError::Failed(error.to_string());
+        let failed = |error: StoreError| PoolError::from(error.to_message());
         let (mut record, before) = newest.ok_or_else(|| failed(StoreError::NoSuchVolume(volume)))?;
         change(&mut record);
         let (bytes, version) = (record.encode(), Version { sequence: before.sequence + 1, ..before });
@@ -77,7 +78,7 @@ impl VolumeRecords {
         .await
     }
 
-    /// Drops a volume. Its number stays on record in the pool, so that it is not given again.
+    /// Drops a volume. The pool remembers its ID, so that the ID is not reused.
     pub(super) async fn drop_volume(&self, volume: VolumeId) -> Result<(), StoreError> {
         let array = self.store.array();
         if let Some(mut owner) = array.owner().filter(|owner| owner.last_volume_id < volume.0) {
@@ -90,7 +91,7 @@ impl VolumeRecords {
         dropped
     }
 
-    /// What the pool holds.
+    /// The volumes in the pool.
     pub(super) fn inventory(&self, is_rolled_back: bool) -> Inventory {
         let describe = |(id, bytes, newest): (VolumeId, Bytes, Version)| {
             let Record { replica, label } = Record::decode(&bytes);
@@ -144,7 +145,7 @@ impl Record {
     }
 }
 
-/// First byte of a record with a label. That of a [`Coverage`] is 1.
+/// First byte of a record with a label. An encoded [`Coverage`] starts with 1.
 const WITH_LABEL: u8 = 2;
 
 #[cfg(test)]

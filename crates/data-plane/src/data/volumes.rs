@@ -1,4 +1,4 @@
-//! The volumes that the data thread serves: each a logical unit over a thin volume on the pool.
+//! The volumes that the data plane serves. Each is a logical unit on a thin volume in the pool.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -12,6 +12,7 @@ use super::reservations::ReservationSaver;
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::VolumeId;
+use gemel_message::{ToMessage, message};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::{EngineError, VolumeReport, VolumeSpec};
 use gemel_node::event_log::EventReporter;
@@ -52,13 +53,13 @@ pub struct Volumes<P: Pool> {
     buffers: BufferPool,
     access: Rc<Access>,
     control: ControlHandle,
-    /// How full the pool is when hosts are warned.
+    /// The pool usage at which hosts are warned.
     soft_threshold_percent: u64,
     chunks: ChunkTurns,
 }
 
 impl<P: Pool> Volumes<P> {
-    /// No volumes yet, on `pool`.
+    /// An empty set of volumes on `pool`.
     #[must_use]
     pub fn new(
         pool: Rc<P>,
@@ -73,8 +74,7 @@ impl<P: Pool> Volumes<P> {
         Rc::new(Self { served, pool, runtime, buffers, access, control, soft_threshold_percent, chunks })
     }
 
-    /// Opens volumes that were served before. One that can't be opened is reported and stays offline;
-    /// the others are served.
+    /// Opens existing volumes. A volume that cannot be opened is reported and stays offline; the others are served.
     pub async fn open_known(
         self: &Rc<Self>,
         specs: Vec<VolumeSpec>,
@@ -85,15 +85,15 @@ impl<P: Pool> Volumes<P> {
             match self.open_in_pool(&spec).await {
                 Ok(first_sequence) => usable.push((spec, first_sequence)),
                 Err(error) => {
-                    let message = format!("volume {} cannot be served: {error}", spec.name);
-                    events.error("volume-offline", message, &[]);
+                    let message = message!("volume-open-failed", volume = spec.name, error);
+                    events.log_error("volume-offline", message, &[]);
                 }
             }
         }
         for (spec, epoch, first_sequence) in self.begin_epochs(usable).await? {
             let name = spec.name.clone();
             if let Err(error) = self.serve(spec, epoch, first_sequence).await {
-                events.error("volume-offline", format!("volume {name} cannot be served: {error}"), &[]);
+                events.log_error("volume-offline", message!("volume-open-failed", volume = name, error), &[]);
             }
         }
         Ok(())
@@ -108,7 +108,7 @@ impl<P: Pool> Volumes<P> {
         Ok(())
     }
 
-    /// Gives the first sequence number for the volume's writes.
+    /// Returns the first sequence number for the volume's writes.
     async fn open_in_pool(&self, spec: &VolumeSpec) -> Result<u64, PoolError> {
         self.pool.check_label(spec.id, spec.label.as_ref())?;
         let first_sequence = self.pool.open_volume(spec.id, spec.is_new, spec.origin).await?;
@@ -118,7 +118,7 @@ impl<P: Pool> Volumes<P> {
         Ok(first_sequence)
     }
 
-    /// Begins a new epoch of each volume and gives it with the volume.
+    /// Begins a new epoch for each volume, and returns the volumes with their epochs.
     async fn begin_epochs(
         &self,
         volumes: Vec<(VolumeSpec, u64)>,
@@ -163,8 +163,8 @@ impl<P: Pool> Volumes<P> {
         Ok(())
     }
 
-    /// Presents a mirrored volume to initiators, without its device: that comes and goes. Reservations are saved
-    /// under the epoch that `epoch` holds at the time.
+    /// Exports a mirrored volume without a device, which is attached only while this node is the primary. Reservations
+    /// are saved under the current value of `epoch`.
     pub fn present(
         self: &Rc<Self>,
         spec: VolumeSpec,
@@ -208,12 +208,12 @@ impl<P: Pool> Volumes<P> {
         self.served.borrow_mut().insert(served.id, Rc::new(served));
     }
 
-    /// The pool below.
+    /// The underlying pool.
     pub fn pool(&self) -> &Rc<P> {
         &self.pool
     }
 
-    /// Sets what a volume does in a second at most, and what it takes of the pool.
+    /// Sets a volume's rate limits, quota and reservation.
     pub fn limit(&self, id: VolumeId, limits: RateLimits, space: SpaceRule) -> Result<(), EngineError> {
         let served = self.get(id).ok_or(EngineError::NoSuchVolume(id))?;
         served.unit.rate_limiter().set(limits);
@@ -221,30 +221,33 @@ impl<P: Pool> Volumes<P> {
         Ok(())
     }
 
-    /// Ends what the node copies to or from a volume: an initiator that asked for it may not use the volume any more.
+    /// Aborts offloaded copies to or from a volume, because the initiator that requested them may have lost access.
     pub async fn end_copies(&self, id: VolumeId) {
         if let Some(served) = self.get(id) {
             served.unit.end_copies().wait().await;
         }
     }
 
-    /// Makes sure that a larger size of a volume shows zeros, whoever opens it with that.
+    /// Ensures that the added space reads as zeros, whichever node opens the volume with the larger size.
     pub async fn prepare_growth(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
         let device = self.get(id).and_then(|served| served.unit.device());
         let device = device.ok_or(EngineError::NoSuchVolume(id))?;
-        device.prepare_growth(size_bytes).await.map_err(|error| EngineError::Failed(error.to_string()))
+        device
+            .prepare_growth(size_bytes)
+            .await
+            .map_err(|error| EngineError::Failed(error.to_message().into()))
     }
 
-    /// Changes the size of a volume in use and tells its initiators.
+    /// Resizes a volume in use and notifies its initiators.
     pub async fn resize(&self, id: VolumeId, size_bytes: u64) -> Result<(), EngineError> {
         let served = self.get(id).ok_or(EngineError::NoSuchVolume(id))?;
         let device = served.unit.device().ok_or(EngineError::NoSuchVolume(id))?;
         let result = device.resize(size_bytes, Shrinking::DiscardBeyond).await;
         served.unit.capacity_changed();
-        result.map_err(|error| EngineError::Failed(error.to_string()))
+        result.map_err(|error| EngineError::Failed(error.to_message().into()))
     }
 
-    /// Stops serving a volume; what is in progress ends first. Its sessions are the caller's business.
+    /// Stops serving a volume after its I/O has drained. The caller ends its sessions.
     pub async fn close(&self, id: VolumeId) {
         let served = self.served.borrow_mut().remove(&id);
         if let Some(device) = served.and_then(|served| served.unit.device()) {
@@ -278,12 +281,12 @@ impl<P: Pool> Volumes<P> {
         self.served.borrow().values().cloned().collect()
     }
 
-    /// How each volume is, but for its sessions.
+    /// The status of each volume, without session counts.
     pub fn report(&self) -> Vec<VolumeReport> {
         let report = |served: &Rc<ServedVolume<P>>| {
             let device = served.unit.device();
             let summary = self.pool.snapshot_summary(served.id);
-            // What a replica or a rollback keeps for itself people do not see.
+            // Internal snapshots of replicas and rollbacks are not counted.
             let is_listed = |record: &&Bytes| !SnapshotRecord::is_hidden(record);
             let stored = summary.kept_since_unix_ms;
             VolumeReport {
@@ -325,9 +328,9 @@ pub fn target_port(portal_group: u16) -> TargetPort {
 /// Product revision level: the version of the package, in the four characters that INQUIRY has.
 const REVISION: [u8; 4] = *b"0.1 ";
 
-/// The reservations that a volume begins with. What is saved is of an earlier process of the only node, and its
-/// end is a loss of power to the volume: without APTPL it takes them with it (SPC-4 section 5.13.5). What is gone
-/// must not go on counting as registered either, so what is left is saved.
+/// The initial reservations of a volume. The saved state is from an earlier process of the only node, and its exit
+/// counts as a power loss, which clears reservations unless APTPL is set (SPC-4 section 5.13.5). The remaining state is
+/// saved, so that cleared registrations are no longer counted.
 async fn restored(spec: &VolumeSpec, store: &ReservationSaver) -> Result<PersistedReservations, EngineError> {
     let Some(saved) = &spec.reservations else { return Ok(PersistedReservations::default()) };
     let saved: PersistedReservations =
@@ -340,16 +343,12 @@ async fn restored(spec: &VolumeSpec, store: &ReservationSaver) -> Result<Persist
     Ok(left)
 }
 
-/// Serving a volume without its reservations would let hosts in that another one has locked out.
+/// Serving a volume without its reservations would admit hosts that another host has fenced.
 fn unreadable(spec: &VolumeSpec, error: &dyn std::error::Error) -> EngineError {
-    EngineError::Failed(format!(
-        "the saved reservations of volume {} cannot be read ({error}); use the gemeld that wrote them, or delete the \
-         volume",
-        spec.name
-    ))
+    EngineError::Failed(message!("volume-reservations-unreadable", volume = spec.name, error).into())
 }
 
-/// Finds the logical units that a third-party copy names: those that the initiator may log in to.
+/// Resolves the logical units of a third-party copy, among those that the initiator may access.
 struct Resolver<P: Pool> {
     volumes: Weak<Volumes<P>>,
 }
@@ -362,7 +361,7 @@ impl<P: Pool> CopyResolver<Volume<ServedStore<P>>> for Resolver<P> {
     }
 }
 
-/// The space that a volume finds: in its pool, in that of the other node, and by its quota.
+/// The space available to a volume: in its pool, in the other node's pool, and under its quota.
 struct SpaceOf<P: Pool> {
     pool: Rc<P>,
     volume: VolumeId,

@@ -1,4 +1,4 @@
-//! Tells the network where an address is now: an ARP announcement (RFC 5227 section 2.3), or an unsolicited neighbour
+//! Announces that an address has moved: an ARP announcement (RFC 5227 section 2.3), or an unsolicited neighbour
 //! advertisement (RFC 4861 section 7.2.6).
 
 use std::io;
@@ -8,7 +8,7 @@ use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 
 use super::Interface;
 
-/// Says that `address` is at `interface`.
+/// Announces that `address` is on `interface`.
 pub(super) fn announce(interface: &Interface, address: IpAddr) -> io::Result<()> {
     match address {
         IpAddr::V4(address) => announce_v4(interface, address),
@@ -18,7 +18,7 @@ pub(super) fn announce(interface: &Interface, address: IpAddr) -> io::Result<()>
 
 fn announce_v4(interface: &Interface, address: Ipv4Addr) -> io::Result<()> {
     let (hardware, protocol) = (interface.hardware_address, address.octets());
-    // Ethernet, IPv4, their lengths 6 and 4, request; it asks for the address that it is itself.
+    // Ethernet, IPv4, address lengths 6 and 4, request. Sender and target address are the same.
     let mut packet = vec![0, 1, 8, 0, 6, 4, 0, 1];
     packet.extend_from_slice(&hardware);
     packet.extend_from_slice(&protocol);
@@ -31,7 +31,7 @@ fn announce_v4(interface: &Interface, address: Ipv4Addr) -> io::Result<()> {
     Ok(())
 }
 
-/// Everybody at an interface, for packets of `ethertype`, which is in network order.
+/// The broadcast address of an interface, for packets of `ethertype` (in network byte order).
 fn broadcast(interface: u32, ethertype: u16) -> SockAddr {
     let address = libc::sockaddr_ll {
         sll_family: libc::AF_PACKET as u16,
@@ -43,7 +43,7 @@ fn broadcast(interface: u32, ethertype: u16) -> SockAddr {
         sll_addr: [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0],
     };
     // SAFETY: the storage is large enough and aligned for every kind of address, and the closure writes one whole
-    // `sockaddr_ll` to it and says its length.
+    // `sockaddr_ll` to it and sets the length.
     let built = unsafe {
         SockAddr::try_init(|storage, length| {
             storage.cast::<libc::sockaddr_ll>().write(address);

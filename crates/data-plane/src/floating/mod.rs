@@ -1,14 +1,14 @@
-//! Floating addresses, for hosts that know one path only: held by the node that serves most mirrored volumes, while it
-//! may serve.
+//! Floating addresses, for hosts without multipath. The node that is primary for the most mirrored volumes holds them
+//! while it may serve.
 //!
-//! Guarantees: an address is given up as soon as the node is told to, and by the kernel itself when the process does
-//! not renew it for [`VALID_S`] seconds: killed, stopped or stuck it does not keep it. A node that takes an address
-//! tells the network (gratuitous ARP, unsolicited neighbour advertisement).
+//! Guarantees: an address is released immediately on request. The kernel removes it if it is not renewed for
+//! [`VALID_S`] seconds, so a killed, stopped or hung process does not keep it. A node that acquires an address
+//! announces it (gratuitous ARP, unsolicited neighbour advertisement).
 //!
-//! A session at an address that has left is not even told of its end, so whoever gives one up ends them before.
+//! A host cannot be told that its session has ended once the address is gone, so the sessions must be ended first.
 //!
-//! Left to others: ending sessions, who may hold it when ([`is_chosen`] and the lease), and which portals listen on it: those on all
-//! addresses do.
+//! The caller ends the sessions and decides when to hold the addresses ([`is_chosen`] and the lease). Portals on a
+//! wildcard address also listen on them.
 
 mod announce;
 mod netlink;
@@ -22,8 +22,8 @@ use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::Redundancy;
 use gemel_node::config::floating::FloatingConfig;
 
-/// Whether `own` is the node that is to hold floating addresses: the one that is primary of most mirrored volumes, and
-/// among equals the first by name. Both nodes find the same from the same state.
+/// Whether `own` should hold the floating addresses: it is primary for the most mirrored volumes, or first by name in a
+/// tie. Both nodes get the same result from the same state.
 #[must_use]
 pub fn is_chosen(state: &ControlState, own: &NodeName) -> bool {
     let primaries: Vec<&NodeName> = state
@@ -42,16 +42,16 @@ fn chosen<'a>(nodes: impl Iterator<Item = &'a NodeName>, primaries: &[&NodeName]
 /// The floating addresses of a node.
 pub struct FloatingAddresses {
     config: FloatingConfig,
-    /// When they were taken or renewed last, while they are held.
+    /// When they were last acquired or renewed; `None` if they are not held.
     renewed: Option<Instant>,
-    /// How often the network is still to be told.
+    /// The number of announcements still to send.
     announcements: u32,
-    /// What went wrong last, so that it is said once.
+    /// The last error, so that it is logged only once.
     said: Option<String>,
 }
 
 impl FloatingAddresses {
-    /// None is held. What an earlier process may have left behind is given up.
+    /// Starts without addresses, and removes any that an earlier process left behind.
     #[must_use]
     pub fn new(config: FloatingConfig) -> Self {
         let mut addresses = Self { config, renewed: None, announcements: 0, said: None };
@@ -59,7 +59,7 @@ impl FloatingAddresses {
         addresses
     }
 
-    /// Which they are.
+    /// The configured addresses.
     pub fn addresses(&self) -> Vec<IpAddr> {
         self.config.addresses.iter().map(|address| address.ip).collect()
     }
@@ -70,7 +70,7 @@ impl FloatingAddresses {
         self.renewed.is_some()
     }
 
-    /// To be called often: takes the addresses, renews them, or gives them up.
+    /// Acquires, renews or releases the addresses. Call this frequently.
     pub fn tick(&mut self, may_hold: bool, now: Instant) {
         let is_held = self.are_held();
         let is_due = self.renewed.is_none_or(|at| now.duration_since(at) >= RENEWAL);
@@ -79,18 +79,18 @@ impl FloatingAddresses {
             let result = self.renew();
             if result.is_ok() {
                 if !is_held {
-                    tracing::info!(addresses = ?self.config.addresses, "floating addresses taken");
+                    tracing::info!(addresses = ?self.config.addresses, "floating addresses acquired");
                 }
                 self.renewed = Some(now);
             }
             self.say(result);
         } else if !may_hold && is_held {
             self.give_up();
-            tracing::info!(addresses = ?self.config.addresses, "floating addresses given up");
+            tracing::info!(addresses = ?self.config.addresses, "floating addresses released");
         }
     }
 
-    /// Gives the addresses up, held or not.
+    /// Releases the addresses, whether or not they are held.
     pub fn give_up(&mut self) {
         self.renewed = None;
         let interface = Interface::named(&self.config.interface);
@@ -120,7 +120,7 @@ impl FloatingAddresses {
         if self.said != error {
             if let Some(error) = &error {
                 let FloatingConfig { interface, addresses } = &self.config;
-                tracing::error!(interface, ?addresses, error, "floating addresses");
+                tracing::error!(interface, ?addresses, error, "cannot update the floating addresses");
             }
             self.said = error;
         }
@@ -145,7 +145,7 @@ impl Interface {
     fn named(name: &str) -> Result<Self, String> {
         let read = |file: &str| {
             std::fs::read_to_string(Path::new("/sys/class/net").join(name).join(file))
-                .map_err(|error| format!("there is no interface {name}: {error}"))
+                .map_err(|error| format!("interface {name} not found: {error}"))
         };
         let index = read("ifindex")?.trim().parse().map_err(|_| format!("{name} has no index"))?;
         let mut hardware_address = [0; 6];
@@ -161,7 +161,7 @@ impl Interface {
 pub const VALID_S: u32 = 3;
 /// How often it is renewed.
 const RENEWAL: Duration = Duration::from_secs(1);
-/// How often the network is told, once a renewal.
+/// The number of announcements, one per renewal.
 const ANNOUNCEMENTS: u32 = 3;
 
 #[cfg(test)]

@@ -8,16 +8,16 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use gemel_node::config::floating::Address;
 
-/// Adds an address, or renews it, for so many seconds.
+/// Adds or renews an address with a lifetime of `valid_s` seconds.
 pub(super) fn add(interface: u32, address: Address, valid_s: u32) -> io::Result<()> {
     let mut message = message(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, interface, address);
-    // Deprecated from the beginning, so that the node's own connections do not come from it.
+    // Mark it deprecated, so that the node does not use it as a source address.
     let lifetimes = [0, valid_s, 0, 0].map(u32::to_ne_bytes).concat();
     attribute(&mut message, IFA_CACHEINFO, &lifetimes);
     exchange(message)
 }
 
-/// Removes an address. That it is not there is no error.
+/// Removes an address. Succeeds if it does not exist.
 pub(super) fn remove(interface: u32, address: Address) -> io::Result<()> {
     match exchange(message(RTM_DELADDR, 0, interface, address)) {
         Err(error) if error.raw_os_error() == Some(libc::EADDRNOTAVAIL) => Ok(()),
@@ -42,7 +42,7 @@ fn message(kind: u16, flags: u16, interface: u32, address: Address) -> Vec<u8> {
     message
 }
 
-/// Appends an attribute; all of ours have a length that needs no padding.
+/// Appends an attribute. None of those used here needs padding.
 fn attribute(message: &mut Vec<u8>, kind: u16, value: &[u8]) {
     let length = u16::try_from(4 + value.len()).expect("attributes are short");
     message.extend_from_slice(&length.to_ne_bytes());
@@ -56,14 +56,14 @@ fn exchange(mut message: Vec<u8>) -> io::Result<()> {
     message[0..4].copy_from_slice(&length.to_ne_bytes());
     let domain = Domain::from(libc::AF_NETLINK);
     let mut socket = Socket::new(domain, Type::RAW, Some(Protocol::from(libc::NETLINK_ROUTE)))?;
-    // The kernel answers within the call that sends; this is for the case that it never does.
+    // The kernel replies during the send. The timeout is only a safeguard.
     socket.set_read_timeout(Some(Duration::from_millis(100)))?;
     socket.send(&message)?;
     let mut answer = [0; 4096];
     let count = socket.read(&mut answer)?;
     let kind = u16::from_ne_bytes([answer[4], answer[5]]);
     if kind != NLMSG_ERROR || count < 20 {
-        return Err(io::Error::other("the kernel's answer is no acknowledgement"));
+        return Err(io::Error::other("the kernel's reply is not an acknowledgement"));
     }
     match i32::from_ne_bytes([answer[16], answer[17], answer[18], answer[19]]) {
         0 => Ok(()),

@@ -1,5 +1,4 @@
-//! Joins the transport's commands and the logical units: what iSCSI calls a command becomes SCSI's,
-//! and back.
+//! Translates iSCSI commands into SCSI commands for the logical units, and their responses back.
 
 use std::rc::Rc;
 
@@ -17,18 +16,18 @@ use gemel_scsi::sense::{AdditionalSense, Sense};
 use gemel_scsi::target::{Route, answer_missing, route};
 use gemel_scsi::task_set::TaskAttribute;
 
-/// A session's place at its volume.
+/// A session's attachment to its volume.
 pub struct Attachment<P: Pool> {
     /// The volume of the target.
     pub volume: Rc<ServedVolume<P>>,
-    /// The session there.
+    /// The session's I_T nexus.
     pub nexus: NexusId,
 }
 
-/// How a command ended: without a result it was aborted, and no response is due.
+/// The outcome of a command. `None` means that it was aborted and gets no response.
 pub type Done = (TaskId, Option<ScsiResult>);
 
-/// Admits a command at once and gives its execution, which has to be polled to its end.
+/// Admits a command immediately and returns its future, which must be polled to completion.
 pub fn execute<P: Pool>(
     unit: Rc<Unit<P>>,
     nexus: NexusId,
@@ -59,7 +58,7 @@ fn attribute_of(attribute: WireAttribute) -> TaskAttribute {
 }
 
 fn result_of(response: Response, writes: bool) -> ScsiResult {
-    // A write without the W bit has brought no data, and no residual count could tell that.
+    // A write without the W bit has transferred no data, which a residual count cannot express.
     let response = match response.status == Status::Good && response.data_out_length > 0 && !writes {
         true => Response::check(&Sense::illegal(AdditionalSense::INVALID_FIELD_IN_INFORMATION_UNIT), false),
         false => response,
@@ -69,7 +68,7 @@ fn result_of(response: Response, writes: bool) -> ScsiResult {
     ScsiResult { status: status as u8, sense, data_in, transfer_length }
 }
 
-/// What a task management function does beyond the tasks that it aborts.
+/// The effect of a task management function beyond aborting tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aftermath {
     /// Nothing.
@@ -78,7 +77,7 @@ pub enum Aftermath {
     EndSessions,
 }
 
-/// Begins a task management function. The future ends when everything that it affects has drained.
+/// Starts a task management function. The future completes when all affected tasks have drained.
 pub fn manage<P: Pool>(
     attachment: &Attachment<P>,
     request: TaskManagement,
@@ -93,7 +92,7 @@ pub fn manage<P: Pool>(
         match begun {
             Ok(managed) => match managed.await {
                 true => (id, TaskManagementResult::Complete, aftermath),
-                // Not known to have been done at the node that serves: the initiator asks again.
+                // The primary has not confirmed it, so the initiator must retry.
                 false => (id, TaskManagementResult::Rejected, Aftermath::None),
             },
             Err(result) => (id, result, Aftermath::None),
@@ -116,7 +115,7 @@ fn begin<P: Pool>(
     let function = match function {
         Function::AbortTask => match task {
             Some(task) => Management::AbortTask(task.number()),
-            // A task that is not known any more has ended.
+            // An unknown task has already ended.
             None => return Ok(Box::pin(std::future::ready(true))),
         },
         Function::AbortTaskSet => Management::AbortTaskSet,

@@ -1,11 +1,10 @@
-//! One connection's task: moves bytes between the socket and the protocol's state machine, and has
-//! its commands executed.
+//! The task of one connection: moves bytes between the socket and the protocol's state machine, and executes its
+//! commands.
 //!
-//! A turn takes what the commands have come to, reads, starts what was read, and sends everything
-//! with one system call. Nothing is read before there is something to read, and commands run
-//! concurrently inside this task. When the connection ends, the task goes on until every command has
-//! ended and the nexus has drained; only then is the session given up (I16), and the socket closed in
-//! a way that lets the last words arrive.
+//! Each iteration collects command results, reads from the socket, starts new commands, and sends all output with one
+//! system call. The socket is read only when it is ready, and commands run concurrently inside this task. When the
+//! connection ends, the task continues until every command has ended and the nexus has drained. Only then is the
+//! session released (I16), and the socket is closed gracefully so that the last PDUs arrive.
 
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -34,12 +33,12 @@ use gemel_iscsi::sessions::{Admission, ConnectionId, Tsih};
 use gemel_scsi::forward::Management;
 use gemel_scsi::identity::{InitiatorPort, Nexus};
 
-/// Turns before other tasks get theirs.
+/// Iterations before yielding to other tasks.
 const TURNS: usize = 4;
 /// Pieces of one vectored send.
 const SLICES: usize = 128;
 
-/// Runs a connection to its end, and gives its session up.
+/// Runs a connection until it ends, and releases its session.
 pub async fn run<P: Pool>(
     server: Rc<IscsiServer<P>>,
     id: ConnectionId,
@@ -72,7 +71,7 @@ pub async fn run<P: Pool>(
     let ConnectionTask { server, stream, machine, is_logged_in, .. } = task;
     let was_cut_off = machine.closing() == Some(CloseReason::Disconnected);
     drop((machine, executions));
-    // It lingers before it counts as ended, so that a stop waits for it.
+    // Register as lingering before counting as ended, so that a shutdown waits for it.
     let place = if was_cut_off { None } else { server.lingering.enter() };
     server.ended(id, is_logged_in);
     if let Some(place) = place {
@@ -89,23 +88,23 @@ struct ConnectionTask<P: Pool> {
     mailbox: Mailbox,
     now: Instant,
     timer: Pin<Box<Sleep>>,
-    /// What the timer is set to.
+    /// The timer's deadline.
     timer_at: Option<Instant>,
     attachment: Option<Attachment<P>>,
-    /// The session that a login has asked for, until it is admitted.
+    /// The session that a login has requested, until it is admitted.
     requested: Option<Box<SessionRequest>>,
     managements: FuturesUnordered<LocalBoxFuture<'static, (ManagementId, TaskManagementResult, Aftermath)>>,
-    /// The end of the nexus, once the connection ends.
+    /// Drains the nexus after the connection has ended.
     drain: Option<LocalBoxFuture<'static, ()>>,
     is_logged_in: bool,
-    /// The state machine has said that the connection ends.
+    /// The state machine has closed the connection.
     is_over: bool,
-    /// How often this node had stood still when the connection began.
+    /// The node's stall count when the connection began.
     standstills: u64,
 }
 
 impl<P: Pool> ConnectionTask<P> {
-    /// Does what can be done now; ready when the connection is at its end.
+    /// Makes as much progress as possible. Ready when the connection has ended.
     fn poll<F: Future<Output = Done>>(
         &mut self,
         context: &mut Context<'_>,
@@ -142,8 +141,8 @@ impl<P: Pool> ConnectionTask<P> {
         Poll::Pending
     }
 
-    /// Ends a connection whose host may have gone on elsewhere while this node stood still, before anything of it is
-    /// read or executed.
+    /// Drops the connection after this node has stalled, before anything is read or executed, because its host may have
+    /// failed over to another path.
     fn drop_after_standstill(&mut self) -> bool {
         let standstills = self.server.standstills();
         let is_stale = std::mem::replace(&mut self.standstills, standstills) != standstills && !self.is_over;
@@ -164,7 +163,7 @@ impl<P: Pool> ConnectionTask<P> {
         self.machine.handle_wake(self.now);
     }
 
-    /// Tells the state machine when its time has come.
+    /// Notifies the state machine when its timer expires.
     fn poll_timer(&mut self, context: &mut Context<'_>) -> bool {
         if self.timer_at.is_none() || self.timer.as_mut().poll(context).is_pending() {
             return false;
@@ -174,8 +173,8 @@ impl<P: Pool> ConnectionTask<P> {
         true
     }
 
-    /// Sets the timer to the state machine's next time, unless it goes off before that anyway. False
-    /// when it has gone off already.
+    /// Sets the timer to the state machine's next deadline, unless it expires earlier anyway. False if it has already
+    /// expired.
     fn set_timer(&mut self, context: &mut Context<'_>) -> bool {
         let Some(next) = self.machine.next_timeout() else { return true };
         if self.timer_at.is_some_and(|at| at <= next) {
@@ -238,7 +237,7 @@ impl<P: Pool> ConnectionTask<P> {
                 Event::LoggedIn(_) => self.logged_in(),
                 Event::AbortTasks => {
                     if let Some(attachment) = &self.attachment {
-                        // What drains is in `executions`, whose ends the state machine waits for.
+                        // The draining tasks are in `executions`, and the state machine waits for them.
                         drop(attachment.volume.unit.manage(attachment.nexus, Management::AbortTaskSet));
                     }
                 }
@@ -271,7 +270,7 @@ impl<P: Pool> ConnectionTask<P> {
         any
     }
 
-    /// Sends until there is nothing to send or the socket takes no more.
+    /// Sends until the output is empty or the socket would block.
     fn poll_transmit(&mut self, context: &mut Context<'_>) -> bool {
         let mut any = false;
         while !self.machine.is_flushed() {
@@ -300,7 +299,7 @@ impl<P: Pool> ConnectionTask<P> {
         any
     }
 
-    /// What is left when no command is in progress any more: last words, and the drain of the nexus.
+    /// After the last command has ended: drains the nexus and sends the remaining output.
     fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if let Some(drain) = &mut self.drain {
             ready!(drain.as_mut().poll(context));
@@ -309,7 +308,7 @@ impl<P: Pool> ConnectionTask<P> {
         if self.machine.is_flushed() {
             return Poll::Ready(());
         }
-        // A false answer means that the time for the last words is over, which the next turn sees.
+        // False means that the time for sending has expired, which the next iteration handles.
         if !self.set_timer(context) {
             context.waker().wake_by_ref();
         }
@@ -328,7 +327,7 @@ impl<P: Pool> ConnectionTask<P> {
         }
     }
 
-    /// The session may begin: the initiator becomes known to the logical unit.
+    /// Starts the session and attaches the initiator to the logical unit.
     fn admit(&mut self, tsih: Tsih) {
         let Some(request) = self.requested.take() else { return };
         if self.is_over {

@@ -1,9 +1,9 @@
-//! The last moments of a socket whose session is over: what was said last must reach the initiator.
+//! Lingering close: ensures that the last PDUs of a session reach the initiator.
 //!
-//! Closing a socket that holds bytes nobody has read makes the system send a reset, and a reset takes with it what
-//! the other side has not read yet: a Logout Response that writes were still coming behind, or the reason of a failed
-//! login. So only the sending side is closed, and what still comes is read and thrown away until the initiator
-//! closes too. Bounded in time, bytes, and number of sockets that linger at the same time.
+//! Closing a socket with unread data sends a TCP reset, which discards data that the peer has not read yet. That could
+//! be a Logout Response that was followed by more writes, or the reason for a failed login. So only the sending side is
+//! shut down, and incoming data is discarded until the initiator closes too. Time, bytes and the number of lingering
+//! sockets are limited.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use tokio::sync::Notify;
 
 /// How long an initiator gets to close its side.
 const TIME: Duration = Duration::from_millis(500);
-/// Bytes that are thrown away at most: a full command window of first bursts.
+/// Maximum bytes to discard: a full command window of first bursts.
 const BYTES: usize = 32 << 20;
-/// Sockets that linger at a time; those above it are closed at once.
+/// Maximum number of lingering sockets. Further ones are closed immediately.
 const SOCKETS: usize = 256;
-/// Bytes taken at a time.
+/// Bytes per read.
 const PIECE: usize = 16 << 10;
 
 /// The sockets that linger.
@@ -29,7 +29,7 @@ pub struct Lingering {
 }
 
 impl Lingering {
-    /// A place for one more socket, if there is one.
+    /// Reserves a slot for one more socket, if one is free.
     pub fn enter(&self) -> Option<Place<'_>> {
         let count = self.count.get();
         (count < SOCKETS).then(|| {
@@ -46,15 +46,15 @@ impl Lingering {
     }
 }
 
-/// A place among the sockets that linger.
+/// A slot for a lingering socket.
 pub struct Place<'a> {
     lingering: &'a Lingering,
 }
 
 impl Place<'_> {
-    /// Closes `stream` so that what was sent on it arrives.
+    /// Closes `stream` so that the data already sent arrives.
     pub async fn close(self, mut stream: TcpStream) {
-        // Whether it ended in time, and how, makes no difference any more.
+        // A timeout or an error makes no difference here.
         let _ = tokio::time::timeout(TIME, discard(&mut stream)).await;
         drop(stream);
     }

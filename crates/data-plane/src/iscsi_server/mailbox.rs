@@ -1,4 +1,4 @@
-//! Messages to a connection's task from the rest of the data thread.
+//! Messages to a connection's task from the rest of the data plane.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -7,18 +7,18 @@ use std::task::Waker;
 use gemel_iscsi::connection::CloseReason;
 use gemel_iscsi::sessions::Tsih;
 
-/// What a connection can be told.
+/// A message to a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// The session whose place it takes has drained: go on with the login.
+    /// The session that it reinstates has drained: continue the login.
     Admit(Tsih),
     /// Ask the initiator to log out.
     AskForLogout,
-    /// End now.
+    /// Close immediately.
     Drop(CloseReason),
 }
 
-/// Where a connection's messages wait. Clones are handles of the same box.
+/// A connection's message queue. Clones share the queue.
 #[derive(Clone, Default)]
 pub struct Mailbox {
     shared: Rc<Shared>,
@@ -32,13 +32,13 @@ struct Shared {
 }
 
 impl Mailbox {
-    /// Leaves a message.
+    /// Queues a message.
     pub fn send(&self, message: Message) {
         self.shared.messages.borrow_mut().push(message);
         self.poke();
     }
 
-    /// Makes the connection look again at what it waits for.
+    /// Wakes the connection, so that it rechecks what it is waiting for.
     pub fn poke(&self) {
         self.shared.poked.set(true);
         if let Some(waker) = self.shared.waker.borrow_mut().take() {
@@ -55,7 +55,7 @@ impl Mailbox {
         self.shared.poked.replace(false)
     }
 
-    /// The messages that have come, oldest first.
+    /// Removes the queued messages, oldest first.
     pub fn take(&self) -> Vec<Message> {
         self.shared.messages.take()
     }

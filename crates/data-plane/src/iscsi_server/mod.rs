@@ -1,7 +1,7 @@
 //! The iSCSI server: sockets and tasks around the protocol's state machines.
 //!
-//! One task for each listener and one for each connection, all on the data thread. Limits: sessions,
-//! connections that are still logging in and the time they may take, memory for data on its way.
+//! One task per listener and one per connection, all on the data plane's thread. It limits the number of sessions, the
+//! number and duration of logins in progress, and the memory for data in flight.
 
 mod commands;
 mod connection;
@@ -50,14 +50,14 @@ use portals::Portals;
 use pulse::Pulse;
 use refusals::{Cause, Refusals};
 
-/// What the commands of each connection may always take, whatever the others do: a read or write of 64 KiB.
+/// The memory guaranteed to each connection's commands: enough for a read or write of 64 KiB.
 const GUARANTEE_BYTES: u64 = 128 << 10;
-/// How long an initiator may leave what is sent to it without taking it, before its connection counts as lost: what it reads
-/// is held in the memory that all share.
+/// How long an initiator may leave sent data unacknowledged before its connection is dropped. Its read data occupies
+/// shared memory meanwhile.
 const LONGEST_UNTAKEN: Duration = Duration::from_secs(10);
-/// How often is looked whether this node has stood still.
+/// How often to check whether this node has stalled.
 const PULSE_PERIOD: Duration = Duration::from_millis(100);
-/// Pause of a listener when the system has no more descriptors or memory.
+/// How long a listener pauses when the system is out of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The server of one node.
@@ -71,21 +71,21 @@ pub struct IscsiServer<P: Pool> {
     buffers: BufferPool,
     budget: DataBudget,
     sessions: RefCell<Sessions>,
-    /// With the address at this end.
+    /// The mailbox and local address of each connection.
     connections: RefCell<HashMap<ConnectionId, (Mailbox, IpAddr)>>,
     next_connection: Cell<u64>,
     /// Connections that have not finished their login, oldest first.
     logging_in: RefCell<BTreeSet<ConnectionId>>,
     portals: RefCell<Vec<SocketAddr>>,
     listeners: RefCell<Vec<JoinHandle<()>>>,
-    /// Told at the end of each connection.
+    /// Notified whenever a connection ends.
     connection_ended: Notify,
     /// Sockets of connections that have ended.
     lingering: Lingering,
     is_stopping: Cell<bool>,
-    /// Addresses at which no session begins.
+    /// Addresses at which new sessions are rejected.
     leaving: RefCell<Vec<IpAddr>>,
-    /// In a pair, where hosts go on over another path while this node stands still.
+    /// Only in a pair, where hosts fail over to another path while this node is stalled.
     pulse: Option<Pulse>,
     counters: Counters,
     refusals: Rc<Refusals>,
@@ -138,7 +138,7 @@ impl<P: Pool> IscsiServer<P> {
         })
     }
 
-    /// Listens on all portals and accepts connections from now on. Discovery names those of the other node, too, where one is given.
+    /// Starts to accept connections on all portals. With `other`, discovery also returns the other node's portals.
     pub fn listen(self: &Rc<Self>, other: Option<OtherNode>) -> Result<(), ListenError> {
         let (what, key) = ("iSCSI", "iscsi.portals");
         let mut sockets = Vec::new();
@@ -181,7 +181,7 @@ impl<P: Pool> IscsiServer<P> {
         Ok(())
     }
 
-    /// How often this node has stood still, where that matters.
+    /// How often this node has stalled. Always zero on a single node.
     fn standstills(&self) -> u64 {
         self.pulse.as_ref().map_or(0, Pulse::standstills)
     }
@@ -191,11 +191,11 @@ impl<P: Pool> IscsiServer<P> {
             match listener.accept().await {
                 Ok((stream, peer)) => {
                     if let Err(error) = self.begin(stream, peer, policy.clone()) {
-                        tracing::warn!(%peer, %error, "a connection could not be set up");
+                        tracing::warn!(%peer, %error, "cannot set up a connection");
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "connections cannot be accepted");
+                    tracing::warn!(%error, "cannot accept connections");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             }
@@ -239,8 +239,8 @@ impl<P: Pool> IscsiServer<P> {
         Ok(())
     }
 
-    /// Whoever connects may log in: where too many are at it, the one that has taken longest makes room. A login takes a few
-    /// round trips, so these are the silent ones.
+    /// Every new connection may try to log in. At the limit, the oldest login is dropped. A login takes only a few
+    /// round trips, so that one is probably idle.
     fn begin_login(&self, connection: ConnectionId) {
         let slowest = {
             let mut logging_in = self.logging_in.borrow_mut();
@@ -275,7 +275,8 @@ impl<P: Pool> IscsiServer<P> {
         .await;
     }
 
-    /// Ends the sessions of hosts that get on only without them, now that this node can't do anything for them.
+    /// Ends the sessions of hosts that can fail over only after losing them, when this node can no longer serve those
+    /// hosts.
     fn end_stranded(&self) {
         for volume in self.volumes.all() {
             for initiator in volume.unit.stranded_registrants() {
@@ -287,14 +288,14 @@ impl<P: Pool> IscsiServer<P> {
         }
     }
 
-    /// Ends the sessions at addresses that are about to leave this node, and takes none there from now on, until other
-    /// addresses are named: once they have left, nothing that is said there arrives, not even that the session is over.
+    /// Ends the sessions at addresses that this node is about to release, and rejects new ones there until the next
+    /// call. Once an address is gone, hosts cannot even be told that their session has ended.
     pub fn refuse_at(&self, addresses: &[IpAddr]) {
         *self.leaving.borrow_mut() = addresses.to_vec();
         self.send_to_those(Message::Drop(CloseReason::Dropped), |local| addresses.contains(&local));
     }
 
-    /// Accepts nothing more, asks initiators to log out, and ends what is left after `timeout`.
+    /// Stops accepting connections, asks initiators to log out, and drops the remaining ones after `timeout`.
     pub async fn stop(&self, timeout: Duration) {
         self.is_stopping.set(true);
         for listener in self.listeners.take() {
@@ -308,7 +309,7 @@ impl<P: Pool> IscsiServer<P> {
         self.lingering.all_closed().await;
     }
 
-    /// Fills in what the server knows.
+    /// Adds the server's statistics to `report`.
     pub fn report(&self, report: &mut EngineReport) {
         let counters = &self.counters;
         report.portals = self.portals.borrow().clone();
@@ -365,7 +366,7 @@ impl<P: Pool> IscsiServer<P> {
     }
 }
 
-/// What connections ask of the server.
+/// The server's interface for connection tasks.
 impl<P: Pool> IscsiServer<P> {
     fn now(&self) -> Instant {
         self.runtime.now()
@@ -375,8 +376,8 @@ impl<P: Pool> IscsiServer<P> {
         self.group_tag
     }
 
-    /// The volume of `target`, if `initiator` may use it. Asked again when a session begins, because
-    /// the login may have waited.
+    /// The volume of `target`, if `initiator` may use it. Checked again when a session begins, because the login may
+    /// have waited.
     fn volume_for(&self, target: &IscsiName, initiator: &IscsiName) -> Option<Rc<ServedVolume<P>>> {
         let volume = self.volumes.of_target(target.as_str())?;
         self.access.may_use(initiator.as_str(), volume.id).then_some(volume)
@@ -394,7 +395,7 @@ impl<P: Pool> IscsiServer<P> {
         }
         let admission = self.sessions.borrow_mut().request(connection, request);
         if let Admission::Wait { .. } = admission {
-            // It has proven who it is, and one at most waits for each session.
+            // The connection is authenticated, and at most one waits per session.
             self.logging_in.borrow_mut().remove(&connection);
         }
         admission
@@ -414,7 +415,7 @@ impl<P: Pool> IscsiServer<P> {
         connections.into_iter().for_each(|id| self.send(id, Message::Drop(CloseReason::Dropped)));
     }
 
-    /// Tells the administrator of a login that has failed, where it is for him to mend.
+    /// Reports a failed login, if an administrator can fix its cause.
     fn login_failed(&self, claim: &LoginClaim, peer: SocketAddr, failure: LoginFailure) {
         let volume = match &claim.kind {
             SessionKind::Normal { target } => self.volumes.of_target(target.as_str()),
@@ -432,7 +433,7 @@ impl<P: Pool> IscsiServer<P> {
         add(&self.counters.logins, 1);
     }
 
-    /// A connection has ended, and nothing of it is running any more.
+    /// Cleans up after a connection whose commands have all ended.
     fn ended(&self, connection: ConnectionId, was_logged_in: bool) {
         if !was_logged_in {
             self.logging_in.borrow_mut().remove(&connection);
@@ -476,7 +477,7 @@ fn settings(config: &Config) -> TargetSettings {
     }
 }
 
-/// An IPv4 address that came in through an IPv6 socket, as IPv4.
+/// Converts an IPv4-mapped IPv6 address to IPv4.
 fn unmapped(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

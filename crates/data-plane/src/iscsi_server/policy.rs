@@ -1,4 +1,4 @@
-//! Answers to logins: who has to prove what, who may use what, who sees what.
+//! The login policy: authentication, authorization and discovery.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -21,12 +21,12 @@ pub struct Policy<P: Pool> {
     access: Rc<Access>,
     portals: Portals,
     refusals: Rc<Refusals>,
-    /// A secret that nobody knows, for initiators that have none and must be refused.
+    /// A random secret that makes CHAP fail for initiators that have no secret and must be rejected.
     impossible: ChapSecret,
 }
 
 impl<P: Pool> Policy<P> {
-    /// The policy for initiators that reach the node on these portals. `random` are bytes that nobody knows.
+    /// The policy for initiators on these portals. `random` must be secret random bytes.
     #[must_use]
     pub fn new(
         volumes: Rc<Volumes<P>>,
@@ -52,7 +52,7 @@ impl<P: Pool> LoginPolicy for Policy<P> {
                 };
                 Authentication::Chap { incoming: credential(incoming), outgoing: outgoing.map(credential) }
             }
-            // Looks like a wrong secret, so that nothing can be learnt about who has one.
+            // Fail like a wrong secret, so as not to reveal which initiators have one.
             None if is_refused => Authentication::Chap {
                 incoming: ChapCredential { name: initiator.to_string(), secret: self.impossible.clone() },
                 outgoing: None,
@@ -62,10 +62,10 @@ impl<P: Pool> LoginPolicy for Policy<P> {
     }
 
     fn authorize(&self, initiator: &IscsiName, target: &IscsiName, portal: &Portal) -> Authorization {
-        // A target that the initiator may not use is as if it were not there.
+        // A target that the initiator may not use appears not to exist.
         match self.volumes.of_target(target.as_str()) {
             Some(volume) if self.access.may_use(initiator.as_str(), volume.id) => {
-                // Only where the other node is known to serve: else two nodes could send a host to and fro.
+                // Redirect only if the other node is known to serve; otherwise the nodes could redirect in a loop.
                 let moved = self.portals.redirection(portal).filter(|_| volume.unit.is_forwarding());
                 moved.map_or(Authorization::Granted, Authorization::Moved)
             }
@@ -81,12 +81,12 @@ impl<P: Pool> LoginPolicy for Policy<P> {
             here.map(|volume| (volume.id, (volume.target.clone(), own.clone()))).collect();
         let elsewhere = self.portals.elsewhere(portal);
         for target in elsewhere.targets.into_iter().filter(|target| may_use(target.volume)) {
-            // This node may have just begun, and be about to present it.
+            // This node may have just started, and not export the volume yet.
             let own = if target.is_on_both { own.clone() } else { Vec::new() };
             let (_, portals) = found.entry(target.volume).or_insert((target.name, own));
             portals.extend_from_slice(&elsewhere.portals);
         }
-        // Target names are made of checked names, so each is one.
+        // Target names are built from validated names, so they are all valid.
         let target = |(name, portals): (String, _)| {
             IscsiName::new(&name).ok().map(|name| DiscoveredTarget { name, portals })
         };

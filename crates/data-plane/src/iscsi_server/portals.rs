@@ -1,10 +1,12 @@
-//! The portals that discovery names: those of this node, and in a pair those at which the same host reaches the other one. So a host
-//! knows all paths by one address, whichever node it asks, and while the other one is down.
+//! The portals that discovery returns: this node's, and in a pair those at which the same host can reach the other
+//! node. So a host learns all paths from one address of either node, even while the other node is down.
 //!
-//! Guarantees: a host that came by an address for hosts without multipath is told of no second path; an address of the other node that
-//! its configuration does not name is told only to hosts of its subnet, as a login to one that they don't reach costs them a time-out.
+//! Guarantees: a host that connects to an address for hosts without multipath gets no second path. An address that the
+//! other node's configuration does not list explicitly is returned only to hosts in its subnet, because a login to an
+//! unreachable portal costs the host a timeout.
 //!
-//! Left to others: which targets a host may see, and what each node says of its own portals (`gemel_control::control::OwnPortals`).
+//! Handled elsewhere: which targets a host may see, and which portals each node publishes
+//! (`gemel_control::control::OwnPortals`).
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -21,16 +23,16 @@ use gemel_iscsi::policy::Portal;
 use gemel_node::config::floating::Address;
 use gemel_node::config::{Config, IscsiConfig};
 
-/// The other node, whose portals discovery names too.
+/// The other node, whose portals discovery also returns.
 pub struct OtherNode {
     name: NodeName,
     state: watch::Receiver<Arc<ControlState>>,
-    /// Where hosts come that know one path only.
+    /// The floating addresses, for hosts without multipath.
     floating: Vec<IpAddr>,
 }
 
 impl OtherNode {
-    /// None where discovery is to name this node alone.
+    /// `None` if discovery is configured to return only this node.
     #[must_use]
     pub fn new(config: &Config, pair: &PairSetup) -> Option<Self> {
         let (name, state) = (pair.peer.clone(), pair.quorum.watch());
@@ -38,12 +40,12 @@ impl OtherNode {
     }
 }
 
-/// What hosts find at the other node.
+/// The portals and targets of the other node.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Elsewhere {
-    /// Where they reach it.
+    /// The portals that the host can reach.
     pub portals: Vec<Portal>,
-    /// The targets that it lets them in to.
+    /// The targets that the other node exports.
     pub targets: Vec<OtherTarget>,
 }
 
@@ -54,11 +56,11 @@ pub struct OtherTarget {
     pub volume: VolumeId,
     /// Its iSCSI name.
     pub name: String,
-    /// Whether this node presents it as well.
+    /// Whether this node also exports it.
     pub is_on_both: bool,
 }
 
-/// The portals that hosts of this node are told of.
+/// The portals that this node returns to hosts.
 pub struct Portals {
     config: IscsiConfig,
     listening: Vec<SocketAddr>,
@@ -67,7 +69,7 @@ pub struct Portals {
 }
 
 impl Portals {
-    /// Those of a node that listens on these.
+    /// The portals of a node that listens on `listening`.
     #[must_use]
     pub fn new(
         config: IscsiConfig,
@@ -84,8 +86,8 @@ impl Portals {
         Some(to.to_string())
     }
 
-    /// Those of this node, as an initiator is told that is connected to `connected`: a portal on all addresses is named by the one that
-    /// the initiator has reached.
+    /// This node's portals for an initiator at `connected`. A wildcard address is replaced with the address that the
+    /// initiator connected to.
     pub fn own(&self, connected: &Portal) -> Vec<Portal> {
         let reached: Option<SocketAddr> = connected.address.parse().ok();
         let named = self.listening.iter().map(|portal| match reached {
@@ -98,7 +100,7 @@ impl Portals {
         portals
     }
 
-    /// What such an initiator finds at the other node; nothing where it is to know one path only.
+    /// The other node's portals and targets for an initiator at `connected`. Empty for a host without multipath.
     pub fn elsewhere(&self, connected: &Portal) -> Elsewhere {
         let (Some(other), Ok(reached)) = (&self.other, connected.address.parse::<SocketAddr>()) else {
             return Elsewhere::default();
@@ -111,11 +113,12 @@ impl Portals {
     }
 }
 
-/// What a host finds at `other`, by the control state, that has reached this node at `reached` and is told of its `own` portals.
+/// The portals and targets of `other` in the control state, for a host that connected to `reached` and also gets this
+/// node's `own` portals.
 fn elsewhere(state: &ControlState, other: &NodeName, reached: SocketAddr, own: &[Portal]) -> Elsewhere {
     let node = state.nodes().find(|(name, _)| *name == other);
     let mut portals = node.map_or_else(Vec::new, |(_, node)| reachable(node, reached));
-    // An address that both machines have, such as that of a bridge for containers, leads here.
+    // An address that both machines have, such as that of a container bridge, would lead to this node.
     portals.retain(|portal| own.iter().all(|own| own.address != portal.address));
     if portals.is_empty() {
         return Elsewhere::default();
@@ -129,7 +132,7 @@ fn elsewhere(state: &ControlState, other: &NodeName, reached: SocketAddr, own: &
     Elsewhere { portals, targets: state.volumes().filter_map(target).collect() }
 }
 
-/// The portals of the other node that a host reaches, as far as can be known, which has reached this one at `reached`.
+/// The other node's portals that a host connected to `reached` can probably reach.
 fn reachable(node: &Node, reached: SocketAddr) -> Vec<Portal> {
     let is_reachable = |ip: IpAddr, prefix: Option<u8>| {
         (reached.ip().is_loopback() || !ip.is_loopback())
@@ -150,7 +153,7 @@ mod tests {
     use gemel_cluster::state::volume::SectorSize;
     use gemel_cluster::state::{ClusterUuid, Command};
 
-    /// Nodes `a` and `b`, a mirrored volume, and one on each node alone.
+    /// Nodes `a` and `b`, with a mirrored volume and one local volume each.
     fn state(portals_of_b: &[(&str, Option<u8>)]) -> ControlState {
         let volume = |name: &str, redundancy, primary: &str| Command::CreateVolume {
             name: name.parse().unwrap(),
@@ -187,7 +190,7 @@ mod tests {
         state
     }
 
-    /// What is found from node `a`, which listens on all addresses, with more lines of its configuration.
+    /// The discovery result of node `a`, which listens on all addresses. `more` extends its configuration.
     fn found(portals_of_b: &[(&str, Option<u8>)], reached: &str, more: &str) -> Elsewhere {
         let text = format!("node = \"a\"\ncluster = \"demo\"\n[pool]\ndisks = [\"/dev/x\"]\n[iscsi]\n{more}");
         let config = Config::parse("gemeld.toml".as_ref(), &text).unwrap();
@@ -203,7 +206,7 @@ mod tests {
         let named = ("198.51.100.2:3260", None);
         let beside = ("192.0.2.2:3260", Some(24));
         let sixth = ("[2001:db8::2]:3260", Some(64));
-        // Each machine with containers has this one.
+        // Every machine with containers has this address.
         let bridge = ("172.17.0.1:3260", Some(16));
         let local = ("127.0.0.2:3260", None);
         let cases: [(&str, &[&str]); 6] = [
@@ -233,7 +236,7 @@ mod tests {
             targets.iter().map(|target| (target.name.as_str(), target.is_on_both)).collect();
         let both = "iqn.2026-11.io.gemel:demo:both";
         assert_eq!(targets, [(both, true), ("iqn.2026-11.io.gemel:demo:of-b", false)]);
-        // Where it does not reach that node, or that is of an older release, it is as if there was none.
+        // The other node is omitted if the host cannot reach it, or if it runs an older release.
         assert_eq!(found(&[("192.0.2.2:3260", Some(24))], "198.51.100.1:3260", ""), Elsewhere::default());
         assert_eq!(found(&[("172.17.0.1:3260", Some(16))], "172.17.0.1:3260", ""), Elsewhere::default());
         assert_eq!(found(&[], "192.0.2.1:3260", ""), Elsewhere::default());

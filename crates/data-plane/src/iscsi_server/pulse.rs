@@ -1,29 +1,28 @@
-//! Whether this thread has stood still: stopped, starved, or in a machine that was.
+//! Detects stalls of this thread: a stopped or starved process, or a paused machine.
 //!
-//! A host whose commands wait in a socket of ours meanwhile goes on over its path to the other node. When this thread
-//! goes on, what waits here is older than what the host has written there, and must not be executed, here or by
-//! forwarding (I16). So a connection belongs to the time between two standstills, and is dropped after the
-//! second: no host gives up a path as soon as [`LONGEST_STANDSTILL_MS`]. (Where this node served the volume itself, its
-//! lease is over then too.)
+//! During a stall, a host whose commands wait in this node's socket fails over to the other node. When this thread
+//! resumes, the queued commands are older than the host's writes there, and must be neither executed nor forwarded
+//! (I16). So every connection is dropped after a stall. No host abandons a path in less than [`LONGEST_STANDSTILL_MS`].
+//! If this node was the primary, its lease has expired by then too.
 
 use std::cell::Cell;
 
 use gemel_cluster::lease::LeaseTerms;
 use gemel_peer::quorum::clock_ms;
 
-/// Notices standstills. To be looked at more often than the longest that is none.
+/// The stall detector. It must be polled more often than the stall threshold.
 pub struct Pulse {
     last_ms: Cell<u64>,
     standstills: Cell<u64>,
 }
 
 impl Pulse {
-    /// Begins now.
+    /// Starts measuring now.
     pub fn new() -> Self {
         Self { last_ms: Cell::new(clock_ms()), standstills: Cell::new(0) }
     }
 
-    /// How many standstills there have been, one that has just ended included.
+    /// The number of stalls so far, including one that has just ended.
     pub fn standstills(&self) -> u64 {
         self.look(clock_ms())
     }
@@ -32,13 +31,13 @@ impl Pulse {
         let still_ms = now_ms.saturating_sub(self.last_ms.replace(now_ms));
         if still_ms > LONGEST_STANDSTILL_MS {
             self.standstills.set(self.standstills.get() + 1);
-            tracing::warn!(still_ms, "this process stood still: sessions from before are dropped");
+            tracing::warn!(still_ms, "the process was stalled: dropping all existing sessions");
         }
         self.standstills.get()
     }
 }
 
-/// Shortest time that counts: that of a lease.
+/// The stall threshold: the duration of a lease.
 const LONGEST_STANDSTILL_MS: u64 = LeaseTerms::LAN.duration_ms;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! Which hosts are refused, and why: events for the administrator who asks himself why a host does not see its volume.
+//! Events about rejected logins, so that an administrator can find out why a host does not see its volume.
 //!
-//! Whoever reaches a portal can be refused as often as he likes, under any name. So the same is told ever more rarely, and all of it
-//! together only so often: neither the event log nor memory is filled by it. The service's own log has each refusal.
+//! Anyone who can reach a portal can cause any number of rejections under any name. So repeated events back off
+//! exponentially and the total rate is limited, which protects the event log and memory. The service log records every
+//! rejection.
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
@@ -12,91 +13,92 @@ use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_iscsi::login::{LoginClaim, LoginFailure, LoginFault, SessionKind};
 use gemel_iscsi::names::IscsiName;
 use gemel_iscsi::pdu::login::LoginStatus;
+use gemel_message::{Message, argument, message};
 use gemel_node::engine::ChapRule;
 use gemel_node::event_log::EventReporter;
 
-/// Tells who was refused.
+/// Reports rejected logins.
 pub struct Refusals {
     events: EventReporter,
     runtime: RuntimeHandle,
     started: Instant,
     pace: RefCell<Pace>,
-    /// Who was refused lately, the latest last.
+    /// Recently rejected initiators, newest last.
     initiators: RefCell<VecDeque<String>>,
 }
 
-/// Why a host is refused.
+/// Why a host is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// It is not on the access list of this volume.
     NotAllowed(String),
     /// This node has no such target.
     NoTarget,
-    /// It takes CHAP, and no secrets are set for it.
+    /// CHAP is required, but no secrets are set for the host.
     NoSecrets,
-    /// This node can't open its secrets.
+    /// This node cannot decrypt the host's secrets.
     SealedSecrets,
-    /// Secrets are set for it, and it does not use CHAP.
+    /// Secrets are set for the host, but it does not use CHAP.
     NoChap,
-    /// Its CHAP name or secret is another one than is set.
+    /// Its CHAP name or secret does not match.
     WrongSecret,
-    /// It wants the node to prove itself, for which no secret is set.
+    /// It requests mutual CHAP, but no mutual secret is set.
     NoMutualSecret,
-    /// There is no room for another session.
+    /// The session limit is reached.
     TooManySessions,
-    /// What it says is no good login.
+    /// Its login request is invalid.
     Fault(LoginFault),
 }
 
 impl Refusals {
-    /// Tells them to `events`.
+    /// Reports to `events`.
     #[must_use]
     pub fn new(events: EventReporter, runtime: RuntimeHandle) -> Self {
         let started = runtime.now();
         Self { events, runtime, started, pace: RefCell::default(), initiators: RefCell::default() }
     }
 
-    /// A host at `peer` was not let in.
+    /// Reports a rejected login from `peer`.
     pub fn tell_login(&self, claim: &LoginClaim, peer: SocketAddr, cause: &Cause) {
         if *cause == Cause::NoTarget && self.is_beginning() {
             return;
         }
         let initiator = claim.initiator.as_str();
-        let (target, wanted) = match &claim.kind {
-            SessionKind::Normal { target } => (target.as_str(), format!("target {target}")),
-            SessionKind::Discovery => ("", "discovery".to_owned()),
+        let target = match &claim.kind {
+            SessionKind::Normal { target } => target.as_str(),
+            SessionKind::Discovery => "",
         };
         let (reason, action) = cause.told(initiator);
-        let Some(more) = self.admit(initiator, &format!("{target} {reason}")) else { return };
+        let Some(is_last) = self.admit(initiator, &format!("{target} {reason}")) else { return };
         let from = peer.ip().to_canonical();
-        let message = format!(
-            "host {initiator} at {from} was refused {wanted}: {reason}. Nothing is lost, and other hosts go on. {action}{more}"
-        );
+        let message = match &claim.kind {
+            SessionKind::Normal { .. } => {
+                message!("host-login-rejected", initiator, from, target, reason, action)
+            }
+            SessionKind::Discovery => message!("host-discovery-rejected", initiator, from, reason, action),
+        };
         let evidence = [
             ("initiator", initiator.to_owned()),
             ("target", target.to_owned()),
             ("from", from.to_string()),
-            ("reason", reason),
+            ("reason", String::from(reason)),
         ];
-        self.events.warning("login-refused", message, &evidence);
+        self.events.log_warning("login-refused", with_limit_notice(message, is_last), &evidence);
     }
 
-    /// A host has asked at `portal` which volumes it may use, and there is none.
+    /// Reports a discovery at `portal` that returned no targets.
     pub fn tell_empty_discovery(&self, initiator: &IscsiName, portal: &str) {
         if self.is_beginning() {
             return;
         }
         let initiator = initiator.as_str();
-        let Some(more) = self.admit(initiator, "discovery") else { return };
-        let message = format!(
-            "host {initiator} has asked at {portal} which volumes it may use, and there is none. If it is to use one: gemel access \
-             allow VOLUME {initiator}, then discovery again on the host{more}"
-        );
+        let Some(is_last) = self.admit(initiator, "discovery") else { return };
+        let message = message!("host-discovery-empty", initiator, portal);
         let evidence = [("initiator", initiator.to_owned()), ("portal", portal.to_owned())];
-        self.events.warning("discovery-empty", message, &evidence);
+        self.events.log_warning("discovery-empty", with_limit_notice(message, is_last), &evidence);
     }
 
-    /// The iSCSI names of those that were refused lately.
+    /// The iSCSI names of recently rejected initiators.
     #[must_use]
     pub fn initiators(&self) -> Vec<String> {
         self.initiators.borrow().iter().cloned().collect()
@@ -107,8 +109,8 @@ impl Refusals {
         self.runtime.now().since(self.started) < BEGINNING
     }
 
-    /// Keeps the name. What there is to add to the event; nothing where there is to be none.
-    fn admit(&self, initiator: &str, about: &str) -> Option<&'static str> {
+    /// Records the initiator, and returns the result of [`Pace::admit`].
+    fn admit(&self, initiator: &str, about: &str) -> Option<bool> {
         let mut initiators = self.initiators.borrow_mut();
         initiators.retain(|known| known != initiator);
         initiators.push_back(initiator.to_owned());
@@ -120,8 +122,8 @@ impl Refusals {
 }
 
 impl Cause {
-    /// Why a login has failed: `volume` is the one of the target that was asked for, `chap` what is set for the initiator. None where it
-    /// is no refusal, or passes by itself.
+    /// The cause of a failed login. `volume` belongs to the requested target, and `chap` is the initiator's rule.
+    /// `None` if the failure is not a rejection or is transient.
     #[must_use]
     pub fn of(failure: LoginFailure, volume: Option<&str>, chap: Option<&ChapRule>) -> Option<Self> {
         let has_secrets = chap.map(|rule| rule.secrets.is_some());
@@ -140,70 +142,59 @@ impl Cause {
                 }
             }
             (_, LoginFault::NoMutualSecret) => Self::NoMutualSecret,
-            // It asked for a session that is over, and begins a new one by itself.
+            // It asked for a session that has ended, and will start a new one automatically.
             (_, LoginFault::NotAdmitted) => return None,
             (_, fault) => Self::Fault(fault),
         })
     }
 
-    /// In words, and what to do about it.
-    fn told(&self, initiator: &str) -> (String, String) {
-        let set = format!("gemel access chap set {initiator}");
-        let (reason, action) = match self {
-            Self::NotAllowed(volume) => {
-                let action = format!("If it is to use that volume: gemel access allow {volume} {initiator}");
-                return (format!("it is not on the access list of volume {volume}"), action);
+    /// The reason, and what to do about it.
+    fn told(&self, initiator: &str) -> (Message, Message) {
+        match self {
+            Self::NotAllowed(volume) => (
+                message!("host-reason-not-allowed", volume),
+                message!("host-action-allow", volume, initiator),
+            ),
+            Self::NoTarget => (message!("host-reason-no-target"), message!("host-action-rediscover")),
+            Self::NoSecrets => {
+                (message!("host-reason-no-secrets"), message!("host-action-set-secrets", initiator))
             }
-            Self::NoTarget => (
-                "this node has no such target",
-                "`gemel volume list --json` has those that there are; discovery again on the host finds them"
-                    .to_owned(),
-            ),
-            Self::NoSecrets => (
-                "it takes CHAP, and no secrets are set for it here",
-                format!("Set those that the host has: {set}"),
-            ),
-            Self::SealedSecrets => (
-                "this node cannot open the CHAP secrets that are set for it",
-                "The event chap-unreadable says what to do".to_owned(),
-            ),
-            Self::NoChap => (
-                "CHAP secrets are set for it here, and it does not use them",
-                format!("Set them on the host, or let it in without: gemel access chap clear {initiator}"),
-            ),
-            Self::WrongSecret => (
-                "its CHAP user name or secret is not the one that is set here",
-                format!("Set the same on the host and here: {set}"),
-            ),
+            Self::SealedSecrets => {
+                (message!("host-reason-secrets-unreadable"), message!("host-action-see-event"))
+            }
+            Self::NoChap => (message!("host-reason-no-chap"), message!("host-action-enable-chap", initiator)),
+            Self::WrongSecret => {
+                (message!("host-reason-wrong-secret"), message!("host-action-match-secrets", initiator))
+            }
             Self::NoMutualSecret => (
-                "it wants this node to prove itself by CHAP too, and no secret is set for that",
-                format!("Set it: {set} with --mutual-user, or switch mutual CHAP off on the host"),
+                message!("host-reason-no-mutual-secret"),
+                message!("host-action-set-mutual-secret", initiator),
             ),
-            Self::TooManySessions => (
-                "there are as many sessions as this node takes",
-                "Log hosts out that need no volume, or raise iscsi.max_sessions".to_owned(),
-            ),
-            Self::Fault(fault) => {
-                let action = "Look at the settings of the host's initiator".to_owned();
-                return (fault.to_string(), action);
+            Self::TooManySessions => {
+                (message!("host-reason-session-limit"), message!("host-action-free-sessions"))
             }
-        };
-        (reason.to_owned(), action)
+            Self::Fault(fault) => (argument!(fault), message!("host-action-check-initiator")),
+        }
     }
 }
 
-/// How often is told of refusals.
+/// The last event allowed in an hour says that further ones are suppressed.
+fn with_limit_notice(event: Message, is_last: bool) -> Message {
+    if is_last { message!("host-rejections-rate-limited", event) } else { event }
+}
+
+/// The rate limit for rejection events.
 #[derive(Debug, Default)]
 struct Pace {
-    /// When each was told last, and how long the same is not told from then on.
+    /// When each rejection was last reported, and how long it is suppressed after that.
     told: HashMap<String, (Instant, Duration)>,
-    /// When the present hour began, and how many were told in it.
+    /// The start of the current hour, and the number of events in it.
     hour: (Instant, u32),
 }
 
 impl Pace {
-    /// What there is to add, where a refusal is to be told now.
-    fn admit(&mut self, what: &str, now: Instant) -> Option<&'static str> {
+    /// `None` if the event is suppressed. Otherwise, whether it is the last one allowed in this hour.
+    fn admit(&mut self, what: &str, now: Instant) -> Option<bool> {
         self.told.retain(|_, (at, pause)| now.since(*at) < 2 * *pause);
         let pause = match self.told.get(what) {
             Some((at, pause)) if now.since(*at) < *pause => return None,
@@ -218,24 +209,19 @@ impl Pace {
         }
         self.hour.1 += 1;
         self.told.insert(what.to_owned(), (now, pause));
-        let is_last = self.hour.1 == MOST_IN_AN_HOUR;
-        Some(if is_last {
-            " (so many hosts are refused that others are only in the service's log for up to an hour)"
-        } else {
-            ""
-        })
+        Some(self.hour.1 == MOST_IN_AN_HOUR)
     }
 }
 
-/// How long a node takes at most to know its volumes after it has begun to listen. Hosts are quick to come back.
+/// How long a node may take to load its volumes after it starts listening. Hosts reconnect sooner than that.
 const BEGINNING: Duration = Duration::from_secs(5);
-/// After how long the same refusal is told again at first, and at last.
+/// Minimum and maximum delay before the same rejection is reported again.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(10 * 60);
 const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 3600);
 const HOUR: Duration = Duration::from_secs(3600);
-/// Refusals that are told in an hour.
+/// Maximum number of events per hour.
 const MOST_IN_AN_HOUR: u32 = 20;
-/// Names that are kept.
+/// Maximum number of remembered initiators.
 const MOST_INITIATORS: usize = 32;
 
 #[cfg(test)]
@@ -254,7 +240,7 @@ mod tests {
         let told: Vec<u64> = day.filter(|minute| pace.admit("a host", after(*minute)).is_some()).collect();
         assert_eq!(told, [0, 10, 30, 70, 150, 310, 630, 1270]);
         assert!(pace.admit("another host", after(1271)).is_some());
-        // Who was let in meanwhile is news again.
+        // After a long time without rejections, the backoff starts again.
         assert!(pace.admit("a host", after(10_000)).is_some());
         assert!(pace.admit("a host", after(10_010)).is_some());
     }
@@ -263,9 +249,10 @@ mod tests {
     fn a_flood_of_names_fills_neither_log_nor_memory() {
         let mut pace = Pace::default();
         let told = (0..100_000).filter_map(|name| pace.admit(&format!("host {name}"), after(name / 1000)));
-        let told: Vec<_> = told.collect();
+        let told: Vec<bool> = told.collect();
         assert_eq!(told.len(), 2 * MOST_IN_AN_HOUR as usize);
-        assert!(told[18].is_empty() && told[19].contains("the service's log"));
+        let event = |index: usize| with_limit_notice(Message::plain("rejected"), told[index]);
+        assert!(event(18) == "rejected" && event(19).contains("the service log"));
         assert!(pace.told.len() <= 2 * MOST_IN_AN_HOUR as usize);
     }
 
@@ -288,7 +275,7 @@ mod tests {
         assert_eq!(of(LoginStatus::NOT_FOUND, None), Some(Cause::NoTarget));
         assert_eq!(of(LoginStatus::OUT_OF_RESOURCES, None), Some(Cause::TooManySessions));
         for passing in [LoginStatus::SERVICE_UNAVAILABLE, LoginStatus::SESSION_DOES_NOT_EXIST] {
-            assert_eq!(of(passing, Some("data")), None, "it passes by itself");
+            assert_eq!(of(passing, Some("data")), None, "it is transient");
         }
         for cause in [Cause::NoTarget, Cause::NoSecrets, Cause::Fault(LoginFault::KeyRepeated)] {
             let (reason, action) = cause.told("iqn.a");

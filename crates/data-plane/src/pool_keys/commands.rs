@@ -1,7 +1,7 @@
-//! `gemeld key` and `gemeld erase`: the key file of a pool is made, changed and tidied up, and a pool is destroyed.
+//! `gemeld key` and `gemeld erase`: create, rotate and remove pool keys, and erase a pool.
 //!
-//! Keys are changed while the daemon runs, which follows the file; nothing here writes to a disk but `erase`, for which it
-//! has to be stopped.
+//! Keys can be rotated while the daemon runs, because it watches the key file. Only `erase` writes to disks, and it
+//! requires the daemon to be stopped.
 
 use std::fs::File;
 use std::io;
@@ -20,30 +20,30 @@ use gemel_node::state_directory::StateDirectory;
 /// `gemeld key`
 #[derive(Debug, Subcommand)]
 pub enum KeyTask {
-    /// Make a file with a new key, for `pool.key_file` in the configuration. One that is there is left alone.
+    /// Create a file with a new key, for `pool.key_file` in the configuration. An existing file is not overwritten.
     New {
-        /// The file.
+        /// The key file to create.
         path: PathBuf,
     },
-    /// Put a new key in front of the key file. A gemeld that runs takes it within seconds, else at its next start; no data is
-    /// written again.
+    /// Add a new key at the top of the key file. A running gemeld switches to it within seconds, a stopped one at its
+    /// next start. No data is rewritten.
     Change,
-    /// Take the former keys out of the key file, once no disk needs them any more.
+    /// Remove the old keys from the key file, once no disk needs them.
     Forget,
 }
 
-/// Why something was not done. The text says what to do.
+/// Why a command failed. The message says what to do.
 type Failure = Box<dyn std::error::Error>;
 
-/// Does something with a key file, and says what was done.
+/// Runs a key command. Returns the message to print.
 pub fn run(task: &KeyTask, config: &Path) -> Result<String, Failure> {
     let path = match task {
         KeyTask::New { path } => {
             let keys = PoolKeys::generate()?;
             keys.create(path)?;
             return Ok(format!(
-                "{path} has key {}. Without this file nobody reads the pool: keep a copy elsewhere, now. Then, in [pool] of the \
-                 configuration: key_file = \"{path}\"",
+                "created {path} with key {}. The pool cannot be read without this file: back it up elsewhere now. Then \
+                 add to [pool] in the configuration: key_file = \"{path}\"",
                 keys.present().name(),
                 path = std::path::absolute(path)?.display()
             ));
@@ -51,7 +51,7 @@ pub fn run(task: &KeyTask, config: &Path) -> Result<String, Failure> {
         KeyTask::Change | KeyTask::Forget => {
             let config = Config::load(config)?;
             let path = config.pool.key_file.clone();
-            let path = path.ok_or("the configuration names no key file: pool.key_file")?;
+            let path = path.ok_or("pool.key_file is not set in the configuration")?;
             if matches!(task, KeyTask::Forget) {
                 return forget(&config, &path);
             }
@@ -61,8 +61,8 @@ pub fn run(task: &KeyTask, config: &Path) -> Result<String, Failure> {
     let keys = PoolKeys::load(&path)?.changed()?;
     keys.save(&path)?;
     Ok(format!(
-        "{} has the new key {} in front: keep a copy elsewhere, now. A gemeld that runs says `pool-key-changed` in its events \
-         when all disks are under it; then: gemeld key forget",
+        "{} has the new current key {}: back up the file elsewhere now. A running gemeld logs the event \
+         `pool-key-changed` when all disks use the new key; then run: gemeld key forget",
         path.display(),
         keys.present().name()
     ))
@@ -71,14 +71,14 @@ pub fn run(task: &KeyTask, config: &Path) -> Result<String, Failure> {
 fn forget(config: &Config, path: &Path) -> Result<String, Failure> {
     let keys = PoolKeys::load(path)?;
     if !keys.has_former() {
-        return Ok(format!("{} has no former keys", path.display()));
+        return Ok(format!("{} has no old keys", path.display()));
     }
     let present = keys.present().name();
     for disk in disks(config)? {
         let record = record_at(&disk).map_err(|error| {
             format!(
-                "disk {} can't be looked at ({error}), and may need a former key. When it is gone for good, write the disk that took \
-                 its place into pool.disks instead, or: gemel disk spare remove",
+                "cannot read disk {} ({error}), which may need an old key. If it is permanently lost, put the path of its \
+                 replacement in pool.disks instead, or run: gemel disk spare remove",
                 disk.display()
             )
         })?;
@@ -91,52 +91,51 @@ fn forget(config: &Config, path: &Path) -> Result<String, Failure> {
     }
     keys.without_former().save(path)?;
     Ok(format!(
-        "{} has key {present} alone now. Former keys are in older copies of it: destroy them",
+        "{} now contains only key {present}. Older backups of the file still contain the old keys: destroy them",
         path.display()
     ))
 }
 
-/// Why the former keys have to stay, and what helps.
+/// Explains why the old keys are still needed, and what to do.
 fn still_needed(disk: &Path, record: &Record, present: KeyName) -> String {
     let disk = disk.display();
     if record.key == present {
         return format!(
-            "one copy of the record of disk {disk} is damaged or under a former key: start gemeld, which mends that within \
-             seconds, and try again. {NO_MEMBER}"
+            "one copy of the encryption header of disk {disk} is damaged or uses an old key: start gemeld, which \
+             repairs it within seconds, and try again. {NO_MEMBER}"
         );
     }
     format!(
-        "disk {disk} is still under key {}: start gemeld, and wait for the event `pool-key-changed`. {NO_MEMBER}",
+        "disk {disk} still uses key {}: start gemeld and wait for the event `pool-key-changed`. {NO_MEMBER}",
         record.key
     )
 }
 
-const NO_MEMBER: &str = "A disk that is no member of the pool any more (gemel disk list) stays as it is: replace it, or write the \
-                         disk that took its place into pool.disks instead";
+const NO_MEMBER: &str = "A disk that is no longer in the pool (gemel disk list) is not updated: replace it, or put \
+                         the path of its replacement in pool.disks instead";
 
-/// Destroys what the disks of a configuration say, by destroying the keys of their data. `confirm` has to name cluster and node.
+/// Erases the configured disks by destroying their data keys. `confirm` must name the cluster and the node.
 pub fn erase(config: &Path, confirm: &str) -> Result<String, Failure> {
     let config = Config::load(config)?;
     let name = format!("{}/{}", config.cluster.as_str(), config.node.as_str());
     if confirm != name {
         return Err(format!(
-            "this destroys all data on the disks of node {}, for good. If that is what you want: --confirm {name}",
+            "this permanently destroys all data on the disks of node {}. To continue, add: --confirm {name}",
             config.node.as_str()
         )
         .into());
     }
-    // Held meanwhile: the daemon must not start in the middle of it.
+    // Locked while erasing, so that the daemon cannot start.
     let _state = StateDirectory::open(&config.state_dir)?;
     let (erased, left) = data::erase(&config, &disks(&config)?)?;
-    let done =
-        format!("the keys of {erased} disks are destroyed: nobody reads any more what was encrypted on them");
+    let done = format!("destroyed the keys of {erased} disks: their encrypted data can no longer be read");
     if left.is_empty() {
-        return Ok(format!("{done}. Destroy the key file and its copies, too"));
+        return Ok(format!("{done}. Also destroy the key file and its backups"));
     }
-    Err(format!("{done}. NOT everything is gone: {}", left.join("; ")).into())
+    Err(format!("{done}. NOT all data was erased: {}", left.join("; ")).into())
 }
 
-/// All disks that a node knows.
+/// All disks in the configuration and the disk registry.
 fn disks(config: &Config) -> Result<Vec<PathBuf>, String> {
     let pages = DiskBook::open(&config.state_dir)?.pages();
     let mut disks = config.pool.disks.clone();
@@ -148,7 +147,7 @@ fn disks(config: &Config) -> Result<Vec<PathBuf>, String> {
     Ok(disks)
 }
 
-/// The record of a disk that may be in use.
+/// Reads the encryption header of a disk that may be in use.
 pub(crate) fn record_at(disk: &Path) -> io::Result<Result<Found, RecordError>> {
     let file = File::open(disk)?;
     let mut copies = [[0; RECORD_BYTES]; 2];
@@ -184,12 +183,12 @@ mod tests {
         put(0, &old, 1);
         put(1, &old, 1);
         let refused = forget().unwrap_err();
-        assert!(refused.contains("still under key") && refused.contains("pool.disks"), "{refused}");
+        assert!(refused.contains("still uses key") && refused.contains("pool.disks"), "{refused}");
         put(0, &new, 2);
         let refused = forget().unwrap_err();
         assert!(refused.contains("one copy"), "{refused}");
         put(1, &new, 2);
-        assert!(forget().unwrap().contains("alone now"));
+        assert!(forget().unwrap().contains("now contains only key"));
         assert!(!PoolKeys::load(&key_file).unwrap().has_former());
     }
 }

@@ -1,8 +1,8 @@
-//! The file with the keys of an encrypted pool: `pool.key_file`.
+//! The key file of an encrypted pool: `pool.key_file`.
 //!
-//! One key a line, as 64 hexadecimal digits; `#` begins a comment. The first one is the present key, the others are
-//! former ones, which still open disks. The file is its owner's alone, and a change leaves the old contents or the new
-//! ones. What is done with it by command is in `commands`, which disks are under which key in `data::encryption`.
+//! Each line holds one key as 64 hexadecimal digits, and `#` starts a comment. The first key is the current one; the
+//! others are old keys that can still unlock disks. Only the owner may access the file, and it is replaced atomically.
+//! `commands` has the key commands, and `data::encryption` tracks which disk uses which key.
 
 pub mod commands;
 
@@ -16,54 +16,58 @@ use zeroize::Zeroizing;
 
 use gemel_disk::encrypted::cipher::DataKey;
 use gemel_disk::encrypted::record::{KeyName, PoolKey, Record};
+use gemel_message::{Message, ToMessage, message};
 use gemel_peer::authority::write_secret;
 
-/// The keys of a pool, the present one first.
+/// The keys of a pool, the current one first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoolKeys {
     present: PoolKey,
     former: Vec<PoolKey>,
 }
 
-/// Why there are no keys.
+/// Why a key file cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum KeyFileError {
     /// There is no file.
-    #[error(
-        "there is no key file {path}: put back the copy that you keep elsewhere; for a new pool: gemeld key new {path}",
-        path = .0.display()
-    )]
     Missing(PathBuf),
     /// The file can't be read or written.
-    #[error("cannot use the key file {}: {source}", path.display())]
     File {
         /// The file.
         path: PathBuf,
         /// Cause.
         source: io::Error,
     },
-    /// Others may read it.
-    #[error(
-        "others may read the key file {path}: chmod 600 {path}; a stick with FAT, which has no modes, is mounted with the \
-         option umask=077",
-        path = .0.display()
-    )]
+    /// Other users may access the file.
     Open(PathBuf),
-    /// There is something else in it.
-    #[error("the key file {}: {reason}", path.display())]
+    /// The file has invalid contents.
     Contents {
         /// The file.
         path: PathBuf,
         /// What is wrong.
         reason: String,
     },
-    /// There are no random bytes.
-    #[error("the system gives no random bytes: {0}")]
+    /// The system's random number generator failed.
     Random(getrandom::Error),
 }
 
+impl ToMessage for KeyFileError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Missing(path) => message!("key-file-missing", path = path.display()),
+            Self::File { path, source } => {
+                message!("key-file-io-error", path = path.display(), error = source)
+            }
+            Self::Open(path) => message!("key-file-permissions", path = path.display()),
+            Self::Contents { path, reason } => message!("key-file-invalid", path = path.display(), reason),
+            Self::Random(error) => message!("pool-no-random-bytes", error),
+        }
+    }
+}
+
 impl PoolKeys {
-    /// Keys of which there is one, and it is new.
+    /// Generates a single new key.
     pub fn generate() -> Result<Self, KeyFileError> {
         Ok(Self { present: new_key()?, former: Vec::new() })
     }
@@ -79,10 +83,11 @@ impl PoolKeys {
             return Err(KeyFileError::Open(path.to_owned()));
         }
         let text = Zeroizing::new(std::fs::read_to_string(path).map_err(failed)?);
-        Self::parse(&text).map_err(|reason| KeyFileError::Contents { path: path.to_owned(), reason })
+        Self::parse(&text)
+            .map_err(|reason| KeyFileError::Contents { path: path.to_owned(), reason: reason.into() })
     }
 
-    /// Makes a file; one that is there is left alone.
+    /// Creates a key file. Fails if it exists.
     pub fn create(&self, path: &Path) -> Result<(), KeyFileError> {
         let written = || -> io::Result<()> {
             let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
@@ -94,7 +99,7 @@ impl PoolKeys {
         written().map_err(|source| KeyFileError::File { path: path.to_owned(), source })
     }
 
-    /// Replaces a file, where a link leads to it at its own place.
+    /// Replaces a key file. If `path` is a symbolic link, replaces its target.
     pub fn save(&self, path: &Path) -> Result<(), KeyFileError> {
         let target = match std::fs::canonicalize(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(path.to_owned()),
@@ -106,37 +111,37 @@ impl PoolKeys {
         })
     }
 
-    /// The key under which disks are to be.
+    /// The current key, which all disks should use.
     #[must_use]
     pub fn present(&self) -> &PoolKey {
         &self.present
     }
 
-    /// Whether there are keys that only open disks.
+    /// Whether there are old keys.
     #[must_use]
     pub fn has_former(&self) -> bool {
         !self.former.is_empty()
     }
 
-    /// The same with a new key in front.
+    /// These keys, with a new current key.
     pub fn changed(&self) -> Result<Self, KeyFileError> {
         let former = std::iter::once(&self.present).chain(&self.former).cloned().collect();
         Ok(Self { present: new_key()?, former })
     }
 
-    /// The present key alone.
+    /// Only the current key.
     #[must_use]
     pub fn without_former(&self) -> Self {
         Self { present: self.present.clone(), former: Vec::new() }
     }
 
-    /// The key of a disk; none when its record is under a key that is not here, or was changed by somebody.
+    /// The data key of a disk; `None` if its header uses an unknown key or has been tampered with.
     #[must_use]
     pub fn open(&self, record: &Record) -> Option<DataKey> {
         self.all().find_map(|key| record.unwrap(key))
     }
 
-    /// What the keys are called, the present one first.
+    /// The names of the keys, the current one first.
     #[must_use]
     pub fn names(&self) -> Vec<KeyName> {
         self.all().map(PoolKey::name).collect()
@@ -146,29 +151,31 @@ impl PoolKeys {
         std::iter::once(&self.present).chain(&self.former)
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, Message> {
         let mut keys = Vec::new();
-        for (number, line) in (1..).zip(text.lines()) {
+        for (number, line) in (1usize..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default().trim();
             if !line.is_empty() {
                 let key = parse_key(line);
-                keys.push(key.ok_or_else(|| format!("line {number} is no key of 64 hexadecimal digits"))?);
+                keys.push(key.ok_or_else(|| message!("key-file-bad-line", number))?);
             }
         }
         if keys.is_empty() {
-            return Err("there is no key in it".to_owned());
+            return Err(message!("key-file-empty"));
         }
         let present = keys.remove(0);
         Ok(Self { present, former: keys })
     }
 
     fn text(&self) -> Zeroizing<String> {
-        // Enough from the start: what grows leaves copies behind.
+        // Allocate the full size at once: a reallocation would leave copies of keys in memory.
         let mut text =
             Zeroizing::new(String::with_capacity(HEAD.len() + (1 + self.former.len()) * LINE_BYTES));
         text.push_str(HEAD);
         for key in self.all() {
-            key.secret().iter().for_each(|byte| _ = write!(text, "{byte:02x}"));
+            let mut digits = Zeroizing::new([0u8; 64]);
+            hex::encode_to_slice(key.secret(), digits.as_mut_slice()).expect("a key has 64 digits");
+            text.extend(digits.iter().copied().map(char::from));
             _ = writeln!(text, " # {}", key.name());
         }
         text
@@ -182,22 +189,15 @@ fn new_key() -> Result<PoolKey, KeyFileError> {
 }
 
 fn parse_key(digits: &str) -> Option<PoolKey> {
-    let (pairs, odd) = digits.as_bytes().as_chunks::<2>();
-    let mut secret = Zeroizing::new([0; 32]);
-    if !odd.is_empty() || pairs.len() != secret.len() {
-        return None;
-    }
-    let digit = |digit: u8| char::from(digit).to_digit(16);
-    for (byte, [high, low]) in secret.iter_mut().zip(pairs) {
-        *byte = u8::try_from(digit(*high)? << 4 | digit(*low)?).ok()?;
-    }
+    let mut secret = Zeroizing::new([0u8; 32]);
+    hex::decode_to_slice(digits, secret.as_mut_slice()).ok()?;
     Some(PoolKey::new(*secret))
 }
 
-/// Bits of a mode that are none of the owner's.
+/// The permission bits for group and others.
 const OTHERS: u32 = 0o077;
 const LINE_BYTES: usize = 64 + 3 + 16 + 1;
-const HEAD: &str = "# Keys of a gemel pool, the present one first. Without this file the pool's data is lost: keep a copy elsewhere.\n";
+const HEAD: &str = "# Keys of a gemel pool, the current one first. Without this file the pool's data is lost: keep a backup elsewhere.\n";
 
 #[cfg(test)]
 mod tests {

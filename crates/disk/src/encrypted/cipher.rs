@@ -1,15 +1,15 @@
-//! How blocks are encrypted: each by itself, under the disk's own key and its number on the disk.
+//! Block encryption: each block is encrypted separately with the disk's own key, and its block number is the tweak.
 //!
-//! A block that was changed, or moved elsewhere, comes out as random bytes, and so fails the checksum that it has
-//! inside. One that lies there as it once was passes here; that it is out of date is for the store to see, which
-//! binds checksums to versions.
+//! A modified or relocated block decrypts to random bytes, so it fails the checksum that it contains. A block that was
+//! rolled back to earlier contents is not detected here. The store detects that, because it binds checksums to
+//! versions.
 
 use zeroize::Zeroizing;
 
 use super::hctr2::{Hctr2, KEY_BYTES};
 use gemel_base::units::BLOCK_SIZE;
 
-/// The key under which a disk's blocks are encrypted. It never leaves the disk but wrapped under a pool's key.
+/// The key that encrypts a disk's blocks. It is only ever stored wrapped with a pool key.
 pub type DataKey = Zeroizing<[u8; KEY_BYTES]>;
 
 /// A disk's cipher.
@@ -18,20 +18,20 @@ pub struct Cipher {
 }
 
 impl Cipher {
-    /// That of a key.
+    /// The cipher for a key.
     #[must_use]
     pub fn new(key: &DataKey) -> Self {
         Self { hctr2: Hctr2::new(key) }
     }
 
-    /// Encrypts whole blocks of 4096 bytes in place, the first of which has the number `first`.
+    /// Encrypts whole blocks of 4096 bytes in place. `first` is the number of the first block.
     pub fn conceal(&self, first: u64, blocks: &mut [u8]) {
         for (number, block) in (first..).zip(blocks.chunks_exact_mut(BLOCK_SIZE)) {
             self.hctr2.encrypt(tweak(number), block);
         }
     }
 
-    /// Takes that back. Blocks of zeros, which were never written or were discarded, stay as they are.
+    /// Decrypts blocks in place. All-zero blocks, which were never written or were discarded, are left unchanged.
     pub fn reveal(&self, first: u64, blocks: &mut [u8]) {
         for (number, block) in (first..).zip(blocks.chunks_exact_mut(BLOCK_SIZE)) {
             if block.iter().any(|byte| *byte != 0) {

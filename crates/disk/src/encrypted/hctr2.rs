@@ -1,33 +1,34 @@
-//! HCTR2 with AES-256 and POLYVAL (Crowley, Huckleberry, Biggers: "Length-preserving encryption with HCTR2", 2021):
-//! a cipher whose block is a whole message.
+//! HCTR2 with AES-256 and POLYVAL (Crowley, Huckleberry, Biggers: "Length-preserving encryption with HCTR2", 2021): a
+//! wide-block cipher, which treats a whole message as one block.
 //!
-//! Every bit of the result depends on every bit of the message and of the tweak, in both directions, so whoever
-//! changes what is stored gets random bytes out of it, of which no checksum holds. Messages here have whole blocks of
-//! 16 bytes, at least one; tweaks have 16 bytes.
+//! In both directions, every output bit depends on every bit of the message and of the tweak. Tampered ciphertext
+//! therefore decrypts to random bytes, which fail any checksum. Here a message consists of one or more whole 16-byte
+//! blocks, and a tweak has 16 bytes.
 
 use aes::Aes256;
 use aes::cipher::{Array, BlockCipherDecrypt, BlockCipherEncrypt, KeyInit};
 use polyval::Polyval;
 use polyval::universal_hash::UniversalHash;
 
-/// Bytes of a key.
+/// Key length in bytes.
 pub const KEY_BYTES: usize = 32;
 
-/// Bytes of a block of the ciphers underneath, and of a tweak.
+/// Block size of the underlying ciphers, and the length of a tweak.
 const BLOCK: usize = 16;
 type Block = [u8; BLOCK];
 
-/// A key that is ready for use.
+/// An expanded key.
 pub struct Hctr2 {
     aes: Aes256,
-    /// Has taken in what stands before every tweak: its length, and that messages have whole blocks.
+    /// The hash state after the prefix of every tweak, which encodes the tweak's length and that messages have whole
+    /// blocks.
     hash: Polyval,
     /// `L` of the paper.
     mask: u128,
 }
 
 impl Hctr2 {
-    /// Prepares a key.
+    /// Expands a key.
     #[must_use]
     pub fn new(key: &[u8; KEY_BYTES]) -> Self {
         let aes = Aes256::new(key.into());
@@ -46,7 +47,7 @@ impl Hctr2 {
     /// Encrypts `message` in place.
     ///
     /// # Panics
-    /// When it is empty or has a part of a block.
+    /// If it is empty or ends in a partial block.
     pub fn encrypt(&self, tweak: Block, message: &mut [u8]) {
         let (first, rest) = split(message);
         let hash = self.hash.clone();
@@ -58,10 +59,10 @@ impl Hctr2 {
         *first = (hidden ^ self.hash(hash, tweak, rest)).to_le_bytes();
     }
 
-    /// Takes back what [`Hctr2::encrypt`] did with the same tweak.
+    /// Decrypts a message that [`Hctr2::encrypt`] encrypted with the same tweak.
     ///
     /// # Panics
-    /// As there.
+    /// If it is empty or ends in a partial block.
     pub fn decrypt(&self, tweak: Block, message: &mut [u8]) {
         let (first, rest) = split(message);
         let hash = self.hash.clone();
@@ -79,7 +80,7 @@ impl Hctr2 {
         u128::from_le_bytes(hash.finalize().into())
     }
 
-    /// XCTR: adds the encrypted numbers from 1 on, each under `start`, to `blocks`.
+    /// XCTR: XORs `blocks` with a key stream, which is the encryption of `start` XOR a counter that begins at 1.
     fn count(&self, start: u128, blocks: &mut [Block]) {
         let mut stream = [Array::from([0; BLOCK]); STREAM_BLOCKS];
         let mut next = 1u128;
@@ -110,14 +111,14 @@ fn number(block: &Block) -> u128 {
     u128::from_le_bytes(*block)
 }
 
-/// Blocks that are encrypted in one call, as many as processors work on at a time or a few times that.
+/// Blocks encrypted per call: a small multiple of the number that a processor handles in parallel.
 const STREAM_BLOCKS: usize = 32;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Known answers of the cipher's authors: key, tweak, message, result.
+    /// Test vectors from the cipher's authors: key, tweak, plaintext, ciphertext.
     const KNOWN: &[[&str; 4]] = &[
         [
             "13cd426fd1f80836c157d7208d9d707b5c8d88d798e7eeb664db95b6ee297dfe",
@@ -166,9 +167,7 @@ mod tests {
         }
     }
 
-    fn bytes(hex: &str) -> Vec<u8> {
-        let (pairs, _) = hex.as_bytes().as_chunks::<2>();
-        let digit = |digit: u8| char::from(digit).to_digit(16).unwrap() as u8;
-        pairs.iter().map(|[high, low]| digit(*high) << 4 | digit(*low)).collect()
+    fn bytes(text: &str) -> Vec<u8> {
+        hex::decode(text).unwrap()
     }
 }

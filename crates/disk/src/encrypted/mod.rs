@@ -1,15 +1,15 @@
-//! A disk whose blocks are encrypted: a [`Disk`] over a [`Disk`], under everything that knows of redundancy.
+//! An encrypted disk: a [`Disk`] layered over another [`Disk`], below the RAID layer.
 //!
-//! Each disk has a key of its own, which its [record] holds wrapped under the pool's key. Changing the pool's
-//! key writes the records anew and no block; destroying the records, or the pool's key, destroys what the blocks say.
-//! Whatever changes a block makes random bytes of it (`cipher`), so the checksums of the layers above, which are
-//! inside, vouch for what was written by who had the key.
+//! Each disk has its own data key. The disk's encryption header (its [record]) holds that key, wrapped with the pool
+//! key. Changing the pool key rewrites only the records. Destroying the records or the pool key makes the blocks
+//! undecryptable. A tampered block decrypts to random bytes (`cipher`), so the checksums of the upper layers, which are
+//! encrypted too, authenticate the data.
 //!
-//! A disk without a record is blank to those above, and nothing is written to it before they write: so a disk that
-//! is refused is left as it was. The record is on stable media before the first block is written.
+//! A disk without a record looks blank to the upper layers, and nothing is written to it before their first write. A
+//! rejected disk is therefore left unchanged. The record is durable before the first block is written.
 //!
-//! The record is written beside what those above write. A flush that fails then may have lost theirs, so it is the failure of
-//! their next operation, too.
+//! The record is written concurrently with the upper layers' data. If its flush fails, their data may have been lost,
+//! so their next operation fails too.
 
 pub mod cipher;
 pub mod hctr2;
@@ -38,31 +38,31 @@ pub struct EncryptedDisk {
     key: DataKey,
     found: Rc<RefCell<Found>>,
     is_recorded: Rc<Cell<bool>>,
-    /// The writing of the first record, once a write has asked for it.
+    /// The write of the first record, once a data write has triggered it.
     recording: RefCell<Option<Recording>>,
-    /// The newest change of the record. It goes on whether or not who asked for it still waits.
+    /// The latest update of the record. It continues even if its caller stops waiting.
     change: Rc<RefCell<Option<Recording>>>,
     buffers: BufferPool,
 }
 
 type Recording = Shared<LocalBoxFuture<'static, Result<(), DiskError>>>;
 
-/// What a disk begins anew with.
+/// The parameters of a newly encrypted disk.
 pub struct Fresh {
-    /// Of its first record: more than that of any that is there.
+    /// The generation of its first record: greater than that of any record on the disk.
     pub generation: u64,
-    /// Its key.
+    /// Its data key.
     pub key: DataKey,
-    /// For wrapping it.
+    /// The nonce for wrapping the key.
     pub nonce: WrapNonce,
     /// As in [`Record::was_blank`].
     pub was_blank: bool,
 }
 
-/// The record of a disk.
+/// Reads the record of a disk.
 ///
 /// # Errors
-/// When a copy can't be read, and no other one says anything.
+/// If one copy is unreadable and no other copy contains a record.
 pub async fn read_record(disk: &Rc<dyn Disk>) -> Result<Result<Found, RecordError>, DiskError> {
     let (mut copies, mut unreadable) = (Vec::new(), None);
     for offset in offsets_on(disk) {
@@ -78,10 +78,10 @@ pub async fn read_record(disk: &Rc<dyn Disk>) -> Result<Result<Found, RecordErro
     }
 }
 
-/// Destroys the records of a disk: nobody can tell any more what its blocks say.
+/// Destroys the records of a disk, so that its blocks can never be decrypted again.
 ///
 /// # Errors
-/// When a copy could not be destroyed.
+/// If a copy could not be destroyed.
 pub async fn erase(disk: &Rc<dyn Disk>) -> Result<(), DiskError> {
     let mut erased = Ok(());
     for offset in offsets_on(disk) {
@@ -91,20 +91,20 @@ pub async fn erase(disk: &Rc<dyn Disk>) -> Result<(), DiskError> {
     disk.flush().await.and(erased)
 }
 
-/// Where copies of the record lie, as far as the disk reaches.
+/// The offsets of the copies of the record that fit on the disk.
 fn offsets_on(disk: &Rc<dyn Disk>) -> impl Iterator<Item = u64> + use<> {
     let end = disk.properties().size_bytes;
     RECORD_OFFSETS.into_iter().filter(move |offset| offset + RECORD_BYTES as u64 <= end)
 }
 
 impl EncryptedDisk {
-    /// A disk with a record, that of the key `data`, which the record holds.
+    /// Opens a disk that has a record. `data` is the key unwrapped from that record.
     #[must_use]
     pub fn existing(disk: Rc<dyn Disk>, found: Found, data: DataKey, buffers: BufferPool) -> Self {
         Self::new(disk, found, data, true, buffers)
     }
 
-    /// A disk that becomes an encrypted one when it is written to first.
+    /// A disk that gets its record on the first write.
     #[must_use]
     pub fn fresh(disk: Rc<dyn Disk>, pool: &PoolKey, fresh: &Fresh, buffers: BufferPool) -> Self {
         let record = Record::wrap(fresh.generation, pool, &fresh.key, fresh.nonce, fresh.was_blank);
@@ -128,25 +128,25 @@ impl EncryptedDisk {
         }
     }
 
-    /// What it says of itself.
+    /// The disk's record.
     #[must_use]
     pub fn record(&self) -> Record {
         self.found.borrow().record.clone()
     }
 
-    /// Whether both copies of its record are under this key, or will be.
+    /// Whether both copies of the record are wrapped with this key, or will be.
     #[must_use]
     pub fn is_under(&self, key: KeyName) -> bool {
         let found = self.found.borrow();
         found.is_in_both && found.record.key == key
     }
 
-    /// Wraps the disk's key under another pool key, or anew under the same one. A power cut leaves the old record or the
-    /// new one.
+    /// Rewraps the data key with another pool key, or with the same one. A power failure leaves either the old record
+    /// or the new one.
     ///
     /// # Errors
-    /// When a copy can't be written: both keys are needed then. But for want of space, the disk fails its next write and
-    /// flush as well.
+    /// If a copy cannot be written; both keys must then be kept. A failed flush also fails the disk's next write and
+    /// flush, unless the cause was lack of space.
     pub async fn rewrap(&self, pool: &PoolKey, nonce: WrapNonce) -> Result<(), DiskError> {
         settled(self.change.clone()).await?;
         let recording = self.recording.borrow().clone();
@@ -168,7 +168,7 @@ impl EncryptedDisk {
         change.await
     }
 
-    /// Why a change of the record failed, if it did in a way that says something of what else was written.
+    /// The error of a failed record update, if that error may have affected other writes.
     fn failure(&self) -> Option<DiskError> {
         let change = self.change.borrow();
         change.as_ref()?.peek()?.clone().err().filter(is_failure)
@@ -186,7 +186,7 @@ impl EncryptedDisk {
             write.boxed_local().shared()
         };
         let mut recording = self.recording.borrow_mut();
-        // One that failed is begun again by the next write: whether there is one is up to those above.
+        // After a failure, the next write starts it again. The upper layers decide whether there is a next write.
         recording.take_if(|recording| matches!(recording.peek(), Some(Err(_))));
         recording.get_or_insert_with(begin).clone()
     }
@@ -204,7 +204,7 @@ impl EncryptedDisk {
     }
 }
 
-/// Completes when no change of a record is under way.
+/// Completes when no record update is in progress.
 async fn settled(change: Rc<RefCell<Option<Recording>>>) -> Result<(), DiskError> {
     let under_way = change.borrow().clone();
     match under_way {
@@ -213,8 +213,8 @@ async fn settled(change: Rc<RefCell<Option<Recording>>>) -> Result<(), DiskError
     }
 }
 
-/// Whether an error says that others' data may be lost: what was written, and not flushed before. One copy of the record that can't
-/// be written harms nothing else.
+/// Whether an error means that other unflushed writes may have been lost. A failed write of one copy of the record
+/// affects nothing else.
 fn is_failure(error: &DiskError) -> bool {
     error.operation == Operation::Flush && error.kind != DiskErrorKind::NoSpace
 }
@@ -265,7 +265,7 @@ impl Disk for EncryptedDisk {
         let (flushing, change) = (self.disk.flush(), self.change.clone());
         Box::pin(async move {
             flushing.await?;
-            // Asked afterwards: of two flushes at a time only one may be told what was lost.
+            // Checked after the flush: of two concurrent flushes, only one may report the lost writes.
             settled(change).await
         })
     }

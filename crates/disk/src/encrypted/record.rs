@@ -1,8 +1,9 @@
-//! What an encrypted disk says of itself in the clear: that it is one, and its key, wrapped under the pool's key.
+//! The unencrypted header of an encrypted disk. It marks the disk as encrypted and holds its data key, wrapped with the
+//! pool key.
 //!
-//! Two copies a disk, in the part before the first block. A change goes over one copy after the other with a flush
-//! between them, so that a power cut leaves one that is whole; and all of a copy that counts is in its first sector, which
-//! is written whole or not at all. Layout in docs/on-disk-format.md.
+//! Each disk has two copies, before its first data block. An update writes one copy, flushes, and then writes the
+//! other, so a power failure leaves at least one intact. All fields of a copy are in its first sector, which is written
+//! atomically. docs/on-disk-format.md has the layout.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use sha2::{Digest, Sha256};
@@ -13,37 +14,38 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::BLOCK_SIZE;
+use gemel_message::{Message, ToMessage, message};
 
-/// Version of the record, and of how everything behind it is encrypted.
+/// Version of the record and of the encryption scheme for the data.
 pub const RECORD_VERSION: u32 = 1;
 
-/// Bytes of one copy as it is written. What counts is in the first [`SECTOR_BYTES`]; the others are zeros.
+/// Size of one copy on disk. The fields are in the first [`SECTOR_BYTES`]; the rest is zeros.
 pub const RECORD_BYTES: usize = BLOCK_SIZE;
 
-/// Where the copies lie.
+/// Byte offsets of the copies.
 pub const RECORD_OFFSETS: [u64; 2] = [0, 512 << 10];
 
-/// Byte at which the first block lies.
+/// Byte offset of the first data block.
 pub const DATA_START: u64 = 1 << 20;
 
-/// The key of a pool, under which the keys of its disks are wrapped. It is kept outside the pool.
+/// The key that wraps the data keys of a pool's disks. It is stored outside the pool.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PoolKey(Zeroizing<[u8; 32]>);
 
 impl PoolKey {
-    /// One of 256 random bits.
+    /// Creates a key from 256 random bits.
     #[must_use]
     pub fn new(random: [u8; 32]) -> Self {
         Self(Zeroizing::new(random))
     }
 
-    /// The bits.
+    /// The key material.
     #[must_use]
     pub fn secret(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// What it is called where it is not to be known.
+    /// The key's fingerprint, which is safe to disclose.
     #[must_use]
     pub fn name(&self) -> KeyName {
         let digest = Sha256::new().chain_update(b"gemel pool key 1").chain_update(*self.0).finalize();
@@ -66,13 +68,13 @@ impl std::fmt::Debug for PoolKey {
     }
 }
 
-/// Tells which key it is, and nothing of the key.
+/// A fingerprint that identifies a key without revealing it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct KeyName(pub [u8; 8]);
 
 impl std::fmt::Display for KeyName {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -85,37 +87,43 @@ impl std::fmt::Debug for KeyName {
 /// One copy of the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Counts the changes of keys; the highest rules.
+    /// Counts key changes. The record with the highest generation wins.
     pub generation: u64,
-    /// The pool's key under which the disk's own is wrapped.
+    /// The pool key that wraps the data key.
     pub key: KeyName,
-    /// The disk was blank when its encryption began: nothing on it is in the clear. Not said by records of before.
+    /// The disk was blank when encryption began, so it holds no unencrypted data. False in records that predate this
+    /// field.
     pub was_blank: bool,
     nonce: [u8; NONCE_LEN],
     wrapped: [u8; WRAPPED_BYTES],
 }
 
-/// Random bits of one use: never the same twice under one key.
+/// A random nonce. It must never be used twice with the same key.
 pub type WrapNonce = [u8; NONCE_LEN];
 
-/// Why bytes are no record that can be used.
+/// Why a record could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum RecordError {
-    /// Something else.
-    #[error("the disk is not encrypted")]
+    /// The bytes are not a record.
     None,
     /// Written by a newer release.
-    #[error(
-        "the disk's encryption has version {found}, this release reads versions up to {RECORD_VERSION}: upgrade gemeld \
-         on this node, or remove the disk"
-    )]
     NewerVersion {
         /// Version found.
         found: u32,
     },
-    /// Ours, but damaged.
-    #[error("the record of the disk's encryption is damaged")]
+    /// The record is corrupt.
     Damaged,
+}
+
+impl ToMessage for RecordError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::None => message!("disk-not-encrypted"),
+            Self::NewerVersion { found } => message!("disk-encryption-too-new", found, max = RECORD_VERSION),
+            Self::Damaged => message!("disk-encryption-header-damaged"),
+        }
+    }
 }
 
 impl Record {
@@ -139,7 +147,7 @@ impl Record {
         Self { generation, key, was_blank, nonce, wrapped }
     }
 
-    /// The disk's key; none when `pool` is another key, or somebody has changed the record.
+    /// The data key; `None` if `pool` is the wrong key or the record was tampered with.
     #[must_use]
     pub fn unwrap(&self, pool: &PoolKey) -> Option<DataKey> {
         let mut wrapped = Zeroizing::new(self.wrapped);
@@ -155,7 +163,7 @@ impl Record {
         Some(data)
     }
 
-    /// The bytes of one copy.
+    /// Encodes one copy.
     #[must_use]
     pub fn encode(&self) -> AlignedBuf {
         let mut bytes = head(self.generation, self.key);
@@ -186,15 +194,15 @@ impl Record {
         Self::decode_fields(&mut reader).map_err(|_| RecordError::Damaged)
     }
 
-    /// The one of several copies that rules. What stands on a disk that has none is somebody else's, or nothing.
+    /// The newest valid copy. A disk that has none is blank or holds foreign data.
     ///
     /// # Errors
-    /// When there is none that can be used.
+    /// If no copy is usable.
     pub fn newest<'a>(copies: impl IntoIterator<Item = &'a [u8]>) -> Result<Self, RecordError> {
         let mut best: Result<Self, RecordError> = Err(RecordError::None);
         for copy in copies {
             best = match (Self::decode(copy), best) {
-                // A newer release's copy rules out using the other one: it may be long out of date.
+                // If a newer release wrote one copy, the other must not be used: it may be long out of date.
                 (Err(error @ RecordError::NewerVersion { .. }), _) => return Err(error),
                 (Ok(found), Ok(known)) if found.generation <= known.generation => Ok(known),
                 (Ok(found), _) => Ok(found),
@@ -212,17 +220,18 @@ impl Record {
     }
 }
 
-/// The record of a disk, and how well it is kept.
+/// The record of a disk, and whether it is redundant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// The one that rules.
+    /// The newest record.
     pub record: Record,
-    /// Both copies are this one. Else the loss of one copy leaves none, or one under a former key.
+    /// Whether both copies hold this record. If not, losing one copy leaves no record, or one wrapped with a previous
+    /// key.
     pub is_in_both: bool,
 }
 
 impl Found {
-    /// Judges those copies that could be read.
+    /// Evaluates the copies that could be read.
     ///
     /// # Errors
     /// As [`Record::newest`].
@@ -234,7 +243,7 @@ impl Found {
     }
 }
 
-/// What stands in the clear, and is bound to the wrapped key.
+/// The unencrypted fields, which are authenticated together with the wrapped key.
 fn head(generation: u64, key: KeyName) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(RECORD_BYTES);
     bytes.put(MAGIC);
@@ -246,7 +255,7 @@ fn head(generation: u64, key: KeyName) -> Vec<u8> {
 
 const MAGIC: &[u8] = b"gemel encrypted\0";
 const CHECKSUM_BYTES: usize = 4;
-/// Bytes that every device writes whole or not at all.
+/// The size that every device writes atomically.
 const SECTOR_BYTES: usize = 512;
 /// The key, and the tag of AES-256-GCM.
 const WRAPPED_BYTES: usize = 32 + 16;

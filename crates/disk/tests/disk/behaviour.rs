@@ -1,10 +1,10 @@
-//! One suite of what a `Disk` promises, run against io_uring, threads and the simulated disk.
+//! The contract of `Disk`, tested against io_uring, threads and the simulated disk.
 //!
-//! With `GEMEL_TEST_BLOCK_DEVICE` set to a block device of 8 MiB whose contents may be destroyed (a
-//! loop device), also against that device.
+//! If `GEMEL_TEST_BLOCK_DEVICE` names an 8 MiB block device whose contents may be destroyed (a loop device), the tests
+//! also run against that device.
 //!
-//! What only real disks have (locks, files, engines) is in `files.rs`; what only the simulated
-//! disk has (crashes, faults) is tested beside it.
+//! `files.rs` tests the features of real disks (locks, files, engines). The simulated disk's crashes and faults are
+//! tested in its own crate.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use gemel_testkit::random::Random;
 const SIZE: u64 = 8 << 20;
 const BLOCK: u64 = 4096;
 
-/// A disk of `SIZE` bytes and what runs it.
+/// A disk of `SIZE` bytes and its engine or executor.
 enum Rig {
     Real { engine: Engine, disk: Rc<dyn Disk>, _directory: Option<tempfile::TempDir> },
     Simulated { executor: Executor, disk: Rc<dyn Disk> },
@@ -61,7 +61,7 @@ impl Rig {
         Self::Simulated { executor, disk }
     }
 
-    /// Each kind in turn; one is gone before the next is made.
+    /// Each kind of disk. Each is dropped before the next is created.
     fn all() -> impl Iterator<Item = Self> {
         let engines = [EnginePreference::Uring, EnginePreference::Threads].into_iter();
         let real = engines.flat_map(|preference| {
@@ -85,7 +85,7 @@ impl Rig {
         }
     }
 
-    /// Runs until nothing is in flight, without anybody awaiting it.
+    /// Runs until nothing is in flight, without awaiting any operation.
     fn settle(&self) {
         match self {
             Self::Real { engine, .. } => {
@@ -134,7 +134,7 @@ fn thousands_of_concurrent_operations_each_see_their_own_data() {
         let mut running = FuturesUnordered::new();
         rig.run(async {
             for stamp in 1..=OPERATIONS {
-                // Operations in flight at the same time don't overlap: their order is free.
+                // Concurrent operations must not overlap, because their order is undefined.
                 let (first, count) = loop {
                     let (first, count) = (random.below(SIZE / BLOCK - 16), 1 + random.below(16));
                     let free = busy

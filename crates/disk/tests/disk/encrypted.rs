@@ -1,4 +1,4 @@
-//! Encrypted disks over simulated ones: what is on the medium, and what a power cut leaves.
+//! Encrypted disks over simulated ones: the contents of the medium, and the state after a power failure.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -54,10 +54,10 @@ impl Rig {
         EncryptedDisk::fresh(self.raw(), &old_key(), &fresh, BufferPool::new(1 << 20))
     }
 
-    /// Opens what is there with the first key that fits.
+    /// Opens the disk with the first key that works.
     fn open(&self, keys: &[PoolKey]) -> Option<EncryptedDisk> {
         let raw = self.raw();
-        // A power cut may leave the very first copy unreadable, and nothing in the other one.
+        // A power failure may leave the very first copy unreadable and the other one empty.
         let found = self.run(read_record(&raw)).ok()?.ok()?;
         let key = keys.iter().find_map(|key| found.record.unwrap(key))?;
         Some(EncryptedDisk::existing(raw, found, key, BufferPool::new(1 << 20)))

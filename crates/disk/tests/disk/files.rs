@@ -1,4 +1,4 @@
-//! Disks that are files: making, opening, refusing, locking, truncation, and the engines' ends.
+//! File-backed disks: creation, opening, rejection, locking, truncation and engine shutdown.
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -19,7 +19,7 @@ fn engines() -> Vec<Engine> {
     preferences.into_iter().filter_map(crate::engine).collect()
 }
 
-/// Opens what nobody else holds. The system may take a moment to free what was closed just now.
+/// Opens an unlocked disk. The kernel may take a moment to release a file that was just closed.
 fn opened(engine: &Engine, path: &Path) -> Rc<dyn Disk> {
     open(engine, path, &OpenOptions::default()).unwrap()
 }
@@ -140,7 +140,7 @@ fn only_fully_written_files_share_their_flushes() {
         create(&path(full.clone()), SIZE, Allocation::Preallocated).unwrap();
         assert_eq!(group(&sparse), None);
         assert!(group(&full).is_some());
-        // A discard leaves a shared file as it is, and punches one that is by itself.
+        // A discard is ignored for a file in a flush group, and punches a hole in any other.
         for (name, punched) in [(&sparse, true), (&full, false)] {
             let disk = opened(&engine, &path(name.clone()));
             write_everywhere(&engine, &disk);
@@ -170,7 +170,8 @@ fn reads_behind_the_end_of_a_truncated_file_are_short() {
         for offset in [SIZE / 2 - 4096, SIZE / 2, SIZE / 2 + 4096] {
             let error = read(offset).unwrap_err();
             assert_eq!(error.kind, DiskErrorKind::Short);
-            assert!(error.to_string().starts_with(&format!("read of 8192 bytes at {offset} on ")), "{error}");
+            let expected = format!("read of 8192 bytes at offset {offset} on ");
+            assert!(error.to_string().starts_with(&expected), "{error}");
         }
         std::fs::remove_file(&path).unwrap();
     }
@@ -203,7 +204,7 @@ fn engines_finish_what_they_started_before_they_end() {
 fn many_disks_share_an_engine_and_closing_one_frees_its_lock() {
     let directory = tempfile::tempdir().unwrap();
     for (index, engine) in engines().into_iter().enumerate() {
-        // More than the ring keeps places for.
+        // More than the registered file table holds.
         let paths: Vec<_> = (0..70).map(|disk| directory.path().join(format!("{index}-{disk}"))).collect();
         let open_all = || paths.iter().map(|path| opened(&engine, path)).collect::<Vec<_>>();
         paths.iter().for_each(|path| create(path, 1 << 16, Allocation::Sparse).unwrap());

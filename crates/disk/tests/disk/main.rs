@@ -1,6 +1,6 @@
 //! Disks through their public interface: on files with both engines, simulated, and encrypted.
 
-#![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
+#![allow(clippy::unwrap_used)] // in helpers too: a panic there fails the test
 
 mod behaviour;
 mod encrypted;

@@ -1,5 +1,5 @@
-//! The engines under an event loop as the daemon has one: parked on the engine's descriptor in an
-//! edge-triggered epoll, submitting once a turn. A lost wake-up shows as a timeout.
+//! The engines under an event loop like the daemon's: it sleeps on the engine's descriptor in an edge-triggered epoll,
+//! and submits once per iteration. A lost wake-up shows as a timeout.
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -44,13 +44,13 @@ async fn serve(engine: Engine, disk: Rc<dyn Disk>, clients: u64) {
     reactor.abort();
 }
 
-/// The event loop's part: hand over, park, take back.
+/// The event loop: submit, sleep, reap.
 async fn turn(engine: Engine) {
     // SAFETY: the engine owns the descriptor and never changes it, and `watched` owns the engine.
     let watched = unsafe { AsyncFd::register_with_interest(engine, Interest::READABLE) }.unwrap();
     let engine = watched.get_ref();
     loop {
-        // Those that were woken run first and ask for more; nothing else wakes them.
+        // Let the woken tasks run first and issue more I/O. Nothing else wakes them.
         tokio::task::yield_now().await;
         engine.submit();
         if engine.reap() > 0 {

@@ -1,4 +1,4 @@
-//! SCSI Command: from the PDU to the driver's hands.
+//! SCSI Command: from the received PDU to its delivery to the driver.
 
 use super::Channel;
 use super::event::{CloseReason, Command, Event, ProtocolFault};
@@ -15,7 +15,7 @@ use gemel_base::buffer::AlignedBuf;
 use gemel_base::units::BLOCK_SIZE;
 
 impl FullFeature {
-    /// Looks at a command's headers and finds a place for its immediate data.
+    /// Checks a command's headers and chooses the destination of its immediate data.
     pub(super) fn begin_command(
         &mut self,
         channel: &Channel,
@@ -35,7 +35,7 @@ impl FullFeature {
         let mut task = self.new_task(channel, command);
         task.failure = failure;
         if data_length > task.transfer.wanted {
-            // Only where the whole budget is smaller than a first burst.
+            // Happens only if the whole budget is smaller than a first burst.
             task.failure.get_or_insert(TaskFailure::TaskSetFull);
         }
         let mut destination = Destination::Discard;
@@ -47,7 +47,7 @@ impl FullFeature {
                     destination = Destination::Transfer { buffer, offset: 0 };
                 }
                 None if claim == Claim::Unasked => task.failure = Some(TaskFailure::TaskSetFull),
-                // It can wait: nothing comes before it is asked for.
+                // The command can wait, because no data arrives until it is solicited.
                 None => {}
             }
         }
@@ -55,7 +55,7 @@ impl FullFeature {
         (destination, Meaning::Command(Box::new(new)))
     }
 
-    /// A command with its immediate data is in.
+    /// Handles a command once its immediate data has been received.
     pub(super) fn finish_command(
         &mut self,
         channel: &mut Channel,
@@ -65,7 +65,7 @@ impl FullFeature {
     ) {
         let NewCommand { header, command_sn, mut task, data_length, has_unsolicited } = new;
         if !is_intact {
-            // The command is lost with its data (section 7.8); at level 0 the session recovers.
+            // The command is lost with its data (section 7.8). Error recovery level 0 requires session recovery.
             self.reject(channel, &header, RejectReason::DataDigestError);
             return channel.close(CloseReason::Protocol(ProtocolFault::Pdu(PduError::DataDigest)));
         }
@@ -99,7 +99,7 @@ impl FullFeature {
         }
     }
 
-    /// The command's turn has come.
+    /// Starts a command that is next in CmdSN order, or immediate.
     pub(super) fn start(&mut self, channel: &mut Channel, slot: u32) {
         let arrival = self.next_arrival;
         self.next_arrival += 1;
@@ -110,7 +110,7 @@ impl FullFeature {
         self.progress(channel, slot);
     }
 
-    /// Does the next step of a command that is collecting its data.
+    /// Advances a command that is collecting its data.
     pub(super) fn progress(&mut self, channel: &mut Channel, slot: u32) {
         let Some(task) = self.tasks.get_mut(slot) else { return };
         let claim = match task.stage {
@@ -119,7 +119,7 @@ impl FullFeature {
             _ => return,
         };
         if let Some(failure) = task.failure {
-            // The response comes after the last data that was asked for (section 7.8).
+            // The response must follow the last solicited data (section 7.8).
             if task.transfer.sequences.is_empty() {
                 self.fail(channel, slot, failure);
             }
@@ -141,12 +141,12 @@ impl FullFeature {
         self.solicit(channel, slot);
     }
 
-    /// Memory may be there again.
+    /// Retries the commands that are waiting for memory.
     pub(super) fn handle_memory(&mut self, channel: &mut Channel) {
         while let Some(slot) = self.memory_line.pop_front() {
             self.progress(channel, slot);
             if self.memory_line.back() == Some(&slot) {
-                // Still short: it keeps its place at the front.
+                // Still no memory, so the command stays at the front of the queue.
                 self.memory_line.pop_back();
                 self.memory_line.push_front(slot);
                 return;
@@ -156,7 +156,7 @@ impl FullFeature {
         self.open_window();
     }
 
-    /// A command in whatever stage ends without a response.
+    /// Ends a command in any stage without a response.
     pub(super) fn abort_or_drop(&mut self, slot: u32) {
         match self.tasks.get(slot).map(|task| task.stage) {
             Some(TaskStage::Delivered) => self.tasks.abort(slot),
@@ -165,7 +165,7 @@ impl FullFeature {
         }
     }
 
-    /// A command that the driver has not been handed ends without a response.
+    /// Ends a command that has not been delivered to the driver, without a response.
     pub(super) fn drop_task(&mut self, slot: u32) {
         let Some(task) = self.remove_task(slot) else { return };
         self.memory_line.retain(|waiting| *waiting != slot);
@@ -173,7 +173,7 @@ impl FullFeature {
             self.basis.budget.stop_waiting();
         }
         for (_, early) in &mut self.early {
-            // Its CmdSN has come all the same.
+            // Its CmdSN still counts as received.
             if matches!(early, Request::Command(early) if *early == slot) {
                 *early = Request::Plug;
             }
@@ -183,7 +183,7 @@ impl FullFeature {
         }
     }
 
-    /// Hands up what a command that left has held back.
+    /// Delivers the commands that were held behind one that has left.
     pub(super) fn release_held(&mut self, channel: &mut Channel) {
         if self.tasks.iter().all(|(_, task)| task.stage != TaskStage::Held) {
             return;
@@ -197,7 +197,7 @@ impl FullFeature {
         }
     }
 
-    /// Takes a command out of its slot and keeps the counts.
+    /// Removes a command from its slot and updates the counters.
     pub(super) fn remove_task(&mut self, slot: u32) -> Option<Task> {
         let task = self.tasks.remove(slot)?;
         let was_delivered = matches!(task.stage, TaskStage::Delivered | TaskStage::Aborted);
@@ -220,7 +220,7 @@ impl FullFeature {
         is_above_limit.then_some(RejectReason::ImmediateCommandReject)
     }
 
-    /// Whether the unsolicited data that comes with or right after a command was agreed on.
+    /// Checks a command's immediate and unsolicited data against the negotiated parameters.
     fn check_unsolicited(&self, command: &CommandPdu, data_length: u32) -> Option<TaskFailure> {
         let parameters = &self.parameters;
         let has_immediate_data = data_length > 0;
@@ -282,13 +282,12 @@ impl FullFeature {
         }
     }
 
-    /// All data is here: makes sure that there is room for what the command returns, and that its
-    /// turn has come.
+    /// Once all data-out has arrived, reserves memory for the data-in and delivers the command if ordering allows.
     fn hand_up_or_wait(&mut self, channel: &mut Channel, slot: u32, claim: Claim) {
         let Some(task) = self.tasks.get_mut(slot) else { return };
         let returned = task.expected_in.min(self.basis.transfer_length);
         if returned > 0 && task.charge.is_none() {
-            // It comes from the disks in pieces, the buffer of each a power of two: together up to twice as much.
+            // Reads return pieces whose buffers are rounded up to powers of two, so they take up to twice as much.
             let bytes = 2 * u64::from(returned).next_multiple_of(BLOCK_SIZE as u64);
             match self.basis.budget.try_charge(bytes, claim) {
                 Some(charge) => task.charge = Some(charge),
@@ -301,8 +300,8 @@ impl FullFeature {
         }
     }
 
-    /// SAM's rule for the ordered attribute: such a command goes after all older ones and before
-    /// all younger ones of its logical unit. The logical unit keeps it further on.
+    /// SAM's rule for the ORDERED attribute: such a command goes after all older and before all younger commands of its
+    /// logical unit. After delivery, the logical unit enforces the rule.
     fn may_be_delivered(&self, slot: u32) -> bool {
         let Some(task) = self.tasks.get(slot) else { return false };
         let holds_back = |older: &Task| {
@@ -342,7 +341,7 @@ impl FullFeature {
 }
 
 impl Transfer {
-    /// Whether every byte that is wanted has come.
+    /// Whether all expected data has arrived.
     fn is_complete(&self) -> bool {
         self.sequences.is_empty() && self.solicited >= self.wanted
     }
@@ -353,8 +352,8 @@ fn footprint(length: u32) -> u64 {
     u64::from(length).max(BLOCK_SIZE as u64).next_power_of_two()
 }
 
-/// What executing a write takes besides its data, at most.
+/// Maximum memory that executing a write takes besides its data.
 const EXECUTION_BYTES: u64 = BLOCK_SIZE as u64;
 
-/// Immediate commands at a time.
+/// Maximum number of concurrent immediate commands.
 const IMMEDIATE_LIMIT: u32 = 8;

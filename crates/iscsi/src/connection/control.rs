@@ -10,7 +10,7 @@ use crate::pdu::{
 };
 use crate::text::TextAssembler;
 
-/// A text exchange under way: one at a time.
+/// A text exchange in progress. There is at most one.
 #[derive(Debug)]
 pub(super) struct TextExchange {
     initiator_task_tag: InitiatorTaskTag,
@@ -41,7 +41,7 @@ impl FullFeature {
         channel.transmitter.push_unbudgeted(answer.emit(), Self::payload(data), digests);
     }
 
-    /// Asks the initiator for a sign of life.
+    /// Pings the initiator.
     pub(super) fn send_ping(&mut self, channel: &mut Channel) {
         let tag = self.new_transfer_tag();
         self.ping = Some(Ping { tag, sent: channel.now, receptions: channel.receptions });
@@ -68,7 +68,7 @@ impl FullFeature {
             _ => return self.reject_text(channel, request, RejectReason::InvalidPduField),
         };
         if !exchange.response.is_empty() {
-            // The initiator asks for the rest of the response; it has nothing to say itself.
+            // The initiator is requesting the rest of the response, and must not send text.
             if !data.is_empty() {
                 return self.reject_text(channel, request, RejectReason::ProtocolError);
             }
@@ -130,7 +130,7 @@ impl FullFeature {
         self.send_asynchronous(channel, AsynchronousEvent::LogoutRequested { within_s }, [0; 8], &[]);
     }
 
-    /// Says that the session is about to be dropped (event 3).
+    /// Announces that the session is about to be dropped (event 3).
     pub(super) fn announce_drop(&mut self, channel: &mut Channel) {
         if channel.closing.is_some() {
             return;
@@ -176,8 +176,8 @@ impl FullFeature {
         channel.transmitter.push_pdu(response.emit(), &[], self.parameters.digests);
     }
 
-    /// Sends the next part of an exchange's response; with a part left over, or while the initiator
-    /// has not finished, the exchange goes on.
+    /// Sends the next part of an exchange's response. The exchange continues if more remains or the initiator has not
+    /// finished.
     fn send_text(&mut self, channel: &mut Channel, request: &TextRequest, mut exchange: TextExchange) {
         let limit = (self.parameters.send_data_segment_length as usize).min(TEXT_SEGMENT_LIMIT);
         let rest = exchange.response.split_off(exchange.response.len().min(limit));
@@ -211,5 +211,5 @@ impl TextExchange {
 /// Longest data segment of a text response.
 const TEXT_SEGMENT_LIMIT: usize = 256 << 10;
 
-/// Sense data of an event: as SPC-4 limits it.
+/// Maximum sense data of an event, as SPC-4 limits it.
 const MAXIMUM_EVENT_SENSE: usize = 252;

@@ -1,8 +1,8 @@
-//! SCSI Data-Out and the R2Ts that ask for it (RFC 7143 sections 11.7 and 11.8).
+//! SCSI Data-Out and the R2Ts that solicit it (RFC 7143 sections 11.7 and 11.8).
 //!
-//! Data must come in order: sequences as they were asked for, PDUs of a sequence by DataSN and
-//! without a gap in their offsets (DataPDUInOrder and DataSequenceInOrder are Yes). What does not
-//! fit is thrown away and fails its command; the response waits for the F bit of every sequence.
+//! Data must arrive in order: sequences in the order solicited, and the PDUs of a sequence by DataSN, without gaps in
+//! their offsets (DataPDUInOrder and DataSequenceInOrder are Yes). Other data is discarded and fails its command. The
+//! response then waits for the F bit of every sequence.
 
 use super::Channel;
 use super::full_feature::{DataOutPiece, FullFeature, Meaning};
@@ -11,7 +11,7 @@ use super::task::{Sequence, Task, TaskFailure, TaskStage};
 use crate::pdu::{BasicHeader, DataOut, InitiatorTaskTag, ReadyToTransfer, RejectReason};
 
 impl FullFeature {
-    /// Looks at a Data-Out's header and finds the place of its data.
+    /// Checks a Data-Out's header and chooses the destination of its data.
     pub(super) fn begin_data_out(
         &mut self,
         channel: &Channel,
@@ -53,7 +53,7 @@ impl FullFeature {
         }
     }
 
-    /// A Data-Out is in.
+    /// Handles a Data-Out once it has been received completely.
     pub(super) fn finish_data_out(
         &mut self,
         channel: &mut Channel,
@@ -77,13 +77,13 @@ impl FullFeature {
         }
     }
 
-    /// Asks for data as far as MaxOutstandingR2T and MaxBurstLength allow.
+    /// Solicits as much data as MaxOutstandingR2T and MaxBurstLength allow.
     pub(super) fn solicit(&mut self, channel: &mut Channel, slot: u32) {
         let limit = usize::from(self.parameters.outstanding_r2t);
         loop {
             let Some(task) = self.tasks.get(slot) else { return };
             let transfer = &task.transfer;
-            // While unsolicited data is coming nobody knows how much is left to ask for.
+            // While unsolicited data is arriving, the amount left to solicit is unknown.
             let is_unsolicited = transfer.sequences.iter().any(Sequence::is_unsolicited);
             if is_unsolicited || transfer.sequences.len() >= limit || transfer.solicited >= transfer.wanted {
                 return;
@@ -105,7 +105,7 @@ impl FullFeature {
 
     /// Remembers a tag whose data is to be ignored from now on.
     pub(super) fn retire(&mut self, tag: InitiatorTaskTag) {
-        // No more can have been under way: a reset of the unit may end all of them.
+        // At most this many commands can have been in flight, and a unit reset may end all of them.
         if self.retired.len() >= self.basis.settings.queue_depth as usize {
             self.retired.pop_front();
         }
@@ -128,7 +128,7 @@ impl FullFeature {
 }
 
 impl Task {
-    /// The F bit of a sequence has come.
+    /// Handles the F bit of a sequence.
     fn end_sequence(&mut self, piece: &DataOutPiece) {
         let transfer = &mut self.transfer;
         let Some(index) = transfer.sequences.iter().position(|sequence| sequence.tag == piece.tag) else {
@@ -136,7 +136,7 @@ impl Task {
         };
         let sequence = transfer.sequences.remove(index);
         if sequence.is_unsolicited() {
-            // The rest is asked for.
+            // The rest will be solicited.
             transfer.solicited = sequence.offset;
         } else if sequence.offset < sequence.end {
             self.failure.get_or_insert(TaskFailure::IncorrectAmountOfData);
@@ -149,7 +149,7 @@ impl Sequence {
         self.tag == crate::pdu::TargetTransferTag::RESERVED
     }
 
-    /// Whether a PDU with `length` bytes is the next of this sequence.
+    /// Checks that a PDU with `length` bytes is the next one of this sequence.
     fn check(&self, data: &DataOut, length: u32) -> Option<TaskFailure> {
         if data.data_sn != self.next_data_sn {
             return Some(TaskFailure::ProtocolServiceCrc);

@@ -7,22 +7,22 @@ use crate::login::negotiation::{IRRELEVANT, NOT_UNDERSTOOD, REJECT, receive_leng
 use crate::names::IscsiName;
 use crate::text::{KeyValue, TextError, TextWriter, parse_keys};
 
-/// Answers a whole text request.
+/// Answers a complete text request.
 ///
 /// # Errors
-/// Text that breaks its form.
+/// If the text is malformed.
 pub(super) fn answer(session: &mut FullFeature, text: &[u8]) -> Result<Vec<u8>, TextError> {
     let mut reply = TextWriter::default();
     for KeyValue { key, value } in parse_keys(text)? {
         match key {
             "SendTargets" => send_targets(session, value, &mut reply),
-            // The only operational parameter that may change now: a declaration.
+            // The only operational parameter that may change after login. It is a declaration.
             "MaxRecvDataSegmentLength" => match receive_length(value) {
                 Ok(length) => session.parameters.send_data_segment_length = length,
                 Err(_) => reply.push(key, REJECT),
             },
             "InitiatorAlias" => {}
-            // Answers to what we never asked.
+            // Ignore answers to offers that we never made.
             _ if matches!(value, NOT_UNDERSTOOD | IRRELEVANT | REJECT) => {}
             "InitiatorName"
             | "TargetName"
@@ -53,12 +53,12 @@ pub(super) fn answer(session: &mut FullFeature, text: &[u8]) -> Result<Vec<u8>, 
     Ok(reply.into_bytes())
 }
 
-/// Lists the targets that this initiator may see: all of them, one by its name, or the session's own.
+/// Lists the targets that this initiator may see: all of them, one by name, or the session's own.
 fn send_targets(session: &FullFeature, value: &str, reply: &mut TextWriter) {
     let wanted = match (&session.session.kind, value) {
         (SessionKind::Discovery, "All") => None,
-        // A normal session is told of its own target only. "All" is no value for it, but initiators
-        // that send it are better served with the truth than with a refusal.
+        // A normal session sees only its own target. "All" is not valid here, but answering it helps the initiators
+        // that send it more than a rejection would.
         (SessionKind::Normal { target }, "" | "All") => Some(target.clone()),
         (SessionKind::Discovery, "") => return reply.push("SendTargets", REJECT),
         (kind, name) => match (IscsiName::new(name), kind) {

@@ -1,4 +1,4 @@
-//! What a connection asks of its driver, and what the driver answers.
+//! The events that a connection gives its driver, and the results that the driver returns.
 
 use bytes::Bytes;
 
@@ -9,25 +9,24 @@ use crate::sessions::Tsih;
 /// An effect of the state machine.
 #[derive(Debug)]
 pub enum Event {
-    /// A login wants to become a session: answer with `admit_session` or `refuse_session`.
+    /// A login requests a session. Answer with `admit_session` or `refuse_session`.
     SessionRequested(Box<SessionRequest>),
     /// Full feature phase begins.
     LoggedIn(Tsih),
     /// Execute a command, then call `complete_command` or `abandon_command`, exactly once, whatever
     /// happens in between.
     Command(Command),
-    /// Do a task management function; call `complete_task_management` when every task that it
-    /// affects has drained and been completed or abandoned.
+    /// Perform a task management function. Call `complete_task_management` when every affected task has drained and
+    /// been completed or abandoned.
     TaskManagement(TaskManagement),
-    /// The initiator logs out: abort every command of this connection. The answer goes out when all
-    /// are completed or abandoned.
+    /// The initiator is logging out: abort every command of this connection. The response is sent when all have been
+    /// completed or abandoned.
     AbortTasks,
-    /// The connection ends, once: abort every command of it, send what is still to be sent, close the
-    /// socket.
+    /// The connection is closing: abort all its commands, send the remaining bytes, and close the socket. Occurs once.
     Close(CloseReason),
 }
 
-/// Names a command towards the driver. Never reused on its connection.
+/// Identifies a command to the driver. Never reused on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TaskId {
     pub(super) slot: u32,
@@ -35,17 +34,17 @@ pub struct TaskId {
 }
 
 impl TaskId {
-    /// The same as a number, by which a logical unit can name the task.
+    /// The identifier as a number, which a logical unit can use as the task's tag.
     #[must_use]
     pub fn number(self) -> u64 {
         u64::from(self.generation) << 32 | u64::from(self.slot)
     }
 }
 
-/// A command whose data is all here.
+/// A command whose data-out is complete.
 #[derive(Debug)]
 pub struct Command {
-    /// To be named when it is completed.
+    /// The identifier to pass when completing it.
     pub task: TaskId,
     /// Logical unit, SAM's eight bytes.
     pub lun: [u8; 8],
@@ -65,7 +64,7 @@ pub struct Command {
     pub expected_in: u32,
 }
 
-/// How a command ended.
+/// The result of a command.
 #[derive(Clone, Debug, Default)]
 pub struct ScsiResult {
     /// SCSI status.
@@ -74,30 +73,30 @@ pub struct ScsiResult {
     pub sense: Vec<u8>,
     /// Data read. What exceeds the initiator's expectation is not sent.
     pub data_in: Vec<Bytes>,
-    /// Bytes that the command transfers by its own parameters, in its direction: what the residual
-    /// count is reckoned from. For a read at least the length of `data_in`; 0 for a command that
-    /// failed before it transferred.
+    /// Bytes that the command transfers according to its own parameters, in its direction. The residual count is
+    /// computed from this. For a read it is at least the length of `data_in`, and for a command that failed before any
+    /// transfer it is 0.
     pub transfer_length: u64,
 }
 
-/// Names a task management function towards the driver.
+/// Identifies a task management function to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ManagementId(pub(super) u32);
 
-/// A task management function to be done.
+/// A task management function for the driver to perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TaskManagement {
-    /// To be named when it is done.
+    /// The identifier to pass when completing it.
     pub id: ManagementId,
-    /// What to do. Never ABORT TASK without a `task`, nor TASK REASSIGN.
+    /// The function. Never ABORT TASK without a `task`, and never TASK REASSIGN.
     pub function: TaskManagementFunction,
-    /// Logical unit; says nothing for the target resets.
+    /// Logical unit; unused for the target resets.
     pub lun: [u8; 8],
     /// For ABORT TASK: the command.
     pub task: Option<TaskId>,
 }
 
-/// Why a connection ends.
+/// The reason why a connection closes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
     /// The initiator logged out.
@@ -107,38 +106,38 @@ pub enum CloseReason {
     #[error("{0}")]
     LoginFailed(LoginFailure),
     /// Login took too long.
-    #[error("login took too long")]
+    #[error("login timed out")]
     LoginTimeout,
-    /// The other side closed, or the socket failed.
-    #[error("closed by the other side")]
+    /// The initiator closed the connection, or the socket failed.
+    #[error("closed by the initiator")]
     Disconnected,
-    /// No sign of life in spite of a ping.
-    #[error("no answer to a ping")]
+    /// The initiator did not respond to a ping.
+    #[error("ping timed out")]
     PingTimeout,
-    /// Data that was asked for does not come, or what is sent is not taken.
-    #[error("a transfer makes no progress")]
+    /// Solicited data does not arrive, or the initiator does not read what is sent.
+    #[error("a transfer stalled")]
     Stalled,
-    /// The initiator broke the protocol in a way that error recovery level 0 can't mend.
+    /// The initiator violated the protocol in a way that error recovery level 0 cannot recover from.
     #[error("protocol error: {0}")]
     Protocol(ProtocolFault),
     /// The session was reinstated on another connection.
     #[error("the session was reinstated")]
     Reinstated,
-    /// The target resets, goes away, or takes the initiator's access.
+    /// The target was reset or removed, or revoked the initiator's access.
     #[error("dropped by the target")]
     Dropped,
     /// The initiator did not log out in time when it was asked to.
-    #[error("logout was asked for and did not come")]
+    #[error("the initiator did not log out in time")]
     LogoutTimeout,
 }
 
-/// What of the protocol was broken.
+/// A protocol violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolFault {
     /// A PDU that can't be framed, or a digest error.
     #[error("{0}")]
     Pdu(PduError),
-    /// More requests are held back behind a missing CmdSN than are kept.
-    #[error("too many requests behind a gap in CmdSN")]
+    /// Too many requests are waiting for a missing CmdSN.
+    #[error("too many requests after a gap in CmdSN")]
     TooManyEarly,
 }

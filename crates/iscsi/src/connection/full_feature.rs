@@ -1,8 +1,7 @@
-//! Full feature phase: sorts PDUs by kind and by CmdSN, and gives each to its part.
+//! Full feature phase: orders PDUs by CmdSN and dispatches them by kind.
 //!
-//! Requests are dispatched in the order of CmdSN, immediate ones at once. A request that is rejected
-//! has not consumed its CmdSN (RFC 7143 section 11.17.1): what follows waits until the gap is filled
-//! by a retry or by an ABORT TASK that names it.
+//! Requests are dispatched in CmdSN order, and immediate ones at once. A rejected request does not consume its CmdSN
+//! (RFC 7143 section 11.17.1), so later requests wait until a retry, or an ABORT TASK that names it, fills the gap.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -34,16 +33,16 @@ pub(super) struct FullFeature {
     pub(super) parameters: Parameters,
     pub(super) window: Window,
     pub(super) tasks: Tasks,
-    /// Requests behind a gap in CmdSN, in no order.
+    /// Requests that arrived after a gap in CmdSN, unordered.
     pub(super) early: Vec<(SerialNumber, Request)>,
     /// Commands that wait for memory, in order.
     pub(super) memory_line: VecDeque<u32>,
-    /// Commands with the ordered attribute that have not been handed up.
+    /// ORDERED commands that have not been delivered to the driver.
     pub(super) undelivered_ordered: u32,
     pub(super) next_arrival: u64,
-    /// Commands in the driver's hands, aborted ones included.
+    /// Commands that the driver holds, including aborted ones.
     pub(super) delivered: u32,
-    /// Commands that came as immediate, in any stage.
+    /// Immediate commands, in any stage.
     pub(super) immediate_tasks: u32,
     pub(super) management: Vec<PendingManagement>,
     pub(super) next_management: u32,
@@ -52,15 +51,15 @@ pub(super) struct FullFeature {
     pub(super) logout: Option<LogoutRequest>,
     /// Set when the initiator was asked to log out.
     pub(super) logout_deadline: Option<Instant>,
-    /// When a discovery session ends: whoever wants to know more comes again.
+    /// When a discovery session expires. An initiator that needs more can log in again.
     expiry: Option<Instant>,
     pub(super) ping: Option<Ping>,
     pub(super) next_check: Instant,
-    /// Tags of commands that were aborted while data was on the way: that data is ignored.
+    /// Tags of commands that were aborted while their data was in flight. That data is ignored.
     pub(super) retired: VecDeque<u32>,
 }
 
-/// A ping that is out.
+/// An unanswered ping.
 #[derive(Debug)]
 pub(super) struct Ping {
     pub(super) tag: TargetTransferTag,
@@ -69,14 +68,14 @@ pub(super) struct Ping {
     pub(super) receptions: u64,
 }
 
-/// What is known of a PDU when its headers are in.
+/// The classification of a PDU once its headers have been received.
 #[derive(Debug)]
 pub(super) enum Meaning {
     /// Before full feature phase.
     Login(LoginRequest),
-    /// Nothing is done.
+    /// The PDU is ignored.
     Ignored,
-    /// Reject follows.
+    /// The PDU gets a Reject.
     Refused(BasicHeader, RejectReason),
     /// A command, not yet in its slot.
     Command(Box<NewCommand>),
@@ -86,7 +85,7 @@ pub(super) enum Meaning {
     Request(BasicHeader, RequestPdu),
 }
 
-/// A command on its way in.
+/// A command that is still being received.
 #[derive(Debug)]
 pub(super) struct NewCommand {
     pub(super) header: BasicHeader,
@@ -114,12 +113,12 @@ pub(super) enum RequestPdu {
     Logout(LogoutRequest),
 }
 
-/// What waits for its CmdSN's turn.
+/// A request that waits to be dispatched in CmdSN order.
 #[derive(Debug)]
 pub(super) enum Request {
     Command(u32),
     Other(RequestPdu, Vec<u8>),
-    /// Nothing: an ABORT TASK has taken the number's place.
+    /// A placeholder for a CmdSN whose command was aborted.
     Plug,
 }
 
@@ -179,7 +178,7 @@ impl FullFeature {
         self.session.kind == SessionKind::Discovery
     }
 
-    /// Decides, with a PDU's headers, where its data goes and what will become of it.
+    /// Classifies a PDU from its headers and chooses the destination of its data.
     pub(super) fn begin(
         &mut self,
         channel: &mut Channel,
@@ -223,7 +222,7 @@ impl FullFeature {
         (text(), Meaning::Request(header, request))
     }
 
-    /// Does what a whole PDU asks for.
+    /// Handles a completely received PDU.
     pub(super) fn finish(
         &mut self,
         channel: &mut Channel,
@@ -249,7 +248,7 @@ impl FullFeature {
         }
     }
 
-    /// Dispatches a request at once, later, or never, as its CmdSN says.
+    /// Dispatches, queues or ignores a request, depending on its CmdSN.
     fn place_request(
         &mut self,
         channel: &mut Channel,
@@ -278,7 +277,7 @@ impl FullFeature {
         }
     }
 
-    /// Where a CmdSN lies; one that is already held back counts as outside.
+    /// The position of a CmdSN in the window. One that is already queued counts as outside.
     pub(super) fn place(&self, command_sn: SerialNumber) -> Place {
         match self.window.place(command_sn) {
             Place::Early if self.early.iter().any(|(number, _)| *number == command_sn) => Place::Outside,
@@ -286,7 +285,7 @@ impl FullFeature {
         }
     }
 
-    /// Dispatches what a filled gap has set free.
+    /// Dispatches the queued requests that follow a filled gap.
     pub(super) fn dispatch_early(&mut self, channel: &mut Channel) {
         while !self.early.is_empty() && self.logout.is_none() {
             let next = self.window.expected();
@@ -319,7 +318,7 @@ impl FullFeature {
         self.window.open(outstanding, depth);
     }
 
-    /// Serial numbers of a PDU that takes no StatSN.
+    /// Serial numbers for a PDU that does not advance StatSN.
     pub(super) fn serials(&self, channel: &Channel) -> ResponseSerials {
         ResponseSerials {
             status_sn: channel.status_sn,
@@ -328,19 +327,19 @@ impl FullFeature {
         }
     }
 
-    /// Serial numbers of a response, which takes a StatSN.
+    /// Serial numbers for a response, which advances StatSN.
     pub(super) fn response_serials(&self, channel: &mut Channel) -> ResponseSerials {
         ResponseSerials { status_sn: channel.take_status_sn(), ..self.serials(channel) }
     }
 
-    /// Sends a Reject with the header that it refuses.
+    /// Sends a Reject with the header of the rejected PDU.
     pub(super) fn reject(&mut self, channel: &mut Channel, header: &BasicHeader, reason: RejectReason) {
         let reject = Reject { reason, serials: self.response_serials(channel), data_sn: 0 };
         channel.transmitter.push_pdu(reject.emit(), header.as_bytes(), self.parameters.digests);
     }
 
-    /// A target transfer tag that is not in use: they are counted, and the few in use at a time are
-    /// long gone when the count comes round.
+    /// An unused target transfer tag. Tags are sequential, and the few in use at a time are long gone when the counter
+    /// wraps.
     pub(super) fn new_transfer_tag(&mut self) -> TargetTransferTag {
         let tag = TargetTransferTag(self.next_transfer_tag);
         self.next_transfer_tag = (self.next_transfer_tag + 1) % TargetTransferTag::RESERVED.0;
@@ -364,7 +363,7 @@ impl FullFeature {
             return channel.close(CloseReason::Dropped);
         }
         if let Some(ping) = &self.ping {
-            // Whatever came since then is a sign of life.
+            // Anything received since the ping counts as a response.
             if channel.receptions > ping.receptions {
                 self.ping = None;
             } else if now.since(ping.sent) >= settings.ping_timeout {
@@ -389,13 +388,13 @@ impl FullFeature {
         }
     }
 
-    /// Whether data or a command that must come has not come, or nothing that is to be sent was taken, for
-    /// longer than `patience`.
+    /// Whether expected data or a missing command has not arrived, or nothing could be sent, for longer than
+    /// `patience`.
     fn is_stalled(&self, channel: &Channel, patience: Duration) -> bool {
         let has_waited = |since: Instant| channel.now.since(since) > patience;
         let is_starved = |task: &Task| {
             let is_waiting = match task.stage {
-                // A gap in CmdSN that nobody fills.
+                // An unfilled gap in CmdSN.
                 TaskStage::Early => true,
                 TaskStage::Collecting => !task.transfer.sequences.is_empty(),
                 _ => false,
@@ -406,7 +405,7 @@ impl FullFeature {
         is_stuck || self.tasks.iter().any(|(_, task)| is_starved(task))
     }
 
-    /// The connection is over: what the driver does not hold is dropped, what it holds is aborted.
+    /// Ends the phase. Commands that the driver holds are marked as aborted, and the others are dropped.
     pub(super) fn end(&mut self) {
         for slot in self.tasks.slots_where(|task| task.stage != TaskStage::Aborted) {
             self.abort_or_drop(slot);
@@ -418,7 +417,7 @@ impl FullFeature {
         self.basis.budget.stop_waiting();
     }
 
-    /// A piece of text as a payload of its own.
+    /// Converts text into a payload.
     pub(super) fn payload(text: Vec<u8>) -> Bytes {
         Bytes::from(text)
     }
@@ -435,11 +434,11 @@ impl RequestPdu {
     }
 }
 
-/// Requests other than commands that may wait behind a gap.
+/// Maximum number of requests other than commands that may wait after a gap.
 const EARLY_LIMIT: usize = 8;
 
 /// How long a discovery session may last. It takes a few round trips.
 const DISCOVERY_TIME: Duration = Duration::from_secs(60);
 
-/// Queue depth while memory is short.
+/// Queue depth while memory is low.
 const SHORT_DEPTH: u32 = 8;

@@ -1,8 +1,8 @@
 //! Task management (RFC 7143 sections 4.2.3, 11.5 and 11.6).
 //!
-//! A command that is still in the hands of the connection is dropped here and now; commands in the
-//! driver's hands are the driver's to abort. The response leaves only after the driver has said that
-//! everything affected has drained, and no response of an affected command leaves after it.
+//! A command that has not been delivered to the driver is dropped immediately. The driver aborts the commands that it
+//! holds. The response is sent only after the driver reports that all affected tasks have drained, and no response of
+//! an affected command is sent after it.
 
 use super::Channel;
 use super::event::{CloseReason, Event, ManagementId, TaskManagement};
@@ -14,7 +14,7 @@ use crate::pdu::{
     TaskManagementResult,
 };
 
-/// A function in the driver's hands.
+/// A function that the driver is performing.
 #[derive(Debug)]
 pub(super) struct PendingManagement {
     management: TaskManagement,
@@ -51,7 +51,7 @@ impl FullFeature {
         }
     }
 
-    /// The driver has done a function, and everything it affects has drained.
+    /// Handles the driver's report that a function is done and all affected tasks have drained.
     pub(super) fn complete_task_management(
         &mut self,
         channel: &mut Channel,
@@ -74,7 +74,7 @@ impl FullFeature {
         }
     }
 
-    /// Commands that were affected and have not responded yet stay silent.
+    /// Suppresses the responses of affected commands that have not responded yet.
     fn silence_affected(&mut self, management: &TaskManagement, boundary: u64) {
         let scope = Scope { function: management.function, lun: management.lun };
         let affected = match (management.function, management.task) {
@@ -102,8 +102,8 @@ impl FullFeature {
         self.respond_to_management(channel, request.initiator_task_tag, TaskManagementResult::Complete);
     }
 
-    /// Section 11.5.5 and 11.6.1: a command that never came, but whose CmdSN is inside the window, is
-    /// aborted by taking its number as received.
+    /// Sections 11.5.5 and 11.6.1: a command that never arrived, but whose CmdSN is inside the window, is aborted by
+    /// treating its CmdSN as received.
     fn abort_missing(
         &mut self,
         channel: &mut Channel,
@@ -177,5 +177,6 @@ impl Scope {
     }
 }
 
-/// Functions in the driver's hands at a time, besides an ABORT TASK for each command: hosts whose commands hang abort all of them.
+/// Maximum concurrent functions in addition to one ABORT TASK per command. A host whose commands hang aborts all of
+/// them.
 const OTHER_FUNCTIONS: usize = 16;

@@ -1,23 +1,23 @@
-//! One TCP connection of the target, from its first byte to its end: login, then full feature phase.
+//! One TCP connection of the target: login, then full feature phase.
 //!
 //! # For the driver
-//! - While [`Connection::receive_buffer`] gives a buffer that is not empty, read into it and report
-//!   the number of bytes with [`Connection::handle_received`]. An empty one means: not now.
-//! - After every call, take all of [`Connection::poll_event`], then send what
-//!   [`Connection::transmit_slices`] shows and report with [`Connection::handle_transmitted`].
-//! - Call [`Connection::handle_timeout`] at [`Connection::next_timeout`], and
-//!   [`Connection::handle_wake`] after the context's `wake` was called.
-//! - Complete or abandon every command that was handed up, also after the end. After
-//!   [`Event::Close`], close the socket once [`Connection::is_flushed`]; release the session
-//!   (`Sessions::release`) once [`Connection::is_drained`] too.
+//! - While [`Connection::receive_buffer`] returns a non-empty buffer, read into it and report the number of bytes with
+//!   [`Connection::handle_received`]. An empty buffer means that reading is paused.
+//! - After every call, drain [`Connection::poll_event`]. Then send the bytes from [`Connection::transmit_slices`], and
+//!   report them with [`Connection::handle_transmitted`].
+//! - Call [`Connection::handle_timeout`] at [`Connection::next_timeout`], and [`Connection::handle_wake`] after the
+//!   context's `wake` was called.
+//! - Complete or abandon every delivered command, even after the connection has closed. After [`Event::Close`], close
+//!   the socket once [`Connection::is_flushed`], and release the session (`Sessions::release`) once
+//!   [`Connection::is_drained`] too.
 //!
-//! # What it guarantees
-//! Commands are handed up once, in the order of CmdSN as far as task attributes ask for it, with
-//! all of their data. Every protocol violation ends in a Reject, a CHECK CONDITION, or the end of the
-//! connection. Memory: login keeps below 64 KiB; afterwards data is bounded by the `DataBudget`,
-//! tasks by the queue depth, and what waits to be sent by a backlog above which nothing is read.
+//! # Guarantees
+//! Each command is delivered once, with all of its data, and in CmdSN order as far as task attributes require. Every
+//! protocol violation results in a Reject, a CHECK CONDITION, or a closed connection. Login uses less than 64 KiB of
+//! memory. After login, data is bounded by the `DataBudget`, tasks by the queue depth, and unsent bytes by a backlog
+//! limit above which reading stops.
 //!
-//! Error recovery level 0, one connection a session.
+//! Only error recovery level 0 and one connection per session are supported.
 
 mod command;
 mod control;
@@ -60,22 +60,22 @@ use super::settings::{DEFAULT_DATA_SEGMENT_LENGTH, Parameters, TargetSettings};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::Instant;
 
-/// What a connection is given at its beginning.
+/// The dependencies of a new connection.
 #[derive(Clone)]
 pub struct ConnectionContext {
-    /// Limits and offers; checked ([`TargetSettings::check`]).
+    /// Limits and offers, already validated ([`TargetSettings::check`]).
     pub settings: Rc<TargetSettings>,
-    /// Who may log in to what.
+    /// Authentication and access control.
     pub policy: Rc<dyn LoginPolicy>,
-    /// Where buffers come from.
+    /// The buffer pool.
     pub pool: BufferPool,
     /// Memory for data, shared by all connections.
     pub budget: DataBudget,
-    /// Where the initiator has connected to.
+    /// The portal to which the initiator connected.
     pub portal: Portal,
     /// Fresh random bytes.
     pub random: LoginRandom,
-    /// Called when memory that the connection waited for may be there: call `handle_wake` soon.
+    /// Called when memory that the connection is waiting for may be available. Call `handle_wake` soon afterwards.
     pub wake: Wake,
 }
 
@@ -90,7 +90,7 @@ impl std::fmt::Debug for ConnectionContext {
 pub struct Connection {
     channel: Channel,
     phase: Phase,
-    /// Of a login that came to nothing.
+    /// The identity claimed by a failed login.
     failed: Option<Box<LoginClaim>>,
 }
 
@@ -114,12 +114,12 @@ struct LoginPhase {
 #[derive(Debug)]
 struct AdmissionPhase {
     completed: CompletedLogin,
-    /// The login's: an initiator that has gone meanwhile is not noticed.
+    /// The login's deadline. It is needed because a disconnect is not noticed in this phase.
     deadline: Instant,
     basis: Basis,
 }
 
-/// What full feature phase inherits.
+/// Resources that are passed on to full feature phase.
 struct Basis {
     settings: Rc<TargetSettings>,
     policy: Rc<dyn LoginPolicy>,
@@ -136,7 +136,7 @@ impl std::fmt::Debug for Basis {
     }
 }
 
-/// What all phases share: bytes in, bytes out, effects.
+/// The state that all phases share: receiver, transmitter and events.
 #[derive(Debug)]
 struct Channel {
     receiver: Receiver<Meaning>,
@@ -144,13 +144,13 @@ struct Channel {
     events: VecDeque<Event>,
     /// StatSN of the next response.
     status_sn: SerialNumber,
-    /// Set once: why the connection ends.
+    /// The reason for closing. Set only once.
     closing: Option<CloseReason>,
-    /// When it began to end.
+    /// When closing started.
     closing_since: Instant,
     now: Instant,
     last_received: Instant,
-    /// How often something was received.
+    /// Number of reads that returned data.
     receptions: u64,
     last_transmitted: Instant,
 }
@@ -186,16 +186,16 @@ impl Connection {
         Self { channel, phase, failed: None }
     }
 
-    /// Where to read to. Empty when nothing should be read now; that ends with one of the other calls.
+    /// The buffer to read into. It is empty while reading is paused, and any other call may end the pause.
     pub fn receive_buffer(&mut self) -> &mut [u8] {
         if self.is_paused() { &mut [] } else { self.channel.receiver.buffer() }
     }
 
-    /// `count` bytes were read to the start of the last [`Self::receive_buffer`]. Zero says that there
-    /// was nothing to read (and not that the stream has ended), and gives memory back.
+    /// Reports that `count` bytes were read into the start of the last [`Self::receive_buffer`]. Zero means that there
+    /// was nothing to read, not that the stream has ended, and releases the buffer.
     ///
     /// # Panics
-    /// When that buffer was shorter.
+    /// If that buffer was shorter.
     pub fn handle_received(&mut self, count: usize, now: Instant) {
         self.channel.now = now;
         if count > 0 {
@@ -218,15 +218,15 @@ impl Connection {
         self.channel.events.pop_front()
     }
 
-    /// Fills `slices` with what is to be sent next and gives their number.
+    /// Fills `slices` with the next bytes to send, and returns the number of slices used.
     pub fn transmit_slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         self.channel.transmitter.slices(slices)
     }
 
-    /// The first `count` bytes of what [`Self::transmit_slices`] showed were sent.
+    /// Reports that the first `count` bytes from [`Self::transmit_slices`] were sent.
     ///
     /// # Panics
-    /// When it had shown less.
+    /// If there were fewer bytes.
     pub fn handle_transmitted(&mut self, count: usize, now: Instant) {
         self.channel.now = now;
         if count > 0 {
@@ -242,7 +242,7 @@ impl Connection {
         self.channel.transmitter.is_empty()
     }
 
-    /// Whether no command is in the driver's hands.
+    /// Whether the driver holds no command.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         match &self.phase {
@@ -251,7 +251,7 @@ impl Connection {
         }
     }
 
-    /// Why the connection ends, once it does.
+    /// The reason for closing, once the connection is closing.
     #[must_use]
     pub fn closing(&self) -> Option<CloseReason> {
         self.channel.closing
@@ -266,13 +266,13 @@ impl Connection {
         }
     }
 
-    /// Who wanted what, when the connection has ended before there was a session and the initiator had said so.
+    /// The identity that the initiator claimed, if it sent one and the connection ended without a session.
     #[must_use]
     pub fn failed_login(&self) -> Option<&LoginClaim> {
         self.failed.as_deref()
     }
 
-    /// What was agreed on, from full feature phase on.
+    /// The negotiated parameters, from full feature phase on.
     #[must_use]
     pub fn parameters(&self) -> Option<&Parameters> {
         match &self.phase {
@@ -281,8 +281,8 @@ impl Connection {
         }
     }
 
-    /// The session that was asked for ([`Event::SessionRequested`]) begins. Nothing happens when the
-    /// connection has ended in the meantime.
+    /// Starts the requested session ([`Event::SessionRequested`]). Does nothing if the connection has ended in the
+    /// meantime.
     pub fn admit_session(&mut self, tsih: Tsih, now: Instant) {
         self.channel.now = now;
         let admission = match std::mem::replace(&mut self.phase, Phase::Ended) {
@@ -307,7 +307,7 @@ impl Connection {
         self.advance();
     }
 
-    /// The session that was asked for may not begin.
+    /// Refuses the requested session.
     pub fn refuse_session(&mut self, status: LoginStatus, now: Instant) {
         self.channel.now = now;
         let Phase::Admission(admission) = &self.phase else { return };
@@ -320,8 +320,7 @@ impl Connection {
         self.close(CloseReason::LoginFailed(LoginFailure { status, fault: LoginFault::NotAdmitted }));
     }
 
-    /// A command has ended: its response is sent, unless the connection is over or the command was
-    /// aborted.
+    /// Completes a command and sends its response, unless the connection has closed or the command was aborted.
     pub fn complete_command(&mut self, task: TaskId, result: ScsiResult, now: Instant) {
         self.channel.now = now;
         if let Phase::FullFeature(full) = &mut self.phase {
@@ -330,7 +329,7 @@ impl Connection {
         self.advance();
     }
 
-    /// A command was aborted, and runs no more: no response is sent.
+    /// Reports that an aborted command is no longer running. No response is sent.
     pub fn abandon_command(&mut self, task: TaskId, now: Instant) {
         self.channel.now = now;
         if let Phase::FullFeature(full) = &mut self.phase {
@@ -339,7 +338,7 @@ impl Connection {
         self.advance();
     }
 
-    /// A task management function is done, and all that it affects has drained.
+    /// Reports that a task management function is done and all affected tasks have drained.
     pub fn complete_task_management(&mut self, id: ManagementId, result: TaskManagementResult, now: Instant) {
         self.channel.now = now;
         if let Phase::FullFeature(full) = &mut self.phase {
@@ -348,7 +347,7 @@ impl Connection {
         self.advance();
     }
 
-    /// Asks the initiator to log out, as at a shutdown; who does not in time is dropped.
+    /// Asks the initiator to log out, for example at shutdown. The connection is dropped if it does not do so in time.
     pub fn begin_async_logout(&mut self, now: Instant) {
         self.channel.now = now;
         match &mut self.phase {
@@ -365,7 +364,7 @@ impl Connection {
         }
     }
 
-    /// Ends the connection from this side, telling the initiator where it can be told.
+    /// Closes the connection, and notifies the initiator if possible.
     pub fn drop_connection(&mut self, reason: CloseReason, now: Instant) {
         self.channel.now = now;
         if let Phase::FullFeature(full) = &mut self.phase {
@@ -374,7 +373,7 @@ impl Connection {
         self.close(reason);
     }
 
-    /// Memory that was waited for may be there.
+    /// Retries the commands that are waiting for memory.
     pub fn handle_wake(&mut self, now: Instant) {
         self.channel.now = now;
         if let Phase::FullFeature(full) = &mut self.phase {
@@ -383,7 +382,7 @@ impl Connection {
         self.advance();
     }
 
-    /// When [`Self::handle_timeout`] wants to be called.
+    /// When to call [`Self::handle_timeout`] next.
     #[must_use]
     pub fn next_timeout(&self) -> Option<Instant> {
         if self.channel.closing.is_some() {
@@ -398,7 +397,7 @@ impl Connection {
         }
     }
 
-    /// Time has passed.
+    /// Handles expired timers.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.channel.now = now;
         if self.channel.closing.is_some() {
@@ -416,7 +415,7 @@ impl Connection {
         self.advance();
     }
 
-    /// Whether received bytes must wait.
+    /// Whether the processing of received bytes is paused.
     fn is_paused(&self) -> bool {
         let is_waiting = match &self.phase {
             Phase::Login(_) => false,
@@ -426,7 +425,7 @@ impl Connection {
         is_waiting || self.channel.closing.is_some() || self.channel.transmitter.is_backlogged()
     }
 
-    /// Does what the bytes that are there ask for.
+    /// Processes the bytes received so far.
     fn advance(&mut self) {
         while !self.is_paused() {
             let (digests, limit) = self.limits();
@@ -531,7 +530,7 @@ impl Connection {
         self.end_phase();
     }
 
-    /// Lets go of what only a living connection needs.
+    /// Releases the resources that only an open connection needs.
     fn end_phase(&mut self) {
         self.channel.receiver.stop();
         let claim = match &mut self.phase {
@@ -549,7 +548,7 @@ impl Connection {
 }
 
 impl Channel {
-    /// Begins the end, once.
+    /// Starts closing, unless that has already begun.
     fn close(&mut self, reason: CloseReason) {
         if self.closing.is_none() {
             self.closing = Some(reason);
@@ -587,11 +586,11 @@ fn after(start: Instant, duration: std::time::Duration) -> Instant {
     Instant(start.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
 }
 
-/// Ring before there is a session: a login PDU of the longest kind fits.
+/// Ring size during login. The largest login PDU fits.
 const LOGIN_RING_LENGTH: usize = 16 << 10;
 
-/// Ring in full feature phase: some fifteen writes of 4 KiB with one read of the socket.
+/// Ring size in full feature phase. One socket read can fetch about fifteen 4 KiB writes.
 const RING_LENGTH: usize = 64 << 10;
 
-/// Time that the last words of a connection get to leave.
+/// How long a closing connection may take to send its last PDUs.
 const FLUSH_TIME: std::time::Duration = std::time::Duration::from_secs(2);

@@ -1,10 +1,9 @@
-//! From received bytes to PDUs: a lent ring for headers and small data, large payload straight into
-//! the buffer of its transfer.
+//! Turns received bytes into PDUs. Headers and small data go through a ring buffer borrowed from the pool, and large
+//! payloads go straight into the buffer of their transfer.
 //!
-//! Guarantees: a PDU's data segment is never longer than announced limits, small payload is copied
-//! once and large payload not at all, digests are checked, and a connection that waits for nothing
-//! holds no buffer. What a PDU means, and where its data goes, its user decides when the headers are
-//! in.
+//! Guarantees: a data segment never exceeds the declared limits, small payloads are copied once and large ones not at
+//! all, digests are checked, and an idle connection holds no buffer. Once the headers have arrived, the caller
+//! classifies the PDU and chooses the destination of its data.
 
 use crate::pdu::framing::{check_data, check_headers};
 use crate::pdu::header::BASIC_HEADER_LENGTH;
@@ -12,20 +11,19 @@ use crate::pdu::{BasicHeader, Digests, InitiatorPdu, PduError, PduLengths};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::checksum::Crc32c;
 
-/// The receiving side of one connection; `T` is what its user remembers of a PDU between headers
-/// and end.
+/// The receiving side of one connection. `T` is the caller's state for a PDU between its headers and its end.
 #[derive(Debug)]
 pub(super) struct Receiver<T> {
     pool: BufferPool,
     ring_length: usize,
-    /// There only while something is in it or about to be read into it.
+    /// Allocated only while it holds bytes or a read is about to fill it.
     ring: Option<AlignedBuf>,
-    /// The bytes of the ring that nobody has looked at: `start..end`.
+    /// The unparsed bytes of the ring: `start..end`.
     start: usize,
     end: usize,
     incoming: Option<Incoming<T>>,
-    /// The last payload bypassed the ring, so the next probably will: reads ask for little more
-    /// than its headers, because what comes with them has to be copied.
+    /// The last payload bypassed the ring, so the next probably will too. Reads then request little more than the
+    /// headers, because any payload that comes with them has to be copied.
     is_streaming: bool,
 }
 
@@ -45,7 +43,7 @@ pub(super) enum Destination {
     },
 }
 
-/// A PDU whose headers are in and whose data is on its way.
+/// A PDU whose headers have arrived and whose data has not.
 #[derive(Debug)]
 struct Incoming<T> {
     lengths: PduLengths,
@@ -54,12 +52,12 @@ struct Incoming<T> {
     memory: T,
 }
 
-/// What the bytes have come to.
+/// The result of parsing received bytes.
 #[derive(Debug)]
 pub(super) enum Received<T> {
     /// Headers: answer with [`Receiver::begin`].
     Headers { header: BasicHeader, lengths: PduLengths, pdu: Result<InitiatorPdu, PduError> },
-    /// The end of a PDU. Not intact: its data digest was wrong.
+    /// The end of a PDU. `is_intact` is false if its data digest was wrong.
     Whole { memory: T, destination: Destination, is_intact: bool },
 }
 
@@ -68,10 +66,10 @@ impl<T> Receiver<T> {
         Self { pool, ring_length, ring: None, start: 0, end: 0, incoming: None, is_streaming: false }
     }
 
-    /// Where the next bytes go; empty when no more can be taken in.
+    /// The buffer for the next bytes; empty if no more can be accepted.
     pub(super) fn buffer(&mut self) -> &mut [u8] {
         if self.is_direct() {
-            // Asked twice, because a borrow can't be returned on one path and taken again on another.
+            // Checked twice, because a borrow cannot be returned on one path and taken again on another.
             return self.incoming.as_mut().map_or(&mut [], Incoming::remaining);
         }
         let ring = self.ring.get_or_insert_with(|| self.pool.get(self.ring_length));
@@ -98,7 +96,7 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Looks at what is there; `None` when more bytes are needed.
+    /// Parses the received bytes. Returns `None` if more are needed.
     pub(super) fn poll(
         &mut self,
         digests: Digests,
@@ -110,13 +108,13 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Goes on with the PDU whose headers were just polled.
+    /// Starts receiving the data of the PDU whose headers were just polled.
     pub(super) fn begin(&mut self, lengths: PduLengths, destination: Destination, memory: T) {
         debug_assert!(self.incoming.is_none());
         self.incoming = Some(Incoming { lengths, received: 0, destination, memory });
     }
 
-    /// Gives the ring back unless something is in it.
+    /// Returns the ring to the pool if it is empty.
     pub(super) fn rest(&mut self) {
         if self.start == self.end {
             self.ring = None;
@@ -125,7 +123,7 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Forgets everything; the connection has ended.
+    /// Discards everything, because the connection has ended.
     pub(super) fn stop(&mut self) {
         self.ring = None;
         self.start = 0;
@@ -133,7 +131,7 @@ impl<T> Receiver<T> {
         self.incoming = None;
     }
 
-    /// Changes the length of the ring, from when it is next empty.
+    /// Sets the length of the ring. It takes effect once the ring is empty.
     pub(super) fn set_ring_length(&mut self, length: usize) {
         self.ring_length = length;
     }
@@ -232,9 +230,9 @@ impl<T> Incoming<T> {
     }
 }
 
-/// Bytes of a read that is expected to bring little more than headers.
+/// Size of a read that should return little more than headers.
 const STREAMING_READ: usize = 1024;
 
-/// Payload still to come from which on it bypasses the ring, in bytes. Below it, one read of the
-/// ring that brings the next headers along is cheaper than the copy.
+/// The remaining payload bypasses the ring from this size on, in bytes. Below it, the copy costs less than the extra
+/// read, because a read into the ring also fetches the next headers.
 const DIRECT_ABOVE: usize = 8192;

@@ -1,4 +1,4 @@
-//! How commands end: Data-In, status, sense, residual counts (RFC 7143 sections 11.4 and 11.7).
+//! Command completion: Data-In, status, sense data and residual counts (RFC 7143 sections 11.4 and 11.7).
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::pdu::{
 };
 
 impl FullFeature {
-    /// The driver has done with a command. Without a result there is no response.
+    /// Handles the driver's completion of a command. Without a result, no response is sent.
     pub(super) fn complete_command(&mut self, channel: &mut Channel, id: TaskId, result: Option<ScsiResult>) {
         let Some(slot) = self.tasks.slot_of(id) else { return };
         let stage = self.tasks.get(slot).map(|task| task.stage);
@@ -44,7 +44,7 @@ impl FullFeature {
             (_, true) => Residual::between(task.expected_out, result.transfer_length),
             (false, false) => Residual::between(0, result.transfer_length),
         };
-        // Status comes with the last data where no sense data can belong to it (section 11.7.3).
+        // The status goes in the last Data-In if it cannot have sense data (section 11.7.3).
         let is_plain = matches!(result.status, GOOD | CONDITION_MET) && result.sense.is_empty();
         let status = DataInStatus { status: result.status, residual };
         let status = (is_plain && sent > 0 && !is_bidirectional).then_some(status);
@@ -72,7 +72,7 @@ impl FullFeature {
         }
     }
 
-    /// Sends `length` bytes of `data` and gives the number of PDUs that it took.
+    /// Sends `length` bytes of `data`, and returns the number of PDUs used.
     fn send_data_in(
         &mut self,
         channel: &mut Channel,
@@ -114,7 +114,7 @@ impl FullFeature {
         data_sn
     }
 
-    /// SenseLength and sense data (section 11.4.7), cut to what the initiator takes.
+    /// SenseLength and sense data (section 11.4.7), truncated to the initiator's limit.
     fn sense_segment(&self, result: &ScsiResult) -> Vec<u8> {
         if result.sense.is_empty() {
             return Vec::new();
@@ -126,7 +126,7 @@ impl FullFeature {
     }
 }
 
-/// Cuts a row of buffers into segments without copying.
+/// Splits a sequence of buffers into segments without copying.
 struct Pieces<'a> {
     data: &'a [Bytes],
     /// Bytes of the first buffer that are used up.

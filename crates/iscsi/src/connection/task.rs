@@ -13,7 +13,7 @@ pub(super) struct Task {
     pub(super) stage: TaskStage,
     pub(super) initiator_task_tag: InitiatorTaskTag,
     pub(super) lun: [u8; 8],
-    /// Taken out when it is handed up.
+    /// Taken when the command is delivered to the driver.
     pub(super) cdb: Option<Cdb>,
     pub(super) attribute: TaskAttribute,
     pub(super) is_immediate: bool,
@@ -21,9 +21,9 @@ pub(super) struct Task {
     pub(super) writes: bool,
     pub(super) expected_out: u32,
     pub(super) expected_in: u32,
-    /// Number in the order of delivery; set when its CmdSN's turn has come.
+    /// Position in the delivery order, set when the command is dispatched by CmdSN.
     pub(super) arrival: u64,
-    /// Memory of the data written, from when the budget has granted it until it is handed up.
+    /// The buffer for the data-out, from when the budget grants it until the command is delivered.
     pub(super) buffer: Option<AlignedBuf>,
     pub(super) charge: Option<Charge>,
     /// Set when the command must end without being executed.
@@ -32,26 +32,26 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// Whether the driver holds it, for its response or after its abortion.
+    /// Whether the driver holds the command, aborted or not.
     pub(super) fn is_with_driver(&self) -> bool {
         matches!(self.stage, TaskStage::Delivered | TaskStage::Aborted)
     }
 }
 
-/// How far a command is.
+/// The stage of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TaskStage {
-    /// Behind a gap in CmdSN.
+    /// Waiting for a gap in CmdSN to be filled.
     Early,
-    /// Its data is on the way.
+    /// Receiving its data.
     Collecting,
     /// The budget has no memory for its data now.
     AwaitingMemory,
     /// Complete, behind a command that must be delivered before it.
     Held,
-    /// In the driver's hands.
+    /// Held by the driver.
     Delivered,
-    /// In the driver's hands, but nobody waits for its response any more.
+    /// Held by the driver, but aborted: no response will be sent.
     Aborted,
 }
 
@@ -60,13 +60,13 @@ pub(super) enum TaskStage {
 pub(super) struct Transfer {
     /// Bytes to receive in all.
     pub(super) wanted: u32,
-    /// Bytes received or asked for, from the start.
+    /// Bytes received or solicited so far.
     pub(super) solicited: u32,
     /// R2TSN of the next R2T.
     pub(super) next_r2t_sn: u32,
-    /// Sequences under way: the unsolicited one, or those of R2Ts.
+    /// Sequences in progress: the unsolicited one, or those of R2Ts.
     pub(super) sequences: Vec<Sequence>,
-    /// When something last came.
+    /// Time of the last progress.
     pub(super) touched: Instant,
 }
 
@@ -83,7 +83,7 @@ pub(super) struct Sequence {
     pub(super) next_data_sn: u32,
 }
 
-/// Why a command ends without being executed (the conditions of RFC 7143 section 11.4.7.2).
+/// The reason why a command fails without being executed (the conditions of RFC 7143 section 11.4.7.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TaskFailure {
     /// Unsolicited data that was not agreed on.
@@ -115,8 +115,8 @@ impl TaskFailure {
 #[derive(Debug, Default)]
 pub(super) struct Tasks {
     slots: Vec<Slot>,
-    /// Tag in use by each slot, reserved for a free or aborted one. Apart from the slots, so that a
-    /// search touches little memory.
+    /// The tag of each slot, or the reserved tag for a free or aborted one. Stored separately so that a search touches
+    /// little memory.
     tags: Vec<u32>,
     free: Vec<u32>,
     next_generation: u32,
@@ -129,7 +129,7 @@ struct Slot {
 }
 
 impl Tasks {
-    /// Takes a command in and gives its slot.
+    /// Adds a command and returns its slot.
     pub(super) fn insert(&mut self, task: Task) -> u32 {
         let generation = self.next_generation;
         self.next_generation = generation.wrapping_add(1);
@@ -161,7 +161,7 @@ impl Tasks {
         self.slots.get_mut(slot as usize)?.task.as_mut()
     }
 
-    /// The slot that `id` names, while it is that command's.
+    /// The slot of `id`, if it still holds that command.
     pub(super) fn slot_of(&self, id: TaskId) -> Option<u32> {
         let slot = self.slots.get(id.slot as usize)?;
         (slot.generation == id.generation && slot.task.is_some()).then_some(id.slot)
@@ -171,7 +171,7 @@ impl Tasks {
         TaskId { slot, generation: self.slots[slot as usize].generation }
     }
 
-    /// The slot of the command with this tag, aborted ones aside.
+    /// The slot of the command with this tag, ignoring aborted ones.
     pub(super) fn find(&self, tag: InitiatorTaskTag) -> Option<u32> {
         if tag == InitiatorTaskTag::RESERVED {
             return None;
@@ -179,8 +179,8 @@ impl Tasks {
         self.tags.iter().position(|used| *used == tag.0).map(|slot| slot as u32)
     }
 
-    /// Makes a delivered command one whose response nobody waits for. Its tag is free
-    /// again; its memory stays charged until the driver lets go of it.
+    /// Marks a delivered command as aborted. Its tag becomes free, but its memory stays charged until the driver
+    /// releases the command.
     pub(super) fn abort(&mut self, slot: u32) {
         if let Some(task) = self.get_mut(slot) {
             task.stage = TaskStage::Aborted;
@@ -203,7 +203,7 @@ impl Tasks {
         self.slots.len() - self.free.len()
     }
 
-    /// Gives memory back when there is no command.
+    /// Frees memory if there are no commands.
     pub(super) fn shrink(&mut self) {
         if self.len() == 0 {
             *self = Self { next_generation: self.next_generation, ..Self::default() };

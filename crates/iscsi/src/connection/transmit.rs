@@ -1,7 +1,7 @@
-//! What is to be sent: headers gathered in one buffer, payload by reference.
+//! The send queue: headers are gathered in one buffer, and payloads are held by reference.
 //!
-//! Guarantees the order in which things were pushed. Payload is never copied; many PDUs go out with
-//! one vectored send. Memory of sent headers is reused.
+//! Bytes are sent in the order in which they were pushed. Payloads are never copied, and many PDUs go out in one
+//! vectored send. The memory of sent headers is reused.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -16,7 +16,7 @@ use gemel_base::checksum::Crc32c;
 /// The send queue of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Transmitter {
-    /// Bytes of headers, trailers and small data, from `gathered_sent` on still to be sent.
+    /// Headers, trailers and small data. The bytes from `gathered_sent` on are still unsent.
     gathered: Vec<u8>,
     gathered_sent: usize,
     queue: VecDeque<Chunk>,
@@ -26,13 +26,13 @@ pub(super) struct Transmitter {
 
 #[derive(Debug)]
 enum Chunk {
-    /// So many bytes of `gathered`.
+    /// This many bytes of `gathered`.
     Gathered(usize),
     /// Payload that belongs to a command and its charge.
     Payload(Bytes),
-    /// Payload that nothing bounds but [`BACKLOG_LIMIT`].
+    /// Payload that is bounded only by [`BACKLOG_LIMIT`].
     Unbudgeted(Bytes),
-    /// Everything before it has been sent: the charge ends.
+    /// Releases the charge once everything before it has been sent.
     Release { _charge: Charge },
 }
 
@@ -83,12 +83,12 @@ impl Transmitter {
         self.note_gathered(self.gathered.len() - before);
     }
 
-    /// Ends `charge` when everything pushed so far has been sent.
+    /// Releases `charge` when everything pushed so far has been sent.
     pub(super) fn push_release(&mut self, charge: Charge) {
         self.queue.push_back(Chunk::Release { _charge: charge });
     }
 
-    /// Fills `slices` with what comes next and gives their number.
+    /// Fills `slices` with the next bytes to send, and returns the number of slices used.
     pub(super) fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let mut gathered = &self.gathered[self.gathered_sent..];
         let mut count = 0;
@@ -144,7 +144,7 @@ impl Transmitter {
         self.reuse_gathered();
     }
 
-    /// Forgets everything: there is nobody to send it to.
+    /// Discards all unsent bytes.
     pub(super) fn clear(&mut self) {
         *self = Self::default();
     }
@@ -153,12 +153,12 @@ impl Transmitter {
         self.queue.is_empty()
     }
 
-    /// Whether so much waits to be sent that nothing should be done that adds to it.
+    /// Whether the backlog is so large that no more work should be accepted.
     pub(super) fn is_backlogged(&self) -> bool {
         self.unbudgeted_bytes > BACKLOG_LIMIT
     }
 
-    /// Gives memory back that an idle connection does not need.
+    /// Frees memory that an idle connection does not need.
     pub(super) fn shrink(&mut self) {
         if self.queue.is_empty() {
             self.clear();
@@ -187,10 +187,10 @@ impl Transmitter {
     }
 }
 
-/// Unbudgeted bytes above which the connection takes nothing more in.
+/// Unbudgeted bytes above which the connection stops reading.
 const BACKLOG_LIMIT: usize = 256 << 10;
 
-/// Sent bytes of a buffer that never runs empty before it is compacted.
+/// If the buffer never runs empty, it is compacted after this many bytes have been sent.
 const COMPACT_ABOVE: usize = 64 << 10;
 
 #[cfg(test)]

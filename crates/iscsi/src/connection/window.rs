@@ -1,7 +1,7 @@
-//! The command window (RFC 7143 section 4.2.2.1): which CmdSN comes next, and how far the initiator
-//! may go.
+//! The command window (RFC 7143 section 4.2.2.1): the next expected CmdSN, and the highest one that the initiator may
+//! send.
 //!
-//! Invariant: MaxCmdSN never goes back, and is never more than the queue depth beyond ExpCmdSN - 1.
+//! Invariant: MaxCmdSN never decreases, and is never more than the queue depth beyond ExpCmdSN - 1.
 
 use crate::pdu::SerialNumber;
 
@@ -12,12 +12,12 @@ pub(super) struct Window {
     maximum: SerialNumber,
 }
 
-/// Where a CmdSN lies.
+/// The position of a CmdSN relative to the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Place {
-    /// It is the next.
+    /// The expected number.
     Next,
-    /// Inside the window, behind a gap.
+    /// Inside the window, after a gap.
     Early,
     /// To be ignored silently.
     Outside,
@@ -47,13 +47,13 @@ impl Window {
         }
     }
 
-    /// The expected number has come.
+    /// Records that the expected number has arrived.
     pub(super) fn advance(&mut self) {
         self.expected = self.expected.next();
     }
 
-    /// Opens the window towards `depth` commands, of which `outstanding` are in work; step by step, so that what many
-    /// sessions send when a shortage ends does not bring the next one.
+    /// Opens the window towards `depth` commands, of which `outstanding` are in progress. It opens gradually, so that a
+    /// burst from many sessions at the end of a memory shortage does not cause the next shortage.
     pub(super) fn open(&mut self, outstanding: u32, depth: u32) {
         let room = depth.saturating_sub(outstanding);
         let maximum = self.expected.plus(room.wrapping_sub(1));
@@ -65,8 +65,8 @@ impl Window {
     }
 }
 
-/// How much further each look opens the window; each command that comes or ends is one. Two at least: a window of one that
-/// is used up by what has no answer of its own would stay closed.
+/// How far the window opens each time a command arrives or completes. It must be at least two: a window of one would
+/// stay closed if it were used up by a request that gets no response.
 const STEP: u32 = 2;
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! CHAP as the initiator plays it (RFC 1994 and RFC 7143 section 12.1.3): answers the target's challenge and
-//! checks the target's own answer.
+//! The initiator's side of CHAP (RFC 1994 and RFC 7143 section 12.1.3): answers the target's challenge and verifies the
+//! target's response.
 
 use md5::Md5;
 use sha2::{Digest, Sha256};
@@ -22,9 +22,9 @@ impl std::fmt::Debug for ChapSecret {
 /// The algorithms that this initiator offers (CHAP_A).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChapAlgorithm {
-    /// 5.
+    /// MD5, number 5.
     Md5,
-    /// 7.
+    /// SHA-256, number 7.
     Sha256,
 }
 
@@ -52,7 +52,7 @@ impl ChapAlgorithm {
 
 /// Binary as `0x...`.
 pub(super) fn to_hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().fold("0x".to_owned(), |text, byte| text + &format!("{byte:02x}"))
+    format!("0x{}", hex::encode(bytes))
 }
 
 /// Binary from `0x...`, the only form that targets in use send.

@@ -1,9 +1,8 @@
-//! A connection in full feature phase: tasks, the command window, data in both directions.
+//! A connection in full feature phase: tasks, the command window, and data in both directions.
 //!
-//! Invariants: a command is sent only inside the target's window (up to MaxCmdSN); a task's tag is free again
-//! only when the event that ends it was taken; StatSN is followed without a gap (RFC 7143 section 4.2.2.2), and
-//! the data of a task arrives in order and inside what was asked for (DataPDUInOrder,
-//! DataSequenceInOrder).
+//! Invariants: a command is sent only inside the target's window (up to MaxCmdSN). A task's tag is reused only after
+//! its final event has been polled. StatSN has no gaps (RFC 7143 section 4.2.2.2). A task's data arrives in order and
+//! within the requested length (DataPDUInOrder, DataSequenceInOrder).
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -37,7 +36,7 @@ pub struct Connection {
 pub struct Serials {
     /// CmdSN of the next command.
     pub command_sn: SerialNumber,
-    /// MaxCmdSN as the target last said.
+    /// The latest MaxCmdSN from the target.
     pub maximum_command_sn: SerialNumber,
     /// ExpStatSN.
     pub expected_status_sn: SerialNumber,
@@ -66,29 +65,29 @@ impl Connection {
         }
     }
 
-    /// What the login agreed on.
+    /// The negotiated parameters.
     #[must_use]
     pub fn parameters(&self) -> &Parameters {
         &self.parameters
     }
 
-    /// The sequence numbers as they are now, for those who make their own PDUs.
+    /// The current sequence numbers, for callers that build their own PDUs.
     pub fn serials(&mut self) -> &mut Serials {
         &mut self.serials
     }
 
-    /// Where received bytes go to.
+    /// The buffer to read received bytes into.
     pub fn receive_space(&mut self) -> &mut [u8] {
         self.receive.space()
     }
 
-    /// Takes the first `count` bytes of the receive space.
+    /// Processes the first `count` bytes of the receive space.
     ///
     /// # Errors
-    /// The target breaks the protocol; the connection is of no further use.
+    /// If the target violates the protocol. The connection is then unusable.
     pub fn handle_received(&mut self, count: usize) -> Result<(), InitiatorError> {
         self.receive.fill(count);
-        // The buffer steps out while its bytes are looked at: they are read in place.
+        // Move the buffer out of `self`, so that its bytes can be parsed in place.
         let mut receive = std::mem::replace(&mut self.receive, ReceiveBuffer::new(0));
         let taken = self.take_pdus(&mut receive);
         self.receive = receive;
@@ -102,12 +101,12 @@ impl Connection {
         !self.transmit.is_empty()
     }
 
-    /// What is to be sent, in order.
+    /// Collects the bytes to send, in order.
     pub fn transmit_slices<'a>(&'a self, slices: &mut Vec<IoSlice<'a>>) {
         self.transmit.slices(slices);
     }
 
-    /// Says that the first `count` bytes are sent.
+    /// Reports that the first `count` bytes were sent.
     pub fn handle_transmitted(&mut self, count: usize) {
         self.transmit.advance(count);
     }
@@ -133,7 +132,7 @@ impl Connection {
         tag
     }
 
-    /// Asks for a task management function, immediately. `referenced` is the task that ABORT TASK means.
+    /// Sends an immediate task management request. `referenced` is the task for ABORT TASK.
     pub fn manage_tasks(
         &mut self,
         function: TaskManagementFunction,
@@ -163,7 +162,7 @@ impl Connection {
         tag
     }
 
-    /// Sends text (`SendTargets=All`, say), immediately.
+    /// Sends an immediate text request, such as `SendTargets=All`.
     pub fn send_text(&mut self, keys: &[(&str, &str)]) -> InitiatorTaskTag {
         let tag = self.begin(Request::Text { text: Vec::new() });
         let text: String = keys.iter().map(|(key, value)| format!("{key}={value}\0")).collect();
@@ -186,8 +185,8 @@ impl Connection {
         tag
     }
 
-    /// Sends `bytes` as they are, after what is queued. Sequence numbers and tags in them are the caller's
-    /// business; tags from `0x8000_0000` on are never used by this connection.
+    /// Queues raw `bytes`. The caller is responsible for their sequence numbers and tags. This connection never uses
+    /// tags from `0x8000_0000` on.
     pub fn inject(&mut self, bytes: &[u8]) {
         self.transmit.gather().extend_from_slice(bytes);
     }
@@ -255,13 +254,13 @@ impl Connection {
         let Some(Some(Request::Command { command, data, received, data_sn })) =
             self.requests.get_mut(pdu.initiator_task_tag.0 as usize)
         else {
-            return Err(InitiatorError::Protocol("Data-In for a task that is no command"));
+            return Err(InitiatorError::Protocol("Data-In for a task that is not a command"));
         };
         if pdu.data_sn != *data_sn || pdu.buffer_offset != *received {
             return Err(InitiatorError::Protocol("Data-In out of order"));
         }
         if segment.len() > (command.data_in_length - *received) as usize {
-            return Err(InitiatorError::Protocol("more Data-In than was asked for"));
+            return Err(InitiatorError::Protocol("more Data-In than was requested"));
         }
         *data_sn += 1;
         *received += segment.len() as u32;
@@ -279,7 +278,7 @@ impl Connection {
 
     fn handle_response(&mut self, pdu: &ScsiResponse, segment: &[u8]) -> Result<(), InitiatorError> {
         self.follow(&pdu.serials)?;
-        // Some targets leave ExpDataSN at 0, which can't be told from a response without data.
+        // Some targets leave ExpDataSN at 0, which looks the same as a response without data.
         if let Some(Some(Request::Command { data_sn, .. })) =
             self.requests.get(pdu.initiator_task_tag.0 as usize)
             && pdu.expected_data_sn != 0
@@ -300,7 +299,7 @@ impl Connection {
         sense: &[u8],
     ) -> Result<(), InitiatorError> {
         let Some(Request::Command { data, received, .. }) = self.end(tag) else {
-            return Err(InitiatorError::Protocol("a status for a task that is no command"));
+            return Err(InitiatorError::Protocol("a status for a task that is not a command"));
         };
         let outcome = Outcome {
             status,
@@ -319,7 +318,7 @@ impl Connection {
         let Some(Some(Request::Command { command, data_sn, .. })) =
             self.requests.get_mut(pdu.initiator_task_tag.0 as usize)
         else {
-            return Err(InitiatorError::Protocol("R2T for a task that is no command"));
+            return Err(InitiatorError::Protocol("R2T for a task that is not a command"));
         };
         if pdu.r2t_sn != *data_sn {
             return Err(InitiatorError::Protocol("a gap in R2TSN"));
@@ -327,7 +326,7 @@ impl Connection {
         *data_sn += 1;
         let (offset, length) = (pdu.buffer_offset as usize, pdu.desired_data_transfer_length as usize);
         if length == 0 || length > self.parameters.maximum_burst_length {
-            return Err(InitiatorError::Protocol("R2T of no length or beyond MaxBurstLength"));
+            return Err(InitiatorError::Protocol("R2T of zero length or above MaxBurstLength"));
         }
         if offset + length > command.data_out.len() {
             return Err(InitiatorError::Protocol("R2T beyond the data of the command"));
@@ -365,7 +364,7 @@ impl Connection {
     ) -> Result<(), InitiatorError> {
         self.follow(&pdu.serials)?;
         let Some(Some(Request::Text { text })) = self.requests.get_mut(tag.0 as usize) else {
-            return Err(InitiatorError::Protocol("a Text Response to no Text Request"));
+            return Err(InitiatorError::Protocol("a Text Response without a Text Request"));
         };
         text.extend_from_slice(data);
         if text.len() > TEXT_LIMIT {
@@ -396,7 +395,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Follows StatSN and the window of a response.
+    /// Checks a response's StatSN, and updates the window from it.
     fn follow(&mut self, serials: &ResponseSerials) -> Result<(), InitiatorError> {
         if serials.status_sn != self.serials.expected_status_sn {
             return Err(InitiatorError::Protocol("a gap in StatSN"));
@@ -472,7 +471,7 @@ impl Connection {
         }
     }
 
-    /// Sends a burst from `offset` on, cut to the target's longest data segment.
+    /// Sends a burst from `offset` on, split by the target's maximum data segment length.
     fn emit_data_out(
         &mut self,
         lun: [u8; 8],
@@ -553,5 +552,5 @@ impl Connection {
     }
 }
 
-/// A thousand targets' names take a fraction of it.
+/// Maximum text size. The names of a thousand targets take a fraction of it.
 const TEXT_LIMIT: usize = 16 << 20;

@@ -24,7 +24,7 @@ pub struct Login {
     transmit: Vec<u8>,
 }
 
-/// What the response is awaited to.
+/// The request whose response is awaited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// Names and AuthMethod.
@@ -37,17 +37,17 @@ enum Phase {
     Operational,
 }
 
-/// What became of a login.
+/// The state of a login after received bytes were processed.
 #[derive(Debug)]
 pub enum LoginProgress {
-    /// It goes on: more bytes are to be moved.
+    /// The login continues.
     Negotiating(Login),
     /// The connection is in full feature phase.
     Connected(Connection),
 }
 
 impl Login {
-    /// Begins: the first request lies ready to be sent.
+    /// Starts a login and queues the first request.
     #[must_use]
     pub fn new(settings: LoginSettings) -> Self {
         let parameters = Parameters {
@@ -75,7 +75,7 @@ impl Login {
         login
     }
 
-    /// Where received bytes go to.
+    /// The buffer to read received bytes into.
     pub fn receive_space(&mut self) -> &mut [u8] {
         self.receive.space()
     }
@@ -85,10 +85,10 @@ impl Login {
         std::mem::take(&mut self.transmit)
     }
 
-    /// Takes the first `count` bytes of the receive space.
+    /// Processes the first `count` bytes of the receive space.
     ///
     /// # Errors
-    /// The login is refused, or the target breaks the protocol.
+    /// If the login is refused, or the target violates the protocol.
     pub fn handle_received(mut self, count: usize) -> Result<LoginProgress, InitiatorError> {
         self.receive.fill(count);
         while let Some(raw) = self.receive.front(Digests::default(), DEFAULT_RECEIVE_LENGTH)? {
@@ -140,7 +140,7 @@ impl Login {
         self.request(!with_chap, &keys);
     }
 
-    /// Takes a whole response; true when the login is over.
+    /// Handles a complete response. Returns true if the login has finished.
     fn handle_response(&mut self, response: &LoginResponse) -> Result<bool, InitiatorError> {
         let text = std::mem::take(&mut self.text);
         let keys = parse_keys(&text)?;
@@ -173,7 +173,7 @@ impl Login {
                     }
                 }
                 if response.next_stage != Some(Stage::Operational) {
-                    return Err(InitiatorError::Protocol("the security stage does not end"));
+                    return Err(InitiatorError::Protocol("the target did not end the security stage"));
                 }
                 self.offer();
             }
@@ -229,7 +229,7 @@ impl Login {
         self.request(true, &keys);
     }
 
-    /// Takes one operational key of the target.
+    /// Handles one operational key from the target.
     fn agree(&mut self, key: &str, value: &str) -> Result<(), InitiatorError> {
         let wrong = || InitiatorError::Key { key: key.to_owned(), value: value.to_owned() };
         let length =
@@ -305,6 +305,6 @@ const DEFAULT_RECEIVE_LENGTH: usize = 8192;
 const FIRST_COMMAND_SN: SerialNumber = SerialNumber(1);
 const TEXT_LIMIT: usize = 64 << 10;
 const RECEIVE_SIZE: usize = 1 << 20;
-/// This initiator tests and loads targets: a fixed challenge serves as well as a random one.
+/// This initiator is only for tests and load generation, so a fixed challenge is sufficient.
 const MUTUAL_CHALLENGE: [u8; 16] = *b"a fixed question";
 const MUTUAL_IDENTIFIER: u8 = 77;

@@ -1,15 +1,14 @@
-//! An iSCSI initiator (RFC 7143) as pure state machines: bytes in, effects out; no socket, no clock.
+//! An iSCSI initiator (RFC 7143) as pure state machines: bytes in, effects out, with no socket or clock.
 //!
-//! [`Login`] consumes itself and becomes a [`Connection`] in full feature phase, which is a session of one
-//! connection at error recovery level 0. It holds the target to the standard: an answer that breaks
-//! the rules of sequence numbers, offsets or negotiated lengths is an error, not a shrug. Many
-//! commands run at a time, as far as the target's command window allows; many PDUs are sent and
-//! received at a time, so that it can load a target without being the bottleneck. Raw bytes can be
-//! injected between PDUs, and answers to what it does not know are handed up as they are: with that,
-//! it says what well-behaved initiators cannot.
+//! [`Login`] consumes itself and becomes a [`Connection`] in full feature phase, which is a single-connection session
+//! at error recovery level 0. The initiator is strict: a response that breaks the rules for sequence numbers, offsets
+//! or negotiated lengths is an error. It runs as many commands as the target's command window allows, and sends and
+//! receives PDUs in batches, so that it can load a target without being the bottleneck. Raw bytes can be injected
+//! between PDUs, and responses to unknown tasks are returned unchanged, so tests can send what a well-behaved initiator
+//! would not.
 //!
-//! The driver moves the bytes: it fills [`Connection::receive_space`], sends what
-//! [`Connection::transmit_slices`] gives, and takes events.
+//! The driver moves the bytes: it fills [`Connection::receive_space`], sends the bytes from
+//! [`Connection::transmit_slices`], and polls events.
 
 mod challenge;
 mod connection;
@@ -39,7 +38,7 @@ pub struct LoginSettings {
     pub target_name: Option<String>,
     /// Which session of this initiator it is.
     pub isid: Isid,
-    /// Secret of the initiator, when the target wants CHAP.
+    /// The initiator's secret, if the target requires CHAP.
     pub chap: Option<ChapSecret>,
     /// Secret that the target has to prove (mutual CHAP).
     pub mutual_chap: Option<ChapSecret>,
@@ -86,14 +85,14 @@ impl LoginSettings {
     }
 }
 
-/// What the login has agreed on.
+/// The negotiated parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parameters {
     /// Digests in use.
     pub digests: Digests,
-    /// Longest data segment that the target takes.
+    /// Longest data segment that the target accepts.
     pub target_receive_length: usize,
-    /// Longest data segment that this side has declared to take.
+    /// Longest data segment that this side has declared it accepts.
     pub maximum_receive_length: usize,
     /// Longest solicited burst.
     pub maximum_burst_length: usize,
@@ -112,13 +111,13 @@ pub struct Parameters {
 pub struct Command {
     /// Logical unit.
     pub lun: [u8; 8],
-    /// What to do.
+    /// The command descriptor block.
     pub cdb: Cdb,
     /// Task attribute.
     pub attribute: TaskAttribute,
     /// Data for the target; empty for none.
     pub data_out: Bytes,
-    /// Longest data wanted from the target, in bytes.
+    /// Maximum data expected from the target, in bytes.
     pub data_in_length: u32,
     /// Whether data from the target is kept, not just checked and counted.
     pub keeps_data: bool,
@@ -138,21 +137,21 @@ impl Command {
         }
     }
 
-    /// The same with `data` for the target.
+    /// Adds `data` for the target.
     #[must_use]
     pub fn with_data_out(mut self, data: Bytes) -> Self {
         self.data_out = data;
         self
     }
 
-    /// The same, wanting at most `length` bytes.
+    /// Expects at most `length` bytes from the target.
     #[must_use]
     pub fn with_data_in(mut self, length: u32) -> Self {
         self.data_in_length = length;
         self
     }
 
-    /// The same to a logical unit below 256 (peripheral device addressing, SAM-5 section 4.7.7).
+    /// Addresses a logical unit below 256 (peripheral device addressing, SAM-5 section 4.7.7).
     #[must_use]
     pub fn to_lun(mut self, lun: u8) -> Self {
         self.lun = [0, lun, 0, 0, 0, 0, 0, 0];
@@ -160,7 +159,7 @@ impl Command {
     }
 }
 
-/// How a command ended.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Outcome {
     /// SCSI status; meaningful when `service_response` is 0.
@@ -201,37 +200,37 @@ impl Outcome {
 pub enum Event {
     /// A command has ended.
     Completed {
-        /// Tag that its submission gave.
+        /// The tag returned when the request was submitted.
         tag: InitiatorTaskTag,
-        /// How.
+        /// The result.
         outcome: Outcome,
     },
     /// A task management function has ended.
     TaskManagement {
-        /// Tag that its submission gave.
+        /// The tag returned when the request was submitted.
         tag: InitiatorTaskTag,
-        /// How.
+        /// The result.
         result: TaskManagementResult,
     },
     /// A ping was answered.
     Pong {
-        /// Tag that its submission gave.
+        /// The tag returned when the request was submitted.
         tag: InitiatorTaskTag,
         /// The data that came back.
         data: Vec<u8>,
     },
     /// A text exchange is over.
     Text {
-        /// Tag that its submission gave.
+        /// The tag returned when the request was submitted.
         tag: InitiatorTaskTag,
         /// All text.
         text: Vec<u8>,
     },
     /// The logout was answered; the target closes the connection.
     LoggedOut(LogoutResult),
-    /// The target said something unasked.
+    /// An asynchronous message from the target.
     Asynchronous(AsynchronousEvent),
-    /// A PDU that belongs to nothing which was submitted here: an answer to injected bytes, or a Reject.
+    /// A PDU that belongs to no submitted request: a response to injected bytes, or a Reject.
     Other {
         /// The header.
         pdu: TargetPdu,
@@ -240,7 +239,7 @@ pub enum Event {
     },
 }
 
-/// What a target did that the standard does not allow, or its refusal of a login.
+/// A protocol violation by the target, or a refused login.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InitiatorError {
     /// Not a PDU.
@@ -252,10 +251,10 @@ pub enum InitiatorError {
     /// The target could not prove that it knows the secret of mutual CHAP.
     #[error("the target failed to authenticate itself")]
     Authentication,
-    /// An answer that breaks the protocol.
-    #[error("the target broke the protocol: {0}")]
+    /// A response that violates the protocol.
+    #[error("the target violated the protocol: {0}")]
     Protocol(&'static str),
-    /// A negotiated value that cannot be.
+    /// An invalid negotiated value.
     #[error("the target answered {key}={value}")]
     Key {
         /// The key.

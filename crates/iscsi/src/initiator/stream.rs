@@ -1,8 +1,7 @@
-//! Bytes on their way: what was received and not yet understood, what is to be sent and not yet taken.
+//! The receive buffer and the send queue.
 //!
-//! Both sides hold many PDUs at a time. Small parts are gathered, large payloads are sent from where
-//! they are. The receive buffer is as large as was asked for and never grows; it must hold the
-//! longest PDU.
+//! Both hold many PDUs at a time. Small parts are gathered into one buffer, and large payloads are sent without
+//! copying. The receive buffer has a fixed size, and must be able to hold the longest PDU.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -26,7 +25,8 @@ impl ReceiveBuffer {
         Self { buffer: vec![0; size].into_boxed_slice(), start: 0, end: 0 }
     }
 
-    /// Where the next bytes go to. Never empty when the buffer holds the longest PDU and all whole ones are taken.
+    /// The space for the next bytes. Never empty, provided that the longest PDU fits the buffer and all complete PDUs
+    /// have been consumed.
     pub fn space(&mut self) -> &mut [u8] {
         let room = self.buffer.len() - self.end;
         if self.start == self.end {
@@ -38,10 +38,10 @@ impl ReceiveBuffer {
         &mut self.buffer[self.end..]
     }
 
-    /// Says that the first `count` bytes of the space are filled.
+    /// Reports that the first `count` bytes of the space were filled.
     ///
     /// # Panics
-    /// When there was less space.
+    /// If there was less space.
     pub fn fill(&mut self, count: usize) {
         assert!(count <= self.buffer.len() - self.end);
         self.end += count;
@@ -95,7 +95,7 @@ impl TransmitQueue {
         }
         match self.parts.back_mut() {
             Some(Part::Gathered { bytes, .. }) => bytes,
-            _ => unreachable!("a gathering part was just made sure of"),
+            _ => unreachable!("the last part is always a gathered one here"),
         }
     }
 
@@ -116,10 +116,10 @@ impl TransmitQueue {
         }));
     }
 
-    /// Says that the first `count` bytes are sent.
+    /// Reports that the first `count` bytes were sent.
     ///
     /// # Panics
-    /// When there were fewer.
+    /// If there were fewer.
     pub fn advance(&mut self, mut count: usize) {
         while count > 0 {
             let part = self.parts.front_mut().expect("no more is sent than there was");

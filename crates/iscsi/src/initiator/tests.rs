@@ -162,7 +162,7 @@ fn a_small_buffer_takes_any_cut_of_the_stream() {
     assert_eq!(seen, 50);
 }
 
-/// A target that says what its test wants.
+/// A scripted target.
 struct Target {
     serials: ResponseSerials,
 }

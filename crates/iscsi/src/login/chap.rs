@@ -39,7 +39,7 @@ impl Algorithm {
         }
     }
 
-    /// Bytes of a response, and of our challenges: section 12.1.3 wants them at least that long.
+    /// Length of a response in bytes, and of our challenges, which section 12.1.3 requires to be at least that long.
     pub(super) fn length(self) -> usize {
         match self {
             Self::Md5 => 16,
@@ -74,8 +74,7 @@ pub(super) struct Challenge {
 }
 
 impl Challenge {
-    /// Whether `response` is what a holder of `secret` answers; in a time that does not depend on
-    /// where they differ.
+    /// Whether `response` is correct for `secret`. The comparison takes constant time.
     pub(super) fn accepts(&self, secret: &ChapSecret, response: &[u8]) -> bool {
         let expected = self.algorithm.response(self.identifier, secret, &self.bytes);
         expected.ct_eq(response).into()

@@ -1,11 +1,10 @@
-//! Login: from the first PDU of a connection to an agreed session (RFC 7143 section 6.3).
+//! Login: from the first PDU of a connection to a negotiated session (RFC 7143 section 6.3).
 //!
-//! `Login` takes whole Login Requests and gives what to answer. Its phases are types: an opening
-//! that knows nothing, the security stage, the operational stage; each consumes itself
-//! and gives the next. It guarantees that the last step is reached only by an initiator that the
-//! policy knows, allows, and has seen prove itself, and that a login keeps a bounded amount of
-//! memory and of rounds. Left to others: the serial numbers of the answers, time limits, and whether
-//! the session may begin at once (`sessions`).
+//! `Login` takes complete Login Requests and returns the responses. Its phases are types: the opening, the security
+//! stage and the operational stage. Each consumes itself and returns the next. Only an initiator that the policy knows,
+//! has authenticated and has authorized reaches the last step, and a login uses bounded memory and a bounded number of
+//! rounds. Left to others: the serial numbers of the responses, timeouts, and whether the session may start immediately
+//! (`sessions`).
 
 mod chap;
 pub(crate) mod negotiation;
@@ -14,6 +13,8 @@ mod security;
 mod tests;
 
 use std::rc::Rc;
+
+use gemel_message::{Message, ToMessage, message};
 
 use self::negotiation::Negotiation;
 use self::security::SecurityStage;
@@ -39,7 +40,7 @@ impl LoginRandom {
     /// Bytes that [`Self::from_bytes`] takes.
     pub const LENGTH: usize = 37;
 
-    /// Cuts random bytes up.
+    /// Splits random bytes into the fields.
     #[must_use]
     pub fn from_bytes(bytes: [u8; Self::LENGTH]) -> Self {
         let [challenge @ .., identifier, a, b, c, d] = bytes;
@@ -53,7 +54,7 @@ impl std::fmt::Debug for LoginRandom {
     }
 }
 
-/// What kind of session is wanted.
+/// The requested session type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionKind {
     /// SessionType=Discovery.
@@ -65,7 +66,7 @@ pub enum SessionKind {
     },
 }
 
-/// Who wants to log in, and to what, as the initiator says: nothing of it is proven.
+/// The initiator name and session type that a login claims. They are not authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoginClaim {
     /// InitiatorName.
@@ -75,7 +76,8 @@ pub struct LoginClaim {
 }
 
 impl LoginClaim {
-    /// Whether a key declares again what is known. libiscsi does that when it has offered CHAP and none was wanted.
+    /// Whether a key repeats an earlier declaration. libiscsi does that if it offered CHAP and the target did not need
+    /// it.
     fn is_repeated_by(&self, pair: &KeyValue<'_>) -> bool {
         let names = |name: &IscsiName| IscsiName::new(pair.value).is_ok_and(|again| again == *name);
         match (pair.key, &self.kind) {
@@ -104,11 +106,11 @@ pub struct SessionRequest {
     pub connection_id: u16,
     /// Discovery, or normal with a target.
     pub kind: SessionKind,
-    /// Target portal group in which it takes place.
+    /// The target portal group of the login.
     pub group_tag: u16,
 }
 
-/// What a Login Request leads to.
+/// The result of a Login Request.
 #[derive(Debug)]
 pub(super) enum LoginStep {
     /// Answer and wait for the next request.
@@ -119,7 +121,7 @@ pub(super) enum LoginStep {
     Complete(Box<CompletedLogin>),
 }
 
-/// A login that has said all it has to.
+/// A login whose negotiation has finished.
 #[derive(Debug)]
 pub(super) struct CompletedLogin {
     pub(super) reply: LoginReply,
@@ -146,13 +148,13 @@ pub(super) struct Login {
     phase: Phase,
     has_declared_group_tag: bool,
     has_declared_receive_length: bool,
-    /// Where the initiator is sent, when the login is refused for that.
+    /// The redirect address, if the login is refused because the target has moved.
     moved_to: Option<String>,
-    /// Kept for who asks why the login has failed.
+    /// Kept for reporting a failed login.
     claim: Option<LoginClaim>,
 }
 
-/// What a login needs to know of its surroundings.
+/// The settings and services that a login needs.
 pub(super) struct LoginContext {
     pub(super) settings: Rc<TargetSettings>,
     pub(super) policy: Rc<dyn LoginPolicy>,
@@ -180,11 +182,11 @@ enum Phase {
     Opening,
     Security(Identity, SecurityStage),
     Operational(Identity),
-    /// A step failed: the connection is on its way down.
+    /// A step failed, and the connection is closing.
     Failed,
 }
 
-/// Who wants what, as the first request says.
+/// The initiator and session type from the first request.
 #[derive(Debug)]
 struct Identity {
     initiator: IscsiName,
@@ -208,12 +210,12 @@ impl Login {
         }
     }
 
-    /// Who wants what, once the first request has said so.
+    /// The claimed identity, once the first request has been received.
     pub(super) fn claim(&self) -> Option<&LoginClaim> {
         self.claim.as_ref()
     }
 
-    /// Takes one Login Request with its data segment.
+    /// Handles one Login Request with its data segment.
     pub(super) fn handle_request(&mut self, request: &LoginRequest, data: &[u8]) -> LoginStep {
         match self.step(request, data) {
             Ok(step) => step,
@@ -296,7 +298,7 @@ impl Login {
         }
     }
 
-    /// Takes the keys of the first request that say who wants what, and finds the stage to begin in.
+    /// Consumes the first request's keys that identify the initiator and target, and selects the initial stage.
     fn open(&mut self, request: &LoginRequest, keys: &mut Vec<KeyValue<'_>>) -> Result<Phase, LoginFailure> {
         let mut take = |name: &str| {
             let index = keys.iter().position(|pair| pair.key == name)?;
@@ -309,7 +311,7 @@ impl Login {
         let target =
             take("TargetName").map(IscsiName::new).transpose().map_err(|_| LoginFault::NameInvalid)?;
         let kind = match (take("SessionType").unwrap_or("Normal"), target) {
-            // A TargetName in discovery is allowed and says nothing (section 13.4).
+            // A TargetName is allowed in discovery, and ignored (section 13.4).
             ("Discovery", _) => SessionKind::Discovery,
             ("Normal", Some(target)) => SessionKind::Normal { target },
             ("Normal", None) => return Err(LoginFault::NameMissing.into()),
@@ -387,7 +389,7 @@ impl Login {
         }
     }
 
-    /// Goes to the next stage if the initiator wants to and may.
+    /// Moves to the next stage if the initiator requests it and is allowed to.
     fn advance(&mut self, request: &LoginRequest, reply: TextWriter) -> Result<LoginStep, LoginFailure> {
         let stay = |reply| Ok(LoginStep::Reply(reply_to(request, None, reply)));
         let Some(next) = request.next_stage else { return stay(reply) };
@@ -444,82 +446,97 @@ impl Login {
     }
 }
 
-/// A login that ended without a session: what the initiator is told, and what the log is.
+/// A login that ended without a session: the status for the initiator, and the cause for the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("login refused with status {:02x}{:02x}: {fault}", status.class, status.detail)]
+#[error("{}", self.to_message())]
 pub struct LoginFailure {
     /// Sent to the initiator.
     pub status: LoginStatus,
-    /// What was wrong.
+    /// The cause.
     pub fault: LoginFault,
 }
 
-/// What was wrong with a login.
+impl ToMessage for LoginFailure {
+    fn to_message(&self) -> Message {
+        let status = hex::encode([self.status.class, self.status.detail]);
+        message!("iscsi-login-refused", status, fault = self.fault)
+    }
+}
+
+/// The cause of a failed login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum LoginFault {
     /// No version in common.
-    #[error("no protocol version in common")]
     Version,
     /// A PDU other than a Login Request.
-    #[error("a PDU that is no login request")]
     NotALogin,
     /// A malformed PDU.
-    #[error("malformed PDU")]
     Malformed,
     /// ITT, CID, ISID, TSIH or CmdSN changed from request to request.
-    #[error("a field changed that must stay the same throughout a login")]
     FieldsChanged,
-    /// CSG is not where the login is.
-    #[error("request of a stage that the login is not in")]
+    /// CSG is not the login's current stage.
     WrongStage,
-    /// The initiator went past the security stage although it has to prove itself.
-    #[error("the security stage was skipped")]
+    /// The initiator skipped the security stage although authentication is required.
     StageSkipped,
     /// Malformed text.
-    #[error("{0}")]
     Text(#[from] TextError),
     /// InitiatorName or TargetName missing.
-    #[error("InitiatorName or TargetName is missing")]
     NameMissing,
     /// InitiatorName or TargetName is not an iSCSI name.
-    #[error("InitiatorName or TargetName is not an iSCSI name")]
     NameInvalid,
     /// Unknown SessionType.
-    #[error("unknown SessionType")]
     SessionType,
     /// A key that was negotiated already.
-    #[error("a key came twice or out of place")]
     KeyRepeated,
-    /// A value outside its form or range.
-    #[error("a value is malformed or out of range")]
+    /// A value is malformed or out of range.
     ValueInvalid,
-    /// The initiator offers no authentication method or algorithm that is wanted here.
-    #[error("no authentication method in common")]
+    /// The initiator offers no authentication method or algorithm that the target accepts.
     NoCommonMethod,
     /// Authentication keys that don't belong to this step.
-    #[error("authentication keys out of their order")]
     OutOfOrder,
     /// Wrong CHAP name or response.
-    #[error("wrong CHAP name or response")]
     WrongResponse,
     /// The initiator wants mutual CHAP, and no secret is set for it.
-    #[error("mutual CHAP was asked for but has no secret set")]
     NoMutualSecret,
-    /// Our own challenge or secret was turned against us.
-    #[error("CHAP challenge reflected, or one secret for both directions")]
+    /// The initiator reflected our challenge, or used our secret.
     Reflection,
     /// The policy does not let this initiator use this target.
-    #[error("the initiator may not use the target")]
     NotAuthorized,
-    /// None: it is sent to another portal.
-    #[error("the target has moved to another portal for now")]
+    /// Not an error: the initiator is redirected to another portal.
     Moved,
-    /// No end in sight.
-    #[error("too many login requests")]
+    /// The login exceeded the maximum number of requests.
     TooManyRounds,
-    /// The session could not begin.
-    #[error("the session could not begin")]
+    /// The session was not admitted.
     NotAdmitted,
+}
+
+impl ToMessage for LoginFault {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Version => message!("iscsi-login-version-unsupported"),
+            Self::NotALogin => message!("iscsi-login-request-expected"),
+            Self::Malformed => message!("iscsi-login-pdu-malformed"),
+            Self::FieldsChanged => message!("iscsi-login-field-changed"),
+            Self::WrongStage => message!("iscsi-login-stage-wrong"),
+            Self::StageSkipped => message!("iscsi-login-security-stage-skipped"),
+            Self::Text(error) => error.to_message(),
+            Self::NameMissing => message!("iscsi-login-name-missing"),
+            Self::NameInvalid => message!("iscsi-login-name-invalid"),
+            Self::SessionType => message!("iscsi-login-session-type-unknown"),
+            Self::KeyRepeated => message!("iscsi-login-key-repeated"),
+            Self::ValueInvalid => message!("iscsi-login-value-invalid"),
+            Self::NoCommonMethod => message!("iscsi-login-no-common-method"),
+            Self::OutOfOrder => message!("iscsi-login-keys-out-of-order"),
+            Self::WrongResponse => message!("iscsi-login-chap-response-wrong"),
+            Self::NoMutualSecret => message!("iscsi-login-mutual-secret-missing"),
+            Self::Reflection => message!("iscsi-login-chap-reflected"),
+            Self::NotAuthorized => message!("iscsi-login-not-authorized"),
+            Self::Moved => message!("iscsi-login-target-moved"),
+            Self::TooManyRounds => message!("iscsi-login-too-many-requests"),
+            Self::NotAdmitted => message!("iscsi-login-session-not-started"),
+        }
+    }
 }
 
 impl From<LoginFault> for LoginFailure {
@@ -577,5 +594,5 @@ fn bounded(alias: &str) -> Result<&str, LoginFailure> {
 /// The only version of the protocol (RFC 7143 section 11.12.4).
 const VERSION: u8 = 0;
 
-/// Login Requests of one login, continuations included. Ten are many.
+/// Maximum Login Requests in one login, including continuations. Real logins rarely need ten.
 const MAXIMUM_ROUNDS: u32 = 32;

@@ -1,8 +1,8 @@
 //! Operational keys and their negotiation rules (RFC 7143 section 13), as the responder.
 //!
-//! Every key is answered by the rule of its section: the result of a function of both sides' values,
-//! `Reject` for a value outside its form or range, `Irrelevant` where the session type makes it so,
-//! `NotUnderstood` for what nobody here knows. Declarations get no answer.
+//! Every key is answered by the rule of its section: the result function of both sides' values, `Reject` for a
+//! malformed or out-of-range value, `Irrelevant` if the session type makes it so, and `NotUnderstood` for an unknown
+//! key. Declarations get no answer.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ use crate::pdu::header::MAXIMUM_DATA_SEGMENT_LENGTH;
 use crate::settings::{DigestOffer, Parameters, TargetSettings};
 use crate::text::{KeyValue, boolean_text, parse_boolean, parse_number};
 
-/// Answer to a key, if it wants one.
+/// The answer to a key, if it needs one.
 pub(super) type Answer = Option<Cow<'static, str>>;
 
 /// The operational negotiation of one login.
@@ -19,7 +19,7 @@ pub(super) type Answer = Option<Cow<'static, str>>;
 pub(super) struct Negotiation {
     parameters: Parameters,
     is_discovery: bool,
-    /// Bit by [`OperationalKey`]: negotiated already.
+    /// One bit per [`OperationalKey`] that has been negotiated.
     seen: u32,
 }
 
@@ -28,12 +28,12 @@ impl Negotiation {
         Self { parameters: Parameters::default(), is_discovery, seen: 0 }
     }
 
-    /// Says that our MaxRecvDataSegmentLength has been declared.
+    /// Records that our MaxRecvDataSegmentLength has been declared.
     pub(super) fn declare_receive_length(&mut self, length: u32) {
         self.parameters.receive_data_segment_length = length;
     }
 
-    /// What was agreed on.
+    /// The negotiated parameters.
     pub(super) fn finish(mut self) -> Parameters {
         // FirstBurstLength must not exceed MaxBurstLength (section 13.14), whichever was left at
         // its default.
@@ -51,7 +51,7 @@ impl Negotiation {
         let Some(key) = OperationalKey::of_name(pair.key) else {
             return Ok(Some(NOT_UNDERSTOOD.into()));
         };
-        // What the initiator answers to an offer of ours; we make none in this stage.
+        // These values answer an offer of ours, and we make none in this stage.
         if matches!(pair.value, NOT_UNDERSTOOD | IRRELEVANT | REJECT) {
             return Ok(None);
         }
@@ -199,7 +199,7 @@ impl OperationalKey {
         )
     }
 
-    /// Whether the key may also come in the security stage: it says something and asks nothing.
+    /// Whether the key is a declaration, which is also allowed in the security stage.
     pub(super) fn is_declaration(self) -> bool {
         matches!(self, Self::InitiatorAlias | Self::NodeArchitecture | Self::MaxRecvDataSegmentLength)
     }
@@ -267,7 +267,7 @@ fn boolean(value: &str, function: impl FnOnce(bool) -> bool, accept: impl FnOnce
     boolean_text(result).into()
 }
 
-/// The first of the initiator's list that is among ours.
+/// The first value in the initiator's list that we support.
 fn choose(value: &str, ours: &[&'static str]) -> Cow<'static, str> {
     let choice = value.split(',').find_map(|theirs| ours.iter().find(|our| **our == theirs));
     choice.copied().unwrap_or(REJECT).into()
@@ -287,7 +287,7 @@ fn digest(value: &str, offer: DigestOffer, is_used: &mut bool) -> Cow<'static, s
 mod tests {
     use super::*;
 
-    /// Negotiates `key=value` by itself and gives the answer ("" for none).
+    /// Negotiates only `key=value` and returns the answer ("" for none).
     fn answer(is_discovery: bool, key: &str, value: &str) -> String {
         let mut negotiation = Negotiation::new(is_discovery);
         let settings = TargetSettings::default();

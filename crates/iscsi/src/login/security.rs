@@ -1,7 +1,7 @@
 //! The security negotiation stage (RFC 7143 sections 6.3.2 and 12).
 //!
-//! Guarantees: nobody leaves this stage without having done what the policy's [`Authentication`]
-//! asks; each step of CHAP is accepted once, in its order.
+//! Guarantees: no initiator leaves this stage without meeting the policy's [`Authentication`]. Each step of CHAP is
+//! accepted once, in order.
 
 use super::chap::{Algorithm, Challenge, MAXIMUM_CHALLENGE_LENGTH, MAXIMUM_RESPONSE_LENGTH};
 use super::negotiation::{NOT_UNDERSTOOD, OperationalKey, REJECT};
@@ -9,13 +9,13 @@ use super::{LoginFailure, LoginFault, LoginRandom};
 use crate::policy::{Authentication, ChapCredential};
 use crate::text::{KeyValue, TextWriter, binary_text, parse_binary, parse_number};
 
-/// The stage: what has to be proved, and how far the proof has come.
+/// The security stage, with the progress of authentication.
 #[derive(Debug)]
 pub(super) struct SecurityStage {
     proof: Proof,
 }
 
-/// The steps of authentication; each is left only by its own success.
+/// The steps of authentication. A step is left only when it succeeds.
 #[derive(Debug)]
 enum Proof {
     /// AuthMethod has not been agreed on.
@@ -24,7 +24,7 @@ enum Proof {
     Algorithm(Credentials),
     /// A challenge is out; CHAP_N and CHAP_R are awaited.
     Response(Credentials, Challenge),
-    /// Nothing more is to be proved.
+    /// Authentication is complete.
     Complete,
 }
 
@@ -44,8 +44,7 @@ impl SecurityStage {
         matches!(self.proof, Proof::Complete | Proof::Method(Authentication::None))
     }
 
-    /// Takes the keys of one request, without those that `login` itself has taken out, and gives the
-    /// stage after it.
+    /// Handles the keys of one request, except those that `login` has consumed, and returns the next state.
     pub(super) fn handle_keys(
         self,
         keys: &[KeyValue<'_>],
@@ -128,7 +127,7 @@ fn check_response(
         return Err(LoginFault::OutOfOrder.into());
     };
     let response = parse_binary(response, MAXIMUM_RESPONSE_LENGTH).ok_or(LoginFault::ValueInvalid)?;
-    // The name is no secret, but both are always looked at, so that neither can be told wrong alone.
+    // The name is not secret, but both are always checked, so that a failure does not reveal which was wrong.
     let is_known = *name == credentials.incoming.name;
     let is_proved = challenge.accepts(&credentials.incoming.secret, &response);
     if !(is_known & is_proved) {
@@ -180,7 +179,7 @@ struct SecurityKeys<'a> {
 }
 
 impl<'a> SecurityKeys<'a> {
-    /// Sorts the keys out and answers those that nobody here knows.
+    /// Collects the security keys, and answers unknown ones.
     fn collect(keys: &[KeyValue<'a>], reply: &mut TextWriter) -> Result<Self, LoginFailure> {
         let mut collected = Self::default();
         for pair in keys {
@@ -201,7 +200,7 @@ impl<'a> SecurityKeys<'a> {
                     continue;
                 }
             };
-            // The text's parser lets no key appear twice.
+            // The text parser rejects duplicate keys.
             *place = Some(pair.value);
         }
         Ok(collected)

@@ -1,4 +1,4 @@
-//! Logins as initiators do them, and as they should not.
+//! Valid and invalid logins.
 
 use std::rc::Rc;
 
@@ -90,7 +90,7 @@ fn refused(login: &mut Login, current: Stage, next: Option<Stage>, text: &str) -
         LoginStep::Refuse(reply, failure) => {
             assert_eq!(reply.response.status, failure.status);
             assert!(reply.response.next_stage.is_none() && reply.text.is_empty());
-            // The end is the end.
+            // A failed login cannot continue.
             let after = login.handle_request(&request(current, next), names().as_bytes());
             assert!(matches!(after, LoginStep::Refuse(..)));
             failure.fault
@@ -342,7 +342,7 @@ fn authorization_comes_after_authentication_and_before_the_session() {
         let mut direct = login_with(Authentication::None, authorization.clone());
         let step = direct.handle_request(&request(OPERATIONAL, Some(FULL)), names().as_bytes());
         assert!(matches!(step, LoginStep::Refuse(_, failure) if failure.status == status));
-        // Who has not proved itself learns nothing about the target.
+        // An unauthenticated initiator learns nothing about the target.
         let mut unproved = login_with(chap(None), authorization);
         assert_eq!(
             refused(&mut unproved, SECURITY, Some(OPERATIONAL), &(names() + "AuthMethod=None\0")),

@@ -28,8 +28,7 @@ impl Cdb {
         Self { basic, extended: (bytes.len() > 16).then(|| bytes.into()) }
     }
 
-    /// All bytes: 16, or as many as the extension brings it to. What is beyond the length that the
-    /// operation code implies is padding.
+    /// All bytes: 16, or more with an extension. Bytes beyond the length that the operation code implies are padding.
     #[must_use]
     pub fn as_slice(&self) -> &[u8] {
         self.extended.as_deref().unwrap_or(&self.basic)
@@ -40,7 +39,7 @@ impl Cdb {
     }
 }
 
-/// What the additional headers of a SCSI Command say.
+/// The additional headers of a SCSI Command.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct AdditionalHeaders {
     /// The CDB's bytes from the seventeenth on.
@@ -72,7 +71,7 @@ impl AdditionalHeaders {
         }
         match bytes {
             [] => Ok(headers),
-            _ => Err(PduError::Additional("cut off")),
+            _ => Err(PduError::Additional("truncated")),
         }
     }
 
@@ -96,10 +95,10 @@ impl AdditionalHeaders {
 
     fn take_extended_cdb(&mut self, specific: &[u8]) -> Result<(), PduError> {
         let Some((_reserved, extension)) = specific.split_first() else {
-            return Err(PduError::Additional("extended CDB of no length"));
+            return Err(PduError::Additional("empty extended CDB"));
         };
         if extension.is_empty() || extension.len() > MAXIMUM_CDB_LENGTH - 16 {
-            return Err(PduError::Additional("extended CDB of a wrong length"));
+            return Err(PduError::Additional("extended CDB has an invalid length"));
         }
         match self.extended_cdb.replace(extension.into()) {
             None => Ok(()),
@@ -109,7 +108,7 @@ impl AdditionalHeaders {
 
     fn take_bidirectional(&mut self, specific: &[u8]) -> Result<(), PduError> {
         let &[_reserved, a, b, c, d] = specific else {
-            return Err(PduError::Additional("bidirectional read length of a wrong length"));
+            return Err(PduError::Additional("bidirectional read length segment has an invalid length"));
         };
         match self.bidirectional_read_length.replace(u32::from_be_bytes([a, b, c, d])) {
             None => Ok(()),

@@ -1,4 +1,4 @@
-//! Asynchronous Message (RFC 7143 section 11.9): the target speaks unasked.
+//! Asynchronous Message (RFC 7143 section 11.9): an unsolicited notification from the target.
 
 use super::header::{BasicHeader, FINAL, Opcode};
 use super::{InitiatorTaskTag, PduError, ResponseSerials};
@@ -6,7 +6,7 @@ use super::{InitiatorTaskTag, PduError, ResponseSerials};
 /// Asynchronous Message. With a SCSI event its data segment is sense data, as in a SCSI Response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AsynchronousMessage {
-    /// What happens.
+    /// The event.
     pub event: AsynchronousEvent,
     /// Logical unit of a SCSI event.
     pub lun: [u8; 8],
@@ -19,7 +19,7 @@ pub struct AsynchronousMessage {
 pub enum AsynchronousEvent {
     /// A SCSI asynchronous event, in the data segment.
     Scsi,
-    /// The target wants a logout, within so many seconds.
+    /// The target requests a logout within the given time.
     LogoutRequested {
         /// Parameter3.
         within_s: u16,
@@ -40,14 +40,14 @@ pub enum AsynchronousEvent {
         /// Parameter3.
         time_to_retain_s: u16,
     },
-    /// The target wants to negotiate parameters again, within so many seconds.
+    /// The target requests parameter negotiation within the given time.
     NegotiationRequested {
         /// Parameter3.
         within_s: u16,
     },
     /// All tasks of this session's nexus at the logical unit are being terminated (fast abort).
     TasksTerminated,
-    /// A vendor's own.
+    /// A vendor-specific event.
     Vendor {
         /// AsyncVCode.
         code: u8,

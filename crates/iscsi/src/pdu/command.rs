@@ -62,7 +62,7 @@ impl ScsiCommand {
         })
     }
 
-    /// The basic header; [`Self::additional_headers`] go behind it.
+    /// The basic header, which [`Self::additional_headers`] follow.
     #[must_use]
     pub fn emit(&self) -> BasicHeader {
         let mut flags = final_bit(self.is_final) | self.attribute as u8;
@@ -77,7 +77,7 @@ impl ScsiCommand {
         header
     }
 
-    /// What goes behind the basic header.
+    /// The additional headers that follow the basic header.
     #[must_use]
     pub fn additional_headers(&self) -> AdditionalHeaders {
         AdditionalHeaders {
@@ -116,20 +116,20 @@ impl TaskAttribute {
     }
 }
 
-/// How far what was transferred lies from what the initiator expected, in bytes.
+/// The difference between the transferred and the expected length, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Residual {
     /// As expected.
     #[default]
     None,
-    /// U: so many expected bytes were not transferred.
+    /// U: this many expected bytes were not transferred.
     Underflow(u32),
-    /// O: so many bytes more would have been transferred.
+    /// O: this many more bytes would have been transferred.
     Overflow(u32),
 }
 
 impl Residual {
-    /// The residual when `expected` bytes were announced and `actual` are the command's.
+    /// The residual for an `expected` length and the command's `actual` length.
     #[must_use]
     pub fn between(expected: u32, actual: u64) -> Self {
         match actual.cmp(&u64::from(expected)) {
@@ -223,13 +223,13 @@ impl ScsiResponse {
     }
 }
 
-/// iSCSI service response: 0 completed at target, 1 target failure, 0x80 and above vendor's own.
+/// iSCSI service response: 0 completed at target, 1 target failure, 0x80 and above vendor-specific.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServiceResponse(pub u8);
 
 impl ServiceResponse {
-    /// Command completed at target: the status says how.
+    /// Command completed at target: the status is valid.
     pub const COMPLETED: Self = Self(0);
-    /// Target failure: the status says nothing.
+    /// Target failure: the status is not valid.
     pub const TARGET_FAILURE: Self = Self(1);
 }

@@ -103,18 +103,18 @@ impl<'a> RawPdu<'a> {
         Ok(Some(Self { header, additional, data, length: lengths.total() }))
     }
 
-    /// Reads it as an initiator's.
+    /// Parses it as an initiator's PDU.
     ///
     /// # Errors
-    /// As [`InitiatorPdu::parse`].
+    /// See [`InitiatorPdu::parse`].
     pub fn from_initiator(&self) -> Result<InitiatorPdu, PduError> {
         InitiatorPdu::parse(&self.header, self.additional)
     }
 
-    /// Reads it as a target's.
+    /// Parses it as a target's PDU.
     ///
     /// # Errors
-    /// As [`TargetPdu::parse`].
+    /// See [`TargetPdu::parse`].
     pub fn from_target(&self) -> Result<TargetPdu, PduError> {
         TargetPdu::parse(&self.header)
     }
@@ -150,7 +150,7 @@ pub fn check_data(data: Crc32c, trailer: &[u8], lengths: &PduLengths) -> Result<
     }
 }
 
-/// Appends headers to `out`, with the lengths set in them and the header digest behind them.
+/// Appends headers to `out`, with their length fields set, followed by the header digest.
 pub fn append_headers(
     out: &mut Vec<u8>,
     mut header: BasicHeader,

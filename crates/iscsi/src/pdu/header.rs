@@ -3,7 +3,7 @@
 /// Length of a basic header segment in bytes.
 pub const BASIC_HEADER_LENGTH: usize = 48;
 
-/// Largest DataSegmentLength that its 24 bits can say.
+/// Largest DataSegmentLength that fits its 24 bits.
 pub const MAXIMUM_DATA_SEGMENT_LENGTH: usize = (1 << 24) - 1;
 
 /// A basic header segment as it is on the wire.
@@ -11,13 +11,13 @@ pub const MAXIMUM_DATA_SEGMENT_LENGTH: usize = (1 << 24) - 1;
 pub struct BasicHeader([u8; BASIC_HEADER_LENGTH]);
 
 impl BasicHeader {
-    /// Takes over received bytes; any 48 bytes are a header, what they mean is found by parsing.
+    /// Wraps received bytes. Any 48 bytes are accepted, and parsing validates them.
     #[must_use]
     pub fn from_bytes(bytes: [u8; BASIC_HEADER_LENGTH]) -> Self {
         Self(bytes)
     }
 
-    /// Copies the header at the start of `bytes`, or says that there are fewer than 48.
+    /// Copies the header at the start of `bytes`. Returns `None` if there are fewer than 48.
     #[must_use]
     pub fn from_prefix(bytes: &[u8]) -> Option<Self> {
         bytes.first_chunk().map(|chunk| Self(*chunk))
@@ -70,7 +70,7 @@ impl BasicHeader {
         super::TargetTransferTag(self.u32_at(20))
     }
 
-    /// Sets what a PDU of a task with a target transfer tag begins with: LUN and tags.
+    /// Sets the LUN and both tags of a PDU that has a target transfer tag.
     pub(super) fn set_task(
         &mut self,
         lun: &[u8; 8],
@@ -203,7 +203,7 @@ pub enum Opcode {
 }
 
 impl Opcode {
-    /// The opcode of a header's six bits, `None` for those that nobody sends.
+    /// The opcode in a header's six bits; `None` if it is undefined or vendor-specific.
     #[must_use]
     pub fn of_byte(byte: u8) -> Option<Self> {
         Some(match byte {
@@ -233,7 +233,7 @@ impl Opcode {
 pub(super) const FINAL: u8 = 0x80;
 pub(super) const CONTINUE: u8 = 0x40;
 
-/// `FINAL` or nothing, as the flag says.
+/// `FINAL` if `is_final`, otherwise zero.
 pub(super) fn final_bit(is_final: bool) -> u8 {
     if is_final { FINAL } else { 0 }
 }

@@ -122,7 +122,7 @@ pub struct LoginResponse {
 }
 
 impl LoginResponse {
-    /// The answer that refuses whatever PDU `header` began, which need not be a Login Request.
+    /// The response that refuses the PDU with this `header`, which need not be a Login Request.
     #[must_use]
     pub fn refusing(header: &BasicHeader, status: LoginStatus) -> Self {
         Self {
@@ -145,7 +145,7 @@ impl LoginResponse {
     /// T and C both set, or with status success a reserved stage or one that is not later.
     pub fn parse(header: &BasicHeader) -> Result<Self, PduError> {
         let status = LoginStatus { class: header.byte(36), detail: header.byte(37) };
-        // Without success the stages say nothing (section 11.13.5).
+        // The stages are not valid unless the status is success (section 11.13.5).
         let (current_stage, next_stage) = match parse_stages(header) {
             Err(_) if status.class != 0 => (Stage::Security, None),
             stages => stages?,
@@ -186,16 +186,16 @@ impl LoginResponse {
 pub struct LoginStatus {
     /// 0 success, 1 redirection, 2 initiator error, 3 target error.
     pub class: u8,
-    /// What in particular.
+    /// The detail within the class.
     pub detail: u8,
 }
 
 impl LoginStatus {
     /// Success.
     pub const SUCCESS: Self = Self { class: 0, detail: 0 };
-    /// The target has moved for now; the text says where to.
+    /// The target has moved temporarily. The text has its address.
     pub const MOVED_TEMPORARILY: Self = Self { class: 1, detail: 1 };
-    /// Some iSCSI error of the initiator.
+    /// Miscellaneous initiator error.
     pub const INITIATOR_ERROR: Self = Self { class: 2, detail: 0 };
     /// Authentication failed.
     pub const AUTHENTICATION_FAILURE: Self = Self { class: 2, detail: 1 };
@@ -209,19 +209,19 @@ impl LoginStatus {
     pub const UNSUPPORTED_VERSION: Self = Self { class: 2, detail: 5 };
     /// Too many connections.
     pub const TOO_MANY_CONNECTIONS: Self = Self { class: 2, detail: 6 };
-    /// A key that has to be there is not.
+    /// A required key is missing.
     pub const MISSING_PARAMETER: Self = Self { class: 2, detail: 7 };
     /// The session can't span to this connection.
     pub const CANNOT_INCLUDE_IN_SESSION: Self = Self { class: 2, detail: 8 };
-    /// A session type that the target does not have.
+    /// The target does not support the session type.
     pub const SESSION_TYPE_NOT_SUPPORTED: Self = Self { class: 2, detail: 9 };
     /// The session (TSIH) does not exist.
     pub const SESSION_DOES_NOT_EXIST: Self = Self { class: 2, detail: 10 };
-    /// Not a request of this point of a login.
+    /// The request is invalid at this point of a login.
     pub const INVALID_DURING_LOGIN: Self = Self { class: 2, detail: 11 };
     /// The target failed.
     pub const TARGET_ERROR: Self = Self { class: 3, detail: 0 };
-    /// The target is not there for now.
+    /// The target is temporarily unavailable.
     pub const SERVICE_UNAVAILABLE: Self = Self { class: 3, detail: 1 };
     /// The target has too little memory or too many sessions.
     pub const OUT_OF_RESOURCES: Self = Self { class: 3, detail: 2 };

@@ -8,7 +8,7 @@ use super::{InitiatorTaskTag, PduError, ResponseSerials, SerialNumber};
 pub struct LogoutRequest {
     /// I bit.
     pub is_immediate: bool,
-    /// What is to be closed.
+    /// The reason code.
     pub reason: LogoutReason,
     /// Tag of the request.
     pub initiator_task_tag: InitiatorTaskTag,
@@ -74,7 +74,7 @@ impl LogoutReason {
 /// Logout Response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogoutResponse {
-    /// How it went.
+    /// The result.
     pub result: LogoutResult,
     /// Tag of the request.
     pub initiator_task_tag: InitiatorTaskTag,

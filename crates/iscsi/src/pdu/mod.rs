@@ -1,12 +1,10 @@
-//! Every PDU of RFC 7143 section 11, both directions: from bytes to values that are valid by
-//! construction, and back.
+//! Every PDU of RFC 7143 section 11, in both directions: from bytes to values that are valid by construction, and back.
 //!
-//! A PDU is a [`BasicHeader`], for SCSI Command [`AdditionalHeaders`], and a data segment that stays
-//! where the receiver put it: values here hold the headers' fields only. [`framing`] knows lengths,
-//! padding and digests. Reserved fields are sent as zeros and ignored when received, as section 11
-//! asks; values that the standard reserves inside a used field are errors. Nothing here panics on
-//! foreign bytes or allocates beyond an extended CDB. What a PDU means in its place in a session is
-//! the business of `login` and `connection`.
+//! A PDU consists of a [`BasicHeader`], [`AdditionalHeaders`] for a SCSI Command, and a data segment. The values here
+//! hold only the header fields, and the data stays where the receiver put it. [`framing`] handles lengths, padding and
+//! digests. Reserved fields are sent as zeros and ignored on receipt, as section 11 requires. Reserved values in a used
+//! field are errors. No input causes a panic or an allocation larger than an extended CDB. `login` and `connection`
+//! interpret PDUs within a session.
 
 pub mod additional_header;
 pub mod asynchronous_message;
@@ -74,7 +72,7 @@ impl InitiatorPdu {
     pub fn parse(header: &BasicHeader, additional: &[u8]) -> Result<Self, PduError> {
         let opcode = Opcode::of_byte(header.opcode_byte()).ok_or(PduError::Opcode(header.opcode_byte()))?;
         if opcode != Opcode::ScsiCommand && !additional.is_empty() {
-            return Err(PduError::Additional("additional header on a PDU that has none"));
+            return Err(PduError::Additional("not allowed on this PDU"));
         }
         Ok(match opcode {
             Opcode::NopOut => Self::NopOut(NopOut::parse(header)),
@@ -138,18 +136,18 @@ impl TargetPdu {
     }
 }
 
-/// Why bytes are not a PDU.
+/// The reason why bytes are not a valid PDU.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PduError {
     /// Not an opcode of the sender's direction.
-    #[error("opcode {0:#04x} is not one that this side sends")]
+    #[error("opcode {0:#04x} is not valid in this direction")]
     Opcode(u8),
     /// A value that the standard reserves, in a field that is in use.
     #[error("{field} has the reserved value {value}")]
     Reserved {
         /// Name of the field in RFC 7143.
         field: &'static str,
-        /// What it held.
+        /// Its value.
         value: u32,
     },
     /// Fields that exclude each other.

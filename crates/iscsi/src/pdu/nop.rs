@@ -49,11 +49,11 @@ impl NopOut {
 pub struct NopIn {
     /// Logical unit, to be repeated in an answer.
     pub lun: [u8; 8],
-    /// Tag of the ping that it answers; reserved when the target asks by itself.
+    /// Tag of the ping that it answers; reserved if the target initiates.
     pub initiator_task_tag: InitiatorTaskTag,
     /// Tag to be repeated; reserved when no answer is wanted.
     pub target_transfer_tag: TargetTransferTag,
-    /// StatSN is taken only by an answer to a ping.
+    /// StatSN advances only in the answer to a ping.
     pub serials: ResponseSerials,
 }
 

@@ -12,11 +12,11 @@ pub struct ReadyToTransfer {
     pub initiator_task_tag: InitiatorTaskTag,
     /// Tag that the Data-Out PDUs repeat.
     pub target_transfer_tag: TargetTransferTag,
-    /// StatSN is the next one to be used: an R2T takes none.
+    /// StatSN is the next one to be used, because an R2T does not advance it.
     pub serials: ResponseSerials,
     /// R2TSN: number within the command, from 0.
     pub r2t_sn: u32,
-    /// Offset of what is wanted in the whole transfer, in bytes.
+    /// Offset of the requested data in the whole transfer, in bytes.
     pub buffer_offset: u32,
     /// Bytes wanted, at most MaxBurstLength.
     pub desired_data_transfer_length: u32,

@@ -6,7 +6,7 @@ use super::{InitiatorTaskTag, PduError, ResponseSerials};
 /// Reject. Its data segment is the header of the PDU refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reject {
-    /// Why.
+    /// The reason code.
     pub reason: RejectReason,
     /// StatSN, ExpCmdSN, MaxCmdSN.
     pub serials: ResponseSerials,

@@ -1,4 +1,4 @@
-//! Sequence numbers and tags of RFC 7143 section 4.2.2 and 11: what a 32-bit number means is its type.
+//! Sequence numbers and tags (RFC 7143 sections 4.2.2 and 11), each as its own 32-bit type.
 
 use super::header::BasicHeader;
 
@@ -8,13 +8,13 @@ use super::header::BasicHeader;
 pub struct SerialNumber(pub u32);
 
 impl SerialNumber {
-    /// The number `count` steps on.
+    /// The number `count` steps later.
     #[must_use]
     pub fn plus(self, count: u32) -> Self {
         Self(self.0.wrapping_add(count))
     }
 
-    /// The number one step on.
+    /// The next number.
     #[must_use]
     pub fn next(self) -> Self {
         self.plus(1)
@@ -56,7 +56,7 @@ impl TargetTransferTag {
 /// The three serial numbers that nearly every PDU of a target carries (bytes 24 to 35).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ResponseSerials {
-    /// StatSN: number of this response, or of the next where the PDU is none.
+    /// StatSN: the number of this response, or of the next one if the PDU is not a response.
     pub status_sn: SerialNumber,
     /// ExpCmdSN: the next command number that the target waits for.
     pub expected_command_sn: SerialNumber,

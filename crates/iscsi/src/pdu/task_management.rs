@@ -8,7 +8,7 @@ use super::{InitiatorTaskTag, PduError, ResponseSerials, SerialNumber};
 pub struct TaskManagementRequest {
     /// I bit.
     pub is_immediate: bool,
-    /// What is to be done.
+    /// The requested function.
     pub function: TaskManagementFunction,
     /// Logical unit, for the functions that act on one.
     pub lun: [u8; 8],
@@ -114,7 +114,7 @@ impl TaskManagementFunction {
 /// Task Management Function Response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskManagementResponse {
-    /// How it went.
+    /// The result.
     pub result: TaskManagementResult,
     /// Tag of the request.
     pub initiator_task_tag: InitiatorTaskTag,

@@ -1,4 +1,4 @@
-//! Every PDU there and back, cut off at every byte, and at the edges of its lengths.
+//! Round trips of every PDU, truncation at every byte, and extreme lengths.
 
 use super::framing::{append_pdu, check_headers};
 use super::header::MAXIMUM_DATA_SEGMENT_LENGTH;

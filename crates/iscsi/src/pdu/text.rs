@@ -8,15 +8,15 @@ use super::{InitiatorTaskTag, PduError, ResponseSerials, SerialNumber, TargetTra
 pub struct TextRequest {
     /// I bit.
     pub is_immediate: bool,
-    /// F bit: the initiator has said all that it wants to.
+    /// F bit: the initiator has no more text to send.
     pub is_final: bool,
     /// C bit: the text goes on in the next request.
     pub continues: bool,
-    /// Logical unit, repeated from the response that it goes on from.
+    /// Logical unit, copied from the response that it continues.
     pub lun: [u8; 8],
     /// Tag of the exchange.
     pub initiator_task_tag: InitiatorTaskTag,
-    /// Tag of the response that it goes on from, reserved for a new exchange.
+    /// Tag of the response that it continues; reserved for a new exchange.
     pub target_transfer_tag: TargetTransferTag,
     /// CmdSN.
     pub command_sn: SerialNumber,

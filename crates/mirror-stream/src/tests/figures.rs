@@ -1,12 +1,12 @@
-//! What a connection carries between two threads. `cargo test --release -p gemel-mirror-stream figures -- --ignored --nocapture`
-//! prints it, see `docs/benchmarks.md`.
+//! A benchmark of a connection between two threads; see `docs/benchmarks.md`. Run it with
+//! `cargo test --release -p gemel-mirror-stream figures -- --ignored --nocapture`.
 
 use std::collections::VecDeque;
 use std::sync::mpsc;
 
 use super::*;
 
-/// A replica on a thread of its own that answers every write, and counts.
+/// A replica on its own thread that acknowledges every write.
 struct Echo;
 
 struct EchoReceiver {
@@ -31,7 +31,7 @@ impl Incoming for EchoReceiver {
     }
 }
 
-/// Keeps so many writes in flight until all are answered.
+/// Keeps a fixed number of writes in flight until all are acknowledged.
 struct Load {
     link: RefCell<Option<Rc<dyn ReplicaLink>>>,
     blocks: u64,
@@ -79,7 +79,7 @@ impl MirrorHandler for Load {
     }
 }
 
-/// How often this thread has slept, and how long it has worked, in seconds.
+/// This thread's voluntary context switches, and its CPU time in seconds.
 fn thread_cost() -> (u64, f64) {
     let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
     let slept = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")).unwrap();

@@ -1,4 +1,4 @@
-//! One side of a mirror against messages by hand, and resyncs over a pair in memory.
+//! Tests each side of a mirror with hand-written messages, and resyncs on an in-memory pair.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use gemel_store_api::{BlockStore, Changes, Reach, StoreError};
 use gemel_testkit::memory_store::MemoryStore;
 use gemel_volume::device::BlockDevice;
 
-/// Plays the replica by hand: what was sent.
+/// Stands in for the replica and records the messages sent to it.
 struct Recorder(RefCell<Vec<ToReplica>>);
 
 impl ReplicaLink for Recorder {
@@ -214,7 +214,7 @@ fn a_resync_that_breaks_goes_on_where_it_was_and_keeps_to_its_limit() {
         pair.mirror.disconnected();
         pair.executor.run_for(Duration::from_millis(5)).unwrap();
         if turn == 1 {
-            // The replica starts anew, with what is on its record.
+            // The replica restarts from its saved metadata.
             pair.replicas = pair.set_back(volume.latest_version());
             resync.limit(Some(40_000_000));
         }
@@ -254,7 +254,7 @@ fn what_cannot_be_read_keeps_nothing_else_back() {
     let pair = Pair::new(20, Requirement::Local);
     let volume = pair.volume();
     let data = |fill: u8, blocks: usize| vec![AlignedBuf::copy_of(&vec![fill; blocks * BLOCK_SIZE]).freeze()];
-    // Of block 1 the replica has the same already, as if from a resync that was broken off.
+    // The replica already has the same data in block 1, as if from an interrupted resync.
     let older = Version { epoch: EPOCH - 1, sequence: 8 };
     pair.run(pair.there.append(VOLUME, older, vec![block(1, 1), block(2, 9)])).unwrap();
     pair.run(volume.write(0, data(1, 4))).unwrap();

@@ -1,4 +1,4 @@
-//! Blocks that one side can't read come from the other one, and never as something else than they are.
+//! Blocks that one node cannot read are repaired from the other node, and never with the wrong content.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn what_neither_has_or_a_replica_that_lacks_something_might_have_is_an_error() {
     pair.mirror.disconnected();
     pair.here.spoil(VOLUME, LOST);
     assert_eq!(pair.run(pair.mirror.read(VOLUME, LOST, 1)), Err(lost.clone()));
-    // While it is asked, the connection breaks.
+    // The connection breaks during the fetch.
     let pair = filled(3);
     pair.here.spoil(VOLUME, LOST);
     let reading = pair.mirror.read(VOLUME, LOST, 1);
@@ -98,7 +98,7 @@ pub(super) fn an_append_meanwhile_is_never_undone() {
     }
 }
 
-/// A pair with a snapshot, behind which all blocks but the last one were written anew.
+/// A pair with a snapshot, after which all blocks but the last were overwritten.
 fn with_history(seed: u64, is_older: bool) -> (Pair, Version) {
     let pair = Pair::new(seed, Requirement::Both);
     pair.is_older.set(is_older);
@@ -115,7 +115,7 @@ fn with_history(seed: u64, is_older: bool) -> (Pair, Version) {
     (pair, at)
 }
 
-/// What a snapshot shows of the eight blocks.
+/// The content of the eight blocks in a snapshot.
 fn shown(pair: &Pair, store: &impl SnapshotStore, at: Version) -> Result<Vec<u8>, StoreError> {
     let read = pair.run(store.read_at(VOLUME, at, BlockAddress(0), 8))?.concat();
     Ok(read.chunks(BLOCK_SIZE).map(|block| block[0]).collect())
@@ -127,7 +127,7 @@ fn assert_whole(pair: &Pair, store: &MemoryStore, at: Version) {
     assert_eq!(store.held_block_count(), 7, "nothing is there twice");
 }
 
-/// Of one block it is not known any more what it was; another one is still what the snapshot shows.
+/// One block's old content is no longer known. Another block is unchanged since the snapshot.
 #[test]
 pub(super) fn what_only_a_snapshot_shows_comes_from_the_other_one() {
     let lost = [(LOST, true), (BlockAddress(5), false), (BlockAddress(7), true)];
@@ -136,7 +136,7 @@ pub(super) fn what_only_a_snapshot_shows_comes_from_the_other_one() {
     };
     for seed in 0..30 {
         let (pair, at) = with_history(seed, false);
-        // The primary has lost it, and somebody reads the snapshot; or a scrub has found it.
+        // The primary has lost the block, and a read of the snapshot or a scrub finds that.
         spoil(&pair.here, at);
         assert_eq!(shown(&pair, &pair.mirror, at), Ok((10..18).collect()));
         assert_whole(&pair, &pair.here, at);
@@ -144,7 +144,7 @@ pub(super) fn what_only_a_snapshot_shows_comes_from_the_other_one() {
         lost.iter().for_each(|(address, _)| assert!(pair.run(pair.mirror.heal(*address))));
         assert_whole(&pair, &pair.here, at);
         assert_eq!(pair.mirror.healed(), (6, 0));
-        // The same of the replica, which nobody reads.
+        // The same on the replica, which serves no reads.
         spoil(&pair.there, at);
         lost.iter().for_each(|(address, _)| {
             assert!(!pair.run(pair.replicas.heal(VOLUME, *address)), "it is asked for")
@@ -156,7 +156,7 @@ pub(super) fn what_only_a_snapshot_shows_comes_from_the_other_one() {
     }
 }
 
-/// The primary has a block as it is now, and neither has what the snapshot shows of it, though that is the same.
+/// The primary has a block's current content. Neither node can read the block in the snapshot, although it is the same.
 #[test]
 fn a_block_that_only_the_snapshot_lacks_there_is_healed_as_it_is_now() {
     let (pair, at) = with_history(3, false);
@@ -170,7 +170,7 @@ fn a_block_that_only_the_snapshot_lacks_there_is_healed_as_it_is_now() {
     assert!(pair.events.borrow().len() == 1, "the stream goes on: {:?}", pair.events.borrow());
 }
 
-/// A snapshot shows the block too, and there is no room for it twice: it goes back to where it was.
+/// A snapshot shares the block, and there is no space for a second copy, so it is restored in place.
 #[test]
 fn a_block_comes_back_where_there_is_no_room_for_another_one() {
     let (pair, at) = with_history(4, false);
@@ -191,7 +191,7 @@ fn what_a_snapshot_shows_and_nobody_has_is_an_error() {
     pair.executor.run_for(Duration::from_millis(20)).unwrap();
     assert_eq!(shown(&pair, &*pair.there, at), lost);
     assert_eq!(pair.blocks(&pair.there, 8), [30, 31, 32, 33, 34, 35, 36, 17]);
-    // Nor is a replica asked that may lack something.
+    // A replica that may be incomplete is not asked either.
     let (pair, at) = with_history(2, false);
     pair.mirror.require(Requirement::Local);
     pair.mirror.disconnected();

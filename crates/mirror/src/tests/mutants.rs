@@ -1,6 +1,6 @@
-//! Random lives of a pair, and proof that they find bugs: each seeded bug of the mirror by some seed.
+//! Random runs of a pair, and proof that they find bugs: some seed finds each seeded bug of the mirror.
 //!
-//! `SEEDS=n` says how many seeds there are, `MUTANT=Name` takes one mutant.
+//! `SEEDS=n` sets the number of seeds, and `MUTANT=Name` selects one mutant.
 
 use super::super::mutant::{self, Mutant};
 use super::world::{Totals, run};
@@ -61,7 +61,7 @@ fn a_life_is_the_same_twice() {
 #[test]
 #[ignore = "takes minutes; make mutants runs it"]
 fn every_mutant_is_found() {
-    // Those about rollbacks and forces are found by the lives of the whole cluster: here is neither.
+    // This simulation has no rollbacks or forced promotions. The cluster simulator finds those mutants.
     let is_elsewhere = |mutant: &Mutant| {
         matches!(
             mutant,
@@ -75,8 +75,7 @@ fn every_mutant_is_found() {
     search::all_are_found("mirror", &mutants, |mutant| find(mutant, seeds(1500)));
 }
 
-/// What finds `mutant`. Those that real stores in one log make harmless
-/// are looked for by tests of their own.
+/// Finds a failure caused by `mutant`. Mutants that real single-log stores make harmless have dedicated tests.
 fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
     let directed = match mutant {
         Mutant::OldConfirmationCounts => {

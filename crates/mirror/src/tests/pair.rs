@@ -1,4 +1,4 @@
-//! Both ends of a mirror over stores in memory, with a stream that delays and breaks.
+//! Both sides of a mirror on in-memory stores, with a stream that delays messages and breaks.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -35,11 +35,11 @@ pub(super) struct Pair {
     pub(super) mirror: Mirror<MemoryStore>,
     pub(super) events: Rc<RefCell<Vec<MirrorEvent>>>,
     pub(super) sequence: Cell<u64>,
-    /// The two ends speak as an older release does.
+    /// Both sides use the protocol of an older release.
     pub(super) is_older: Cell<bool>,
 }
 
-/// Promises and records in memory.
+/// In-memory promises and replica metadata.
 pub(super) struct Promises {
     pub(super) epoch: Cell<u32>,
     pub(super) latest: Cell<Version>,
@@ -88,7 +88,7 @@ impl Fence for Promises {
     }
 }
 
-/// One stream. What is under way when it breaks is lost.
+/// One stream. Messages in flight are lost when it breaks.
 struct Wire {
     to_replica: UnboundedSender<ToReplica>,
     is_broken: Rc<Cell<bool>>,
@@ -171,7 +171,7 @@ impl Pair {
         is_broken
     }
 
-    /// A replica that lost what it got lately.
+    /// A replica that has lost its latest writes.
     pub(super) fn set_back(&self, latest: Version) -> Replicas<MemoryStore> {
         self.fence.latest.set(latest);
         Replicas::new(self.there.clone(), self.fence.clone(), self.fence.clone(), self.world.clone())
@@ -304,7 +304,7 @@ fn a_replica_ahead_of_its_primary_in_one_epoch_is_refused() {
     assert_eq!(*pair.events.borrow(), [lost]);
 }
 
-/// What the sequence of a joiner's messages is, with the replica's answers.
+/// The sequence of messages to a joining replica, and its replies.
 #[test]
 fn alone_it_needs_nobody_and_a_joiner_gets_what_is_new() {
     let pair = Pair::new(3, Requirement::Local);
@@ -404,7 +404,7 @@ fn a_full_stream_makes_appends_wait_and_drops_none() {
     let is_broken = pair.connect();
     pair.executor.run_for(Duration::from_millis(5)).unwrap();
     assert_eq!(*pair.events.borrow(), [MirrorEvent::Streaming]);
-    // The other side takes its time.
+    // The replica is slow.
     pair.there.set_offline(false);
     let waiting: Vec<_> = (0..40).map(|n| pair.append(n, 1)).collect();
     is_broken.set(true);
@@ -493,7 +493,7 @@ pub(super) fn what_a_replica_refused_is_not_there() {
     let refused = pair.append(1, 2);
     pair.executor.run_for(Duration::from_millis(5)).unwrap();
     assert!(matches!(pair.events.borrow().last(), Some(MirrorEvent::ReplicaLost { .. })));
-    // It goes on alone, and is acknowledged.
+    // The primary runs solo and acknowledges writes.
     pair.mirror.disconnected();
     pair.mirror.require(Requirement::Local);
     assert_eq!(pair.run(refused), Ok(()));

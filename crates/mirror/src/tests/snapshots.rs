@@ -1,4 +1,4 @@
-//! Snapshots over a pair in memory: the same cut on both, resyncs with history, the kept state.
+//! Snapshots on an in-memory pair: identical content on both nodes, resyncs with history, and the pre-resync snapshot.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,9 +17,9 @@ use gemel_volume::device::BlockDevice;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 use gemel_volume::{SnapshotError, Volume, take_group_snapshot};
 
-/// Blocks that the tests look at.
+/// Number of blocks that the tests check.
 const BLOCKS: u64 = 12;
-/// Those of a hole that is much more than a chunk of a resync.
+/// Blocks in a hole that is much larger than a resync chunk.
 const WIDE: u64 = 20_000;
 
 type Served = Volume<Mirror<MemoryStore>>;
@@ -57,7 +57,7 @@ impl Pair {
         store.snapshots(VOLUME).unwrap().iter().map(|entry| entry.version).collect()
     }
 
-    /// Brings the replica up to date.
+    /// Resyncs the replica.
     fn resync(&self, volume: &Served, common_point: impl Fn(Version) -> Version) -> ResyncProgress {
         self.connect();
         self.executor.run_for(Duration::from_millis(5)).unwrap();
@@ -68,7 +68,7 @@ impl Pair {
         resync.progress()
     }
 
-    /// Both have the same snapshots, and see the same in them and now.
+    /// Both nodes have the same snapshots, and the same content in every view.
     fn assert_equal(&self) {
         let list = self.list(&self.here);
         assert_eq!(list, self.list(&self.there));
@@ -82,7 +82,7 @@ impl Pair {
         assert_eq!(runs(&self.here), runs(&self.there));
     }
 
-    /// Both have data in the same of many blocks, in each snapshot and now.
+    /// Over a large range, both nodes have the same blocks mapped in every view.
     fn assert_equally_mapped(&self) {
         let (stores, first) = ([&self.here, &self.there], BlockAddress(0));
         for at in self.list(&self.here) {
@@ -94,19 +94,19 @@ impl Pair {
         assert_eq!(here, there);
     }
 
-    /// The replica's store takes the next snapshot that comes late.
+    /// Prepares the replica's store to accept the next late snapshot.
     fn prepare(&self) {
         assert!(!self.there.takes_late_snapshots(VOLUME), "it has to be prepared first");
     }
 
-    /// What the replica alone has, from an older epoch: void.
+    /// Adds a divergent write from an older epoch to the replica only.
     fn append_there(&self, sequence: u64, write: BlockWrite) {
         let version = Version { epoch: EPOCH - 1, sequence };
         self.run(self.there.append(VOLUME, version, vec![write])).unwrap();
         self.fence.latest.set(version);
     }
 
-    /// What both have from before.
+    /// Adds earlier writes to both nodes.
     fn append_on_both(&self, sequence: u64, writes: &[BlockWrite]) {
         let version = Version { epoch: EPOCH - 1, sequence };
         for store in [&self.here, &self.there] {
@@ -194,7 +194,7 @@ pub(super) fn a_replica_that_was_away_gets_the_history() {
         pair.append_on_both(7, &[block(1, 14)]);
         pair.append_on_both(8, &[statement("dropped")]);
         pair.append_on_both(9, &[block(2, 15)]);
-        // Void: blocks of all kinds, and a snapshot.
+        // Divergent: blocks of all kinds, and a snapshot.
         pair.append_there(10, block(3, 90));
         pair.append_there(11, statement("void"));
         pair.append_there(12, block(4, 91));
@@ -215,7 +215,7 @@ pub(super) fn a_replica_that_was_away_gets_the_history() {
         assert_eq!(pair.view(&pair.there, first)[..8], [10, 14, 15, 13, 0, 20, 21, 0]);
         assert_eq!(pair.view(&pair.there, second)[..8], [22, 14, 15, 13, 0, 20, 0, 0]);
         assert_eq!(pair.list(&pair.there).len(), 3);
-        // Twice in history, twice void, twice in the second stage, twice now.
+        // Two blocks each in history, divergent, in the second stage, and in the current view.
         assert!(progress.copied_blocks <= 8, "{progress:?}");
     }
 }
@@ -355,7 +355,7 @@ fn a_long_write_that_a_wide_copy_has_waited_for_stays() {
     pair.append_on_both(9, &[block(5, 1), block(7000, 1)]);
     let volume = pair.volume();
     pair.run(volume.unmap(0, WIDE)).unwrap();
-    // The resync sees nothing but the hole, and then its lock stands behind the write's.
+    // The resync sees only the hole, and its lock then queues behind the write's.
     let held = pair.run(volume.hold(1000..1001)).unwrap();
     let (world, written, there) = (pair.world.clone(), volume.clone(), pair.there.clone());
     pair.world.spawn(Box::pin(async move { written.write(1000, data(3, 200)).await.unwrap() }));
@@ -391,7 +391,8 @@ fn a_snapshot_whose_dropping_is_void_is_filled_again() {
     }
 }
 
-/// The source has a snapshot that it took alone before it was deposed, older than what the replica has set aside.
+/// The source has a snapshot that it took solo before it was deposed. It is older than the replica's set-aside
+/// snapshot.
 #[test]
 pub(super) fn what_is_set_aside_stays_what_it_is() {
     for seed in 0..10 {
@@ -407,7 +408,7 @@ pub(super) fn what_is_set_aside_stays_what_it_is() {
         assert_eq!(pair.view(&pair.there, at(13))[..4], [1, 1, 0, 0]);
         pair.prepare();
         let volume = pair.volume();
-        // Numbers go on behind those that were given away.
+        // Sequence numbers continue after those already assigned.
         (4..9).for_each(|fill| pair.write(&volume, 5, fill));
         pair.resync(&volume, kept);
         assert_eq!(pair.view(&pair.there, at(13))[..4], [1, 1, 0, 0]);
@@ -416,7 +417,7 @@ pub(super) fn what_is_set_aside_stays_what_it_is() {
     }
 }
 
-/// The replica is being brought up to date: what it has, it has through a version before the snapshot.
+/// The replica is resyncing, and is complete only through a version before the snapshot.
 #[test]
 pub(super) fn what_only_a_snapshot_showed_comes_back_when_its_dropping_is_void() {
     let pair = Pair::new(13, Requirement::Local);
@@ -434,7 +435,7 @@ pub(super) fn what_only_a_snapshot_showed_comes_back_when_its_dropping_is_void()
     pair.assert_equal();
 }
 
-/// The source has forgotten a hole, which the replica once had; then the snapshot goes that told of it.
+/// The source has forgotten a hole that the replica once had. Then the snapshot that recorded it is deleted.
 #[test]
 fn what_the_source_forgot_is_void_in_a_snapshot_that_is_filled_again() {
     let pair = Pair::new(12, Requirement::Local);
@@ -462,7 +463,8 @@ fn what_the_source_forgot_is_void_in_a_snapshot_that_is_filled_again() {
     pair.assert_equal();
 }
 
-/// The source's list comes in two parts. To drop what the first one lacks would undo what the store has prepared.
+/// The source's list arrives in two parts. Deleting the snapshots that the first lacks would undo the store's
+/// preparation.
 #[test]
 fn nothing_is_dropped_before_every_late_snapshot_is_taken() {
     let pair = Pair::new(14, Requirement::Local);
@@ -565,7 +567,7 @@ fn a_group_is_cut_at_one_moment_or_not_at_all() {
         Duration::from_secs(1),
     ));
     assert_eq!(closed, Err(SnapshotError::Closed));
-    // Nobody confirms: it is taken back.
+    // The replica does not acknowledge, so the snapshot is withdrawn.
     let pair = Pair::new(10, Requirement::Both);
     let volume = pair.volume();
     let runtime = pair.world.clone();

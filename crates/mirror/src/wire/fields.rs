@@ -1,4 +1,4 @@
-//! The fields of the mirror's messages as bytes: versions, changes, coverages, lists of snapshots, reasons.
+//! Encodes and decodes the fields of mirror messages: versions, writes, coverage, snapshot lists and failure reasons.
 
 use bytes::Bytes;
 
@@ -47,7 +47,7 @@ pub(super) fn put_snapshots(
     }
 }
 
-/// Which snapshots a list is about, and the list, which is the rest of the header.
+/// The range of versions that a list covers, and the list, which fills the rest of the header.
 pub(super) type SnapshotList = (Option<Version>, Option<Version>, Vec<SnapshotEntry>);
 
 pub(super) fn read_snapshots(fields: &mut Reader<'_>) -> Result<SnapshotList, WireError> {
@@ -66,7 +66,7 @@ pub(super) fn read_snapshots(fields: &mut Reader<'_>) -> Result<SnapshotList, Wi
     Ok((after, through, list))
 }
 
-/// Appends the changes; their data.
+/// Appends the writes to the header, and returns their data.
 pub(super) fn put_writes(header: &mut Vec<u8>, writes: &[BlockWrite]) -> Vec<Bytes> {
     let mut pieces = Vec::with_capacity(writes.len());
     for write in writes {
@@ -110,7 +110,7 @@ pub(super) fn put_writes(header: &mut Vec<u8>, writes: &[BlockWrite]) -> Vec<Byt
     pieces
 }
 
-/// The changes are the rest of the header, and use up the data.
+/// Decodes writes, which must use up the rest of the header and all of the data.
 pub(super) fn read_writes(fields: &mut Reader<'_>, mut data: Bytes) -> Result<Vec<BlockWrite>, WireError> {
     let mut writes = Vec::with_capacity(fields.remaining() / LEAST_CHANGE_BYTES);
     let mut end = 0;
@@ -168,7 +168,7 @@ pub(super) fn read_writes(fields: &mut Reader<'_>, mut data: Bytes) -> Result<Ve
     Ok(writes)
 }
 
-/// The taking or dropping of a snapshot, if that is what the tag says.
+/// Decodes a snapshot creation or deletion, if the tag is one of those.
 pub(super) fn read_snapshot(tag: u8, fields: &mut Reader<'_>) -> Result<Option<BlockWrite>, WireError> {
     Ok(match tag {
         SNAPSHOT => {
@@ -183,7 +183,7 @@ pub(super) fn read_snapshot(tag: u8, fields: &mut Reader<'_>) -> Result<Option<B
     })
 }
 
-/// A block with its checksum, or nothing.
+/// Decodes an optional block with its checksum.
 pub(super) fn read_block(fields: &mut Reader<'_>) -> Result<Option<Bytes>, WireError> {
     if fields.remaining() == 0 {
         return Ok(None);
@@ -323,8 +323,8 @@ const SNAPSHOT: u8 = 2;
 const SNAPSHOT_DROPPED: u8 = 3;
 const SHARED: u8 = 4;
 const UNREADABLE: u8 = 5;
-/// The same, without a checksum.
+/// An unreadable block whose checksum is unknown.
 const UNKNOWN: u8 = 6;
 const LEAST_CHANGE_BYTES: usize = 1 + 8 + 4;
-/// No volume reaches as far.
+/// Larger than any volume.
 const MOST_BLOCKS: u64 = 1 << 48;

@@ -1,13 +1,13 @@
-//! The mirror's messages as bytes: what travels in the `bytes` fields of a stream.
+//! The wire format of mirror messages, which are carried in the `bytes` fields of a stream.
 //!
-//! A message is a header, then the data of its blocks, 4096 bytes each. The header is: version of the
-//! format (1), kind, length of the header in bytes (u32), volume (u32), epoch (u32) and number (u64) of the
-//! stream, and the kind's own fields, all little-endian. Data is neither copied on the way out nor on the
-//! way in. Each block's checksum is the one that the volume computed over the host's data; decoding checks
-//! it, so what came is what the host wrote.
+//! A message is a header followed by the data of its blocks, 4096 bytes each. The header has the format version (one
+//! byte), the kind, the header length in bytes (u32), the volume (u32), the stream's epoch (u32) and number (u64), and
+//! the fields of that kind, all little-endian. Data is not copied when encoding or decoding. Each block carries the
+//! checksum that the volume computed over the host's data. Decoding verifies it, so the data received is what the host
+//! wrote.
 //!
-//! Decoding never panics, allocates no more than a small multiple of what it was given, and accepts
-//! nothing that the mirror could not be told: changes ascend and are disjoint, coverages are sound.
+//! Decoding never panics, allocates at most a small multiple of the input size, and accepts only messages that are
+//! valid for the mirror: writes are ascending and disjoint, and coverage is well formed.
 
 mod fields;
 #[cfg(test)]
@@ -21,25 +21,25 @@ use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BlockAddress, VolumeId};
 
-/// Why bytes are no message.
+/// The reason why a message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// They end early.
+    /// The message is truncated.
     #[error(transparent)]
     CutShort(#[from] CutShort),
-    /// They are of a version of the format that this release does not know.
-    #[error("mirror messages of format {0}; this release knows format 2")]
+    /// This release does not support the format version.
+    #[error("mirror messages of format {0} are not supported; this release supports format 2")]
     UnknownFormat(u8),
-    /// A field has a value that it can't have.
-    #[error("a malformed mirror message")]
+    /// A field has an invalid value.
+    #[error("malformed mirror message")]
     Malformed,
-    /// A block is not what its checksum says.
+    /// A block does not match its checksum.
     #[error("block {} arrived damaged", .0.0)]
     Damaged(BlockAddress),
 }
 
 impl ToReplica {
-    /// The message in pieces: its header, then the data of its blocks.
+    /// Encodes the message in pieces: the header, then the data of its blocks.
     #[must_use]
     pub fn encode(&self) -> Vec<Bytes> {
         let (volume, stream) = self.belongs_to();
@@ -107,10 +107,10 @@ impl ToReplica {
         pieces
     }
 
-    /// Reads a message.
+    /// Decodes a message.
     ///
     /// # Errors
-    /// When it is none.
+    /// If the bytes are not a valid message.
     pub fn decode(bytes: &Bytes) -> Result<Self, WireError> {
         let Opened { kind, volume, stream, mut fields, data } = open(bytes)?;
         let fields = &mut fields;
@@ -164,7 +164,7 @@ impl ToReplica {
 }
 
 impl FromReplica {
-    /// The message.
+    /// Encodes the message.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let (volume, stream) = self.belongs_to();
@@ -213,10 +213,10 @@ impl FromReplica {
         finish(header)
     }
 
-    /// Reads a message.
+    /// Decodes a message.
     ///
     /// # Errors
-    /// When it is none.
+    /// If the bytes are not a valid message.
     pub fn decode(bytes: &Bytes) -> Result<Self, WireError> {
         let Opened { kind, volume, stream, mut fields, data } = open(bytes)?;
         let fields = &mut fields;
@@ -247,7 +247,7 @@ impl FromReplica {
     }
 }
 
-/// A message with the common part of its header read.
+/// A message whose common header fields have been read.
 struct Opened<'a> {
     kind: u8,
     volume: VolumeId,
@@ -285,7 +285,7 @@ fn open(bytes: &Bytes) -> Result<Opened<'_>, WireError> {
     Ok(Opened { kind, volume, stream, fields, data: bytes.slice(length..) })
 }
 
-/// The message, if nothing is left over.
+/// Returns the message if no bytes are left over.
 fn close<T>(fields: &Reader<'_>, is_data_used: bool, message: T) -> Result<T, WireError> {
     if fields.remaining() == 0 && is_data_used { Ok(message) } else { Err(WireError::Malformed) }
 }

@@ -1,4 +1,4 @@
-//! What is encoded is decoded again, and damage is noticed.
+//! Messages survive a round trip, and corruption is detected.
 
 use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;

@@ -1,4 +1,4 @@
-//! The `[floating]` section: addresses that the serving node holds.
+//! The `[floating]` section: IP addresses that follow the serving node.
 
 use std::net::IpAddr;
 
@@ -10,17 +10,17 @@ use serde::Deserialize;
 pub struct FloatingConfig {
     /// Name of the network interface.
     pub interface: String,
-    /// Addresses with the length of their prefix, `192.0.2.10/24`.
+    /// Addresses in CIDR notation, such as `192.0.2.10/24`.
     pub addresses: Vec<Address>,
 }
 
-/// An address with the length of its prefix.
+/// An IP address with its prefix length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Address {
     /// The address.
     pub ip: IpAddr,
-    /// Bits of its prefix.
+    /// Prefix length in bits.
     pub prefix: u8,
 }
 
@@ -41,7 +41,7 @@ impl TryFrom<String> for Address {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is not an address with its prefix, such as 192.0.2.10/24");
+        let wrong = || format!("{text:?} is not an address with a prefix length, such as 192.0.2.10/24");
         let (ip, prefix) = text.split_once('/').ok_or_else(wrong)?;
         let ip: IpAddr = ip.parse().map_err(|_| wrong())?;
         let most = if ip.is_ipv4() { 32 } else { 128 };

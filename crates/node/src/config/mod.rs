@@ -1,7 +1,7 @@
 //! The configuration of `gemeld`: `/etc/gemel/gemeld.toml`.
 //!
-//! Every value is checked while it is read, so an error names the line, and a [`Config`] that exists
-//! is one that the daemon can start from. `deploy/gemeld.toml` documents each key; a test parses it.
+//! Values are validated during parsing, so errors name the line and the daemon can start from any [`Config`].
+//! `deploy/gemeld.toml` documents each key, and a test parses it.
 
 pub mod floating;
 pub mod snapshots;
@@ -23,8 +23,9 @@ use crate::syslog::Receiver;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::SeatKind;
 use gemel_peer::settings::PeerSettings;
+use gemel_service::config::{ConfigFile, LoadError};
 
-/// Where the configuration is looked for when no other place is given.
+/// Default path of the configuration file.
 pub const DEFAULT_PATH: &str = "/etc/gemel/gemeld.toml";
 
 /// The whole configuration.
@@ -33,17 +34,17 @@ pub const DEFAULT_PATH: &str = "/etc/gemel/gemeld.toml";
 pub struct Config {
     /// Name of this node.
     pub node: NodeName,
-    /// Name of the cluster, a part of every target's iSCSI name.
+    /// Name of the cluster. It is part of every target's iSCSI name.
     pub cluster: ClusterName,
-    /// Directory of the node's own records: volumes, access, reservations, events. Never in the pool.
+    /// Directory for the node's own state: volumes, access lists, reservations and events. Must not be in the pool.
     #[serde(default = "default_state_dir")]
     pub state_dir: PathBuf,
     /// Disks and memory of the pool.
     pub pool: PoolConfig,
-    /// The other node and the witness; a single node has none.
+    /// The other node and the witness. Absent on a single node.
     #[serde(default)]
     pub pair: Option<PeerSettings>,
-    /// How long a node of a pair waits for the other one.
+    /// Mirroring and failover timeouts.
     #[serde(default)]
     pub timeouts: TimeoutsConfig,
     /// The iSCSI target.
@@ -58,10 +59,10 @@ pub struct Config {
     /// The event log.
     #[serde(default)]
     pub events: EventsConfig,
-    /// Stopping.
+    /// Shutdown behaviour.
     #[serde(default)]
     pub shutdown: ShutdownConfig,
-    /// Addresses that the node which serves holds, for hosts that know one path only.
+    /// Floating addresses, for hosts without multipath.
     #[serde(default)]
     pub floating: Option<FloatingConfig>,
     /// Commands before and after snapshots.
@@ -70,7 +71,7 @@ pub struct Config {
     /// The UPS of this node's room.
     #[serde(default)]
     pub ups: Option<UpsConfig>,
-    /// The site's directory, whose users may sign in to the console.
+    /// The LDAP directory whose users may sign in to the console.
     #[serde(default)]
     pub ldap: Option<LdapConfig>,
 }
@@ -81,47 +82,47 @@ pub struct Config {
 pub struct PoolConfig {
     /// Block devices or files.
     pub disks: Vec<PathBuf>,
-    /// The file with the keys under which disks are encrypted; new ones are in the clear without it.
+    /// The key file for disk encryption. Without it, new disks are unencrypted.
     #[serde(default)]
     pub key_file: Option<PathBuf>,
-    /// How disk I/O is done.
+    /// The disk I/O engine.
     #[serde(default)]
     pub engine: EngineChoice,
-    /// How long the data thread keeps looking for completions before it sleeps while I/O is in
-    /// flight, in microseconds; 0 never spins.
+    /// How long the data plane polls for completions before it sleeps while I/O is in flight, in microseconds. 0
+    /// disables polling.
     #[serde(default = "default_spin_us")]
     pub spin_us: Bounded<0, 1000>,
-    /// How full the pool is when hosts are warned, in percent of its capacity; or that of the other node, or the volume's quota.
+    /// Usage at which hosts are warned, in percent. Applies to this pool, the other node's pool and the volume's quota.
     #[serde(default = "default_soft_threshold_percent")]
     pub soft_threshold_percent: Bounded<1, 99>,
-    /// Tells the disks which segments are free.
+    /// Discards free segments on the disks.
     #[serde(default)]
     pub discard: bool,
-    /// How often all of the pool is read and verified, in days; 0 only when asked.
+    /// Days between automatic scrubs. 0 disables them.
     #[serde(default = "default_scrub_interval_days")]
     pub scrub_interval_days: Bounded<0, 365>,
-    /// Takes disks that are not to be trusted out of service while a spare waits and all others are well.
+    /// Replaces a failing disk with a spare, provided that all other disks are healthy.
     #[serde(default = "default_retire_failing_disks")]
     pub retire_failing_disks: bool,
-    /// Puts together what lies scattered on the disks while hosts write little.
+    /// Defragments the pool while the write load is low.
     #[serde(default = "default_defragment")]
     pub defragment: bool,
-    /// Memory for the map of what lies where.
+    /// Memory for the block map.
     #[serde(default = "default_map_memory")]
     pub map_memory: ByteSize,
-    /// How long a start waits for disks of the pool that are not there yet.
+    /// How long startup waits for missing pool disks.
     #[serde(default = "default_wait_for_disks_s")]
     pub wait_for_disks_s: Bounded<0, 3600>,
-    /// How long writes wait for a silent disk before it is failed.
+    /// How long writes wait for an unresponsive disk before it is marked failed.
     #[serde(default = "default_disk_timeout_s")]
     pub disk_timeout_s: Bounded<5, 600>,
 }
 
-/// How disk I/O is done.
+/// The disk I/O engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EngineChoice {
-    /// io_uring where the kernel permits it, else threads.
+    /// io_uring if the kernel permits it, otherwise threads.
     #[default]
     Auto,
     /// io_uring, or refuse to start.
@@ -136,7 +137,7 @@ pub enum EngineChoice {
 pub struct IscsiConfig {
     /// Addresses and ports to listen on.
     pub portals: Vec<SocketAddr>,
-    /// Commands that a session may have outstanding.
+    /// Maximum number of outstanding commands per session.
     pub queue_depth: Bounded<1, 1024>,
     /// Header digests.
     pub header_digest: Digest,
@@ -144,39 +145,39 @@ pub struct IscsiConfig {
     pub data_digest: Digest,
     /// Refuses initiators for which no CHAP secret is set.
     pub require_chap: bool,
-    /// Sessions in all, those for discovery apart.
+    /// Maximum number of sessions, excluding discovery sessions.
     pub max_sessions: Bounded<1, 65536>,
-    /// Connections that have not finished their login yet.
+    /// Maximum number of connections that are still logging in.
     pub max_logins_in_progress: Bounded<1, 65536>,
-    /// How long a login may take.
+    /// Login timeout.
     pub login_timeout_s: Bounded<1, 600>,
-    /// Quiet time after which an initiator is pinged.
+    /// Idle time after which an initiator is pinged.
     pub keepalive_interval_s: Bounded<1, 3600>,
-    /// How long it may take to answer.
+    /// How long the initiator has to answer the ping.
     pub keepalive_timeout_s: Bounded<1, 3600>,
-    /// Memory for commands and their data, all sessions together.
+    /// Memory for commands and their data, shared by all sessions.
     pub memory: ByteSize,
-    /// Whether a host may have a volume served by the other node, by SET TARGET PORT GROUPS.
+    /// Whether a host may move a volume to the other node with SET TARGET PORT GROUPS.
     pub explicit_alua: bool,
-    /// Portals at which a login is sent to the other node when that serves the volume: for hosts without multipath.
+    /// Portals that redirect a login to the other node if that node serves the volume. For hosts without multipath.
     pub redirecting_portals: Vec<SocketAddr>,
-    /// The portal of the other node that it is sent to.
+    /// The other node's portal, to which logins are redirected.
     pub redirect_to: Option<SocketAddr>,
-    /// Whether discovery at this node names the portals of the other one, too.
+    /// Whether discovery on this node also returns the other node's portals.
     pub discover_both_nodes: bool,
     /// TCP congestion control of the connections; the system's default when absent.
     pub congestion_control: Option<String>,
 }
 
-/// How CRC-32C digests (RFC 7143 section 13.1) are agreed on.
+/// How CRC-32C digests (RFC 7143 section 13.1) are negotiated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Digest {
-    /// As the initiator likes best.
+    /// Follow the initiator's preference.
     Allow,
-    /// Wherever the initiator can.
+    /// Use digests whenever the initiator supports them.
     Prefer,
-    /// Never.
+    /// Never use digests.
     Refuse,
 }
 
@@ -184,7 +185,7 @@ pub enum Digest {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ManagementConfig {
-    /// Socket file of the gRPC service for the machine's own administrator.
+    /// Unix socket of the gRPC service, for the local administrator.
     pub socket: PathBuf,
 }
 
@@ -192,13 +193,13 @@ pub struct ManagementConfig {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsoleConfig {
-    /// Addresses and ports of the console, the REST API and `/metrics`; none switches them off.
+    /// Addresses and ports of the console, the REST API and `/metrics`. An empty list disables them.
     pub listen: Vec<SocketAddr>,
-    /// Whether it is protected by TLS.
+    /// Whether to use TLS.
     pub tls: bool,
-    /// The site's certificate with those that it needs besides, as PEM; the node makes its own when absent.
+    /// The site's certificate chain, as PEM. If absent, the node generates its own certificate.
     pub certificate: Option<PathBuf>,
-    /// Its key.
+    /// The certificate's private key.
     pub key: Option<PathBuf>,
     /// Who may read `/metrics` and `/health` without signing in.
     pub open_metrics: OpenMetrics,
@@ -208,9 +209,9 @@ pub struct ConsoleConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OpenMetrics {
-    /// Whoever is on this machine.
+    /// Clients on this machine.
     Local,
-    /// Whoever reaches the port.
+    /// Any client that can reach the port.
     Everyone,
     /// Nobody.
     Nobody,
@@ -220,9 +221,9 @@ pub enum OpenMetrics {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EventsConfig {
-    /// How many of the newest events are kept.
+    /// Number of events to keep.
     pub keep: Bounded<100, 1_000_000>,
-    /// Where they are sent besides.
+    /// Syslog servers that also receive the events.
     pub syslog: Vec<Receiver>,
 }
 
@@ -230,7 +231,7 @@ pub struct EventsConfig {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ShutdownConfig {
-    /// How long initiators get to log out and commands to end before connections are closed.
+    /// How long initiators get to log out, and commands to complete, before connections are closed.
     pub drain_timeout_ms: Bounded<0, 60_000>,
 }
 
@@ -258,7 +259,8 @@ impl Default for IscsiConfig {
 }
 
 impl IscsiConfig {
-    /// Where a login that came by this address is sent when the other node serves the volume; none where hosts have multipath.
+    /// Where to redirect a login that arrived at `reached` if the other node serves the volume. `None` for portals that
+    /// do not redirect, as used by hosts with multipath.
     #[must_use]
     pub fn redirection_at(&self, reached: SocketAddr) -> Option<SocketAddr> {
         let is_named = |named: &SocketAddr| {
@@ -334,64 +336,89 @@ fn default_spin_us() -> Bounded<0, 1000> {
     Bounded(100)
 }
 
-/// Why there is no configuration.
+/// Failure to load the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file can't be read.
-    #[error("cannot read the configuration {path}: {source}; name another place with --config")]
+    /// The file cannot be read.
+    #[error("cannot read the configuration {path}: {source}; use --config to specify another file")]
     Read {
         /// The file.
         path: PathBuf,
         /// Cause.
         source: std::io::Error,
     },
-    /// The file is not a configuration; the source names line and key.
-    #[error("in the configuration {path}: {source}")]
+    /// The file has a syntax error, an unknown key or an invalid value. The source names the line and key.
+    #[error("invalid configuration {path}: {source}")]
     Parse {
         /// The file.
         path: PathBuf,
         /// Line, key and cause.
         source: Box<toml::de::Error>,
     },
-    /// Each value is possible, but not all of them together.
-    #[error("in the configuration {path}: {reason}")]
+    /// The values are valid individually but conflict with each other.
+    #[error("invalid configuration {path}: {reason}")]
     Conflict {
         /// The file.
         path: PathBuf,
-        /// What contradicts what.
+        /// A description of the conflict.
         reason: String,
     },
 }
 
-impl Config {
-    /// Reads and checks the file at `path`.
-    pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        Self::parse(path, &text)
-    }
-
-    /// Checks the text of the file at `path`.
-    pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        let config: Self = toml::from_str(text)
-            .map_err(|source| ConfigError::Parse { path: path.to_owned(), source: Box::new(source) })?;
-        match config.conflict() {
-            Some(reason) => Err(ConfigError::Conflict { path: path.to_owned(), reason }),
-            None => Ok(config),
+impl ConfigError {
+    fn new(path: &Path, error: LoadError) -> Self {
+        let path = path.to_owned();
+        match error {
+            LoadError::Read(source) => Self::Read { path, source },
+            LoadError::Parse(source) => Self::Parse { path, source },
+            LoadError::Conflict(reason) => Self::Conflict { path, reason },
         }
     }
+}
 
+impl Config {
+    /// Reads and validates the file at `path`.
+    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+        gemel_service::config::load(path).map_err(|error| ConfigError::new(path, error))
+    }
+
+    /// Parses and validates `text`. `path` is used in error messages.
+    pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
+        gemel_service::config::parse(text).map_err(|error| ConfigError::new(path, error))
+    }
+
+    /// The floating addresses, for hosts without multipath.
+    #[must_use]
+    pub fn floating_addresses(&self) -> Vec<IpAddr> {
+        let addresses = self.floating.iter().flat_map(|floating| &floating.addresses);
+        addresses.map(|address| address.ip).collect()
+    }
+
+    /// The iSCSI login timeout.
+    #[must_use]
+    pub fn login_timeout(&self) -> Duration {
+        Duration::from_secs(self.iscsi.login_timeout_s.get())
+    }
+
+    /// How long a shutdown waits for initiators and commands.
+    #[must_use]
+    pub fn drain_timeout(&self) -> Duration {
+        Duration::from_millis(self.shutdown.drain_timeout_ms.get())
+    }
+}
+
+impl ConfigFile for Config {
     fn conflict(&self) -> Option<String> {
         if self.pool.disks.is_empty() {
-            return Some("pool.disks is empty: name the disks of the pool".to_owned());
+            return Some("pool.disks is empty: list the disks of the pool".to_owned());
         }
         if self.iscsi.portals.is_empty() {
-            return Some("iscsi.portals is empty: name at least one ADDRESS:PORT".to_owned());
+            return Some("iscsi.portals is empty: specify at least one ADDRESS:PORT".to_owned());
         }
         if self.iscsi.redirecting_portals.is_empty() != self.iscsi.redirect_to.is_none() {
             return Some(
-                "iscsi.redirecting_portals and iscsi.redirect_to belong together: which portals send logins on, and \
-                 where to"
+                "iscsi.redirecting_portals and iscsi.redirect_to must be set together: the portals that redirect \
+                 logins, and the portal that they redirect to"
                     .to_owned(),
             );
         }
@@ -400,13 +427,13 @@ impl Config {
         }
         let console = &self.console;
         if console.certificate.is_some() != console.key.is_some() {
-            return Some("console.certificate and console.key belong together".to_owned());
+            return Some("console.certificate and console.key must be set together".to_owned());
         }
         if console.certificate.is_some() && !console.tls {
-            return Some("console.certificate is of no use with console.tls = false".to_owned());
+            return Some("console.certificate cannot be used with console.tls = false".to_owned());
         }
         if self.floating.is_some() && self.pair.is_none() {
-            return Some("floating: a single node has nobody to hand its addresses to".to_owned());
+            return Some("floating: floating addresses require a pair; this is a single node".to_owned());
         }
         if !self.management.socket.is_absolute() {
             return Some("management.socket is not an absolute path".to_owned());
@@ -416,7 +443,7 @@ impl Config {
         }
         let disks = &self.pool.disks;
         if let Some(twice) = first_repeated(disks.iter()) {
-            return Some(format!("pool.disks names {} twice", twice.display()));
+            return Some(format!("pool.disks lists {} twice", twice.display()));
         }
         let conflict = self.pair.as_ref().and_then(|pair| pair.conflict(&self.node, SeatKind::Node));
         if let Some(reason) = conflict {
@@ -427,26 +454,7 @@ impl Config {
         let members = self.pair.iter().flat_map(|pair| &pair.listen);
         let others = self.console.listen.iter().chain(members).chain(&mirror);
         first_repeated(portals.chain(others).filter(|address| address.port() != 0))
-            .map(|address| format!("{address} is to be listened on twice"))
-    }
-
-    /// Addresses that float, for hosts that know one path only.
-    #[must_use]
-    pub fn floating_addresses(&self) -> Vec<IpAddr> {
-        let addresses = self.floating.iter().flat_map(|floating| &floating.addresses);
-        addresses.map(|address| address.ip).collect()
-    }
-
-    /// How long a login may take.
-    #[must_use]
-    pub fn login_timeout(&self) -> Duration {
-        Duration::from_secs(self.iscsi.login_timeout_s.get())
-    }
-
-    /// How long a stop waits for initiators and commands.
-    #[must_use]
-    pub fn drain_timeout(&self) -> Duration {
-        Duration::from_millis(self.shutdown.drain_timeout_ms.get())
+            .map(|address| format!("listen address {address} is configured twice"))
     }
 }
 
@@ -480,13 +488,13 @@ impl TryFrom<SizeText> for ByteSize {
     }
 }
 
-/// A whole number from `MIN` to `MAX`.
+/// An integer from `MIN` to `MAX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "i64")]
 pub struct Bounded<const MIN: u64, const MAX: u64>(u64);
 
 impl<const MIN: u64, const MAX: u64> Bounded<MIN, MAX> {
-    /// A number within the bounds, as a default is.
+    /// A number that is known to be within the bounds, such as a default. Panics otherwise.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         assert!(MIN <= number && number <= MAX);
@@ -571,7 +579,7 @@ mod tests {
         let unsaid = gemel_peer::settings::PeerAddress { mirror: Vec::new(), ..config.peers[0].clone() };
         assert_eq!(config.peers[0].mirror_addresses(), unsaid.mirror_addresses(), "the default is shown");
         let error = parse(&text.replace("192.0.2.1:3263", "192.0.2.1:3261")).unwrap_err();
-        assert!(error.contains("192.0.2.1:3261 is to be listened on twice"), "{error}");
+        assert!(error.contains("192.0.2.1:3261 is configured twice"), "{error}");
         let error = parse(&text.replace("name = \"b\"", "name = \"a\"")).unwrap_err();
         assert!(error.contains("pair: two members have the same name"), "{error}");
     }
@@ -619,10 +627,13 @@ mod tests {
         let cases = [
             (SMALLEST.replace("/dev/y", "/dev/x"), "twice"),
             (SMALLEST.replace("\"/dev/x\", \"/dev/y\"", ""), "empty"),
-            (format!("{SMALLEST}[console]\nlisten = [\"[::]:3260\"]\n"), "listened on twice"),
+            (format!("{SMALLEST}[console]\nlisten = [\"[::]:3260\"]\n"), "configured twice"),
             (format!("{SMALLEST}[management]\nsocket = \"gemeld.sock\"\n"), "absolute"),
-            (format!("{SMALLEST}[console]\ncertificate = \"/x\"\n"), "belong together"),
-            (format!("{SMALLEST}[console]\ntls = false\ncertificate = \"/x\"\nkey = \"/y\"\n"), "of no use"),
+            (format!("{SMALLEST}[console]\ncertificate = \"/x\"\n"), "must be set together"),
+            (
+                format!("{SMALLEST}[console]\ntls = false\ncertificate = \"/x\"\nkey = \"/y\"\n"),
+                "cannot be used with",
+            ),
             (format!("{SMALLEST}[iscsi]\nportals = []\n"), "iscsi.portals"),
         ];
         for (text, what) in cases {

@@ -1,4 +1,4 @@
-//! The `[snapshots]` section: the site's commands before and after snapshots.
+//! The `[snapshots]` section: commands that run before and after a snapshot.
 
 use serde::Deserialize;
 
@@ -8,11 +8,11 @@ use crate::config::Bounded;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SnapshotsConfig {
-    /// Command before snapshots.
+    /// The pre-snapshot command.
     pub before: Vec<String>,
-    /// Command after them.
+    /// The post-snapshot command.
     pub after: Vec<String>,
-    /// How long each may take.
+    /// Timeout of each command.
     pub limit_s: Bounded<1, 600>,
 }
 

@@ -1,4 +1,4 @@
-//! `[timeouts]`: how long a node of a pair waits for the other one.
+//! The `[timeouts]` section: how long a node of a pair waits for the other node.
 
 use std::time::Duration;
 
@@ -11,27 +11,27 @@ use gemel_pair::Patience;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TimeoutsConfig {
-    /// Silence of the replica after which the primary goes on alone.
+    /// How long the primary waits for an unresponsive replica before it suspends mirroring.
     pub replica_ms: Bounded<500, 20_000>,
-    /// Silence of the primary after which the replica takes over.
+    /// How long the replica waits for an unresponsive primary before it fails over.
     pub takeover_ms: Bounded<1000, 25_000>,
 }
 
 impl TimeoutsConfig {
-    /// These, with the timeouts that can't be set.
+    /// These timeouts, combined with those that are not configurable.
     #[must_use]
     pub fn patience(&self) -> Patience {
         let [replica, primary] = [self.replica_ms.get(), self.takeover_ms.get()].map(Duration::from_millis);
         Patience { replica, primary, ..Patience::LAN }
     }
 
-    /// What is wrong with them together.
+    /// Describes a conflict between the two timeouts, if there is one.
     pub(super) fn conflict(&self) -> Option<String> {
         let least = self.replica_ms.get() + MARGIN_MS;
         (self.takeover_ms.get() < least).then(|| {
             format!(
-                "timeouts.takeover_ms has to be at least {least}, {MARGIN_MS} more than timeouts.replica_ms: when only the link \
-                 between the nodes fails, the node that serves must decide first"
+                "timeouts.takeover_ms must be at least {least} ({MARGIN_MS} more than timeouts.replica_ms), so that the \
+                 primary decides first when only the link between the nodes fails"
             )
         })
     }

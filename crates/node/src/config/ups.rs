@@ -11,25 +11,25 @@ use crate::upsd::UpsAddress;
 pub struct UpsConfig {
     /// The UPS of this node's room.
     pub name: UpsAddress,
-    /// How often it is asked.
+    /// Polling interval.
     #[serde(default = "default_poll_s")]
     pub poll_s: Bounded<1, 60>,
-    /// At this charge its battery counts as nearly empty; 0 leaves that to the UPS.
+    /// Charge at which the battery counts as low. 0 leaves the decision to the UPS.
     #[serde(default = "default_low_charge_percent")]
     pub low_charge_percent: Bounded<0, 99>,
-    /// With this time left too; 0 leaves that to the UPS.
+    /// Remaining runtime at which the battery counts as low. 0 leaves the decision to the UPS.
     #[serde(default = "default_low_runtime_s")]
     pub low_runtime_s: Bounded<0, 86_400>,
-    /// Command that has hosts stop, before both nodes end.
+    /// Command that shuts down the hosts before both nodes stop.
     #[serde(default)]
     pub warn_hosts: Vec<String>,
-    /// How long that may take.
+    /// Timeout of that command.
     #[serde(default = "default_warn_hosts_s")]
     pub warn_hosts_s: Bounded<1, 86_400>,
-    /// Command that switches the machine off, when the node has ended.
+    /// Command that powers off the machine after the node has stopped.
     #[serde(default)]
     pub after_stop: Vec<String>,
-    /// How long there has to be power before a node that ended for want of it begins again.
+    /// How long mains power must be back before a node that stopped for a power failure starts again.
     #[serde(default = "default_resume_after_s")]
     pub resume_after_s: Bounded<0, 86_400>,
 }

@@ -1,10 +1,10 @@
-//! The tokens that a node has given out: one file, beside its other records.
+//! The token store: the join tokens that a node has issued, in one file in its state directory.
 //!
-//! Guarantees: a token opens its seat to one key. Who asks again with the same key, because the answer was lost, gets
-//! an answer again; another one is told that the token was used. What is told has been recorded before. A new token for
-//! a seat ends the older ones. Secrets are not kept, only their digests, which are compared in constant time.
+//! Guarantees: a token admits one key as one member. A retry with the same key (after a lost response) succeeds again;
+//! any other key is told that the token has been used. Each use is recorded before the response is sent. A new token
+//! for a member revokes the older ones. Only digests of secrets are stored, and they are compared in constant time.
 //!
-//! Expiry is counted by this node's clock alone, so it does not matter what the clock of the other machine says.
+//! Expiry uses only this node's clock, so the clock of the joining machine does not matter.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,70 +17,76 @@ use super::token::Secret;
 use crate::authority::{MemberKey, write_secret};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
+use gemel_message::{Message, ToMessage, message};
 
-/// File of the book in a node's state directory.
+/// The token store's file name in a node's state directory.
 pub const BOOK_NAME: &str = "join-tokens.json";
-/// How long a token is good for unless said otherwise.
+/// The default lifetime of a token.
 pub const DEFAULT_VALIDITY: Duration = Duration::from_secs(24 * 3600);
 
-/// The book, by its file.
+/// The token store.
 #[derive(Clone, Debug)]
 pub struct TokenBook {
     path: PathBuf,
 }
 
-/// The seat that a token is for.
+/// The member that a token is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seat {
-    /// Its name.
+    /// The member's name.
     pub name: NodeName,
-    /// What it is.
+    /// Node or witness.
     pub kind: SeatKind,
 }
 
-/// Why a token does not open a seat. The text says what to do.
+/// Why a token is rejected. The message says what to do.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum BookError {
-    /// No such secret.
-    #[error(
-        "the join token is not known here: a newer one for the same machine ends it, and it is known only to the node that made it"
-    )]
+    /// No token has this secret.
     Unknown,
-    /// Too old.
-    #[error("the join token for {name} has expired: make another one with `gemel cluster token {name}`")]
+    /// The token has expired.
     Expired {
-        /// Whom it was for.
+        /// The member that the token was issued for.
         name: NodeName,
     },
-    /// Another key came before.
-    #[error(
-        "the join token for {name} was used already, by another machine or before this one was set up anew: make \
-         another one with `gemel cluster token {name}`"
-    )]
+    /// The token has been used with a different key.
     Used {
-        /// Whom it was for.
+        /// The member that the token was issued for.
         name: NodeName,
     },
-    /// It is for another seat.
-    #[error("the join token is for {}: it does not fit {}", seat(.is), seat(.asked))]
+    /// The token is for a different member.
     OtherSeat {
-        /// What it is for.
+        /// The member that the token was issued for.
         is: Seat,
-        /// What was asked for.
+        /// The member that was requested.
         asked: Seat,
     },
-    /// The file.
-    #[error("the record of join tokens {path} cannot be used: {reason}")]
+    /// The file could not be read or written.
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         reason: String,
     },
 }
 
-fn seat(seat: &Seat) -> String {
-    format!("{} {}", seat.kind, seat.name)
+impl ToMessage for BookError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::Unknown => message!("join-token-unknown"),
+            Self::Expired { name } => message!("join-token-expired", name),
+            Self::Used { name } => message!("join-token-used", name),
+            Self::OtherSeat { is, asked } => message!(
+                "join-token-other-member",
+                name = is.name,
+                is_witness = is.kind == SeatKind::Witness,
+                requested = asked.name,
+                requested_witness = asked.kind == SeatKind::Witness,
+            ),
+            Self::File { path, reason } => message!("join-token-store-failed", path = path.display(), reason),
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize, Default)]
@@ -100,13 +106,13 @@ struct Entry {
 }
 
 impl TokenBook {
-    /// The book of the node with this state directory.
+    /// The token store in this state directory.
     #[must_use]
     pub fn of(state_dir: &Path) -> Self {
         Self { path: state_dir.join(BOOK_NAME) }
     }
 
-    /// Enters a new token, in place of others for the same seat. Only one process at a time does so.
+    /// Adds a token, replacing any others for the same member. Only one process at a time may call this.
     ///
     /// # Errors
     /// [`BookError::File`].
@@ -119,7 +125,7 @@ impl TokenBook {
     ) -> Result<(), BookError> {
         let mut pages = self.read()?;
         pages.tokens.retain(|entry| entry.name != seat.name);
-        // What has long expired need not be explained any more.
+        // Forget tokens that expired long ago.
         pages.tokens.retain(|entry| entry.expires_unix_ms.saturating_add(REMEMBERED_MS) > now_unix_ms);
         let validity_ms = u64::try_from(validity.as_millis()).unwrap_or(u64::MAX);
         pages.tokens.push(Entry {
@@ -132,7 +138,7 @@ impl TokenBook {
         self.write(&pages)
     }
 
-    /// Uses a token for a seat, with a key.
+    /// Redeems a token for a member and its key.
     ///
     /// # Errors
     /// [`BookError`].
@@ -145,7 +151,7 @@ impl TokenBook {
     ) -> Result<(), BookError> {
         let mut pages = self.read()?;
         let digest: [u8; 32] = Sha256::digest(secret).into();
-        // All are compared, so that the time tells nothing.
+        // Compare all entries, so that timing reveals nothing.
         let is_it = |entry: &Entry| bool::from(entry.secret.ct_eq(&digest));
         let found = pages.tokens.iter().map(is_it).collect::<Vec<_>>().iter().position(|is| *is);
         let entry = found.and_then(|index| pages.tokens.get_mut(index)).ok_or(BookError::Unknown)?;
@@ -167,23 +173,23 @@ impl TokenBook {
 
     fn read(&self) -> Result<Pages, BookError> {
         match std::fs::read(&self.path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| self.failed(&error)),
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| self.failed(Message::plain(error))),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Pages::default()),
-            Err(error) => Err(self.failed(&error)),
+            Err(error) => Err(self.failed(Message::plain(error))),
         }
     }
 
     fn write(&self, pages: &Pages) -> Result<(), BookError> {
-        let text = serde_json::to_string(pages).map_err(|error| self.failed(&error))?;
-        write_secret(&self.path, &text).map_err(|error| self.failed(&error))
+        let text = serde_json::to_string(pages).map_err(|error| self.failed(Message::plain(error)))?;
+        write_secret(&self.path, &text).map_err(|error| self.failed(error.to_message()))
     }
 
-    fn failed(&self, error: &dyn std::error::Error) -> BookError {
-        BookError::File { path: self.path.clone(), reason: error.to_string() }
+    fn failed(&self, reason: Message) -> BookError {
+        BookError::File { path: self.path.clone(), reason: reason.into() }
     }
 }
 
-/// How long a token that has expired is still known.
+/// How long an expired token is still reported as expired, rather than unknown.
 const REMEMBERED_MS: u64 = 30 * 24 * 3600 * 1000;
 
 #[cfg(test)]
@@ -208,7 +214,7 @@ mod tests {
         book.enter(&w, &for_w, 1000, Duration::from_secs(60)).unwrap();
 
         let other_role = book.redeem(&for_w.0, &b, &first, 2000);
-        assert!(other_role.unwrap_err().to_string().contains("for witness w: it does not fit node b"));
+        assert!(other_role.unwrap_err().to_string().contains("for witness w, not for node b"));
         let other_role = book.redeem(&for_b.0, &seat("b", SeatKind::Witness), &first, 2000);
         assert!(matches!(other_role, Err(BookError::OtherSeat { .. })));
         assert_eq!(book.redeem(&[1; 15], &b, &first, 2000), Err(BookError::Unknown));

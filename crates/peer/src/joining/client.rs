@@ -1,4 +1,4 @@
-//! The joining machine's side: asks the node that made the token.
+//! The client side of joining: contacts the node that issued the token.
 
 use std::time::Duration;
 
@@ -19,48 +19,48 @@ use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::ClusterUuid;
 
-/// What a machine gets that joins.
+/// What a machine receives when it joins.
 pub struct Joined {
     /// Name of the cluster.
     pub cluster: ClusterName,
-    /// Its identity.
+    /// The cluster's UUID.
     pub uuid: ClusterUuid,
-    /// Certificate of its authority.
+    /// The CA certificate.
     pub authority_certificate: String,
     /// Certificate of this machine.
     pub certificate: String,
-    /// Key of the authority, for a node.
+    /// The CA key; only nodes receive it.
     pub authority_key: Option<String>,
-    /// The seat of this machine.
+    /// This member.
     pub own: PeerAddress,
-    /// The others.
+    /// The other members.
     pub peers: Vec<PeerAddress>,
 }
 
 /// Why a machine could not join. The text says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The node does not answer.
+    /// The node is unreachable.
     #[error(
-        "cannot reach {0}; check that gemeld is running there (systemctl status gemeld), and that no firewall is in \
-         the way, then repeat this command"
+        "cannot reach {0}; check that gemeld is running there (systemctl status gemeld) and that no firewall blocks \
+         the port, then run this command again"
     )]
     Unreachable(String),
-    /// Somebody else does.
+    /// A machine from a different cluster responded.
     #[error(
-        "{0} does not belong to the cluster that the join token is for (its certificate is of another authority): \
-         nothing was sent to it. Check the address, and that the token is of this cluster"
+        "{0} does not belong to the cluster that issued the join token (its certificate is from a different CA); \
+         nothing was sent to it. Check the address, and that the token is for this cluster"
     )]
     OtherCluster(String),
-    /// The node refuses.
+    /// The node rejected the request.
     #[error("{0}")]
     Refused(String),
-    /// The node's answer makes no sense.
-    #[error("the answer of the node cannot be used: {0}; use the same version of gemel on both")]
+    /// The node's response is invalid.
+    #[error("invalid response from the node: {0}; use the same version of gemel on both machines")]
     BadAnswer(&'static str),
 }
 
-/// Shows the token to the node that made it, at the first of its addresses that answers.
+/// Presents the token to the node that issued it, at the first of its addresses that responds.
 ///
 /// # Errors
 /// [`JoinError`].
@@ -87,7 +87,7 @@ pub async fn join(token: &JoinToken, key: &MemberKey) -> Result<Joined, JoinErro
             JoinError::Unreachable(reason)
         }
         tonic::Code::Unimplemented => JoinError::Refused(
-            "the node does not know joining: use the same version of gemel on all machines".to_owned(),
+            "the node does not support joining: use the same version of gemel on all machines".to_owned(),
         ),
         _ => JoinError::Refused(status.message().to_owned()),
     })?;
@@ -96,7 +96,7 @@ pub async fn join(token: &JoinToken, key: &MemberKey) -> Result<Joined, JoinErro
 
 async fn connect(token: &JoinToken) -> Result<Channel, JoinError> {
     let anchor = token.authority.trust_anchor(token.cluster);
-    let anchor = anchor.map_err(|_| JoinError::BadAnswer("its authority has no usable key"))?;
+    let anchor = anchor.map_err(|_| JoinError::BadAnswer("the CA key in the token is invalid"))?;
     let tls = ClientTlsConfig::new()
         .trust_anchor(anchor)
         .domain_name(any_node_name(token.cluster))
@@ -110,7 +110,7 @@ async fn connect(token: &JoinToken) -> Result<Channel, JoinError> {
             Ok(Ok(channel)) => return Ok(channel),
             Ok(Err(error)) if is_distrust(&error) => strangers.push(address.clone()),
             Ok(Err(error)) => failures.push(format!("{address} ({})", root_cause(&error))),
-            Err(_) => failures.push(format!("{address} (no answer)")),
+            Err(_) => failures.push(format!("{address} (timed out)")),
         }
     }
     match strangers.is_empty() {
@@ -119,18 +119,19 @@ async fn connect(token: &JoinToken) -> Result<Channel, JoinError> {
     }
 }
 
-/// Checks the answer of a node that has proved to be one of the cluster.
+/// Validates the response of a node that has been authenticated as part of the cluster.
 fn read(token: &JoinToken, answer: JoinResponse) -> Result<Joined, JoinError> {
     let bad = |what: &'static str| move || JoinError::BadAnswer(what);
     if answer.cluster_uuid != token.cluster.to_string() {
-        return Err(JoinError::BadAnswer("it is of another cluster"));
+        return Err(JoinError::BadAnswer("it is from a different cluster"));
     }
     check_authority(token, &answer.authority_certificate)
-        .ok_or_else(bad("the certificate of the authority is not that of the token"))?;
+        .ok_or_else(bad("the CA certificate does not match the token"))?;
     check_certificate(token, &answer.certificate).ok_or_else(bad("the certificate is for another member"))?;
     let mut seats = Vec::new();
     for seat in &answer.seats {
-        let name: NodeName = seat.name.parse().map_err(|_| JoinError::BadAnswer("a member has no name"))?;
+        let name: NodeName =
+            seat.name.parse().map_err(|_| JoinError::BadAnswer("a member name is invalid"))?;
         let (addresses, mirror) = (seat.addresses.clone(), seat.mirror.clone());
         let witness = seat.kind() == WireKind::Witness;
         seats.push(PeerAddress { name, addresses, mirror, witness });
@@ -138,7 +139,10 @@ fn read(token: &JoinToken, answer: JoinResponse) -> Result<Joined, JoinError> {
     let own = seats.iter().position(|seat| seat.name == token.name && seat.kind() == token.kind);
     let own = seats.remove(own.ok_or_else(bad("this machine is not among the members"))?);
     Ok(Joined {
-        cluster: answer.cluster_name.parse().map_err(|_| JoinError::BadAnswer("the cluster has no name"))?,
+        cluster: answer
+            .cluster_name
+            .parse()
+            .map_err(|_| JoinError::BadAnswer("the cluster name is invalid"))?,
         uuid: token.cluster,
         authority_certificate: answer.authority_certificate,
         certificate: answer.certificate,
@@ -164,6 +168,6 @@ fn check_certificate(token: &JoinToken, pem: &str) -> Option<()> {
     certificate.valid_dns_names().any(|valid| valid == name).then_some(())
 }
 
-/// How long a node may take to answer.
+/// The timeout for connecting, and for the response.
 const PATIENCE: Duration = Duration::from_secs(10);
 const MOST_ANSWER_BYTES: usize = 1 << 20;

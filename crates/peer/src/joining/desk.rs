@@ -1,4 +1,4 @@
-//! The node's side of joining: makes tokens, and certificates for those who bring them.
+//! The join service on a node: issues tokens, and certificates to machines that present one.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -23,86 +23,93 @@ use crate::tls::fingerprint;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::node::KeyFingerprint;
+use gemel_message::{Message, ToMessage, message};
 
-/// Makes tokens and takes them.
+/// Issues and redeems join tokens.
 pub struct Desk {
     setup: DeskSetup,
     book: TokenBook,
     started: Instant,
-    // A lock because calls come at once and the book is a file: each reads and writes it as one.
+    // A lock because requests are concurrent, and each must read and write the token file as one step.
     guard: Mutex<Guard>,
 }
 
-/// What a desk has to know.
+/// The configuration of the join service.
 pub struct DeskSetup {
     /// Name of the cluster.
     pub cluster: ClusterName,
-    /// The node whose desk it is.
+    /// The name of this node.
     pub own: NodeName,
-    /// As its configuration says it.
+    /// The node's peer settings.
     pub settings: PeerSettings,
-    /// Where its records are.
+    /// The node's state directory.
     pub state_dir: PathBuf,
-    /// Told what has happened.
+    /// Receives the service's events.
     pub report: Box<dyn Fn(DeskEvent) + Send + Sync>,
 }
 
-/// What happens at a desk, for the event log.
+/// An event of the join service, for the event log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeskEvent {
-    /// A certificate was given.
+    /// A certificate was issued.
     Joined {
-        /// For this seat.
+        /// The member that joined.
         name: NodeName,
-        /// To a machine at this address.
+        /// The client's address.
         from: IpAddr,
     },
-    /// A token was refused.
+    /// A token was rejected.
     Refused {
-        /// Of a machine at this address.
+        /// The client's address.
         from: IpAddr,
-        /// Why.
+        /// Why the token was rejected.
         reason: String,
     },
 }
 
-/// Why no token could be made, or none was taken. The text says what to do.
+/// An error in issuing or redeeming a token. The message says what to do.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.to_message())]
 pub enum DeskError {
-    /// There is no such seat.
-    #[error("the configuration of {own} names no other member {name}: [[pair.peers]] says who they are")]
+    /// No such member is configured.
     NoSuchSeat {
-        /// The node that was asked.
+        /// The node that received the request.
         own: NodeName,
-        /// Whom it does not know.
+        /// The requested member.
         name: NodeName,
     },
-    /// The other machine could not call.
-    #[error(
-        "pair.listen in the configuration of {0} names no address that another machine could call: name the node's own \
-         addresses there instead of 0.0.0.0 or [::]"
-    )]
+    /// The node has no address that another machine could connect to.
     NoAddress(NodeName),
-    /// The system.
-    #[error("the system gives no random bytes: {0}")]
+    /// The random number generator failed.
     Random(getrandom::Error),
-    /// The authority.
-    #[error("{0}; the authority's key is on both nodes, so ask the other one")]
+    /// The CA could not be loaded.
     Authority(#[from] AuthorityError),
-    /// The book.
+    /// The token store failed, or rejected the token.
     #[error(transparent)]
     Book(#[from] BookError),
 }
 
+impl ToMessage for DeskError {
+    fn to_message(&self) -> Message {
+        match self {
+            Self::NoSuchSeat { own, name } => message!("join-member-not-configured", node = own, name),
+            Self::NoAddress(node) => message!("join-no-listen-address", node),
+            Self::Random(error) => message!("peer-random-failed", error),
+            Self::Authority(error) => message!("join-ca-unavailable", error),
+            Self::Book(error) => error.to_message(),
+        }
+    }
+}
+
 impl Desk {
-    /// The desk of a node.
+    /// Creates the join service of a node.
     #[must_use]
     pub fn new(setup: DeskSetup) -> Self {
         let book = TokenBook::of(&setup.state_dir);
         Self { setup, book, started: Instant::now(), guard: Mutex::default() }
     }
 
-    /// Makes a token for a member of the configuration. An older one for it is void from now on.
+    /// Issues a token for a configured member. This revokes any older token for that member.
     ///
     /// # Errors
     /// [`DeskError`].
@@ -119,7 +126,7 @@ impl Desk {
         let mut secret = Secret([0; 16]);
         getrandom::fill(&mut secret.0).map_err(DeskError::Random)?;
         let seat = Seat { name: name.clone(), kind: peer.kind() };
-        let _turn = self.turn();
+        let _lock = self.turn();
         self.book.enter(&seat, &secret, unix_ms(), validity)?;
         let (cluster, kind) = (settings.cluster_uuid, peer.kind());
         Ok(JoinToken { cluster, authority, secret, kind, name: name.clone(), addresses })
@@ -128,30 +135,32 @@ impl Desk {
     fn join(&self, request: &JoinRequest, from: IpAddr) -> Result<JoinResponse, Status> {
         let DeskSetup { cluster, settings, report, .. } = &self.setup;
         if request.protocol_version != JOINING_PROTOCOL {
-            return Err(Status::failed_precondition(format!(
-                "{} speaks version {} of joining and this machine version {}: use the same version of gemel on both",
-                self.setup.own, JOINING_PROTOCOL, request.protocol_version
+            return Err(Status::failed_precondition(message!(
+                "join-version-mismatch",
+                node = self.setup.own,
+                version = JOINING_PROTOCOL,
+                requested = request.protocol_version,
             )));
         }
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let mut guard = self.turn();
         if !guard.may_try(from, now_ms) {
-            return Err(Status::resource_exhausted(
-                "there were too many wrong join tokens from this address: wait a minute",
-            ));
+            return Err(Status::resource_exhausted(message!("join-rate-limited")));
         }
         let name: NodeName = request.name.parse().map_err(|error| invalid(&error))?;
         let kind = match request.kind() {
             WireKind::Node => SeatKind::Node,
             WireKind::Witness => SeatKind::Witness,
-            WireKind::Unspecified => return Err(Status::invalid_argument("it is neither node nor witness")),
+            WireKind::Unspecified => {
+                return Err(Status::invalid_argument(message!("member-kind-unspecified")));
+            }
         };
         let key = MemberKey::from_bytes(&request.public_key).map_err(|error| invalid(&error))?;
         let seat = Seat { name: name.clone(), kind };
         if let Err(error) = self.book.redeem(&request.secret, &seat, &key, unix_ms()) {
             let is_guess = error == BookError::Unknown;
             if !is_guess || guard.handle_wrong(from, now_ms) {
-                report(DeskEvent::Refused { from, reason: error.to_string() });
+                report(DeskEvent::Refused { from, reason: error.to_message().into() });
             }
             return Err(match error {
                 BookError::File { .. } => Status::internal(error.to_string()),
@@ -176,7 +185,7 @@ impl Desk {
         })
     }
 
-    /// The authority.
+    /// Loads the CA.
     ///
     /// # Errors
     /// [`DeskError::Authority`].
@@ -214,23 +223,23 @@ impl Desk {
     }
 
     fn turn(&self) -> MutexGuard<'_, Guard> {
-        // Counts of guesses are whole at any time.
+        // A panic cannot leave the counts inconsistent.
         self.guard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The service for those who have no certificate yet.
+/// The gRPC service for machines that have no certificate yet.
 pub struct JoiningService {
-    /// Who decides.
+    /// Handles the requests.
     pub desk: Arc<Desk>,
-    /// Has the cluster know the machine by its key, before it gets its certificate.
+    /// Records the machine's key in the control state before the machine receives its certificate.
     pub record: RecordKey,
 }
 
-/// Records the key of a member. An error is for people.
+/// Records the key of a member. An error is a message for the administrator.
 pub type RecordKey = Arc<dyn Fn(NodeName, SeatKind, KeyFingerprint) -> Recorded + Send + Sync>;
 
-/// What comes of that.
+/// The result of recording a key.
 pub type Recorded = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 #[tonic::async_trait]
@@ -240,14 +249,14 @@ impl Joining for JoiningService {
             .extensions()
             .get::<TlsConnectInfo<TcpConnectInfo>>()
             .and_then(|info| info.get_ref().remote_addr())
-            .ok_or_else(|| Status::internal("a connection without an address"))?;
+            .ok_or_else(|| Status::internal(message!("join-no-remote-address")))?;
         let answer = self.desk.join(request.get_ref(), from.ip().to_canonical())?;
         let request = request.get_ref();
         let name: NodeName = request.name.parse().map_err(|error| invalid(&error))?;
         let kind = if request.kind() == WireKind::Witness { SeatKind::Witness } else { SeatKind::Node };
         let certificate = CertificateDer::from_pem_slice(answer.certificate.as_bytes()).ok();
         let key = certificate.as_ref().and_then(fingerprint);
-        let key = key.ok_or_else(|| Status::internal("the new certificate cannot be read"))?;
+        let key = key.ok_or_else(|| Status::internal(message!("join-certificate-unreadable")))?;
         (self.record)(name, kind, key).await.map_err(Status::unavailable)?;
         Ok(Response::new(answer))
     }

@@ -1,15 +1,15 @@
-//! Guesses of join tokens, counted by where they come from.
+//! Rate limiting of invalid join tokens, per source address.
 //!
-//! A secret has 128 random bits, so guessing is hopeless at any rate; this keeps those who try from taking this
-//! machine's time and from filling its event log. Who guesses elsewhere does not keep out who knows.
+//! A secret has 128 random bits, so it cannot be guessed at any rate. The limit only keeps such attempts from using up
+//! this machine's time and filling its event log. Attempts from one address do not lock out other addresses.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// Counts wrong tokens.
+/// Counts invalid tokens.
 #[derive(Debug, Default)]
 pub struct Guard {
-    /// Wrong ones in the present minute of each address, and when that began.
+    /// For each address, the failures in the current period and the period's start.
     wrong: BTreeMap<IpAddr, (u32, u64)>,
 }
 
@@ -23,11 +23,11 @@ impl Guard {
         !counted
     }
 
-    /// A wrong one came. True when it is the first that will be the last for a while.
+    /// Counts an invalid token. Returns true if the address has just reached its limit.
     pub fn handle_wrong(&mut self, from: IpAddr, now_ms: u64) -> bool {
         self.wrong.retain(|_, (_, since_ms)| now_ms < since_ms.saturating_add(PERIOD_MS));
         if self.wrong.len() >= MOST_ADDRESSES && !self.wrong.contains_key(&from) {
-            // From so many at once: whoever was first is let go.
+            // Too many addresses: evict the first.
             self.wrong.pop_first();
         }
         let (count, _) = self.wrong.entry(from).or_insert((0, now_ms));
@@ -36,7 +36,7 @@ impl Guard {
     }
 }
 
-/// Wrong tokens that an address may send in a period.
+/// Maximum invalid tokens from one address in a period.
 pub const MOST_WRONG: u32 = 5;
 const PERIOD_MS: u64 = 60_000;
 const MOST_ADDRESSES: usize = 1024;

@@ -1,12 +1,12 @@
-//! How a machine becomes a member: it shows a [token](token::JoinToken), and gets a certificate for a key of its own.
+//! Joining a cluster: a machine presents a [token](token::JoinToken) and receives a certificate for its own key.
 //!
-//! The machine connects to the node that made the token, verifies that it has a certificate of the authority that the
-//! token names, and sends the token's secret with its public key. The [desk] checks the secret against the
-//! [book](book::TokenBook) and answers with the certificate, the authority's certificate, and who is in the cluster; a node
-//! gets the authority's key too. Private keys of members are in no message.
+//! The machine connects to the node that issued the token, verifies the node's certificate against the CA named in the
+//! token, and sends the token's secret with its public key. The [join service](desk::Desk) checks the secret against
+//! the [token store](book::TokenBook) and returns the certificate, the CA certificate and the list of members. A node
+//! also receives the CA key. The private keys of members are never transmitted.
 //!
-//! Guarantees: a seat is given to one key a token; asking again with that key is answered again, so joining can be
-//! repeated when it was interrupted anywhere. Left to others: files on the machine that joins (the command line).
+//! Guarantees: each token admits one key. A retry with the same key succeeds, so an interrupted join can always be
+//! repeated. Left to others: writing the files on the joining machine (the command line).
 
 pub mod book;
 pub mod client;
@@ -14,5 +14,5 @@ pub mod desk;
 pub mod guard;
 pub mod token;
 
-/// Version of the service for joining.
+/// The version of the join protocol.
 pub const JOINING_PROTOCOL: u32 = 1;

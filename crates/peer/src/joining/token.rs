@@ -1,7 +1,7 @@
-//! A join token: what an administrator carries from the first node to the machine that is to join.
+//! A join token, which an administrator copies from the first node to the joining machine.
 //!
-//! It names the seat that it is for, where to ask, the authority that is to be trusted there, and a secret that works
-//! once. A token that was cut off or mistyped is recognised without asking anybody.
+//! It contains the member's name and role, the addresses to contact, the CA to trust, and a single-use secret. A
+//! checksum detects a truncated or mistyped token offline.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,20 +16,20 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::ClusterUuid;
 
-/// What a token says.
+/// The contents of a token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// The cluster.
     pub cluster: ClusterUuid,
-    /// Its authority.
+    /// The public key of the cluster's CA.
     pub authority: AuthorityKey,
     /// The secret.
     pub secret: Secret,
-    /// What it is for.
+    /// Node or witness.
     pub kind: SeatKind,
-    /// Whom it is for.
+    /// The member that the token is for.
     pub name: NodeName,
-    /// Where to ask: HOST:PORT, the preferred one first.
+    /// The issuing node's addresses as HOST:PORT, preferred first.
     pub addresses: Vec<String>,
 }
 
@@ -38,7 +38,7 @@ pub struct JoinToken {
 pub struct Secret(pub [u8; 16]);
 
 impl Secret {
-    /// What is kept of it: with 128 random bits behind it, that cannot be turned back.
+    /// The digest that is stored instead of the secret. With 128 random bits of input, it cannot be reversed.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(self.0).into()
@@ -57,17 +57,17 @@ impl fmt::Debug for JoinToken {
     }
 }
 
-/// Why a text is no token.
+/// Why a string is not a valid token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Something else.
-    #[error("that is not a join token: it begins with {PREFIX} and is one word")]
+    /// The prefix is missing.
+    #[error("not a join token: a token starts with {PREFIX} and contains no spaces")]
     NoToken,
-    /// Of a later version.
-    #[error("the join token was made by a newer version of gemel: use the same version on all machines")]
+    /// The token has a newer format.
+    #[error("the join token was created by a newer version of gemel: use the same version on all machines")]
     Newer,
-    /// Cut off, or mistyped.
-    #[error("the join token is damaged: copy all of it, it is one word")]
+    /// The token is truncated or mistyped.
+    #[error("the join token is damaged: copy the whole token, without spaces or line breaks")]
     Damaged,
 }
 

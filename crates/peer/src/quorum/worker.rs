@@ -1,4 +1,4 @@
-//! What the quorum's thread does: it turns what the links and the node say into consensus, and that into effects.
+//! The quorum thread: feeds input from the links and the node into consensus, and carries out the resulting effects.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
@@ -31,24 +31,24 @@ use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome, format};
 use gemel_cluster::versions::Protocol;
 use gemel_store_api::space::Room;
 
-/// Everything that the thread owns.
+/// The state that the thread owns.
 pub(super) struct Worker {
     quorum: Quorum<LogFile>,
-    /// By which links come about.
+    /// Establishes the links.
     entrance: Arc<Links>,
     links: BTreeMap<NodeName, Vec<(Link, Instant)>>,
     peers: BTreeMap<NodeName, PeerStatus>,
     waiting: BTreeMap<u64, oneshot::Sender<Result<Outcome, ProposalError>>>,
     state: watch::Sender<Arc<ControlState>>,
     status: watch::Sender<Arc<QuorumStatus>>,
-    /// What the other node says of its pool.
+    /// The free space that the other node reports.
     peer_room: watch::Sender<Option<Room>>,
     lease: LeaseView,
     next_ping: u32,
-    /// What the others have been told of the store.
+    /// The store health last reported to the other members.
     told_store: StoreHealth,
     own_key: (NodeName, SeatKind, KeyFingerprint),
-    /// When a key was proposed for the control state.
+    /// When a key was last proposed for the control state.
     key_proposed_at: Option<Instant>,
 }
 
@@ -135,12 +135,13 @@ impl Worker {
                 _ = ticks.tick() => self.tick(),
                 count = inputs.recv_many(&mut come, QUEUE) => if count == 0 { return },
             }
-            // All that has come meanwhile shares one sync of the log.
+            // All queued inputs share one sync of the log.
             for input in come.drain(..) {
                 if let Input::Stop(reply) = input {
                     self.quorum.give_back(clock_ms());
                     self.take_effects();
-                    // The links send by themselves; what is not sent in time is waited for by the others.
+                    // Give the links time to send the release. If it is not sent, the other members wait for the lease
+                    // to expire.
                     tokio::time::sleep(LAST_MOMENT).await;
                     let _ = reply.send(());
                     return;
@@ -170,7 +171,7 @@ impl Worker {
         }
     }
 
-    /// Has the cluster know each member by its key from the first time on that it is there.
+    /// Records each member's key in the control state when the member first connects.
     fn record_a_key(&mut self) {
         let was_just_tried = self.key_proposed_at.is_some_and(|at| at.elapsed() < KEY_PERIOD);
         if was_just_tried || !self.quorum.view().leadership.may_decide {
@@ -205,7 +206,7 @@ impl Worker {
             Input::Replace(seat) => self.quorum.replace_member(seat),
             Input::Remove(seat) => self.quorum.remove_member(seat),
             Input::Answer(reply) => {
-                // Who asked may have gone.
+                // The caller may have stopped waiting.
                 let _ = reply.send(());
             }
             Input::Stop(_) => {}
@@ -232,7 +233,7 @@ impl Worker {
                     }
                 };
                 if let Err(error) = self.quorum.handle_message(clock_ms(), &name, message) {
-                    tracing::warn!(peer = %name, %error, "a message of consensus cannot be read");
+                    tracing::warn!(peer = %name, %error, "cannot decode a consensus message");
                     self.remove(&name, link);
                 }
             }
@@ -249,9 +250,9 @@ impl Worker {
     fn note_trouble(&mut self, name: &NodeName, Trouble { reason, is_refusal }: Trouble) {
         let Some(peer) = self.peers.get_mut(name) else { return };
         if peer.reason != reason {
-            tracing::warn!(peer = %name, reason, "no link");
+            tracing::warn!(peer = %name, reason, "cannot establish a link");
         }
-        // Both call each other, and one link is enough.
+        // Both sides dial, and one link is enough.
         if !peer.is_reachable {
             (peer.reason, peer.is_refused) = (reason, is_refusal);
         }
@@ -260,12 +261,12 @@ impl Worker {
     fn add(&mut self, link: Link) {
         let greeted = link.greeted.clone();
         let links = self.links.entry(greeted.name.clone()).or_default();
-        // A peer that has begun a new life has no links of the old one any more.
+        // Drop the links to the peer's previous incarnation.
         links.retain(|(known, _)| known.greeted.member == greeted.member);
         links.push((link, Instant::now()));
         if let Some(peer) = self.peers.get_mut(&greeted.name) {
             if !peer.is_reachable {
-                tracing::info!(peer = %greeted.name, "linked");
+                tracing::info!(peer = %greeted.name, "link established");
                 (peer.is_reachable, peer.since_unix_ms) = (true, unix_ms());
             }
             (peer.member, peer.build) = (Some(greeted.member), greeted.build);
@@ -281,10 +282,10 @@ impl Worker {
         let before = links.len();
         links.retain(|(link, _)| link.number != number);
         if before > 0 && links.is_empty() {
-            tracing::warn!(peer = %name, "the link is gone");
+            tracing::warn!(peer = %name, "link lost");
             if let Some(peer) = self.peers.get_mut(name) {
                 (peer.is_reachable, peer.since_unix_ms) = (false, unix_ms());
-                // It may be in another life when it is heard of again.
+                // It may come back as a new incarnation.
                 peer.store = StoreHealth::Well;
                 if peer.kind == SeatKind::Node {
                     self.peer_room.send_replace(None);
@@ -310,7 +311,7 @@ impl Worker {
                 Effect::LeaseChanged(lease) => self.lease.publish(lease),
                 Effect::Decided { number, result } => {
                     if let Some(reply) = self.waiting.remove(&number) {
-                        // Nobody waits any more for what was given up.
+                        // The caller may have timed out.
                         let _ = reply.send(result);
                     }
                 }
@@ -328,11 +329,11 @@ impl Worker {
             if status.view.failure != view.failure
                 && let Some(reason) = &view.failure
             {
-                tracing::error!(reason, "this member takes no part any more");
+                tracing::error!(reason, "this member has stopped taking part in consensus");
             }
             if status.view.leadership.leader != view.leadership.leader {
-                let leader = view.leader().unwrap_or("nobody");
-                tracing::info!(leader, term = view.leadership.term, "leadership");
+                let leader = view.leader().unwrap_or("none");
+                tracing::info!(leader, term = view.leadership.term, "leader changed");
             }
             *status = Arc::new(QuorumStatus { view, peers: peers.cloned().collect() });
             true
@@ -340,7 +341,7 @@ impl Worker {
     }
 }
 
-/// Takes calls and makes them, on the present event loop.
+/// Starts listening and dialing on the current event loop.
 fn begin_links(
     introduction: Introduction,
     keys: Keys,
@@ -374,12 +375,12 @@ fn begin_links(
         let serving = server.add_routes(services.clone()).serve_with_incoming(incoming);
         tokio::spawn(async move {
             if let Err(error) = serving.await {
-                tracing::error!(%error, "calls of the others are not taken any more");
+                tracing::error!(%error, "stopped accepting connections from other members");
             }
         });
     }
     for peer in peers {
-        // A witness has nobody to tell, and may not be let in everywhere.
+        // A witness has nowhere to report failed paths, and may not have access to every network.
         if is_node {
             tokio::spawn(probe::watch(peer.clone(), events.clone()));
         }
@@ -388,8 +389,8 @@ fn begin_links(
     Ok(links)
 }
 
-/// Opens the member whose log is in `directory`. Without a log, or with one that is not whole, it begins a new
-/// life in which it has no vote until the others accept it (I13).
+/// Opens the member whose log is in `directory`. If the log is missing or damaged, it starts a new incarnation, which
+/// has no vote until the other members accept it (I13).
 fn open(directory: &Path, cluster: ClusterUuid, timing: Timing) -> Result<Member<LogFile>, QuorumError> {
     let failed = |source| QuorumError::Log { directory: directory.to_owned(), source };
     let blank = match recover(LogFile::open(directory)?) {
@@ -401,17 +402,17 @@ fn open(directory: &Path, cluster: ClusterUuid, timing: Timing) -> Result<Member
         Err(error @ (LogError::Damaged { .. } | LogError::NotALog | LogError::Contradiction(_))) => {
             let mut medium = LogFile::open(directory)?;
             let aside = medium.set_aside(unix_ms())?;
-            tracing::error!(%error, aside = %aside.display(), "the log is not whole: this member begins anew");
+            tracing::error!(%error, aside = %aside.display(), "the consensus log is damaged: starting without it");
             medium
         }
         Err(error) => return Err(failed(error)),
     };
     let identity = Identity { member: MemberId(random()?), cluster: cluster.0 };
-    tracing::info!(member = identity.member.0, "a new life begins: the other members have to accept it");
+    tracing::info!(member = identity.member.0, "new incarnation: the other members must accept it");
     Ok(Member::join(blank, identity, timing)?)
 }
 
-/// Time-outs are distinct by seat, so that two members seldom stand for election at once; the witness comes last.
+/// Staggers the election timeouts, so that two members rarely campaign at once. The witness has the longest.
 fn timing(own: &NodeName, kind: SeatKind, peers: &[PeerAddress]) -> Timing {
     let before = peers.iter().filter(|peer| peer.kind() == SeatKind::Node && peer.name < *own).count();
     let seat = if kind == SeatKind::Witness { 2 } else { before };
@@ -421,8 +422,8 @@ fn timing(own: &NodeName, kind: SeatKind, peers: &[PeerAddress]) -> Timing {
 const TICK: Duration = Duration::from_millis(100);
 const STAGGER_TICKS: usize = 3;
 const PING_TICKS: u32 = 3;
-/// Between two proposals of keys.
+/// The minimum interval between key proposals.
 const KEY_PERIOD: Duration = Duration::from_secs(1);
-/// Calls at a time on one connection.
+/// Concurrent calls on one connection.
 const MOST_STREAMS: u32 = 4;
 const LAST_MOMENT: Duration = Duration::from_millis(50);

@@ -1,4 +1,4 @@
-//! Tests of the access states: what is executed in which, who is told, what is held back, I23.
+//! Tests of the access states: the commands allowed in each, unit attentions, held commands, and I23.
 
 use std::future::Future;
 use std::pin::pin;
@@ -50,7 +50,7 @@ pub(crate) fn a_node_that_does_not_serve_never_reports_active_optimized_for_itse
         assert_eq!(told.as_reported(false, false), told, "the other node's state is as it was told");
         assert_ne!(told.as_reported(true, false), AccessState::ActiveOptimized);
     }
-    // The same in what hosts read, whatever comes in whatever order.
+    // The same holds for what hosts read, for any sequence of events.
     let mut random = rand_chacha::ChaCha8Rng::seed_from_u64(23);
     let bench = Bench::pair();
     let (mut served, mut refused) = (0, 0);
@@ -196,7 +196,7 @@ fn commands_are_held_back_while_a_transition_lasts() {
     let mut ready = bench.begin(bench.nexus, 8, &[0; 6], &[]);
     assert!(ready.as_mut().poll(&mut context).is_pending(), "path checkers wait like everybody");
     assert_eq!(good(&bench.send(&[0x12, 0, 0, 0, 36, 0])).len(), 36);
-    // Nothing waits for what is held.
+    // The detach does not wait for held commands.
     run(bench.unit.detach_device());
     assert!(execution.as_mut().poll(&mut context).is_pending());
     bench.set_states(AccessState::Standby, AccessState::ActiveOptimized);
@@ -251,7 +251,7 @@ fn a_held_command_is_aborted_like_any_other() {
     run(bench.unit.abort_task(bench.nexus, 7).unwrap().wait());
     assert_eq!(run(execution), None);
     assert!(bench.unit.asymmetric_access().held.borrow().is_empty(), "nothing is left of it");
-    // And answered when the time is over.
+    // A held command is answered when the hold times out.
     bench.runtime.time_stands.set(false);
     assert_eq!(sense_of(&bench.send(&[0x08, 0, 0, 0, 1, 0])), (2, 0x040a));
 }

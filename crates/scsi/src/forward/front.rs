@@ -1,7 +1,9 @@
-//! The front's end: which volumes are served at the other node, what is under way there, and what is in limbo.
+//! The forwarding node's side: tracks the volumes that the other node serves, the commands in flight there, and the
+//! commands in limbo.
 //!
-//! Guarantees: a command ends once; one whose effect is not known ends only when it can have none any more (see the
-//! parent module); nothing is sent before the serving node has said that it serves the volume.
+//! Guarantees: each command completes exactly once. A command with an unknown outcome completes only when it can no
+//! longer take effect (see the parent module). Nothing is sent before the serving node has announced that it serves the
+//! volume.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -24,27 +26,27 @@ use crate::sense::AdditionalSense;
 use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 
-/// What the front needs of a unit.
+/// The operations that the forwarder needs from a logical unit.
 pub trait FrontUnit {
-    /// Whether it has its device here.
+    /// Whether the unit has its device on this node.
     fn is_served_here(&self) -> bool;
-    /// Its commands go this way from now on; its nexuses are attached there.
+    /// Starts forwarding the unit's commands over `path`, and attaches its nexuses at the serving node.
     fn begin_forwarding(&self, path: Rc<dyn ForwardPath>, reservations: &PersistedReservations);
-    /// They do no more.
+    /// Stops forwarding.
     fn end_forwarding(&self);
-    /// What was pending for a nexus at the serving node, when forwarding ended.
+    /// Takes over the unit attentions that were pending for a nexus at the serving node when forwarding ended.
     fn adopt_attentions(&self, nexus: NexusId, pending: &[AdditionalSense]);
-    /// These reservations were put in force at the serving node, and the nexuses here were told.
+    /// Records reservations that took effect at the serving node, which has already notified this node's nexuses.
     fn follow_reservations(&self, reservations: &PersistedReservations);
 }
 
 /// A connection to the other node.
 pub trait ForwardLink {
-    /// Sends a message, given in pieces. Never waits; one that is sent into a dead connection is lost.
+    /// Sends a message, given in pieces. Never blocks. A message sent on a dead connection is lost.
     fn send(&self, message: Vec<Bytes>);
 }
 
-/// What this node forwards. A handle; clones share it.
+/// Forwards this node's commands to the other node. Clones share the same state.
 #[derive(Clone)]
 pub struct Front {
     shared: Rc<Shared>,
@@ -57,31 +59,31 @@ struct Shared {
     channels: RefCell<BTreeMap<VolumeId, Rc<Channel>>>,
     managements: RefCell<BTreeMap<u64, oneshot::Sender<bool>>>,
     next_management: Cell<u64>,
-    /// What is under way at the other node, and in limbo.
+    /// Commands in flight at the other node or in limbo.
     commands: Cell<usize>,
     bytes: Cell<usize>,
-    /// Something has come from the other node, or can't come any more.
+    /// Signalled when a message arrives from the other node, or none can arrive any more.
     heard: Signal,
-    /// Called when forwarding of a volume has begun or ended.
+    /// Called when forwarding of a volume starts or stops.
     changed: Box<dyn Fn(VolumeId)>,
 }
 
-/// One volume.
+/// The forwarding state of one volume.
 struct Channel {
     unit: Weak<dyn FrontUnit>,
-    /// What the other node has said that it serves: its term, and the reservations in force.
+    /// The other node's announcement that it serves the volume: its term, and the current reservations.
     announced: RefCell<Option<(u64, PersistedReservations)>>,
-    /// The term in which commands are forwarded, while they are.
+    /// The current term, while commands are being forwarded.
     term: Cell<Option<u64>>,
     under_way: RefCell<BTreeMap<Place, BTreeMap<u64, UnderWay>>>,
     limbo: RefCell<Vec<UnderWay>>,
-    /// What is pending for the nexuses at the serving node.
+    /// A copy of the unit attentions pending for each nexus at the serving node.
     attentions: RefCell<BTreeMap<u64, Vec<AdditionalSense>>>,
-    /// The nexus of this node that holds the unit there by RESERVE.
+    /// The local nexus that holds a RESERVE reservation at the serving node.
     reserved_by: Cell<Option<u64>>,
 }
 
-/// A command at the serving node.
+/// A command in flight at the serving node.
 struct UnderWay {
     end: oneshot::Sender<Forwarded>,
     kind: Option<Kind>,
@@ -89,7 +91,7 @@ struct UnderWay {
 }
 
 impl Front {
-    /// Without a connection. `changed` is called when forwarding of a volume has begun or ended.
+    /// Creates a forwarder without a connection. `changed` is called when forwarding of a volume starts or stops.
     #[must_use]
     pub fn new(changed: impl Fn(VolumeId) + 'static) -> Self {
         Self {
@@ -108,7 +110,7 @@ impl Front {
         }
     }
 
-    /// Makes a unit known whose commands may be forwarded.
+    /// Registers a unit whose commands may be forwarded.
     pub fn add(&self, volume: VolumeId, unit: Weak<dyn FrontUnit>) {
         let channel = Channel {
             unit,
@@ -122,7 +124,7 @@ impl Front {
         self.shared.channels.borrow_mut().insert(volume, Rc::new(channel));
     }
 
-    /// The volume is gone: nobody is answered any more.
+    /// Removes a volume. Its pending commands get no response.
     pub fn remove(&self, volume: VolumeId) {
         let channel = self.shared.channels.borrow_mut().remove(&volume);
         if let Some(channel) = channel {
@@ -132,7 +134,7 @@ impl Front {
         self.shared.heard.notify();
     }
 
-    /// The node is stopping: nothing is forwarded any more, and nothing waited for.
+    /// Stops all forwarding and abandons pending commands, because the node is shutting down.
     pub fn close(&self) {
         self.shared.is_closed.set(true);
         self.disconnected();
@@ -145,21 +147,21 @@ impl Front {
         self.shared.channel(volume).is_some_and(|channel| channel.term.get().is_some())
     }
 
-    /// Commands at the other node or in limbo, and the bytes that they may take.
+    /// The number of commands in flight at the other node or in limbo, and their maximum size in bytes.
     #[must_use]
     pub fn load(&self) -> (usize, usize) {
         (self.shared.commands.get(), self.shared.bytes.get())
     }
 
-    /// Waits until the other node, which hands a volume over to this one, has said that it serves it no more, and how
-    /// everything has ended that may have changed something. Who serves in which epoch is told another way, which may be
-    /// faster. Without a connection there is nothing to wait for.
+    /// During a planned move to this node, waits until the other node has reported that it has stopped serving the
+    /// volume, and the outcome of every command that may have changed something. The new primary and epoch arrive by
+    /// another route, which may be faster. Returns at once if there is no connection.
     pub async fn handed_over(&self, volume: VolumeId) {
         let is_over = || self.shared.channel(volume).is_none_or(|channel| channel.is_handed_over());
         self.shared.heard.until(is_over).await;
     }
 
-    /// This node has the device itself: what was begun elsewhere has no effect any more.
+    /// Records that this node now has the device, so commands started on the other node can no longer take effect.
     pub fn serves_itself(&self, volume: VolumeId) {
         if let Some(channel) = self.shared.channel(volume) {
             channel.end_term();
@@ -167,12 +169,12 @@ impl Front {
         }
     }
 
-    /// This node has the device no more.
+    /// Records that this node no longer has the device.
     pub fn serves_no_more(&self, volume: VolumeId) {
         self.begin(volume);
     }
 
-    /// There is a connection to the other node.
+    /// Handles a new connection to the other node.
     pub fn connected(&self, link: Rc<dyn ForwardLink>) {
         self.disconnected();
         if !self.shared.is_closed.get() {
@@ -180,7 +182,7 @@ impl Front {
         }
     }
 
-    /// There is none any more.
+    /// Handles the loss of the connection.
     pub fn disconnected(&self) {
         self.shared.link.take();
         self.shared.is_welcome.set(false);
@@ -192,12 +194,12 @@ impl Front {
                 (self.shared.changed)(volume);
             }
         });
-        // Dropped, they say that they were not done.
+        // Dropping the senders reports the functions as not done.
         self.shared.managements.take();
         self.shared.heard.notify();
     }
 
-    /// Takes a message of the other node.
+    /// Handles a message from the other node.
     pub fn received(&self, message: FromServing) {
         match message {
             FromServing::Welcome => {
@@ -223,7 +225,7 @@ impl Front {
                 if let Some(channel) = self.of_term(place.volume, place.term) {
                     let is_holder = channel.reserved_by.get() == Some(place.nexus);
                     if is_holder && pending.iter().copied().any(is_reset) {
-                        channel.reserved_by.set(None); // it hears of the end already
+                        channel.reserved_by.set(None); // the holder already has a unit attention for it
                     }
                     channel.attentions.borrow_mut().insert(place.nexus, pending);
                 }
@@ -250,15 +252,15 @@ impl Front {
             }
             FromServing::Managed { number, is_done } => {
                 if let Some(waiting) = self.shared.managements.borrow_mut().remove(&number) {
-                    let _ = waiting.send(is_done); // nobody waits when the session has ended
+                    let _ = waiting.send(is_done); // nobody is waiting if the session has ended
                 }
             }
         }
         self.shared.heard.notify();
     }
 
-    /// Forwards what the other node serves, unless this one has the device: then one of them is deposed, and the
-    /// other says so before long.
+    /// Starts forwarding a volume that the other node serves, unless this node has the device. In that case one of the
+    /// two nodes is deposed, which is reported shortly.
     fn begin(&self, volume: VolumeId) {
         let channel = self.shared.channel(volume).filter(|_| self.shared.is_welcome.get());
         let Some(channel) = channel else { return };
@@ -295,7 +297,7 @@ impl Shared {
 }
 
 impl Channel {
-    /// Ends the term: the unit forwards nothing more, and has the unit attentions back. False when there was none.
+    /// Ends the term: the unit stops forwarding and takes its unit attentions back. Returns false if there was no term.
     fn end_term(&self) -> bool {
         let had_one = self.term.take().is_some();
         let (attentions, reserved_by) = (self.attentions.take(), self.reserved_by.take());
@@ -303,7 +305,7 @@ impl Channel {
             unit.end_forwarding();
             for (nexus, mut pending) in attentions {
                 if reserved_by == Some(nexus) {
-                    // The reservation goes with the term: this tells its holder (SPC-2 section 5.5.1).
+                    // The reservation ends with the term, and this notifies its holder (SPC-2 section 5.5.1).
                     pending.insert(0, AdditionalSense::POWER_ON_RESET);
                 }
                 if !mutant::is(Mutant::AttentionsForgotten) {
@@ -314,14 +316,14 @@ impl Channel {
         had_one
     }
 
-    /// Whether the serving node has said all that matters to whoever serves next: what changes nothing may be executed
+    /// Whether the serving node has reported everything that the next one needs. Read-only commands can be executed
     /// again.
     fn is_handed_over(&self) -> bool {
         let under_way = self.under_way.borrow();
         self.term.get().is_none() && under_way.values().flat_map(BTreeMap::values).all(|one| one.is_harmless)
     }
 
-    /// What changes nothing may be executed elsewhere; the rest waits until it can have no effect.
+    /// Releases read-only commands for execution elsewhere. The others wait until they can no longer take effect.
     fn enter_limbo(&self) {
         let under_way = self.under_way.take().into_values().flatten().map(|(_, one)| one);
         let (harmless, unknown): (Vec<_>, Vec<_>) = under_way.partition(|one| one.is_harmless);
@@ -357,7 +359,8 @@ impl Channel {
         }
     }
 
-    /// Remembers who holds the unit by RESERVE: when the connection is lost nobody else can tell it of the end.
+    /// Tracks the holder of a RESERVE reservation. If the connection is lost, only this node can notify it that the
+    /// reservation has ended.
     fn follow_reserve(&self, place: Place, kind: Option<Kind>, how: &Forwarded) {
         let is_good = matches!(how, Forwarded::Answered(Some(response)) if response.status == Status::Good);
         if !is_good || self.term.get() != Some(place.term) {
@@ -365,7 +368,7 @@ impl Channel {
         }
         match kind {
             Some(Kind::Reserve) => self.reserved_by.set(Some(place.nexus)),
-            // Releasing what another holds has no effect.
+            // A release by another nexus has no effect.
             Some(Kind::Release) if self.reserved_by.get() == Some(place.nexus) => self.reserved_by.set(None),
             _ => {}
         }
@@ -374,11 +377,11 @@ impl Channel {
 
 impl UnderWay {
     fn end(self, how: Forwarded) {
-        let _ = self.end.send(how); // nobody waits when the whole node goes down
+        let _ = self.end.send(how); // nobody is waiting if the node is shutting down
     }
 }
 
-/// The way of one unit in one term.
+/// The forwarding path of one unit in one term.
 struct Path {
     shared: Rc<Shared>,
     channel: Rc<Channel>,
@@ -392,14 +395,14 @@ impl Path {
     }
 }
 
-/// What a command under way counts for, until it ends.
+/// A command's share of the forwarding limits, held until the command completes.
 struct Load {
     shared: Rc<Shared>,
     bytes: usize,
 }
 
 impl Load {
-    /// None when too much is under way.
+    /// `None` if the limits are reached.
     fn take(shared: &Rc<Shared>, bytes: usize) -> Option<Self> {
         let (commands, all) = (shared.commands.get(), shared.bytes.get() + bytes);
         // A single command always gets through.
@@ -451,7 +454,7 @@ impl ForwardPath for Path {
             let mut under_way = self.channel.under_way.borrow_mut();
             let of_nexus = under_way.entry(place).or_default();
             let former = of_nexus.insert(command.tag, UnderWay { end, kind, is_harmless });
-            assert!(former.is_none(), "two tasks of a nexus have one tag");
+            assert!(former.is_none(), "two tasks of a nexus have the same tag");
         }
         self.shared.send(&ToServing::Command(place, command));
         Box::pin(async move {

@@ -1,8 +1,9 @@
-//! The messages between a front node and the serving one, as bytes: one format, of which every field is bounded.
+//! The messages between the forwarding node and the serving node, and their wire format, in which every field is
+//! bounded.
 //!
-//! A message is an envelope (format, kind, the lengths of header and data, a checksum of each), the header, and the
-//! data of the command, which is passed along without a copy. Numbers are big-endian. What is not exactly as
-//! [`ToServing::encode`] and [`FromServing::encode`] write it is refused.
+//! A message consists of an envelope (format, kind, and the length and checksum of both header and data), the header,
+//! and the command's data, which is not copied. Numbers are big-endian. Anything that is not exactly as
+//! [`ToServing::encode`] and [`FromServing::encode`] write it is rejected.
 
 use bytes::Bytes;
 
@@ -17,48 +18,48 @@ use crate::task_set::TaskAttribute;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::VolumeId;
 
-/// A nexus of a front's, by the number that its unit there has for it, under one term of the volume's service.
+/// Identifies a nexus of the forwarding node within one term of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     /// The volume.
     pub volume: VolumeId,
-    /// The term: one time that the serving node has the device.
+    /// The term: one period in which the serving node has the device.
     pub term: u64,
-    /// The nexus.
+    /// The nexus's number on the forwarding node.
     pub nexus: u64,
 }
 
-/// From the front to the serving node.
+/// A message from the forwarding node to the serving node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ToServing {
-    /// A session at the front begins, or had begun before.
+    /// Attaches a new or existing session of the forwarding node.
     Attach {
-        /// Where.
+        /// The volume, term and nexus.
         place: Place,
-        /// The real initiator port, and the front's target port.
+        /// The real initiator port, and the forwarding node's target port.
         nexus: Nexus,
         /// Unit attentions that are pending, oldest first.
         pending: Vec<AdditionalSense>,
     },
     /// A session has ended: its tasks are aborted.
     Detach(Place),
-    /// A command that has its turn.
+    /// A command that is allowed to start.
     Command(Place, ForwardedCommand),
     /// A task management function.
     Manage {
-        /// Who asks.
+        /// The requesting nexus.
         place: Place,
-        /// What tells it from others.
+        /// Request number, echoed in the reply.
         number: u64,
-        /// What is asked for.
+        /// The function.
         function: Management,
     },
 }
 
-/// From the serving node to the front.
+/// A message from the serving node to the forwarding node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FromServing {
-    /// Nothing that came over earlier connections has any further effect.
+    /// No command received on an earlier connection can take effect any more.
     Welcome,
     /// The volume is served under a new term, with these persistent reservations in force.
     Serving {
@@ -69,16 +70,17 @@ pub enum FromServing {
         /// The reservations.
         reservations: PersistedReservations,
     },
-    /// No command begins in this term any more; those that have begun are answered.
+    /// No more commands start in this term. Those that have started will still be answered.
     Stopped {
         /// The volume.
         volume: VolumeId,
         /// The term.
         term: u64,
     },
-    /// What is pending for a nexus now.
+    /// The unit attentions now pending for a nexus.
     Attentions(Place, Vec<AdditionalSense>),
-    /// The reservations that are in force now. Whom that concerns has been told, or is in the message before.
+    /// The reservations now in force. The affected nexuses have been notified, or their unit attentions precede this
+    /// message.
     Reservations {
         /// The volume.
         volume: VolumeId,
@@ -87,29 +89,28 @@ pub enum FromServing {
         /// The reservations.
         reservations: PersistedReservations,
     },
-    /// A command has ended.
+    /// A command has completed.
     Answer(Place, ForwardedAnswer),
-    /// A task management function has been done, and what it affects has drained; or there is nothing that it
-    /// could be done to.
+    /// A task management function has completed and the affected tasks have drained, or its nexus is not attached.
     Managed {
-        /// Its number.
+        /// Number of the request.
         number: u64,
         /// Whether it was done.
         is_done: bool,
     },
 }
 
-/// A message that is not one of ours.
+/// The reason why a message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// Of a later version of this software.
-    #[error("forwarded messages of format {0}, which this version does not know")]
+    /// The message comes from a newer release.
+    #[error("forwarded message has format {0}, which this release does not support")]
     UnknownVersion(u8),
-    /// The header ends too early, goes on too long, or holds a value that is none.
+    /// The header is too short or too long, or has an invalid value.
     #[error("a forwarded message is malformed")]
     Malformed,
-    /// The data is not what the header says, or more than a command may have.
-    #[error("a forwarded message has {0} bytes of data that do not belong to it")]
+    /// The data does not match the header, or exceeds a command's limit.
+    #[error("a forwarded message has {0} bytes of unexpected data")]
     Data(usize),
     /// A checksum is wrong.
     #[error("a forwarded message arrived damaged")]
@@ -117,10 +118,10 @@ pub enum DecodeError {
 }
 
 impl ToServing {
-    /// The message, in pieces.
+    /// Encodes the message, in pieces.
     ///
     /// # Panics
-    /// When a name or the data is longer than logins and commands can make them.
+    /// If a name or the data is longer than a login or a command allows.
     #[must_use]
     pub fn encode(&self) -> Vec<Bytes> {
         let mut header = Header::default();
@@ -132,7 +133,7 @@ impl ToServing {
                 header.put(&initiator.isid);
                 header.codes(pending);
                 header.put(initiator.name.as_bytes());
-                assert!((1..=NAME_BYTES).contains(&initiator.name.len()), "no name of a login");
+                assert!((1..=NAME_BYTES).contains(&initiator.name.len()), "invalid initiator name length");
                 (1, &[][..])
             }
             Self::Detach(place) => {
@@ -164,10 +165,10 @@ impl ToServing {
         header.into_message(kind, data)
     }
 
-    /// The message of these bytes.
+    /// Decodes a message.
     ///
     /// # Errors
-    /// They are not one that [`ToServing::encode`] has written.
+    /// If the bytes are not what [`ToServing::encode`] writes.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let Opened { kind, header, data } = open(bytes)?;
         let mut fields = Fields(&header);
@@ -215,10 +216,10 @@ impl ToServing {
 }
 
 impl FromServing {
-    /// The message, in pieces.
+    /// Encodes the message, in pieces.
     ///
     /// # Panics
-    /// When sense data or the data is longer than this layer makes them.
+    /// If the sense data or the data is longer than this layer produces.
     #[must_use]
     pub fn encode(&self) -> Vec<Bytes> {
         let mut header = Header::default();
@@ -275,10 +276,10 @@ impl FromServing {
         header.into_message(kind, data)
     }
 
-    /// The message of these bytes.
+    /// Decodes a message.
     ///
     /// # Errors
-    /// They are not one that [`FromServing::encode`] has written.
+    /// If the bytes are not what [`FromServing::encode`] writes.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let Opened { kind, header, data } = open(bytes)?;
         let mut fields = Fields(&header);
@@ -379,7 +380,7 @@ impl Header {
     }
 }
 
-/// An envelope that has been opened.
+/// A message whose envelope has been checked.
 struct Opened {
     kind: u8,
     header: Bytes,
@@ -413,7 +414,7 @@ fn open(bytes: &Bytes) -> Result<Opened, DecodeError> {
     Ok(Opened { kind, header, data: if data.is_empty() { Vec::new() } else { vec![data] } })
 }
 
-/// Fields of a header, in order.
+/// Reads the fields of a header in order.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
@@ -471,7 +472,7 @@ impl Fields<'_> {
         Ok(FromServing::Answer(place, ForwardedAnswer { tag, outcome: Outcome::Ended(Some(response)) }))
     }
 
-    /// `value`, when there are no more fields.
+    /// Returns `value` if no bytes are left over.
     fn end<T>(&self, value: T) -> Result<T, DecodeError> {
         if self.0.is_empty() { Ok(value) } else { Err(DecodeError::Malformed) }
     }
@@ -482,7 +483,7 @@ fn data_length(pieces: &[Bytes]) -> Option<u32> {
     u32::try_from(total_length(pieces)).ok().filter(|length| *length <= limits::TRANSFER_BYTES)
 }
 
-/// The code of a task attribute: the one that iSCSI has for it.
+/// The iSCSI code of a task attribute.
 fn attribute_code(attribute: TaskAttribute) -> u8 {
     match attribute {
         TaskAttribute::Simple => 1,
@@ -509,11 +510,11 @@ fn status_of(code: u8) -> Option<Status> {
     all.into_iter().find(|status| *status as u8 == code)
 }
 
-/// Format of the messages that are written.
+/// Version of the message format.
 const FORMAT: u8 = 1;
 /// Format, kind, two lengths and two checksums.
 const ENVELOPE_BYTES: usize = 1 + 1 + 4 + 4 + 4 + 4;
-/// Longest header: all registrations that there may be, as text with every character escaped.
+/// Maximum header size: enough for the maximum number of registrations as text, with every character escaped.
 const HEADER_BYTES: u32 = 2 << 20;
 /// Longest iSCSI name (RFC 7143 section 4.2.7).
 const NAME_BYTES: usize = 223;

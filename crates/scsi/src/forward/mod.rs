@@ -1,62 +1,66 @@
-//! Commands that arrive at a node that does not serve, carried to the one that does: the rules by which both together
-//! are one logical unit. [`message`] is what they say to each other, [`front`] and [`service`] are the two ends; the
-//! transport is elsewhere.
+//! Command forwarding: commands that arrive at a node that does not serve a volume are executed by the node that does,
+//! so that both act as one logical unit. [`message`] defines the messages, and [`front::Front`] and
+//! [`service::Service`] are the two sides. The transport is elsewhere.
 //!
-//! The *front* node has the session; the *serving* node has the device. The front calls; the serving node answers, and
-//! says which volumes it serves. One time that it has a volume's device is a *term*: what names another term than the
-//! present one is not executed.
+//! The *forwarding* node has the session, and the *serving* node has the device. The forwarding node opens the
+//! connection. The serving node answers, and announces which volumes it serves. Each period in which it has a volume's
+//! device is a *term*. A message that names any term but the current one is not executed.
 //!
 //! # Nexus
 //!
-//! A forwarded command acts under the nexus of the real initiator port through the real target port, the front's.
-//! The serving node attaches that nexus to its unit as if the session were there
-//! ([`attach_forwarded`](crate::logical_unit::LogicalUnit::attach_forwarded)) and detaches it when the front says that the session has ended, or when the
-//! connection to the front is lost. So reservations, INQUIRY pages and PREEMPT AND ABORT need no rule of their own:
-//! the registrant is the initiator with the front's relative target port.
+//! A forwarded command runs under the nexus of the real initiator port and the real target port, which is on the
+//! forwarding node. The serving node attaches that nexus to its unit as if the session were local
+//! ([`attach_forwarded`](crate::logical_unit::LogicalUnit::attach_forwarded)). It detaches the nexus when the
+//! forwarding node reports the end of the session, or when the connection is lost. So reservations, INQUIRY pages and
+//! PREEMPT AND ABORT need no special rules: the registrant is the initiator with the forwarding node's relative target
+//! port.
 //!
 //! # What is forwarded
 //!
-//! Everything but INQUIRY, REPORT LUNS and REPORT TARGET PORT GROUPS, which each node answers by itself: a host must be
-//! able to find out about its path when nothing else works. Unit attentions that the front itself has established
-//! (access states have changed) come first; the command that reports one goes no further.
+//! Everything except INQUIRY, REPORT LUNS and REPORT TARGET PORT GROUPS. Each node answers these itself, because a host
+//! must be able to query its path when nothing else works. Unit attentions that the forwarding node has established
+//! itself (for access state changes) come first, and the command that reports one is not forwarded.
 //!
-//! # Order and task management
+//! # Ordering and task management
 //!
-//! The front admits each command to its own unit's task set, as always, collects the data and waits for the
-//! command's turn there; only then it is forwarded, so SIMPLE, ORDERED and HEAD OF QUEUE hold over both sets, and
-//! the limits of the front's set bound what is under way. A management function goes to both, in one stream with the
-//! commands: the front ends what it has not forwarded and passes the function on; it answers when its own drain and the
-//! serving node's are over. ABORT TASK names the task by nexus and tag, which are the same at both. A task counts as
-//! executing at the front until its answer is there, whatever has aborted it.
+//! The forwarding node admits each command to its own unit's task set as usual, collects the data, and forwards the
+//! command only when that task set allows it to start. So SIMPLE, ORDERED and HEAD OF QUEUE hold across both task sets,
+//! and the limits of the local set bound the commands in flight. A task management function applies to both sets and
+//! travels in the same stream as the commands: the forwarding node aborts the tasks that it has not forwarded, passes
+//! the function on, and responds when both nodes have drained. ABORT TASK identifies the task by nexus and tag, which
+//! are the same on both nodes. On the forwarding node a task counts as executing until its response arrives, even if it
+//! was aborted.
 //!
 //! # When the connection is lost
 //!
-//! The front does not know whether a forwarded write will still take effect, so it must not answer it in a way that
-//! has the host write again, while the first write may yet land (I16). It keeps the command *in limbo* until one of:
-//! - the serving node, over a new connection, has said Welcome: it aborts all tasks of the front's nexuses when it
-//!   loses a connection, and says Welcome when they have drained, or if it is a new process;
-//! - this node has the device itself: the former serving node was deposed, and whatever it wrote is settled.
+//! The forwarding node does not know whether a forwarded write will still take effect. It must not give a response that
+//! makes the host write again while the first write may still land (I16). So it keeps the command *in limbo* until
+//! either:
+//! - the serving node sends Welcome on a new connection. That node aborts all tasks of forwarded nexuses when it loses
+//!   a connection, and sends Welcome once they have drained, or if it is a new process; or
+//! - this node has the device itself. The former serving node has then been deposed, and its writes are settled.
 //!
-//! Then the command ends with BUSY, and the host sends it again; or in silence when the session is over.
-//! What changes nothing (reads) need not wait for that, and is executed where the volume is served next. The argument
-//! is in docs/protocol.md.
+//! The command then completes with BUSY and the host retries it, or it gets no response if the session has ended.
+//! Read-only commands need not wait, and are executed wherever the volume is served next. The reasoning is in
+//! docs/protocol.md.
 //!
 //! # Unit attentions
 //!
-//! The serving node has the one queue of each nexus; it checks it before each command, so nothing is reported late.
-//! The front keeps a copy, which every change of the queue brings up to date, before the answer that it has to do with:
-//! when forwarding ends, however it does, the copy is the nexus's queue at the front. In the same way the front has
-//! the reservations that were in force, and whose consequences its nexuses have been told; so whoever serves next finds
-//! exactly what they have not heard of yet (see the `serving` module). A reservation by RESERVE ends with the term or the
-//! connection that it came over; the front remembers whose it is, and tells that nexus.
+//! The serving node owns the only queue of each nexus and checks it before each command, so nothing is reported late.
+//! The forwarding node keeps a copy, which is updated on every change, ahead of the related response. When forwarding
+//! ends for any reason, the copy becomes the nexus's queue. Likewise, the forwarding node knows the reservations that
+//! were in force and of which its nexuses have been notified. So the next serving node can determine exactly which
+//! changes they have not been notified of (see the `serving` module). A RESERVE reservation ends with the term or
+//! connection in which it was made. The forwarding node remembers its holder and notifies that nexus.
 //!
 //! # No circular waits
 //!
-//! A forwarded command may wait for mirror writes, which the serving node sends to the front: these must never wait
-//! for a forwarded command, so both have connections and credits of their own. The serving node takes every message
-//! at once; what the front may have under way is bounded ([`FORWARDED_COMMANDS`](crate::limits::FORWARDED_COMMANDS),
-//! [`FORWARDED_BYTES`](crate::limits::FORWARDED_BYTES)), and what is beyond gets TASK SET FULL (I25). A command is forwarded once: a node that
-//! does not serve refuses what was forwarded to it.
+//! A forwarded command may wait for mirror writes, which the serving node sends to the forwarding node. These must
+//! never wait for a forwarded command, so each has its own connections and credits. The serving node accepts every
+//! message immediately. The forwarding node limits its commands in flight
+//! ([`FORWARDED_COMMANDS`](crate::limits::FORWARDED_COMMANDS), [`FORWARDED_BYTES`](crate::limits::FORWARDED_BYTES)),
+//! and further ones get TASK SET FULL (I25). A command is forwarded only one hop: a node that does not serve rejects
+//! commands forwarded to it.
 
 pub mod front;
 pub mod message;
@@ -74,18 +78,18 @@ use super::identity::{Nexus, NexusId};
 use super::sense::AdditionalSense;
 use super::task_set::TaskAttribute;
 
-/// A command on its way to the serving node.
+/// A command that is forwarded to the serving node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedCommand {
-    /// What tells the nexus's tasks apart.
+    /// Identifies the task within its nexus.
     pub tag: u64,
     /// Task attribute.
     pub attribute: TaskAttribute,
     /// The CDB.
     pub cdb: Cdb,
-    /// Bytes that the initiator is prepared to receive.
+    /// The number of bytes that the initiator expects to receive.
     pub expected_in: u32,
-    /// What the initiator has sent, complete.
+    /// The complete data-out.
     pub data_out: Vec<Bytes>,
 }
 
@@ -93,40 +97,40 @@ impl ForwardedCommand {
     /// The command as the serving unit executes it.
     #[must_use]
     pub fn into_command(self) -> Command {
-        // A transfer is bounded by its own limit, whatever the initiator would take.
+        // Transfers have their own limit, however much the initiator expects.
         let expected_in = self.expected_in as usize;
         Command { cdb: self.cdb, data_out: self.data_out, expected_in }
     }
 }
 
-/// The end of a forwarded command.
+/// The serving node's reply to a forwarded command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardedAnswer {
     /// The command's tag.
     pub tag: u64,
-    /// What came of it.
+    /// The command's outcome.
     pub outcome: Outcome,
 }
 
-/// What came of a forwarded command at the node that it was sent to.
+/// The outcome of a forwarded command on the node that received it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing, and nothing will: that node does not serve the volume.
+    /// The command was not started and never will be, because that node does not serve the volume.
     NotBegun,
-    /// Its response; none when it was aborted without one being due.
+    /// The response; `None` if the command was aborted and no response is due.
     Ended(Option<Response>),
 }
 
-/// What became of a command that was to be forwarded.
+/// The result of an attempt to forward a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forwarded {
-    /// It was executed; its response, or none when it was aborted without one being due.
+    /// The command was executed. Holds its response, or `None` if it was aborted and no response is due.
     Answered(Option<Response>),
-    /// It was not executed, or changed nothing: it may be executed somewhere else.
+    /// The command was not executed or is read-only, so it may be executed elsewhere.
     NotBegun,
-    /// Whether it was executed is not known; it will have no effect from now on.
+    /// The command may or may not have been executed, but can no longer take effect.
     Lost,
-    /// Too much is under way.
+    /// Too many commands or bytes are in flight.
     Full,
     /// The node is stopping, or the volume is gone.
     Closed,
@@ -145,19 +149,20 @@ pub enum Management {
     Reset,
 }
 
-/// The way from a unit to the serving node, during one term.
+/// The path from a unit to the serving node during one term.
 pub trait ForwardPath {
-    /// A nexus is there, with what is pending for it.
+    /// Attaches a nexus, with its pending unit attentions.
     fn attach(&self, id: NexusId, nexus: Nexus, pending: Vec<AdditionalSense>);
-    /// A nexus has ended: its tasks there are aborted.
+    /// Detaches a nexus, which aborts its tasks on the serving node.
     fn detach(&self, id: NexusId);
-    /// Forwards a command at once; the future waits for its end. `is_harmless`: it changes nothing.
+    /// Forwards a command immediately. The future waits for its result. `is_harmless` means that the command is
+    /// read-only.
     fn execute(
         &self,
         nexus: NexusId,
         command: ForwardedCommand,
         is_harmless: bool,
     ) -> LocalBoxFuture<'static, Forwarded>;
-    /// Passes a management function on at once; the future waits for its drain. Whether it was done.
+    /// Forwards a task management function immediately. The future waits for its drain and returns whether it was done.
     fn manage(&self, nexus: NexusId, function: Management) -> LocalBoxFuture<'static, bool>;
 }

@@ -1,8 +1,8 @@
-//! The serving node's end: nexuses of the front attached to the units here, and their commands executed.
+//! The serving node's side: attaches the forwarding node's nexuses to local units and executes their commands.
 //!
-//! Guarantees: messages are taken in their order, each at once, so that a management function or the end of a session
-//! meets every command sent before it; when a connection ends, all tasks of its nexuses are aborted, and no later
-//! connection is welcomed before they have drained (I16); only what names the present term is executed.
+//! Guarantees: messages are handled immediately and in order, so a task management function or the end of a session
+//! applies to every command sent before it. When a connection ends, all tasks of its nexuses are aborted, and no later
+//! connection gets Welcome until they have drained (I16). Only messages that name the current term are executed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 use gemel_volume::device::BlockDevice;
 
-/// What this node serves to the other one. A handle; clones share it.
+/// Executes the commands that the other node forwards. Clones share the same state.
 pub struct Service<D: BlockDevice + 'static> {
     shared: Rc<Shared<D>>,
 }
@@ -31,10 +31,10 @@ struct Shared<D: BlockDevice + 'static> {
     served: RefCell<BTreeMap<VolumeId, Served<D>>>,
     next_term: Cell<u64>,
     newest: RefCell<Weak<Connection<D>>>,
-    /// Drains that are not over, of whatever connection.
+    /// Unfinished drains, of any connection.
     draining: Cell<usize>,
     drained: Signal,
-    /// Called when the other node has connected, or is gone.
+    /// Called when the other node connects or disconnects.
     changed: Box<dyn Fn()>,
 }
 
@@ -43,7 +43,7 @@ struct Served<D> {
     term: u64,
 }
 
-/// A connection of the front. It ends when it is dropped, or when a newer one is there.
+/// A connection from the forwarding node. It ends when it is dropped or replaced by a newer one.
 pub struct Connection<D: BlockDevice + 'static> {
     shared: Rc<Shared<D>>,
     answer: Rc<dyn Fn(FromServing)>,
@@ -52,17 +52,17 @@ pub struct Connection<D: BlockDevice + 'static> {
     nexuses: RefCell<BTreeMap<Place, Attached<D>>>,
 }
 
-/// A nexus of the front.
+/// A nexus of the forwarding node.
 struct Attached<D> {
     unit: Rc<LogicalUnit<D>>,
     id: NexusId,
-    /// Its commands that have not ended.
+    /// Number of its unfinished commands.
     executing: Rc<Cell<usize>>,
 }
 
-/// A front that does what none of ours does.
+/// The forwarding node violated the protocol by attaching too many nexuses, or one of them twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("more forwarded nexuses than a node has sessions")]
+#[error("the other node attached too many forwarded nexuses")]
 pub struct TooManyNexuses;
 
 impl<D: BlockDevice + 'static> Clone for Service<D> {
@@ -72,7 +72,7 @@ impl<D: BlockDevice + 'static> Clone for Service<D> {
 }
 
 impl<D: BlockDevice + 'static> Service<D> {
-    /// Nothing is served yet. `changed` is called when the other node has connected, or is gone.
+    /// Creates a service without volumes. `changed` is called when the other node connects or disconnects.
     #[must_use]
     pub fn new(runtime: RuntimeHandle, changed: impl Fn() + 'static) -> Self {
         Self {
@@ -88,7 +88,7 @@ impl<D: BlockDevice + 'static> Service<D> {
         }
     }
 
-    /// The unit has its device: a new term begins.
+    /// Starts a new term, once the unit has its device.
     pub fn serve(&self, volume: VolumeId, unit: &Rc<LogicalUnit<D>>) {
         self.stop(volume);
         let term = self.shared.next_term.get();
@@ -106,8 +106,8 @@ impl<D: BlockDevice + 'static> Service<D> {
         }
     }
 
-    /// The device is being taken from the unit: no forwarded command begins any more. To be called after the
-    /// unit's own [`LogicalUnit::detach_device`].
+    /// Ends the term, so that no more forwarded commands start. Call it after the unit's own
+    /// [`LogicalUnit::detach_device`].
     pub fn stop(&self, volume: VolumeId) {
         let Some(Served { term, .. }) = self.shared.served.borrow_mut().remove(&volume) else { return };
         let Some(newest) = self.shared.newest.borrow().upgrade() else { return };
@@ -123,7 +123,7 @@ impl<D: BlockDevice + 'static> Service<D> {
         self.shared.newest.borrow().upgrade().is_some_and(|newest| newest.is_welcome.get())
     }
 
-    /// Takes a connection of the other node, in the place of any earlier one; `answer` sends to it.
+    /// Accepts a connection from the other node, replacing any earlier one. `answer` sends on it.
     pub fn accept(&self, answer: Rc<dyn Fn(FromServing)>) -> Rc<Connection<D>> {
         let connection = Rc::new(Connection {
             shared: self.shared.clone(),
@@ -150,7 +150,7 @@ impl<D: BlockDevice + 'static> Service<D> {
 }
 
 impl<D: BlockDevice + 'static> Shared<D> {
-    /// Waits for a drain, so that nobody is welcomed before it is over.
+    /// Tracks a drain, so that no Welcome is sent until it has finished.
     fn drain(self: &Rc<Self>, drain: Drain) {
         self.draining.set(self.draining.get() + 1);
         let shared = self.clone();
@@ -163,10 +163,10 @@ impl<D: BlockDevice + 'static> Shared<D> {
 }
 
 impl<D: BlockDevice + 'static> Connection<D> {
-    /// Takes a message.
+    /// Handles a message.
     ///
     /// # Errors
-    /// The connection is to be ended.
+    /// On a protocol violation. The caller must close the connection.
     pub fn receive(&self, message: ToServing) -> Result<(), TooManyNexuses> {
         match message {
             _ if self.is_over.get() || !self.is_welcome.get() => {}
@@ -189,7 +189,7 @@ impl<D: BlockDevice + 'static> Connection<D> {
         }
     }
 
-    /// What came over earlier connections is over.
+    /// Sends Welcome, once the tasks of earlier connections have drained.
     fn welcome(&self) {
         if self.is_over.get() {
             return;
@@ -211,7 +211,7 @@ impl<D: BlockDevice + 'static> Connection<D> {
         }
     }
 
-    /// The unit of a place, when its term is the present one.
+    /// The unit that a message addresses, if it names the current term.
     fn unit(&self, place: Place) -> Option<Rc<LogicalUnit<D>>> {
         let served = self.shared.served.borrow();
         let served = served.get(&place.volume)?;
@@ -282,7 +282,7 @@ impl<D: BlockDevice + 'static> Connection<D> {
         }));
     }
 
-    /// The volume is not served here any more: its nexuses go when their last commands have been answered.
+    /// Detaches the nexuses of a volume that is no longer served here, once their last commands have been answered.
     fn release(&self, volume: VolumeId) {
         let released: Vec<Attached<D>> = {
             let mut nexuses = self.nexuses.borrow_mut();
@@ -292,7 +292,7 @@ impl<D: BlockDevice + 'static> Connection<D> {
         };
         for Attached { unit, id, executing } in released {
             let shared = self.shared.clone();
-            // It counts as draining, for the case that the connection is lost meanwhile.
+            // Counted as a drain, in case the connection is lost in the meantime.
             shared.draining.set(shared.draining.get() + 1);
             self.shared.runtime.spawn(Box::pin(async move {
                 shared.drained.until(|| executing.get() == 0).await;
@@ -303,7 +303,7 @@ impl<D: BlockDevice + 'static> Connection<D> {
         }
     }
 
-    /// All that came over it is aborted.
+    /// Ends the connection and aborts all of its tasks.
     fn end(&self) {
         if self.is_over.replace(true) {
             return;

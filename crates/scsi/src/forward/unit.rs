@@ -1,4 +1,5 @@
-//! A logical unit at both ends: its commands on their way to the serving node, and the nexuses of a front's.
+//! The logical unit's part in forwarding: it sends commands to the serving node, or hosts the forwarding node's
+//! nexuses.
 
 use std::rc::Rc;
 
@@ -20,9 +21,9 @@ use gemel_volume::device::BlockDevice;
 
 /// The serving node's side.
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// Attaches the nexus of a session at another node, with the unit attentions that were pending there. There is
-    /// nothing else to tell it: what it has logged in to is this logical unit. `watch` is told of each change of
-    /// its queue, with what is pending then.
+    /// Attaches the nexus of a session on another node, with the unit attentions that were pending there. It gets no
+    /// further unit attention, because it is already logged in to this same logical unit. `watch` is called with the
+    /// pending conditions on each change of its queue.
     pub fn attach_forwarded(
         &self,
         nexus: Nexus,
@@ -38,8 +39,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         id
     }
 
-    /// Takes all unit attentions that are pending for a nexus, oldest first, to hand them to the node that has the
-    /// nexus from now on.
+    /// Takes all pending unit attentions of a nexus, oldest first, to hand them to the node that takes the nexus over.
     pub fn take_attentions(&self, nexus: NexusId) -> Vec<AdditionalSense> {
         std::iter::from_fn(|| self.take_attention(nexus)).map(|sense| sense.code).collect()
     }
@@ -49,16 +49,16 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         PersistedReservations::from(&*self.reservations().persistent())
     }
 
-    /// Has `watch` told of each change of the persistent reservations, once it is in force and nexuses have been
-    /// told.
+    /// Calls `watch` on each change of the persistent reservations, once it is in force and the nexuses have been
+    /// notified.
     pub fn watch_reservations(&self, watch: ReservationWatch) {
         self.reservations().watch(watch);
     }
 
-    /// Begins a task management function on the tasks that are here; the future waits for its drain.
+    /// Starts a task management function on the local tasks. The future waits for its drain.
     pub fn manage_here(&self, nexus: NexusId, function: Management) -> LocalBoxFuture<'static, ()> {
         let drain = match function {
-            // A task that is not known any more has ended.
+            // An unknown task has already ended.
             Management::AbortTask(tag) => self.abort_task(nexus, tag),
             Management::AbortTaskSet => Some(self.abort_task_set(nexus)),
             Management::ClearTaskSet => Some(self.clear_task_set(nexus)),
@@ -72,10 +72,10 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 }
 
-/// The front's side.
+/// The forwarding node's side.
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// A task management function, here and at the serving node. Begins at once; false when it could not be done
-    /// everywhere.
+    /// Starts a task management function immediately, here and on the serving node. Yields false if it could not be
+    /// done on both.
     pub fn manage(&self, nexus: NexusId, function: Management) -> LocalBoxFuture<'static, bool> {
         let Some(path) = self.forwarding() else {
             let managed = self.manage_here(nexus, function);
@@ -84,7 +84,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 true
             });
         };
-        // The serving node tells the nexuses and resets what there is to reset: they would hear of it twice.
+        // Only abort tasks here. The serving node resets the unit and notifies the nexuses, which must not happen
+        // twice.
         let own = match function {
             Management::AbortTask(tag) => self.tasks().abort_task(nexus, tag),
             Management::AbortTaskSet => Some(self.tasks().abort_nexus(nexus)),
@@ -97,7 +98,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             if let Some(own) = own {
                 own.wait().await;
             }
-            // Tasks of the asker's own nexus have ended with the connection, if they have not been aborted.
+            // If the function was not done, the requester's own tasks have still ended with the connection.
             is_done || matches!(function, Management::AbortTask(_) | Management::AbortTaskSet)
         })
     }
@@ -107,15 +108,15 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         self.forwarding().is_some()
     }
 
-    /// The way to the serving node, while commands are forwarded.
+    /// The path to the serving node, while commands are forwarded.
     pub(crate) fn forwarding(&self) -> Option<Rc<dyn ForwardPath>> {
         self.forwarding_slot().borrow().clone()
     }
 
-    /// The way of a command that is to be forwarded; none for one that is executed, or refused, here.
+    /// The path on which to forward a command; `None` if it is executed or rejected locally.
     pub(crate) fn way_of(&self, task: &Task, command: &Command) -> Option<Rc<dyn ForwardPath>> {
         let path = self.forwarding()?;
-        // What has been forwarded once is not forwarded again.
+        // A forwarded command is never forwarded again.
         if self.is_forwarded(task.nexus()) && !mutant::is(Mutant::ForwardedAgain) {
             return None;
         }
@@ -125,7 +126,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         (!is_own && !is_over && !self.has_attention(task.nexus())).then_some(path)
     }
 
-    /// Has a command executed at the serving node. Gives it back when it may be executed somewhere else.
+    /// Executes a command on the serving node. Returns `None` if it may be executed elsewhere instead.
     pub(crate) async fn forward(
         &self,
         path: Rc<dyn ForwardPath>,
@@ -155,7 +156,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         };
         let is_move = operation.is_some_and(|found| found.kind == Kind::SetTargetPortGroups);
         if is_move && response.as_ref().is_some_and(|response| response.status == Status::Good) {
-            // The one who has asked is not told (SPC-4 section 5.15.2).
+            // The requester gets no unit attention (SPC-4 section 5.15.2).
             self.clear_attention(nexus, AdditionalSense::ASYMMETRIC_ACCESS_STATE_CHANGED);
         }
         Some(match task.abort() {
@@ -172,10 +173,11 @@ impl<D: BlockDevice + 'static> FrontUnit for LogicalUnit<D> {
     }
 
     fn begin_forwarding(&self, path: Rc<dyn ForwardPath>, reservations: &PersistedReservations) {
-        assert!(!self.has_device(), "what is served here is not forwarded");
-        // Whom they concern was told of what came before this term: by the former service, or by what was learned.
+        assert!(!self.has_device(), "a unit with a device must not forward");
+        // Earlier changes were already reported to the affected nexuses, by the former serving node or when learned
+        // here.
         if let Err(error) = self.learn_reservations(reservations) {
-            tracing::error!(volume = self.identity().volume, %error, "reservations of the serving node");
+            tracing::error!(volume = self.identity().volume, %error, "cannot use the serving node's reservations");
         }
         for (id, nexus) in self.own_nexuses() {
             path.attach(id, nexus, self.take_attentions(id));
@@ -196,7 +198,7 @@ impl<D: BlockDevice + 'static> FrontUnit for LogicalUnit<D> {
         match PersistentState::try_from(reservations) {
             Ok(state) => drop(self.reservations().replace(state)),
             Err(error) => {
-                tracing::error!(volume = self.identity().volume, %error, "reservations of the serving node");
+                tracing::error!(volume = self.identity().volume, %error, "cannot use the serving node's reservations");
             }
         }
     }

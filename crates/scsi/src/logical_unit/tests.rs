@@ -166,7 +166,7 @@ fn what_waits_for_its_share_can_be_aborted_and_goes_when_the_limit_does() {
     let mut context = std::task::Context::from_waker(Waker::noop());
     assert!(aborted.as_mut().poll(&mut context).is_pending());
     assert!(waiting.as_mut().poll(&mut context).is_pending());
-    // Nothing that reaches for the medium: it waits for nothing.
+    // A command that does not access the medium is not limited.
     assert_eq!(bench.send(&[0; 6]).status, Status::Good);
     let drain = bench.unit.abort_task(bench.nexus, 1).unwrap();
     assert_eq!(aborted.as_mut().poll(&mut context), Poll::Ready(None));

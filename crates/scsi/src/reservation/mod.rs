@@ -1,11 +1,10 @@
-//! Reservations: persistent ones (SPC-4 section 5.13) and those of RESERVE and RELEASE (SPC-2 section
-//! 5.5).
+//! Persistent reservations (SPC-4 section 5.13) and RESERVE/RELEASE reservations (SPC-2 section 5.5).
 //!
-//! [`state::PersistentState`] is the standard's rules as a value: each service action takes a state to
-//! the next one and says who is told. `Reservations` holds the state in force. PERSISTENT RESERVE OUT
-//! works on one command at a time: the next state is saved, put in force, and the tasks that it forbids
-//! have ended before GOOD is answered (I17). An initiator that does not wait so long may abort its command; whoever
-//! changes something next waits in its place.
+//! [`state::PersistentState`] implements the standard's rules as a value: each service action maps a state to the next
+//! one and lists the unit attentions to establish. `Reservations` holds the state in force. PERSISTENT RESERVE OUT
+//! commands run one at a time. Before GOOD is returned, the next state is saved and put in force, and the tasks that it
+//! forbids have ended (I17). An initiator may abort its command instead of waiting. The next command that changes
+//! reservations then waits for those tasks.
 
 mod parameters;
 mod persistent_in;
@@ -32,31 +31,31 @@ use gemel_volume::device::BlockDevice;
 
 pub use self::store::{PersistedReservations, ReservationStore, SaveFailed, Volatile};
 
-/// Is told of persistent reservations when they have been put in force.
+/// Called with the persistent reservations once they are in force.
 pub type ReservationWatch = Rc<dyn Fn(PersistedReservations)>;
 
 /// The reservations of a logical unit.
 #[derive(Default)]
 pub(super) struct Reservations {
     persistent: RefCell<PersistentState>,
-    /// Held while a PERSISTENT RESERVE OUT command is under way.
+    /// Held while a PERSISTENT RESERVE OUT command is in progress.
     changing: Mutex<()>,
-    /// Holder of the reservation by RESERVE (6) or (10).
+    /// Holder of the RESERVE (6) or (10) reservation.
     reserved: Cell<Option<NexusId>>,
-    /// Is told of what was put in force here.
+    /// Called when a change takes effect on this node.
     watch: RefCell<Option<ReservationWatch>>,
-    /// Changes so far that took rights from somebody, and how many of them nothing is under way against any more.
+    /// The number of changes that have revoked access, and the number of those whose forbidden tasks have drained.
     narrowed: Cell<u64>,
     drained: Cell<u64>,
 }
 
 impl Reservations {
-    /// Puts another persistent state in force and gives back the one before.
+    /// Puts a new persistent state in force and returns the previous one.
     pub(super) fn replace(&self, persistent: PersistentState) -> PersistentState {
         self.persistent.replace(persistent)
     }
 
-    /// Has `watch` told of what is put in force here from now on.
+    /// Sets the callback for changes that take effect on this node.
     pub(super) fn watch(&self, watch: ReservationWatch) {
         *self.watch.borrow_mut() = Some(watch);
     }
@@ -68,24 +67,24 @@ impl Reservations {
         }
     }
 
-    /// A change has taken rights from somebody: it is to be followed by [`LogicalUnit::drain_forbidden`].
+    /// Records that a change has revoked access. [`LogicalUnit::drain_forbidden`] must follow.
     fn note_narrowed(&self) {
         self.narrowed.set(self.narrowed.get() + 1);
     }
 
-    /// Ends a reservation by RESERVE that `nexus` holds, as the loss of the nexus does.
+    /// Releases the RESERVE reservation if `nexus` holds it, as on nexus loss.
     pub(super) fn nexus_lost(&self, nexus: NexusId) {
         if self.reserved.get() == Some(nexus) && !mutant::is(Mutant::ReserveOutlivesNexus) {
             self.reserved.set(None);
         }
     }
 
-    /// Ends every reservation by RESERVE, as a reset does; persistent ones stay.
+    /// Releases any RESERVE reservation, as on a reset. Persistent reservations remain.
     pub(super) fn reset(&self) {
         self.reserved.set(None);
     }
 
-    /// Holder of the reservation by RESERVE.
+    /// Holder of the RESERVE reservation.
     pub(super) fn reserved_by(&self) -> Option<NexusId> {
         self.reserved.get()
     }
@@ -97,8 +96,8 @@ impl Reservations {
 }
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// Waits until nothing is under way that a change of reservations forbids: new commands meet what is in force now.
-    /// That may take as long as the longest command, so the one that waits can be aborted.
+    /// Waits for in-flight commands that a reservation change forbids. New commands are checked against the new state.
+    /// This can take as long as the longest command, so the waiting task can be aborted.
     async fn drain_forbidden(&self, context: &Context<'_>) -> Result<(), Failure> {
         let reservations = self.reservations();
         let narrowed = reservations.narrowed.get();

@@ -1,5 +1,5 @@
-//! PERSISTENT RESERVE OUT parameter lists and iSCSI TransportIDs (SPC-4 sections 6.16.3 and 7.6.4.6):
-//! checked bytes in, an [`Action`] out.
+//! Parses PERSISTENT RESERVE OUT parameter lists and iSCSI TransportIDs (SPC-4 sections 6.16.3 and 7.6.4.6) into an
+//! [`Action`].
 
 use super::state::{Action, Registrant, ReservationType};
 use crate::cdb::Cdb;
@@ -15,7 +15,7 @@ pub(super) struct Request {
     pub(super) aborts: bool,
 }
 
-/// What parsing has to know besides the bytes.
+/// The context that the parser needs besides the bytes.
 pub(super) struct Surroundings<'a> {
     /// The port that the command came in through.
     pub(super) relative_target_port: u16,
@@ -144,8 +144,8 @@ struct TransportId {
 }
 
 impl TransportId {
-    /// Parses the TransportID at the start of `bytes`, which begins `position` bytes into the list;
-    /// also gives back its length.
+    /// Parses the TransportID at the start of `bytes`, which is at offset `position` in the list. Also returns its
+    /// length.
     fn parse(bytes: &[u8], position: usize) -> Result<(Self, usize), Sense> {
         let [first, _, high, low, ..] = *bytes else {
             return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH));
@@ -171,7 +171,7 @@ impl TransportId {
             }
             _ => return Err(Sense::invalid_parameter(position)),
         };
-        // In the form that a login gives it: no host could hold a reservation under another one.
+        // Normalize the name as a login does. No host could hold a reservation under any other form.
         let name = IscsiName::new(name).map_err(|_| invalid)?.to_string();
         Ok((Self { name, isid }, length))
     }
@@ -183,7 +183,7 @@ impl TransportId {
 
 /// The TransportID of an initiator port.
 pub(super) fn transport_id(initiator: &InitiatorPort) -> Vec<u8> {
-    let isid: String = initiator.isid.iter().map(|byte| format!("{byte:02x}")).collect();
+    let isid = hex::encode(initiator.isid);
     let mut name = format!("{}{ISID_SEPARATOR}{isid}", initiator.name).into_bytes();
     // Terminated, padded to a multiple of four and at least twenty bytes.
     name.resize((name.len() + 1).next_multiple_of(4).max(20), 0);
@@ -195,11 +195,7 @@ pub(super) fn transport_id(initiator: &InitiatorPort) -> Vec<u8> {
 
 fn parse_isid(text: &str) -> Option<[u8; 6]> {
     // Twelve hexadecimal digits (SPC-4 section 7.6.4.6).
-    if text.len() != 12 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    let number = u64::from_str_radix(text, 16).ok()?;
-    number.to_be_bytes()[2..].try_into().ok()
+    hex::decode(text).ok()?.try_into().ok()
 }
 
 fn u64_at(list: &[u8], at: usize) -> u64 {

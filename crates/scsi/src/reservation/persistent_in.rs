@@ -9,7 +9,7 @@ use crate::sense::Sense;
 use gemel_volume::device::BlockDevice;
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
-    /// PERSISTENT RESERVE IN. A reservation by RESERVE excludes it, whoever holds that.
+    /// PERSISTENT RESERVE IN. It conflicts with a RESERVE reservation, whichever nexus holds that.
     pub(crate) fn persistent_reserve_in(&self, cdb: &Cdb) -> Outcome {
         if self.reservations().reserved_by().is_some() {
             return Err(super::reserve::conflict());
@@ -45,7 +45,7 @@ fn read_reservation(state: &PersistentState) -> Vec<u8> {
 fn report_capabilities(state: &PersistentState) -> Vec<u8> {
     let types = ReservationType::ALL.into_iter().fold(0u16, |mask, kind| mask | type_bit(kind));
     let [high, low] = types.to_be_bytes();
-    // CRH, SIP_C, ATP_C and PTPL_C; TMV, and PTPL_A as it is.
+    // CRH, SIP_C, ATP_C and PTPL_C; TMV, and the current PTPL_A.
     vec![0, 8, 0x1d, 0x80 | u8::from(state.aptpl()), high, low, 0, 0]
 }
 

@@ -1,5 +1,5 @@
-//! PERSISTENT RESERVE OUT (SPC-4 section 6.16): one at a time, saved, put in force, and what it forbids
-//! drained, before GOOD.
+//! PERSISTENT RESERVE OUT (SPC-4 section 6.16). Commands run one at a time. Each saves the new state, puts it in force,
+//! and drains the tasks that it forbids before returning GOOD.
 
 use bytes::Bytes;
 
@@ -52,8 +52,8 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             saved = self.save(PersistedReservations::from(&change.state)).await;
         }
         if context.task().is_withdrawn() {
-            // What is saved is for the node that serves now. It has taken it up, or not: the host finds out. Nor is it an error
-            // of this unit that another one decides by now.
+            // The new serving node may or may not have picked up the saved state, and the host must find out there. A
+            // save that failed because another node now serves is not an error of this unit.
             return Err(Failure::NotServing);
         }
         saved?;
@@ -69,7 +69,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if request.aborts && !mutant::is(Mutant::PreemptedNotAborted) {
             self.tasks().abort_preempted(&preempted, context.task()).wait().await;
         }
-        // Those that are under way under the old reservation end before the initiator may rely on the new one (I17).
+        // Tasks in flight under the old reservation must end before the initiator may rely on the new one (I17).
         self.drain_forbidden(context).await?;
         Ok(Reply::good())
     }
@@ -81,7 +81,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         })
     }
 
-    /// Puts the new state in force; gives back the attached nexuses that were preempted.
+    /// Puts the new state in force, and returns the attached nexuses that were preempted.
     fn put_in_force(&self, change: Change) -> Vec<NexusId> {
         *self.reservations().persistent.borrow_mut() = change.state;
         for (registrant, code) in &change.attentions {

@@ -1,5 +1,5 @@
-//! RESERVE and RELEASE, (6) and (10) (SPC-2 sections 7.21 to 7.24), and how they get on with persistent
-//! reservations (SPC-4 section 5.13.3: CRH is one).
+//! RESERVE and RELEASE, (6) and (10) (SPC-2 sections 7.21 to 7.24), and their interaction with persistent reservations
+//! (SPC-4 section 5.13.3: CRH is one).
 
 use super::state::Registrant;
 use crate::cdb::Cdb;
@@ -27,11 +27,11 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 reservations.note_narrowed();
             }
         }
-        self.drain_forbidden(context).await?; // where it fails, the reservation may have gone with the device
+        self.drain_forbidden(context).await?; // on failure, the reservation may have ended with the device
         Ok(Reply::good())
     }
 
-    /// RELEASE (6) and (10). Releasing what another holds has no effect and is no error.
+    /// RELEASE (6) and (10). Releasing another nexus's reservation has no effect and is not an error.
     pub(crate) fn release(&self, context: &Context<'_>, cdb: &Cdb) -> Outcome {
         check_fields(cdb)?;
         if self.has_registrations() {
@@ -41,7 +41,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         Ok(Reply::good())
     }
 
-    /// Whether reservations of others let `context`'s nexus do something of the kind `access`.
+    /// Checks that other nexuses' reservations allow `context`'s nexus this kind of `access`.
     pub(crate) fn check_reservations(&self, context: &Context<'_>, access: Access) -> Result<(), Failure> {
         let is_exempt = matches!(access, Access::Always | Access::Special);
         if is_exempt || mutant::is(Mutant::ReservationsIgnored) {

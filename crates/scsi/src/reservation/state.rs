@@ -1,8 +1,8 @@
-//! The rules of persistent reservations (SPC-4 section 5.13) as a pure state machine: an action of a
-//! registrant takes a state to the next, and says whom it concerns.
+//! The rules of persistent reservations (SPC-4 section 5.13) as a pure state machine. A registrant's action maps a
+//! state to the next one, and lists the affected registrants.
 //!
-//! Invariants: the holder of a reservation is registered, a reservation of an all-registrants type
-//! exists only while somebody is, and no registration has the key zero.
+//! Invariants: the holder of a reservation is registered, a reservation of an all-registrants type exists only while
+//! there is a registrant, and no registration has the key zero.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::mutant::{self, Mutant};
 use crate::operation::Access;
 use crate::sense::AdditionalSense;
 
-/// A nexus as persistent reservations know it: whether it is attached or not.
+/// A nexus as persistent reservations identify it, whether or not it is attached.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Registrant {
     /// The initiator port.
@@ -132,7 +132,7 @@ pub enum Action {
     Preempt {
         /// RESERVATION KEY.
         key: u64,
-        /// SERVICE ACTION RESERVATION KEY: whom to preempt.
+        /// SERVICE ACTION RESERVATION KEY: the key of the registrants to preempt.
         victim_key: u64,
         /// TYPE of the new reservation.
         kind: ReservationType,
@@ -145,7 +145,7 @@ pub enum Action {
         new_key: u64,
         /// The nexus that gets the reservation.
         destination: Registrant,
-        /// UNREG: whether the mover's own registration ends.
+        /// UNREG: whether to remove the requester's own registration.
         unregister: bool,
         /// APTPL.
         aptpl: bool,
@@ -163,7 +163,7 @@ pub struct Change {
     pub preempted: Vec<Registrant>,
 }
 
-/// Why an action is refused.
+/// The reason why an action is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// RESERVATION CONFLICT status.
@@ -223,7 +223,7 @@ impl PersistentState {
                 && self.reservation.as_ref().is_some_and(|held| held.kind.allows_registrants())
     }
 
-    /// Whether the reservation lets `registrant` do something of the kind `access`.
+    /// Whether the reservation allows `registrant` this kind of `access`.
     pub(crate) fn permits(&self, registrant: &Registrant, access: Access) -> bool {
         let Some(reservation) = &self.reservation else { return true };
         match access {
@@ -235,14 +235,14 @@ impl PersistentState {
             || reservation.kind.allows_registrants() && self.is_registered(registrant)
     }
 
-    /// Whether somebody may do less than under the state `before`.
+    /// Whether some nexus may have less access than in the state `before`.
     pub(super) fn narrows(&self, before: &Self) -> bool {
         let is_gone = |(registrant, _): (&Registrant, u64)| !self.is_registered(registrant);
         self.reservation().is_some()
             && (self.reservation() != before.reservation() || before.registrations().any(is_gone))
     }
 
-    /// A state from its parts, unless they contradict each other.
+    /// Builds a state from its parts. `None` if they are inconsistent.
     pub(super) fn restore(
         aptpl: bool,
         generation: u32,
@@ -258,7 +258,7 @@ impl PersistentState {
     /// The outcome of `action` by `actor`.
     ///
     /// # Errors
-    /// Why it is refused; the state stays as it is.
+    /// The reason for a rejection. The state is unchanged.
     pub fn apply(&self, actor: &Registrant, action: &Action) -> Result<Change, Refusal> {
         let unchanged = Change { state: self.clone(), attentions: Vec::new(), preempted: Vec::new() };
         let change = match action {
@@ -292,7 +292,7 @@ impl PersistentState {
             && self.registrations.len() <= limits::REGISTRATIONS
     }
 
-    /// The actor has to be registered with this key.
+    /// Checks that the actor is registered with this key.
     fn check_key(&self, actor: &Registrant, key: u64) -> Result<(), Refusal> {
         if self.registrations.get(actor) == Some(&key) { Ok(()) } else { Err(Refusal::Conflict) }
     }
@@ -468,7 +468,7 @@ impl Change {
         }
     }
 
-    /// Ends the reservation; registrants lose access by the end of some types and are told.
+    /// Ends the reservation. For types that give registrants access, they get a unit attention.
     fn end_reservation(&mut self, actor: &Registrant) {
         if self.state.reservation.take().is_some_and(|held| held.kind.allows_registrants()) {
             self.tell_registrants(actor, AdditionalSense::RESERVATIONS_RELEASED);

@@ -1,5 +1,4 @@
-//! What is kept of persistent reservations, and where: the hook by which they survive restarts and
-//! takeovers.
+//! The stored form of persistent reservations, and the hook that makes them survive restarts and failovers.
 
 use futures::future::LocalBoxFuture;
 use serde::{Deserialize, Serialize};
@@ -7,11 +6,10 @@ use serde::{Deserialize, Serialize};
 use super::state::{PersistentState, Registrant, ReservationType};
 use crate::identity::InitiatorPort;
 
-/// Keeps the persistent reservations of one logical unit. PERSISTENT RESERVE OUT is answered only once
-/// `save` has completed.
+/// Stores the persistent reservations of one logical unit. PERSISTENT RESERVE OUT completes only after `save` has.
 pub trait ReservationStore {
-    /// Makes `state` durable, in place of what was saved before. When it fails, the command fails and
-    /// the earlier state stays in force.
+    /// Makes `state` durable, replacing the previous one. On failure the command fails and the earlier state stays in
+    /// force.
     fn save(&self, state: PersistedReservations) -> LocalBoxFuture<'_, Result<(), SaveFailed>>;
 }
 
@@ -20,7 +18,7 @@ pub trait ReservationStore {
 #[error("persistent reservations could not be saved")]
 pub struct SaveFailed(#[source] pub Box<dyn std::error::Error>);
 
-/// A [`ReservationStore`] that keeps nothing, for logical units that are gone when their process is.
+/// A [`ReservationStore`] that stores nothing, for logical units that do not outlive their process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Volatile;
 
@@ -36,9 +34,9 @@ impl ReservationStore for Volatile {
 pub struct PersistedReservations {
     /// Version of this structure.
     pub version: u32,
-    /// Activate persist through power loss: without it, a power loss forgets everything here.
+    /// Activate persist through power loss (APTPL). Without it, a power loss discards this state.
     pub aptpl: bool,
-    /// PRGENERATION, which survives a takeover but not a power loss.
+    /// PRGENERATION, which survives a failover but not a power loss.
     pub generation: u32,
     /// The registrations.
     pub registrations: Vec<PersistedRegistration>,
@@ -57,18 +55,18 @@ pub struct PersistedRegistration {
     pub relative_target_port: u16,
     /// Reservation key.
     pub key: u64,
-    /// Whether this one holds the reservation. For all-registrants types, none says so.
+    /// Whether this registration holds the reservation. Never set for all-registrants types.
     pub holder: bool,
 }
 
-/// Saved reservations that can't be used.
+/// The reason why saved reservations are unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// Written by a later version of this software.
-    #[error("reservations were saved in format {0}, which this version does not know")]
+    /// They were written by a newer release.
+    #[error("reservations were saved in format {0}, which this release does not support")]
     UnknownVersion(u32),
-    /// The contents contradict each other.
-    #[error("saved reservations are not consistent")]
+    /// The contents are inconsistent.
+    #[error("the saved reservations are inconsistent")]
     Inconsistent,
 }
 
@@ -85,8 +83,8 @@ impl Default for PersistedReservations {
 }
 
 impl PersistedReservations {
-    /// What a power loss, or the restart of the only node, leaves of the state. One of an unknown version stays as
-    /// it is, so that it is refused and not forgotten.
+    /// The state that remains after a power loss or a restart of the only node. A state of an unknown version is left
+    /// unchanged, so that it is rejected rather than discarded.
     #[must_use]
     pub fn after_power_loss(self) -> Self {
         match self {

@@ -1,14 +1,13 @@
-//! What initiators have lost between two states of which a node saw only the outcome: the actions in between were
-//! another node's.
+//! Infers what initiators have lost between two reservation states, when the actions in between ran on another node.
 
 use super::state::{PersistentState, Registrant};
 use crate::sense::AdditionalSense;
 
 impl PersistentState {
-    /// The unit attentions that the actions since `before` would have established, as far as the outcome tells:
-    /// - a registration that is gone was preempted, or cleared when none is left. One that its initiator has
-    ///   ended by itself, through a port of the other node (ALL_TG_PT), is told the same;
-    /// - a reservation that others relied on, and that is gone or of another type, was released.
+    /// The unit attentions that the actions since `before` would have established, as far as the result shows:
+    /// - A missing registration was preempted, or cleared if none is left. An initiator that removed its own
+    ///   registration through a port of the other node (ALL_TG_PT) gets the same unit attention.
+    /// - A reservation that gave other registrants access was released if it is missing or has another type.
     #[must_use]
     pub(crate) fn lost_since(&self, before: &Self) -> Vec<(Registrant, AdditionalSense)> {
         let is_cleared = self.registrations().next().is_none();

@@ -477,7 +477,7 @@ fn whoever_does_not_wait_for_a_reservation_leaves_that_to_the_next() {
         "it has not to wait for the write"
     );
     run(drain.wait());
-    // The reservation is in force, and the write still under way: the same again is no quicker.
+    // The reservation is in force and the write is still in flight, so repeating the command must also wait.
     let mut again = reserve(2);
     assert!(poll(&mut again, 2).is_none());
     bench.device.state().held.set(false);

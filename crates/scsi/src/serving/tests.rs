@@ -217,7 +217,7 @@ fn register(bench: &Bench, nexus: NexusId, key: u8, reserve: Option<u8>) {
     }
 }
 
-/// Keeps what is saved; waits or fails while it is told to.
+/// Records the saved states. It can be set to block or fail.
 #[derive(Default)]
 struct Kept {
     saved: RefCell<PersistedReservations>,
@@ -278,7 +278,7 @@ pub(crate) fn what_vanished_meanwhile_is_told_to_those_who_had_it() {
     bench.unit.learn_reservations(&after).unwrap();
     assert_eq!(attentions(&bench, two), [0x2a05]);
     assert_eq!(attentions(&bench, three), [0x2a04]);
-    // What was learnt is not told again; then everything is cleared.
+    // Changes already learned are not reported again. Then everything is cleared.
     reattach(&bench, &after);
     assert_eq!(attentions(&bench, two), [0x2a06]);
     leave(&bench);
@@ -286,7 +286,7 @@ pub(crate) fn what_vanished_meanwhile_is_told_to_those_who_had_it() {
     reattach(&bench, &PersistedReservations { generation: 9, ..PersistedReservations::default() });
     assert_eq!(attentions(&bench, two), [0x2a06]);
     assert_eq!(attentions(&bench, three), [0x2a03, 0x2a06]);
-    // With a device, its own state is the truth.
+    // A unit with a device relies on its own state.
     bench.unit.learn_reservations(&before).unwrap();
     assert_eq!(attentions(&bench, three), NOTHING);
     bench.clear_pending(bench.nexus);

@@ -22,7 +22,7 @@ fn list(descriptors: &[(u8, u16)]) -> Vec<u8> {
     [0; 4].into_iter().chain(bytes).collect()
 }
 
-/// Has the cluster of `bench` do what it is asked, and gives what it was asked.
+/// Makes the cluster of `bench` perform requested moves, and returns a log of the requests.
 fn obliging(bench: &Bench) -> Rc<RefCell<Vec<u16>>> {
     let asked = Rc::new(RefCell::new(Vec::new()));
     let (unit, noted) = (Rc::downgrade(&bench.unit), asked.clone());
@@ -99,7 +99,7 @@ fn a_move_is_asked_for_and_told_to_the_others() {
     let asked = obliging(&bench);
     assert_eq!(set(&bench, &list(&[(0, 2)])).status, Status::Good);
     assert_eq!(*asked.borrow(), [2]);
-    // Not served here now; who has asked hears no attention, the other one does.
+    // The unit is no longer served here. The requester gets no unit attention, but the other nexus does.
     assert_eq!(sense_of(&bench.send(&[0; 6])), (2, 0x040b));
     assert_eq!(sense_of(&bench.send_from(other, &[0; 6], &[])), (6, 0x2a06));
     assert_eq!(sense_of(&bench.send_from(other, &[0; 6], &[])), (2, 0x040b));
@@ -135,7 +135,7 @@ fn parameter_lists_are_checked() {
         (&[(0, 3)], 6),          // no such group
         (&[(0, 1), (2, 1)], 10), // twice
         (&[(0, 2), (0, 1)], 8),  // two nodes can't serve
-        (&[(2, 1)], 4),          // nobody would
+        (&[(2, 1)], 4),          // no node would serve
         (&[(3, 2)], 4),
         (&[(0xe, 2)], 4),
         (&[(0xf, 2)], 4),

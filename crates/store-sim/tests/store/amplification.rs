@@ -1,8 +1,8 @@
-//! How much the store writes for each byte that hosts write: random 4 KiB overwrites at queue depth 32, by how full the
-//! pool is. They are uniform, or skewed: four fifths of them to a fifth of the blocks. The table is in docs/benchmarks.md.
+//! Write amplification of the store for random 4 KiB overwrites at queue depth 32, by fill level of the pool. The load
+//! is uniform, or skewed with 80 % of the writes going to 20 % of the blocks. The table is in docs/benchmarks.md.
 //!
-//! The bounds hold what cleaning costs; `cargo test -p gemel-store-sim amplification -- --nocapture`
-//! prints the figures.
+//! The assertions bound the cost of cleaning. `cargo test -p gemel-store-sim amplification -- --nocapture` prints the
+//! figures.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -37,19 +37,19 @@ fn random_overwrites_cost_no_more_than_they_should() {
             cost.written, cost.moved, cost.checkpoints
         );
         assert!(cost.written <= most, "{percent} % full, {load}: {cost:?}");
-        // Of what hosts write; in a pool that is fuller than it should be, of all that is written.
+        // Relative to host writes; in a pool above the recommended fill level, relative to all writes.
         let written = if percent <= 70 { 1.0 } else { cost.written };
         assert!(cost.checkpoints <= MOST_FOR_THE_MAP * written, "{percent} % full, {load}: {cost:?}");
         if is_skewed {
-            assert!(cost.written < uniform, "what dies soon is waited for");
+            assert!(cost.written < uniform, "the cleaner lets hot blocks be overwritten first");
         }
         uniform = cost.written;
     }
 }
 
-/// Where 70 % of *all* that the segments hold is live, which is 84 % of what volumes may fill, and over 90 % with the map on the
-/// disks. Hosts outrun the cleaner there. Some 70 segments have to be free in any pool, so this small one costs a little more than others.
-/// `SEGMENTS` makes it larger; each is a mebibyte of simulated disks.
+/// 70 % of the *raw* segment space is live. That is 84 % of the usable capacity, and over 90 % with the map on disk.
+/// Hosts outrun the cleaner at this level. Any pool needs about 70 free segments, so this small one costs a little more
+/// than others. `SEGMENTS` enlarges it; each segment takes 1 MiB of simulated disks.
 #[test]
 #[ignore = "takes minutes"]
 fn live_data_in_most_of_all_segments_costs_more() {
@@ -63,9 +63,9 @@ fn live_data_in_most_of_all_segments_costs_more() {
     }
 }
 
-/// The same in a pool that keeps its map on its disks, as all but small ones do, and what a read costs there that finds nothing of
-/// the map in the cache: `cargo test -p gemel-store-sim a_map_on_the_disks -- --ignored --nocapture`. The pool is larger, for
-/// the segments that are the tables'.
+/// The same for a pool with its map on disk, as all but small pools have, and the cost of a read with a cold map cache:
+/// `cargo test -p gemel-store-sim a_map_on_the_disks -- --ignored --nocapture`. The pool is larger, to fit the map's
+/// tables.
 #[test]
 #[ignore = "takes minutes"]
 fn a_map_on_the_disks_costs_little_more() {
@@ -95,22 +95,22 @@ fn with_tree() -> StoreOptions {
     StoreOptions { map_memory_bytes: 0, tree, ..StoreOptions::default() }
 }
 
-/// How many percent hold live data.
+/// The percentage of live data.
 #[derive(Clone, Copy)]
 enum Full {
-    /// Of what volumes may fill.
+    /// Of the usable capacity.
     OfUsable(u64),
-    /// Of all that the segments hold.
+    /// Of the raw segment space.
     OfAll(u64),
 }
 
-/// Blocks written to segments for each block received; of these, moved ones, and checkpoints and tables of the map.
+/// Blocks written to segments per block received: in total, moved by the cleaner, and for checkpoints and map tables.
 #[derive(Debug)]
 struct Cost {
     written: f64,
     moved: f64,
     checkpoints: f64,
-    /// Of random reads afterwards, how many took no, one, two and more disk reads besides that of the data.
+    /// How many of the random reads afterwards needed 0, 1, 2 and more extra disk reads.
     reads: [u32; 4],
 }
 
@@ -142,13 +142,13 @@ fn measure(full: Full, is_skewed: bool, segments: u64, options: StoreOptions) ->
         let blocks = all * percent / 100;
         let load = Load { store, blocks, is_skewed };
         load.fill().await;
-        load.overwrite(3 * load.blocks).await; // until cleaning is in its stride
+        load.overwrite(3 * load.blocks).await; // until cleaning reaches a steady state
         let before = load.counts();
         load.overwrite(2 * load.blocks).await;
         let after = load.counts();
         let received = after[0] - before[0];
         let share = |index: usize| (after[index] - before[index]) / received;
-        world.sleep(Duration::from_secs(10)).await; // until nobody else reads
+        world.sleep(Duration::from_secs(10)).await; // until background reads have ended
         let (mut reads, random) = ([0; 4], Random::new(percent));
         for _ in 0..READS {
             let before = disk_reads();
@@ -217,7 +217,7 @@ impl Load {
     }
 }
 
-/// Checkpoints and tables, of what is written.
+/// The maximum share of checkpoints and map tables in the writes.
 const MOST_FOR_THE_MAP: f64 = 0.1;
 const VOLUME: VolumeId = VolumeId(1);
 const DEPTH: u64 = 32;

@@ -1,11 +1,11 @@
 //! The store on simulated disks: random seeds, named scenarios, and write amplification.
 
-#![allow(clippy::unwrap_used)] // in helpers too: what fails there fails the test
+#![allow(clippy::unwrap_used)] // a failure in a helper fails the test too
 
 mod amplification;
 mod scenarios;
 mod seeds;
 
-/// As in `gemeld`: simulated worlds allocate all the time.
+/// The allocator of `gemeld`. Simulations allocate heavily.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

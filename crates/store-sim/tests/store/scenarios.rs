@@ -1,4 +1,4 @@
-//! Failures by name: those of one node, each played out on simulated disks.
+//! Named failure scenarios of a single node, on simulated disks.
 
 mod identity;
 mod slow_disks;
@@ -35,7 +35,7 @@ fn scenario_19_a_disk_is_dead_and_the_power_fails_in_mid_batch() {
         rig.media[2].inject(Fault::always(Operation::Write, EIO));
         rig.write(&store, 100, 100, 2);
         assert_eq!(store.array().status()[2].state, DiskState::Failed);
-        // A third round is on its way when the power fails.
+        // A third round is in flight when the power fails.
         let in_flight = rig.append(&store, 0, 64, 3);
         rig.wait(Duration::from_micros(100 + seed * 20));
         drop(in_flight);
@@ -55,7 +55,7 @@ fn what_was_overwritten_at_random_lies_together_again_after_a_quiet_time() {
     rig.write(&store, 0, 512, 1);
     let pieces = |store: &Store| rig.block_on(store.read(VOLUME, BlockAddress(0), 512)).unwrap().len();
     let fresh = pieces(&store);
-    // Every second block, in an order in which no two neighbours meet.
+    // Every second block, in an order that never writes two neighbours in succession.
     (0..256).for_each(|n| rig.write(&store, n * 37 % 256 * 2, 1, 2));
     assert!(pieces(&store) > 400, "{} pieces", pieces(&store));
     rig.wait(Duration::from_secs(9));
@@ -65,7 +65,7 @@ fn what_was_overwritten_at_random_lies_together_again_after_a_quiet_time() {
     let moved = store.statistics().moved_blocks.get();
     assert!((256..=1024).contains(&moved), "{moved}");
     rig.wait(Duration::from_secs(60));
-    assert_eq!(store.statistics().moved_blocks.get(), moved, "all is in order");
+    assert_eq!(store.statistics().moved_blocks.get(), moved, "nothing is left to defragment");
     let store = rig.restart(store);
     (0..512).for_each(|address| {
         assert_eq!(rig.read_round(&store, address), Ok(if address % 2 == 0 { 2 } else { 1 }), "{address}");
@@ -80,7 +80,7 @@ fn a_checkpoint_in_fresh_segments_is_rebuilt_onto_a_new_disk_after_a_restart() {
     rig.block_on(store.close());
     let store = rig.restart(store);
     // The segment table in the checkpoint is older than the segments that the checkpoint itself took.
-    rig.block_on(store.array().fail(Slot(1), "somebody wanted it")).unwrap();
+    rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
     rig.replace(&store, 1, SimulatedMedium::new("new", DISK_BYTES, 4499));
     rig.cut_power();
     drop(store);
@@ -93,9 +93,9 @@ fn a_checkpoint_from_before_a_disk_was_replaced_survives_the_loss_of_another_one
     for lost in [0, 2] {
         let mut rig = Rig::new(45, 3);
         let store = rig.open();
-        rig.block_on(store.array().fail(Slot(1), "somebody wanted it")).unwrap();
+        rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
         rig.write(&store, 0, 40, 1);
-        rig.block_on(store.renew_checkpoint()).unwrap(); // over the two others
+        rig.block_on(store.renew_checkpoint()).unwrap(); // striped over the other two disks
         let medium = SimulatedMedium::new("new", DISK_BYTES, 4599);
         medium.rot(1 << 20..DISK_BYTES); // it was used for something else
         rig.replace(&store, 1, medium);
@@ -112,9 +112,9 @@ fn a_disk_that_joins_while_another_one_is_rebuilt_in_its_place_gets_everything()
         let mut rig = Rig::new(48, 4);
         let store = rig.open();
         (0..24).for_each(|part| rig.write(&store, part * 40, 40, 1));
-        rig.block_on(store.array().fail(Slot(1), "somebody wanted it")).unwrap();
+        rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
         rig.join(&store, 1, &SimulatedMedium::new("first", DISK_BYTES, 4898));
-        // Rebuilding stands still in a read. What is written meanwhile counts on the first new disk.
+        // The rebuild stalls in a read. Writes in the meantime rely on the first new disk.
         rig.media[0].inject(Fault::always(Operation::Read, Effect::Stall(Duration::from_millis(200))));
         let writes = (24..48).map(|part| rig.append(&store, part * 40, 40, 1));
         rig.block_on(futures::future::try_join_all(writes)).unwrap();
@@ -123,7 +123,7 @@ fn a_disk_that_joins_while_another_one_is_rebuilt_in_its_place_gets_everything()
         rig.join(&store, 1, &second);
         rig.media[1] = second;
         rig.media[0].clear_faults();
-        // The power fails while the second one has a part of it.
+        // The power fails while the second new disk is partly rebuilt.
         let begun = store.array().unproven_count();
         while store.array().unproven_count() + rebuilt > begun {
             rig.wait(Duration::from_micros(100));
@@ -144,7 +144,7 @@ fn a_rebuild_copies_what_is_in_use_at_the_pace_that_was_set() {
         rig.write(&store, 200, 200, 1);
         let segments = store.segments();
         let in_use = segments.iter().filter(|(_, segment)| segment.state != SegmentState::Free).count();
-        rig.block_on(store.array().fail(Slot(1), "somebody wanted it")).unwrap();
+        rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
         store.set_rebuild_priority(priority);
         let slow = Fault::always(Operation::Read, Effect::Stall(Duration::from_millis(200)));
         rig.media[0].inject(slow);
@@ -164,11 +164,11 @@ fn a_rebuild_copies_what_is_in_use_at_the_pace_that_was_set() {
 fn a_rebuild_goes_on_after_a_power_cut_where_it_was() {
     let mut rig = Rig::new(53, 4);
     let store = rig.open();
-    // What was overwritten at random is put in order: the other end of the log is at the beginning of the disks then.
+    // Let defragmentation run after random overwrites, so that its log head is at the start of the disks.
     (0..256).for_each(|n| rig.write(&store, n * 37 % 256, 1, 1));
     rig.wait(Duration::from_secs(60));
     (0..24).for_each(|part| rig.write(&store, 256 + part * 80, 80, 1));
-    rig.block_on(store.array().fail(Slot(1), "somebody wanted it")).unwrap();
+    rig.block_on(store.array().fail(Slot(1), "failed by the test")).unwrap();
     let new = SimulatedMedium::new("new", DISK_BYTES, 5399);
     rig.join(&store, 1, &new);
     rig.media[1] = new;
@@ -191,8 +191,8 @@ fn a_retired_disk_is_read_until_the_one_in_its_place_has_all() {
         let mut rig = Rig::new(seed, 4);
         let store = rig.open();
         (0..8).for_each(|part| rig.write(&store, part * 40, 40, 1));
-        // On each disk but the one that will go a block of a segment that is full can't be read, or is wrong, no two in a
-        // row.
+        // On each disk except the one to be retired, make one block of a full segment unreadable or corrupt. No two are
+        // in the same row.
         let mut damaged = Vec::new();
         for address in 0..120 {
             let (slot, offset) = rig.find_block(address, 1)[0];
@@ -210,23 +210,20 @@ fn a_retired_disk_is_read_until_the_one_in_its_place_has_all() {
         assert_eq!(damaged.len(), 3);
         let spare = SimulatedMedium::new("spare", DISK_BYTES, seed * 100 + 99);
         let disk: Rc<dyn Disk> = SimulatedDisk::open(&spare, rig.world.borrow().clone());
-        assert!(
-            rig.block_on(store.retire_disk(Slot(1), "it is not trusted")).is_err(),
-            "nothing takes its place"
-        );
+        assert!(rig.block_on(store.retire_disk(Slot(1), "disk is unhealthy")).is_err(), "there is no spare");
         rig.block_on(store.array().add_spare(disk, Uuid([9; 16]), false)).unwrap();
-        rig.block_on(store.retire_disk(Slot(1), "it is not trusted")).unwrap();
+        rig.block_on(store.retire_disk(Slot(1), "disk is unhealthy")).unwrap();
         rig.wait_until_rebuilt(&store);
         rig.media[1] = spare;
         assert!(!rig.events.borrow().iter().any(|event| event.kind == "rebuild-damage"));
         (0..320).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(1), "{address}"));
-        // A scrub repairs what was wrong: then any one disk may go.
+        // A scrub repairs the damage. After that, any one disk may fail.
         let segments = store.array().geometry().segment_count;
         for segment in (0..segments).map(SegmentIndex) {
             assert!(rig.block_on(store.scrub_segment(segment)).unwrap().unrecoverable.is_empty());
         }
         let store = rig.restart(store);
-        rig.block_on(store.array().fail(Slot(0), "somebody wanted it")).unwrap();
+        rig.block_on(store.array().fail(Slot(0), "failed by the test")).unwrap();
         (0..320).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(1), "{address}"));
     }
 }
@@ -240,19 +237,19 @@ fn scenario_20_a_latent_error_besides_a_dead_disk_harms_one_block_and_no_new_dat
     rig.write(&store, 200, 1, 2); // the write that meets the failure
     rig.write(&store, 100, 40, 2);
     assert_eq!(store.array().live().width(), 3);
-    // Old data lies over four disks and has no redundancy left: the peer would be asked for it.
+    // Old data is striped over four disks and has no redundancy left. In a pair it would be fetched from the peer.
     let (slot, offset) = rig.find_block(0, 1).into_iter().find(|(slot, _)| *slot != 0).unwrap();
     rig.media[slot].make_unreadable(offset..offset + BLOCK_SIZE as u64);
-    assert_eq!(rig.read_round(&store, 1), Ok(1), "its neighbour is whole");
+    assert_eq!(rig.read_round(&store, 1), Ok(1), "its neighbour is intact");
     let lost = StoreError::Medium { volume: VOLUME, address: BlockAddress(0) };
     assert_eq!(rig.read_round(&store, 0), Err(lost));
     assert!(rig.events.borrow().iter().any(|event| event.kind == "block-lost"));
-    // Data written since then lies over three disks, with parity: a second fault is healed.
+    // Newer data is striped over three disks, with parity, so a second fault is repaired.
     let (slot, offset) = rig.find_block(120, 2)[0];
     rig.media[slot].make_unreadable(offset..offset + BLOCK_SIZE as u64);
     assert_eq!(rig.read_round(&store, 120), Ok(2));
     assert_eq!(store.statistics().rebuilt_blocks.get(), 1);
-    // Written again, the lost block is a block like any other.
+    // Overwriting the lost block makes it readable again.
     rig.write(&store, 0, 1, 3);
     assert_eq!(rig.read_round(&store, 0), Ok(3));
 }
@@ -321,7 +318,10 @@ fn scenario_24_a_disk_whose_writes_or_flushes_hang_is_left_behind_although_it_is
             let start = rig.executor.now();
             let writing = rig.append(&store, 0, 30, 2);
             rig.wait(Duration::from_secs(14));
-            assert!(store.array().stalled_for() > Duration::from_secs(1), "who waits for a lease is told");
+            assert!(
+                store.array().stalled_for() > Duration::from_secs(1),
+                "the stall is reported for the lease"
+            );
             rig.block_on(writing).unwrap();
             assert!(
                 rig.executor.now().since(start) < Duration::from_secs(20),
@@ -397,7 +397,7 @@ fn a_full_pool_refuses_only_what_needs_new_space_and_gives_space_back() {
     }
     let refused = rig.block_on(rig.append(&store, filled, 50, 1));
     assert_eq!(refused, Err(StoreError::OutOfSpace));
-    // Overwrites of a full pool go on for ever.
+    // A full pool accepts overwrites indefinitely.
     for round in 2..6 {
         (0..filled / 50).for_each(|n| rig.write(&store, n * 37 % (filled / 50) * 50, 50, round));
     }
@@ -409,7 +409,7 @@ fn a_full_pool_refuses_only_what_needs_new_space_and_gives_space_back() {
     rig.block_on(store.append(VOLUME, version, vec![hole])).unwrap();
     rig.write(&store, filled, 50, 9);
     assert_eq!(rig.block_on(store.audit()), Ok(()));
-    // A dropped volume gives back all that it had.
+    // Dropping a volume frees all of its space.
     rig.block_on(store.drop_volume(VOLUME)).unwrap();
     assert_eq!(store.usage().used_bytes, 0);
     let version = rig.version();
@@ -435,7 +435,7 @@ fn what_is_written_over_a_hole_that_is_on_its_way_counts_for_the_quota() {
     fill_up_and_reclaim(&rig, &store, blocks);
 }
 
-/// Fills a volume up to `capacity` blocks, all that it may take, then unmaps some and writes over them at once.
+/// Fills a volume to its limit of `capacity` blocks, then unmaps some blocks and immediately overwrites them.
 fn fill_up_and_reclaim(rig: &Rig, store: &Store, capacity: u64) {
     (0..capacity).for_each(|address| rig.write(store, address, 1, 1));
     let used_blocks = || store.usage().used_bytes / BLOCK_SIZE as u64;
@@ -450,12 +450,12 @@ fn fill_up_and_reclaim(rig: &Rig, store: &Store, capacity: u64) {
         if used_blocks() == capacity - 10 {
             met += u64::from(before == capacity);
             let elsewhere = rig.block_on(rig.append(store, capacity, 10, round));
-            assert_eq!(elsewhere, Err(StoreError::OutOfSpace), "the space is promised");
+            assert_eq!(elsewhere, Err(StoreError::OutOfSpace), "the space is reserved");
         }
         rig.block_on(overwritten).unwrap();
         assert_eq!((used_blocks(), rig.read_round(store, 0)), (capacity, Ok(round)));
     }
-    assert!(met > 3, "the hole settled {met} times while the write behind it was on its way");
+    assert!(met > 3, "the hole settled {met} times while the following write was in flight");
 }
 
 #[test]
@@ -464,7 +464,7 @@ fn writes_of_a_full_pool_wait_for_slow_reads_without_an_alarm() {
     let store = rig.open();
     let filled = store.usage().capacity_bytes / BLOCK_SIZE as u64 / 50 * 50;
     (0..filled / 50).for_each(|n| rig.write(&store, n * 50, 50, 1));
-    // Reads are in half of the segments, and take longer than it does to overwrite everything.
+    // Reads are pending in half of the segments, and take longer than overwriting everything.
     let stall = Fault::always(Operation::Read, Effect::Stall(Duration::from_millis(400)));
     rig.media.iter().for_each(|medium| medium.inject(stall.clone()));
     let rounds = Rc::new(RefCell::new(Vec::new()));
@@ -500,7 +500,7 @@ fn a_snapshot_keeps_what_it_shows_until_it_is_dropped() {
     let hole = BlockWrite::Hole { address: BlockAddress(50), count: 20 };
     let version = rig.version();
     rig.block_on(store.append(VOLUME, version, vec![hole])).unwrap();
-    // What it shows takes space of its own, so that a full pool refuses to overwrite it.
+    // The snapshot's blocks take space of their own, so a full pool refuses to overwrite them.
     let capacity = store.usage().capacity_bytes / BLOCK_SIZE as u64;
     let used = store.usage().used_bytes / BLOCK_SIZE as u64;
     assert_eq!((used, store.volume_snapshot_bytes(VOLUME)), (80 + 70, 70 * BLOCK_SIZE as u64));
@@ -597,7 +597,7 @@ fn copies_share_blocks_until_they_part() {
     // Within the volume as well.
     rig.share(&store, VOLUME, 300, 100);
     assert_eq!(store.statistics().written_blocks.get(), written, "no data was written");
-    // There is room for when they part.
+    // Space is reserved for the copies to diverge.
     assert_eq!(store.usage().used_bytes, (246 + 246 + 90) * BLOCK_SIZE as u64);
     rig.write(&store, 0, 128, 2);
     let expected = |address: u64| if (30..40).contains(&address) { 0 } else { 1 };
@@ -612,10 +612,10 @@ fn copies_share_blocks_until_they_part() {
         assert_eq!(rig.block_on(store.audit()), Ok(()), "{turn}");
         match turn {
             0 => rig.block_on(store.close()),
-            // They are moved apart.
+            // The cleaner moves the shared blocks apart.
             1 => {
                 let is_cleaned = || store.statistics().cleaned_segments.get() > 10;
-                // Most of the pool, in an order that leaves something alive in each segment.
+                // Write most of the pool, in an order that leaves live blocks in each segment.
                 let places = store.usage().capacity_bytes / BLOCK_SIZE as u64 / 4 / 2;
                 let place = |n: u64| (n.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) % places;
                 let write = |n| rig.write(&store, 2000 + place(n) * 4, 4, 3);
@@ -636,10 +636,10 @@ fn what_is_copied_over_and_over_is_listed_for_copies_that_there_are() {
     let store = rig.open();
     rig.write(&store, 0, 16, 1);
     let segment = store.segments().into_iter().find(|(_, segment)| segment.live_blocks == 16).unwrap().0;
-    // Each copy goes over the one before.
+    // Each copy overwrites the previous one.
     (0..600).for_each(|_| rig.share(&store, VOLUME, 100, 16));
     assert!(store.most_shared_blocks(segment) <= 256 * 16);
-    // These all stay, until there are too many: the others are to be copied.
+    // These copies all stay. Beyond the limit, sharing is declined and the caller must copy the data.
     let is_shared = |address: u64| {
         let found = rig.block_on(store.share(VOLUME, BlockAddress(0), 1)).unwrap();
         let Some((blocks, _held)) = found else { return false };
@@ -701,7 +701,7 @@ fn a_quota_and_what_is_kept_for_others_bound_new_blocks_alone() {
         store.bind_space(volume, true);
     }
     store.set_space_rule(VOLUME, rule(100, 0));
-    // What is on its way counts.
+    // Writes in flight count.
     let first = write(VOLUME, 0, 60);
     assert_eq!(rig.block_on(write(VOLUME, 60, 41)), full);
     rig.block_on(first).unwrap();
@@ -711,11 +711,11 @@ fn a_quota_and_what_is_kept_for_others_bound_new_blocks_alone() {
     let hole = vec![BlockWrite::Hole { address: BlockAddress(0), count: 10 }];
     rig.block_on(store.append(VOLUME, rig.version(), hole)).unwrap();
     rig.block_on(write(VOLUME, 100, 10)).unwrap();
-    // Snapshots are of the volume.
+    // Snapshots count towards the volume's quota.
     let taken = vec![BlockWrite::Snapshot { record: b""[..].into() }];
     rig.block_on(store.append(VOLUME, rig.version(), taken)).unwrap();
     assert_eq!(rig.block_on(write(VOLUME, 50, 1)), full);
-    // A replica takes what the other node has acknowledged.
+    // A replica accepts whatever the other node has acknowledged.
     store.bind_space(VOLUME, false);
     rig.block_on(write(VOLUME, 50, 1)).unwrap();
     store.bind_space(VOLUME, true);
@@ -830,7 +830,7 @@ fn half_a_pool_of_two_opens_only_when_it_is_the_better_half() {
     rig.write(&store, 0, 50, 2);
     rig.cut_power();
     rig.media[1].clear_faults();
-    assert!(rig.open_without(&[0]).is_err(), "the half that was left behind");
+    assert!(rig.open_without(&[0]).is_err(), "the stale disk");
     rig.cut_power();
     let store = rig.open_without(&[1]).unwrap();
     (0..50).for_each(|address| assert_eq!(rig.read_round(&store, address), Ok(2)));
@@ -857,7 +857,7 @@ fn a_flush_that_fails_in_a_commit_acknowledges_nothing_by_a_later_one() {
     rig.wait(Duration::from_millis(10));
     assert_eq!(rig.media[2].counters().flush_errors, 1);
     assert_eq!(*outcome.borrow(), Some(Err(ArrayError::Offline)), "it does not wait for the slow one");
-    // What it dropped is not made durable by the next flush, though that succeeds.
+    // The next flush does not make the dropped data durable, even if it succeeds.
     assert_eq!(rig.block_on(array.flush()), Err(ArrayError::Offline));
 }
 
@@ -871,7 +871,7 @@ fn no_space_under_a_file_is_a_full_pool_and_no_broken_disk() {
     rig.wait(Duration::from_secs(60));
     assert!(store.array().is_starved());
     let told = |kind: &str| rig.events.borrow().iter().filter(|event| event.kind == kind).count();
-    assert_eq!((told("disk-no-space"), told("disk-space-back")), (1, 0), "said once, with what to do");
+    assert_eq!((told("disk-no-space"), told("disk-space-back")), (1, 0), "reported once");
     assert_eq!(rig.block_on(rig.append(&store, 500, 1, 3)), Err(StoreError::OutOfSpace));
     assert_eq!(rig.read_round(&store, 30), Ok(1), "reads go on");
     rig.media[1].limit_space(None);
@@ -971,7 +971,7 @@ fn holes_take_no_space_once_checkpoints_have_passed_them() {
     let rig = Rig::new(18, 3);
     let store = rig.open();
     let blocks = store.usage().capacity_bytes / BLOCK_SIZE as u64 / 2;
-    // Ever new addresses: the volume is far larger than the pool.
+    // Always new addresses: the volume is far larger than the pool.
     for turn in 0..20 {
         (0..blocks / 30).for_each(|n| rig.write(&store, turn * blocks + n * 30, 30, 1));
         let hole = BlockWrite::Hole { address: BlockAddress(turn * blocks), count: blocks };
@@ -993,9 +993,10 @@ fn holes_take_no_space_once_checkpoints_have_passed_them() {
 fn a_huge_unmap_or_drop_leaves_other_tasks_their_turn_and_is_whole_after_a_crash() {
     for drops in [false, true] {
         let (mut most_seen, mut is_cut) = (0, false);
-        // Whose turn comes is left to the seed.
+        // The seed decides the task order.
         for seed in 19..23 {
-            // It takes effect at one instant of virtual time: the first run tells when, the others look.
+            // The removal takes effect at one instant of virtual time. The first run finds that instant, and the others
+            // observe it.
             let (when, _) = remove_everything(seed, drops, Duration::from_secs(3600), false);
             let (_, seen) = remove_everything(seed, drops, when, false);
             assert!(seen.is_sorted_by(|a, b| a > b), "{seen:?}");
@@ -1003,14 +1004,13 @@ fn a_huge_unmap_or_drop_leaves_other_tasks_their_turn_and_is_whole_after_a_crash
             let (_, seen) = remove_everything(seed, drops, when, true);
             is_cut |= seen.last() > Some(&0);
         }
-        assert!(most_seen > 3, "in several turns: {most_seen}");
+        assert!(most_seen > 3, "in several steps: {most_seen}");
         assert!(is_cut, "the power failed in between");
     }
 }
 
-/// Unmaps or drops a volume with more pages than go in one turn. Returns when it took effect, and
-/// how many blocks were mapped at the turns from `look_after` on; at the first turn in between the
-/// power fails, if it `cuts`.
+/// Unmaps or drops a volume with more map pages than one step removes. Returns when that took effect, and the mapped
+/// block counts seen between steps from `look_after` on. With `cuts`, the power fails at the first intermediate step.
 fn remove_everything(seed: u64, drops: bool, look_after: Duration, cuts: bool) -> (Duration, Vec<u64>) {
     let rig = Rig::new(seed, 3);
     let store = rig.open();
@@ -1051,7 +1051,7 @@ fn remove_everything(seed: u64, drops: bool, look_after: Duration, cuts: bool) -
     assert_eq!(
         (store.usage().used_bytes, rig.block_on(store.audit())),
         (0, Ok(())),
-        "the log has it, so it is whole"
+        "the removal is logged, so it is complete"
     );
     (0..blocks).for_each(|n| assert_eq!(rig.read_round(&store, n * 64), Ok(0)));
     (finished.get(), seen.take())
@@ -1059,7 +1059,7 @@ fn remove_everything(seed: u64, drops: bool, look_after: Duration, cuts: bool) -
 
 #[test]
 fn what_a_host_writes_never_passes_for_a_batch_header() {
-    // With the key, such blocks do stop a recovery: the attempt is a real one.
+    // With the real key such blocks do stop recovery, which shows that the forgery is otherwise valid.
     for (key, opens) in [(LogKey([0; 16]), true), (LOG_KEY, false)] {
         let rig = Rig::new(21, 3);
         let store = rig.open();
@@ -1095,8 +1095,8 @@ fn power_that_fails_again_while_a_commit_is_being_mended_leaves_a_superblock() {
     }
 }
 
-/// One generation reaches some disks, the next opening writes a newer one: a cut in either must leave
-/// each disk with a copy that counts.
+/// One generation reaches some disks, and the next open writes a newer one. A power cut during either must leave a
+/// valid superblock copy on each disk.
 fn survives_repeated_power_cuts(seed: u64) -> bool {
     let rig = Rig::new(seed, 3);
     for cut in 0..4 {
@@ -1108,7 +1108,7 @@ fn survives_repeated_power_cuts(seed: u64) -> bool {
     rig.open_without(&[]).is_ok_and(|store| store.array().live().width() == 3)
 }
 
-/// Disks, a world that uses them, and a volume of blocks that tell when they were written.
+/// Simulated disks, a node that uses them, and a volume whose blocks record the round in which they were written.
 struct Rig {
     executor: Executor,
     world: RefCell<Rc<World>>,
@@ -1135,7 +1135,7 @@ impl Rig {
         rig
     }
 
-    /// Puts a disk into the place of one that is out of use, and waits until it has everything.
+    /// Replaces a failed disk and waits until the rebuild is complete.
     fn replace(&mut self, store: &Store, slot: u8, medium: Rc<SimulatedMedium>) {
         self.join(store, slot, &medium);
         self.wait_until_rebuilt(store);
@@ -1179,13 +1179,13 @@ impl Rig {
         async move {
             let (array, _) =
                 Array::open(disks, world.clone(), BufferPool::new(1 << 20), sink.clone()).await?;
-            // As nodes have it.
+            // The options that nodes use.
             let options = StoreOptions { defragment: Some(Quiet::default()), ..StoreOptions::default() };
             Ok(Store::open(array, world, options, sink).await?.0)
         }
     }
 
-    /// Begins to open the pool beside the caller.
+    /// Starts opening the pool in the background.
     fn start_opening(&self) -> futures::channel::oneshot::Receiver<()> {
         let (done, outcome) = futures::channel::oneshot::channel();
         let opening = self.opening(&[]);
@@ -1242,10 +1242,10 @@ impl Rig {
         self.block_on(self.append(store, address, count, round)).unwrap();
     }
 
-    /// Makes blocks of a volume what the first ones of the first volume are, without writing data.
+    /// Copies the first `count` blocks of the first volume to `volume` by sharing, without writing data.
     fn share(&self, store: &Store, volume: VolumeId, address: u64, count: u64) {
         let found = self.block_on(store.share(VOLUME, BlockAddress(0), count)).unwrap();
-        let (blocks, _held) = found.expect("they lie together");
+        let (blocks, _held) = found.expect("the blocks are contiguous");
         let shared = BlockWrite::Shared { address: BlockAddress(address), blocks };
         self.block_on(store.append(volume, self.version(), vec![shared])).unwrap();
     }

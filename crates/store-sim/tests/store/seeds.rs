@@ -1,5 +1,5 @@
-//! Random runs of the store in the simulator; `SEED=n` replays one, `SEEDS=n` runs more, `FIRST=n`
-//! begins elsewhere. `make sim` ends in `sim: N seeds, M failed`.
+//! Random runs of the store simulator. `SEED=n` replays one seed, `SEEDS=n` sets the number of seeds, and `FIRST=n` the
+//! first one. `make sim` ends with `sim: N seeds, M failed`.
 
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,18 +24,18 @@ fn random_seeds_lose_nothing() {
     }
     if seeds >= COVERAGE_SEEDS {
         for (number, (name, count)) in totals.iter().enumerate() {
-            assert!(*count > 0 || is_met_by_two_faults(number, first + seeds), "no run ever met: {name}");
+            assert!(*count > 0 || is_met_by_two_faults(number, first + seeds), "no run ever reached: {name}");
         }
     }
     summarize(seeds, failures.len());
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
 }
 
-/// The same worlds with maps that are kept on the disks.
+/// The same runs with the map on disk.
 #[test]
 fn random_seeds_lose_nothing_with_the_map_on_the_disks() {
     if number("SEED").or(number("FIRST")).is_some() {
-        return; // one run is asked for: the other test does it
+        return; // specific seeds are requested, which the first test runs
     }
     let seeds = number("SEEDS").unwrap_or(CI_TREE_SEEDS);
     let first = TREE_SEEDS + seed_offset();
@@ -44,11 +44,11 @@ fn random_seeds_lose_nothing_with_the_map_on_the_disks() {
     assert!(failures.is_empty(), "failing seeds: {failures:?}");
 }
 
-/// The same worlds on encrypted disks, half of them with the map there.
+/// The same runs on encrypted disks, half of them with the map on disk.
 #[test]
 fn random_seeds_lose_nothing_on_encrypted_disks() {
     if number("SEED").or(number("FIRST")).is_some() {
-        return; // one run is asked for: the first test does it
+        return; // specific seeds are requested, which the first test runs
     }
     let seeds = number("SEEDS").unwrap_or(CI_ENCRYPTED_SEEDS).div_ceil(2);
     let mut failures = Vec::new();
@@ -68,7 +68,8 @@ fn a_seed_run_twice_gives_the_same_trace() {
     }
 }
 
-/// Whether a life with two faults meets what is counted there: few seeds are of that kind, and some things are rare in it.
+/// Whether extra runs with two faults reach the counter with this index. Few seeds have that theme, and some situations
+/// are rare in it.
 fn is_met_by_two_faults(number: usize, first: u64) -> bool {
     (first..first + COVERAGE_SEEDS).any(|seed| {
         let report = run_theme(seed, Theme::TwoFaults).expect("the seed passes");
@@ -76,7 +77,7 @@ fn is_met_by_two_faults(number: usize, first: u64) -> bool {
     })
 }
 
-/// Runs seeds on two threads, each seed a world of its own; sums what they met.
+/// Runs seeds on two threads. Returns the summed counters and the failing seeds.
 fn run_all(seeds: std::ops::Range<u64>) -> (Vec<(&'static str, u64)>, Vec<u64>) {
     let next = AtomicU64::new(seeds.start);
     let totals = Mutex::new(Report::default().counts().to_vec());
@@ -120,11 +121,11 @@ fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Seeds of a run without `SEEDS`, as in `make test`.
+/// The number of seeds if `SEEDS` is not set, as in `make test`.
 const CI_SEEDS: u64 = 140;
-/// More, with the map on the disks.
+/// Additional seeds with the map on disk.
 const CI_TREE_SEEDS: u64 = 50;
-/// More, on encrypted disks.
+/// Additional seeds on encrypted disks.
 const CI_ENCRYPTED_SEEDS: u64 = 10;
-/// A run of this many seeds, as in `make test-full`, has to meet every situation that the world counts.
+/// With at least this many seeds, as in `make test-full`, every counted situation must be reached.
 const COVERAGE_SEEDS: u64 = 1000;

@@ -1,4 +1,4 @@
-//! Numbers of any width in a byte string, the least significant bit first, and columns of them.
+//! Bit packing: integers of any width in a byte string, least significant bit first, and columns of such integers.
 
 use gemel_base::codec::{CutShort, Reader, Writer};
 
@@ -23,7 +23,7 @@ impl BitWriter {
         }
     }
 
-    /// So many ones, and a zero behind them.
+    /// Appends `value` in unary: that many ones, then a zero.
     pub(super) fn put_unary(&mut self, mut value: u64) {
         while value >= 32 {
             self.put((1 << 32) - 1, 32);
@@ -39,7 +39,7 @@ impl BitWriter {
     }
 }
 
-/// Reads `width` bits at bit `at`; zeros behind the end.
+/// Reads `width` bits at bit `at`. Bits past the end read as zeros.
 #[inline]
 pub(super) fn get(bytes: &[u8], at: usize, width: u32) -> u64 {
     if width == 0 {
@@ -65,7 +65,7 @@ pub(super) fn get(bytes: &[u8], at: usize, width: u32) -> u64 {
     (window >> shift) as u64 & mask
 }
 
-/// Reads a number in ones from bit `at`, and says how many bits it takes; none when there is no end.
+/// Reads a unary number at bit `at`. Returns it and its length in bits; `None` if it is not terminated.
 pub(super) fn get_unary(bytes: &[u8], at: usize) -> Option<(u64, usize)> {
     let mut value = 0;
     while (at + value) / 8 < bytes.len() {
@@ -78,10 +78,10 @@ pub(super) fn get_unary(bytes: &[u8], at: usize) -> Option<(u64, usize)> {
     None
 }
 
-/// Reads a number in Rice code from bit `at`: in ones what is above `parameter` bits, then these. Says how many bits it
-/// takes; none when there is no end.
+/// Reads a Rice code at bit `at`: the high part in unary, then `parameter` low bits. Returns the number and its length
+/// in bits; `None` if it is not terminated.
 pub(super) fn get_rice(bytes: &[u8], at: usize, parameter: u32) -> Option<(u64, usize)> {
-    // As a rule all of it is in one word, of which at least 57 bits are the number's and those behind it.
+    // The code usually fits in one word, which has at least 57 valid bits after the shift.
     let word = bytes.get(at / 8..at / 8 + 8).and_then(|word| word.try_into().ok());
     let word = u64::from_le_bytes(word.unwrap_or([0xff; 8])) >> (at % 8);
     let ones = (!word).trailing_zeros();
@@ -101,7 +101,8 @@ pub(super) fn width_of(value: u64) -> u32 {
     64 - value.leading_zeros()
 }
 
-/// How a column's numbers are written: each as what it is above the least one, all with the same width.
+/// A column's frame-of-reference encoding: each number is stored as its offset from the minimum, all with the same
+/// width.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Column {
     pub(super) base: u64,
@@ -109,7 +110,7 @@ pub(super) struct Column {
 }
 
 impl Column {
-    /// For numbers from `least` to `greatest`; without any, `least` is the greater one.
+    /// The encoding for numbers from `least` to `greatest`. For an empty column, `least` exceeds `greatest`.
     pub(super) fn between(least: u64, greatest: u64) -> Self {
         match greatest.checked_sub(least) {
             Some(most) => Self { base: least, width: width_of(most) },
@@ -122,7 +123,7 @@ impl Column {
         self.base.saturating_add(u64::MAX.checked_shr(u64::BITS - self.width).unwrap_or(0))
     }
 
-    /// Bytes of its head.
+    /// The size of its header in bytes.
     pub(super) fn head_bytes(self) -> usize {
         2 + self.base_bytes()
     }
@@ -131,14 +132,14 @@ impl Column {
         width_of(self.base).div_ceil(8) as usize
     }
 
-    /// Appends its head: width, bytes of the base, base.
+    /// Appends its header: the width, the length of the base, and the base.
     pub(super) fn put_head(self, bytes: &mut Vec<u8>) {
         bytes.put_u8(self.width as u8);
         bytes.put_u8(self.base_bytes() as u8);
         bytes.put(&self.base.to_le_bytes()[..self.base_bytes()]);
     }
 
-    /// Reads a head; none when it makes no sense.
+    /// Reads a header; `None` if it is invalid.
     pub(super) fn read_head(reader: &mut Reader<'_>) -> Result<Option<Self>, CutShort> {
         let (width, length) = (u32::from(reader.u8()?), usize::from(reader.u8()?));
         if width > u64::BITS || length > 8 {

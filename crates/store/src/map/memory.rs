@@ -1,5 +1,5 @@
-//! The map in memory: 24 bytes a block and its page, about 70 an older version that a snapshot shows; saved
-//! whole by each checkpoint.
+//! The in-memory map: 24 bytes per block plus its page, and about 70 per older version that a snapshot shows. Each
+//! checkpoint saves all of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, ready};
@@ -21,10 +21,10 @@ use gemel_store_api::{ChangedRun, Changes, StoreError};
 /// The map of all volumes, in memory.
 #[derive(Default)]
 pub struct MemoryMap {
-    /// The newest entries. A block with older ones is among them.
+    /// The newest entries. Every block with older entries also has one here.
     pages: BTreeMap<PageKey, Box<Page>>,
     older: OlderEntries,
-    /// Of the newest entries.
+    /// The number of newest entries.
     entry_count: u64,
     mapped_blocks: BTreeMap<VolumeId, u64>,
     total_mapped_blocks: u64,
@@ -74,10 +74,10 @@ impl Slot {
 }
 
 impl MemoryMap {
-    /// Memory that a block takes, older versions apart.
+    /// Memory per block, excluding older versions.
     pub const BLOCK_BYTES: u64 = size_of::<Slot>() as u64;
 
-    /// Whether all who may have to read a checkpoint know packed records.
+    /// Sets whether every release that may have to read a checkpoint supports packed records.
     pub(crate) fn allow_packing(&mut self, is_allowed: bool) {
         self.may_pack = is_allowed;
     }
@@ -87,7 +87,7 @@ impl MemoryMap {
         self.pages.get(&key)?[index].unpack()
     }
 
-    /// What the first of these views that knows a block shows, and which volume's it is.
+    /// A block's entry in the first of these views that has one, and the volume that owns it.
     fn shown(
         &self,
         views: impl Iterator<Item = View>,
@@ -114,8 +114,8 @@ impl MemoryMap {
         Neighbours { map: self, last: None }
     }
 
-    /// Records a hole for each block of which the volume has no entry and an ancestor shows data, up to `end` or
-    /// for a bounded time. Returns up to where.
+    /// Records a hole for each of `blocks` for which the volume has no entry but an ancestor shows data. Does a bounded
+    /// amount of work, and returns the address reached.
     fn shadow(&mut self, volume: VolumeId, blocks: Range<u64>, hole: MapEntry, ancestors: &[View]) -> u64 {
         let pages = |volume| {
             let (first, last) = (blocks.start / PAGE_BLOCKS as u64, (blocks.end - 1) / PAGE_BLOCKS as u64);
@@ -158,7 +158,7 @@ impl MemoryMap {
         })
     }
 
-    /// Every place that the map refers to, each once.
+    /// Every location that the map references, once each.
     pub(crate) fn places(&self) -> impl Iterator<Item = Place> {
         self.data_entries().map(|(_, _, _, place)| place)
     }
@@ -181,7 +181,7 @@ impl MemoryMap {
         older.find(|next| *next > version).or(newest)
     }
 
-    /// Forgets the holes of a page of which `may_forget` says so, and that shadow nothing.
+    /// Purges the holes of a page that `may_forget` allows and that hide nothing.
     fn forget_holes(&mut self, key: PageKey, may_forget: impl Fn(VolumeId, Version) -> bool) {
         let first = BlockAddress(key.1 * PAGE_BLOCKS as u64);
         let mut shadowed = self.older.forget_holes(key.0, first, PAGE_BLOCKS as u64, &may_forget);
@@ -201,7 +201,7 @@ impl MemoryMap {
         }
     }
 
-    /// Takes an entry as it was saved.
+    /// Inserts an entry loaded from a checkpoint.
     fn keep(&mut self, volume: VolumeId, address: BlockAddress, entry: MapEntry) {
         match self.get(volume, address) {
             Some(newest) if newest.version > entry.version => {
@@ -224,7 +224,7 @@ impl MemoryMap {
     }
 }
 
-/// Lookups of blocks that follow each other: most need no search for their page.
+/// Caches the last page, so that most lookups of consecutive blocks need no search.
 struct Neighbours<'a> {
     map: &'a MemoryMap,
     last: Option<(PageKey, Option<&'a Page>)>,
@@ -255,7 +255,7 @@ impl Neighbours<'_> {
     }
 }
 
-/// Whether an overwrite gives the space of this entry back: no snapshot keeps it, of which `newest` is the newest.
+/// Whether overwriting this entry frees its space, because no snapshot keeps it. `newest` is the newest snapshot.
 fn gives_space(entry: Option<MapEntry>, newest: Option<Version>) -> bool {
     let is_kept = |entry: &MapEntry| newest.is_some_and(|newest| entry.version <= newest);
     let is_kept = |entry: &MapEntry| is_kept(entry) && !mutant::is(Mutant::OlderVersionNotReserved);
@@ -289,7 +289,7 @@ impl Map for MemoryMap {
         lineage: &Lineage,
         address: BlockAddress,
     ) -> impl Future<Output = Result<(u64, bool), StoreError>> + use<> {
-        // How far there is no page.
+        // The distance to the next page.
         let blank = lineage.views().map(|view| {
             let (key, _) = locate(view.volume, address);
             match self.page_from(key) {
@@ -402,7 +402,7 @@ impl Map for MemoryMap {
         }
     }
 
-    /// Looks at [`PAGES_A_TURN`] pages.
+    /// Processes at most [`PAGES_A_TURN`] pages.
     fn apply_hole(
         &mut self,
         volume: VolumeId,
@@ -455,7 +455,7 @@ impl Map for MemoryMap {
         rest.or((end < all).then(|| (BlockAddress(end), all - end)))
     }
 
-    /// Looks at [`OLDER_A_TURN`] entries.
+    /// Processes about [`OLDER_A_TURN`] entries.
     fn drop_snapshot(
         &mut self,
         volume: VolumeId,
@@ -471,7 +471,7 @@ impl Map for MemoryMap {
         self.older.sweep((volume, from), (snapshots, dropped), OLDER_A_TURN, newest, references)
     }
 
-    /// Forgets [`OLDER_A_TURN`] older entries, or [`PAGES_A_TURN`] pages.
+    /// Removes at most [`OLDER_A_TURN`] older entries, or [`PAGES_A_TURN`] pages.
     fn drop_volume(&mut self, volume: VolumeId, references: &mut impl References) -> bool {
         if self.older.drop_volume(volume, OLDER_A_TURN, references) {
             return true;
@@ -521,7 +521,7 @@ impl Map for MemoryMap {
         ready(Ok(inside.map(|(volume, address, entry, _)| (volume, address, entry)).collect()))
     }
 
-    /// Looks at [`PAGES_A_TURN`] pages, and looks up [`HISTORY_A_TURN`] older entries and those of the last page.
+    /// Scans at most [`PAGES_A_TURN`] pages, and looks up [`HISTORY_A_TURN`] older entries plus those of the last page.
     fn changed_since(
         &self,
         volume: VolumeId,
@@ -559,7 +559,7 @@ impl Map for MemoryMap {
         ready(Ok(changes))
     }
 
-    /// Looks at [`HISTORY_A_TURN`] older entries, and at those of the last block.
+    /// Scans [`HISTORY_A_TURN`] older entries, plus those of the last block.
     fn history_since(
         &self,
         volume: VolumeId,
@@ -582,7 +582,7 @@ impl Map for MemoryMap {
         ready(Ok((history, block)))
     }
 
-    /// A piece is a page.
+    /// Each piece is one page.
     fn save(
         &mut self,
         from: SavePosition,
@@ -620,11 +620,11 @@ fn locate(volume: VolumeId, address: BlockAddress) -> (PageKey, usize) {
     ((volume, address.0 / PAGE_BLOCKS as u64), (address.0 % PAGE_BLOCKS as u64) as usize)
 }
 
-/// Pages that one call goes through at most, so that other tasks of the thread get their turn.
+/// Maximum pages that one call processes, so that other tasks on the thread can run.
 const PAGES_A_TURN: usize = 256;
-/// Older entries that one call looks at, and those of the last block.
+/// Older entries that one call scans, besides those of the last block.
 const OLDER_A_TURN: usize = PAGES_A_TURN * PAGE_BLOCKS;
-/// Older entries that are looked up one by one, or told, in one call.
+/// Older entries that one call looks up individually or returns.
 const HISTORY_A_TURN: usize = 4096;
 
 const ABSENT: u64 = u64::MAX;

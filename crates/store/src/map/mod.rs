@@ -1,20 +1,22 @@
-//! The map: (volume, address) to the newest settled version of the block, and to those older ones that
-//! snapshots show.
+//! The map: from (volume, address) to the newest settled version of the block, and to the older versions that snapshots
+//! show.
 //!
-//! An entry gives way only to a newer version, or to the same version at a new place (in log order),
-//! so statements of the log may be applied again. It stays, as an older one, while the view at some snapshot
-//! shows it: that of a version not older than it and older than the block's next entry. Whoever changes the map
-//! says which snapshots the volume has. A hole is an entry too: it shadows what is older, in later views, and
-//! keeps it from coming back, until replay begins behind it and no snapshot needs what it shadows.
+//! An entry is replaced only by a newer version, or by the same version at a new location (in log order). Log records
+//! may therefore be applied again. A replaced entry is kept as an older entry while some snapshot shows it: a snapshot
+//! that is not older than the entry, and is older than the block's next entry. The caller supplies the volume's
+//! snapshots with each change.
 //!
-//! [`Map`] is all that the store uses of it, and is made so that a map of bounded memory, with its
-//! entries in the same segments, can take the place of the one that is in memory ([`MemoryMap`]):
-//! - Lookups are futures, as they may have to read. They borrow nothing, and what they find holds at
-//!   the moment they complete: who needs a place to stay pins its segment before waiting again.
-//! - Changes never wait and need not read what they replace. The new place counts at once; the one that
-//!   is not referenced any more may be reported by a later call, never earlier than is true. So live
-//!   blocks may be counted too high for a while, which only delays cleaning.
-//! - A checkpoint takes the map's own records in pieces, and gives them back to it when it is loaded.
+//! A hole (tombstone) is an entry too. It hides older entries in later views and keeps them from reappearing. It is
+//! kept until replay starts after it and no snapshot needs the entries that it hides.
+//!
+//! The store uses only the trait [`Map`]. It is designed so that a map with bounded memory, stored in the same
+//! segments, can replace the in-memory one ([`MemoryMap`]):
+//! - Lookups are futures, because they may have to read. They borrow nothing, and their result is valid at the instant
+//!   they complete. A caller that needs a location to stay valid pins its segment before the next await.
+//! - Changes never wait, and need not read what they replace. The new location is counted immediately. The dead one may
+//!   be reported by a later call, but never too early. Live counts may thus be too high for a while, which only delays
+//!   cleaning.
+//! - A checkpoint saves the map's own records in pieces, and passes them back when it is loaded.
 
 mod bits;
 pub mod lsm;
@@ -35,26 +37,26 @@ use gemel_store_api::{ChangedRun, Changes, StoreError};
 pub use memory::MemoryMap;
 pub(super) use pool_map::{SegmentUses, StoreMap, TreeMap};
 
-/// What the map knows of a block.
+/// The map's entry for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MapEntry {
     /// Version of the newest settled write.
     pub version: Version,
-    /// What it wrote.
+    /// The value that it wrote.
     pub value: MapValue,
 }
 
-/// What a version of a block is.
+/// The value of one version of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MapValue {
     /// Zeros that take no space.
     Hole,
-    /// Data that nothing can give back: reading it is a medium error.
+    /// Unrecoverable data. Reading it is a medium error.
     Lost,
-    /// Data in the log, stored plain and bound to its own identity. Records of the map have room for
-    /// other encodings and origins ([`record`]); this release writes none and reads none.
+    /// Data in the log, stored plain and bound to its own identity. The map's records have fields for other encodings
+    /// and origins ([`record`]), which this release neither writes nor reads.
     Data {
-        /// Where.
+        /// Its location.
         place: Place,
         /// Checksum bound to the block's identity.
         checksum: Crc32,
@@ -68,8 +70,8 @@ impl MapValue {
         !matches!(self, Self::Hole)
     }
 
-    /// Whether a move to `moved` is one of this: of the same data, as far as it is known. History that a block has been
-    /// given twice under one version may differ, and a move of the first must not bring it back.
+    /// Whether `moved` is a move of this value: it has the same data, as far as is known. A block's history can be
+    /// written twice with the same version but different data, and a move of the first write must not bring it back.
     fn may_move_as(&self, moved: &Self) -> bool {
         match (self, moved) {
             (Self::Data { checksum, .. }, Self::Data { checksum: other, .. }) => checksum == other,
@@ -84,7 +86,8 @@ impl MapValue {
         }
     }
 
-    /// As checkpoints and tables have it: kind, place and checksum, which are zero where there is no data.
+    /// The fields stored in checkpoints and tables: kind, location and checksum. The last two are zero if there is no
+    /// data.
     fn parts(&self) -> (u8, Place, Crc32) {
         match *self {
             Self::Data { place, checksum } => (KIND_DATA, place, checksum),
@@ -93,7 +96,7 @@ impl MapValue {
         }
     }
 
-    /// From these; none when there is no such kind.
+    /// The value for these fields; `None` for an unknown kind.
     fn of_parts(kind: u8, place: Place, checksum: Crc32) -> Option<Self> {
         match kind {
             KIND_DATA => Some(Self::Data { place, checksum }),
@@ -108,12 +111,12 @@ const KIND_DATA: u8 = 1;
 const KIND_HOLE: u8 = 2;
 const KIND_LOST: u8 = 3;
 
-/// Data of one version that lies as it follows in the volume: in one row after the other of a column. Copies are made of these.
+/// Consecutive blocks of one version that are stored in consecutive rows of a column. Copies consist of extents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MapExtent {
-    /// Of all its blocks.
+    /// The version of all its blocks.
     pub version: Version,
-    /// Where the first one is.
+    /// The location of the first block.
     pub place: Place,
     /// One for each block, bound to its identity.
     pub checksums: Vec<Crc32>,
@@ -126,32 +129,32 @@ impl MapExtent {
         self.checksums.len() as u64
     }
 
-    /// The entry of the block so many behind the first one.
+    /// The entry of the block at `offset`.
     #[inline]
     fn entry(&self, offset: u64) -> MapEntry {
         let (place, checksum) = (self.place.down(offset as u32), self.checksums[offset as usize]);
         MapEntry { version: self.version, value: MapValue::Data { place, checksum } }
     }
 
-    /// Those of all blocks, in order.
+    /// The entries of all blocks, in order.
     pub fn entries(&self) -> impl Iterator<Item = MapEntry> {
         (0..self.blocks()).map(|offset| self.entry(offset))
     }
 }
 
-/// Who is told of places: counts of live blocks follow them.
+/// Receives changes to the map's references, in order to maintain live block counts.
 pub trait References {
-    /// The map refers to this place from now on.
+    /// The map now references this location.
     fn gained(&mut self, place: Place);
-    /// The same of so many rows, from this place on down its column.
+    /// The map now references `rows` consecutive rows of a column, starting at `first`.
     fn gained_rows(&mut self, first: Place, rows: u32) {
         (0..rows).for_each(|row| self.gained(first.down(row)));
     }
-    /// The map does not refer to this place any more.
+    /// The map no longer references this location.
     fn lost(&mut self, place: Place);
 }
 
-/// Nobody counts: others do, or will once at the end.
+/// Ignores references, because they are counted elsewhere or once at the end.
 struct Uncounted;
 
 impl References for Uncounted {
@@ -164,11 +167,11 @@ impl References for Uncounted {
 pub struct View {
     /// The volume.
     pub volume: VolumeId,
-    /// What is newer is not shown.
+    /// Newer versions are not visible.
     pub at: Version,
 }
 
-/// A view, and those behind it: a block of which one has no entry is shown by the next.
+/// A view and its ancestors. A block without an entry in one view is looked up in the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lineage {
     view: View,
@@ -176,7 +179,7 @@ pub struct Lineage {
 }
 
 impl Lineage {
-    /// A volume as it is, with nothing behind it.
+    /// A volume's current contents, without ancestors.
     #[must_use]
     pub fn newest(volume: VolumeId) -> Self {
         Self::new(View { volume, at: Version::GREATEST }, Vec::new())
@@ -194,16 +197,16 @@ impl Lineage {
     }
 }
 
-/// What a hole comes over.
+/// The snapshots and ancestors that a hole must take into account.
 #[derive(Clone, Copy, Debug)]
 pub struct Covered<'a> {
     /// The snapshots of the volume, ascending.
     pub snapshots: &'a [Version],
-    /// The views behind the volume, the nearest first.
+    /// The ancestor views of the volume, nearest first.
     pub ancestors: &'a [View],
 }
 
-/// Where saving the map goes on, after pieces that were saved before.
+/// The position at which saving the map continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavePosition(VolumeId, u64);
 
@@ -212,12 +215,12 @@ impl SavePosition {
     pub const START: Self = Self(VolumeId(0), 0);
 }
 
-/// What the store needs of its map.
+/// The interface that the store needs from its map.
 pub trait Map {
-    /// Calls `found` for each of `count` blocks, in order, with what the lineage shows, and the volume whose entry
-    /// it is: the newest settled version that is not newer than the view; none where nothing was written before.
-    /// For views other than those of snapshots and of the present ([`Version::GREATEST`]), versions may be
-    /// missing.
+    /// Calls `found` for each of `count` blocks, in order, with the entry that the lineage shows and the volume that
+    /// owns it. That is the newest settled version that is not newer than the view, or `None` if the block had not been
+    /// written. Versions may be missing in views other than those of snapshots and of the present
+    /// ([`Version::GREATEST`]).
     fn look_up<F: FnMut(BlockAddress, Option<(VolumeId, MapEntry)>)>(
         &self,
         lineage: &Lineage,
@@ -234,17 +237,16 @@ pub trait Map {
         version: Version,
     ) -> impl Future<Output = Result<Option<MapEntry>, StoreError>> + use<Self>;
 
-    /// Whether a block is allocated in what the lineage shows, and how many blocks from it on, at least one, are alike; it need not
-    /// look further than it likes.
+    /// How many blocks starting at `address` have the same allocation state in the lineage, and that state. The count
+    /// is at least one, and may stop short of the end of the run.
     fn run_from(
         &self,
         lineage: &Lineage,
         address: BlockAddress,
     ) -> impl Future<Output = Result<(u64, bool), StoreError>> + use<Self>;
 
-    /// Whether a write of the block, newer than all else, certainly takes no more space than the block has: its
-    /// present data is not kept for a snapshot, of which `newest` is the newest. Asked before each write, so
-    /// never a reason to read.
+    /// Whether a new write to the block certainly needs no new space: the block has data that no snapshot keeps.
+    /// `newest` is the newest snapshot. This is called before each write, so it must never read from disk.
     fn has_space(&self, volume: VolumeId, address: BlockAddress, newest: Option<Version>) -> bool;
 
     /// [`Self::has_space`] of each of these blocks, in order.
@@ -256,12 +258,11 @@ pub trait Map {
         found: impl FnMut(BlockAddress, bool),
     );
 
-    /// A volume has these snapshots from now on, ascending. To be said each time that they change, before anything else is said
-    /// of the volume.
+    /// Sets a volume's snapshots, ascending. Call it whenever they change, before any other change to the volume.
     fn set_snapshots(&mut self, volume: VolumeId, snapshots: &[Version]);
 
-    /// Applies a statement of the log about one block of a volume with these snapshots, ascending: it takes
-    /// effect when a view shows it.
+    /// Applies a log record for one block of a volume with these snapshots, ascending. It takes effect if some view
+    /// shows it.
     fn apply(
         &mut self,
         volume: VolumeId,
@@ -271,7 +272,7 @@ pub trait Map {
         references: &mut impl References,
     );
 
-    /// [`Self::apply`] for each block of an extent, of which the first one has this address.
+    /// [`Self::apply`] for each block of an extent that starts at `address`.
     fn apply_extent(
         &mut self,
         volume: VolumeId,
@@ -281,8 +282,7 @@ pub trait Map {
         references: &mut impl References,
     );
 
-    /// Applies a move of the cleaner: it takes effect when the block still has that very version, with
-    /// that very data.
+    /// Applies a move by the cleaner. It takes effect if the block still has exactly that version and that data.
     fn apply_move(
         &mut self,
         volume: VolumeId,
@@ -291,8 +291,8 @@ pub trait Map {
         references: &mut impl References,
     );
 
-    /// Turns `count` blocks into holes of `version`, where another version exists or an ancestor shows data. Works for a bounded
-    /// time and returns what is left to be done: first block and count.
+    /// Turns `count` blocks into holes of `version`, where another version exists or an ancestor shows data. Does a
+    /// bounded amount of work, and returns the remainder as first block and count.
     fn apply_hole(
         &mut self,
         volume: VolumeId,
@@ -303,8 +303,9 @@ pub trait Map {
         references: &mut impl References,
     ) -> Option<(BlockAddress, u64)>;
 
-    /// Gives up, from block `from` of a volume on and for a bounded time, what none of `snapshots` shows, which are left now that
-    /// `dropped` is gone: [`Version::default`] when that may be several. Returns where to go on.
+    /// Releases the versions that none of the remaining `snapshots` shows, starting at block `from`. `dropped` is the
+    /// deleted snapshot, or [`Version::default`] if there may be several. Does a bounded amount of work, and returns
+    /// the address at which to continue.
     fn drop_snapshot(
         &mut self,
         volume: VolumeId,
@@ -314,29 +315,29 @@ pub trait Map {
         references: &mut impl References,
     ) -> Option<BlockAddress>;
 
-    /// Forgets blocks of a volume, for a bounded time. Returns whether there are more.
+    /// Removes blocks of a volume. Does a bounded amount of work, and returns whether more remain.
     fn drop_volume(&mut self, volume: VolumeId, references: &mut impl References) -> bool;
 
-    /// Allocated blocks of a volume, as it is now.
+    /// The currently allocated blocks of a volume.
     fn mapped_blocks(&self, volume: VolumeId) -> u64;
 
-    /// Allocated blocks of all volumes, as they are now.
+    /// The currently allocated blocks of all volumes.
     fn total_mapped_blocks(&self) -> u64;
 
-    /// Blocks of a volume that are kept for snapshots alone.
+    /// Blocks of a volume that only snapshots reference.
     fn held_blocks(&self, volume: VolumeId) -> u64;
 
-    /// Blocks of all volumes that are kept for snapshots alone.
+    /// Blocks of all volumes that only snapshots reference.
     fn total_held_blocks(&self) -> u64;
 
-    /// Every version of a block whose data lies in a segment: for cleaning when the segment's own headers are lost.
+    /// Every block version whose data is in a segment. The cleaner uses it when the segment's own headers are lost.
     fn entries_in(
         &self,
         segment: SegmentIndex,
     ) -> impl Future<Output = Result<Vec<(VolumeId, BlockAddress, MapEntry)>, StoreError>> + use<Self>;
 
-    /// Runs of blocks, from `from` on, whose version in the view at `at` is not covered by `since`: as
-    /// [`ChangeLog::changed_since`](gemel_store_api::ChangeLog::changed_since) says.
+    /// The runs of blocks, starting at `from`, whose version in the view at `at` is not covered by `since`. See
+    /// [`ChangeLog::changed_since`](gemel_store_api::ChangeLog::changed_since).
     fn changed_since(
         &self,
         volume: VolumeId,
@@ -346,8 +347,8 @@ pub trait Map {
         limit: usize,
     ) -> impl Future<Output = Result<Changes, StoreError>> + use<Self>;
 
-    /// The entries of blocks from the first one on that `since` does not cover: as
-    /// [`ChangeLog::history_since`](gemel_store_api::ChangeLog::history_since) says.
+    /// The entries of the blocks starting at `from` that `since` does not cover. See
+    /// [`ChangeLog::history_since`](gemel_store_api::ChangeLog::history_since).
     fn history_since(
         &self,
         volume: VolumeId,
@@ -356,9 +357,9 @@ pub trait Map {
         count: u64,
     ) -> impl Future<Output = Result<(Vec<ChangedRun>, BlockAddress), StoreError>> + use<Self>;
 
-    /// Appends the next piece of what a checkpoint has to keep of the map, whole records of bounded
-    /// length, and returns where to go on; none at the end. Holes of which `may_forget` says so may be
-    /// forgotten: nothing older can come back any more, and nobody has to be told of them.
+    /// Appends the next piece of the map's checkpoint data, as whole records of bounded length. Returns the position at
+    /// which to continue; `None` at the end. Holes for which `may_forget` is true may be purged: no older data can
+    /// reappear, and no replica needs them.
     fn save(
         &mut self,
         from: SavePosition,
@@ -366,16 +367,15 @@ pub trait Map {
         bytes: &mut Vec<u8>,
     ) -> Option<SavePosition>;
 
-    /// How many bytes all pieces take together, at most.
+    /// An upper bound on the total size of all pieces.
     fn saved_bytes(&self) -> u64;
 
-    /// Takes a record that [`Self::save`] wrote; `format` is the version of the stream it stands in. Whether
-    /// it makes sense in a pool of this geometry.
+    /// Loads a record that [`Self::save`] wrote. `format` is the version of its stream. Returns whether the record is
+    /// valid for this geometry.
+    ///
+    /// Saved older versions are kept until [`Self::drop_snapshot`] has checked whether a snapshot shows them.
     ///
     /// # Errors
-    /// [`CutShort`] when more has to be read first; nothing has changed then.
-    ///
-    /// What older versions snapshots show is not asked yet: those that were saved are kept until
-    /// [`Self::drop_snapshot`] has looked at them.
+    /// [`CutShort`] if more must be read first. Nothing has changed in that case.
     fn load(&mut self, reader: &mut Reader<'_>, format: u32, geometry: &Geometry) -> Result<bool, CutShort>;
 }

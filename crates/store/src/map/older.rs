@@ -1,9 +1,8 @@
-//! Older versions of blocks, beside the newest ones: what views at snapshots show.
+//! The older versions of blocks, which snapshots show.
 //!
-//! Invariant: with the entries of a block in the order of their versions, one that is not the newest is here
-//! exactly while a snapshot is not older than it and older than the next one. So an overwritten block costs an
-//! entry here when a snapshot shows it, and nothing else does. An entry takes 48 bytes, with its share of the
-//! tree about 70.
+//! Invariant: with a block's entries sorted by version, an entry other than the newest is here exactly while some
+//! snapshot is not older than it and is older than the next entry. An overwritten block therefore costs an entry here
+//! only if a snapshot shows it. An entry takes 48 bytes, or about 70 with the B-tree's overhead.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
@@ -19,7 +18,7 @@ use gemel_store_api::is_shown;
 #[derive(Default)]
 pub(super) struct OlderEntries {
     entries: BTreeMap<Key, MapValue>,
-    /// Blocks of data among them.
+    /// The number of blocks with data among them, per volume.
     held_blocks: BTreeMap<VolumeId, u64>,
     total_held_blocks: u64,
 }
@@ -49,7 +48,7 @@ impl OlderEntries {
         self.total_held_blocks
     }
 
-    /// What the view at `at` shows of a block of which nothing newer is to be seen.
+    /// The entry that the view at `at` shows for a block whose newest entry is too new for it.
     pub(super) fn shown_at(&self, volume: VolumeId, address: BlockAddress, at: Version) -> Option<MapEntry> {
         let all = self.entries.range((volume, address, Version::default())..=(volume, address, at));
         all.last().map(|((.., version), value)| MapEntry { version: *version, value: *value })
@@ -81,7 +80,7 @@ impl OlderEntries {
             .map(|((_, address, version), value)| (*address, MapEntry { version: *version, value: *value }))
     }
 
-    /// Takes an entry that is the newest no more, whatever snapshots there are.
+    /// Inserts an entry that is no longer the newest, without checking the snapshots.
     pub(super) fn keep(
         &mut self,
         volume: VolumeId,
@@ -94,7 +93,7 @@ impl OlderEntries {
         replaced
     }
 
-    /// Applies a statement about a block whose newest entry, of version `newest`, is newer.
+    /// Applies a log record that is older than the block's newest entry, which has version `newest`.
     pub(super) fn apply(
         &mut self,
         (volume, address): (VolumeId, BlockAddress),
@@ -116,7 +115,7 @@ impl OlderEntries {
         entry.value.place().into_iter().for_each(|place| references.gained(place));
         let replaced = self.keep(volume, address, entry);
         replaced.and_then(|old| old.place()).into_iter().for_each(|place| references.lost(place));
-        // What was shown up to the next entry is now shown up to this one.
+        // The previous entry is now visible only up to this one, so it may no longer be needed.
         let before = self.entries.range((volume, address, Version::default())..key).next_back();
         let before = before.map(|(key, _)| *key);
         if let Some(before) = before.filter(|(.., version)| !is_kept(snapshots, *version, entry.version)) {
@@ -124,7 +123,7 @@ impl OlderEntries {
         }
     }
 
-    /// Applies a move: it takes effect when that very version is here, with that very data.
+    /// Applies a move. It takes effect if exactly that version is here with that data.
     pub(super) fn apply_move(
         &mut self,
         volume: VolumeId,
@@ -141,8 +140,9 @@ impl OlderEntries {
         }
     }
 
-    /// Gives up, among about `limit` entries from a block of a volume on, what no snapshot shows; `newest` tells
-    /// the newest version of a block. Returns where to go on. `dropped` is the snapshot for which this is done.
+    /// Releases the versions that no snapshot shows, among about `limit` entries starting at a block of a volume.
+    /// `dropped` is the deleted snapshot, and `newest` returns a block's newest version. Returns the address at which
+    /// to continue.
     pub(super) fn sweep(
         &mut self,
         (volume, from): (VolumeId, BlockAddress),
@@ -155,7 +155,8 @@ impl OlderEntries {
         let mut entries = self.entries.range(all).map(|(key, _)| *key).peekable();
         let (mut gone, mut rest, mut looked_at) = (Vec::new(), None, 0);
         let mut present = None;
-        // What is not newer than the snapshot before it is shown by that one, or was not by this one.
+        // A version that is not newer than the previous snapshot is either shown by that one, or was not shown by the
+        // deleted one.
         let before = snapshots[..snapshots.partition_point(|left| *left < dropped)].last().copied();
         let is_concerned = |version: Version| {
             dropped == Version::default() || (version <= dropped && before.is_none_or(|left| left < version))
@@ -182,8 +183,8 @@ impl OlderEntries {
         rest
     }
 
-    /// Forgets holes that shadow nothing any more, of `count` blocks, where `may_forget` says so. Returns the
-    /// blocks that still have older entries, a bit each.
+    /// Purges the holes of `count` blocks that no longer hide anything and that `may_forget` allows. Returns a bitmap
+    /// of the blocks that still have older entries.
     pub(super) fn forget_holes(
         &mut self,
         volume: VolumeId,
@@ -206,7 +207,7 @@ impl OlderEntries {
         left
     }
 
-    /// Forgets up to `limit` entries of a volume. Returns whether there are more.
+    /// Removes up to `limit` entries of a volume. Returns whether more remain.
     pub(super) fn drop_volume(
         &mut self,
         volume: VolumeId,
@@ -247,7 +248,7 @@ mod tests {
     use super::*;
     use crate::map::Uncounted;
 
-    /// Snapshots at 10, 20, …, 1000, and of each of 50 blocks what was written right before each of them.
+    /// Snapshots at 10, 20, …, 1000, and 50 blocks that were each written right before every snapshot.
     #[test]
     fn dropping_one_of_many_asks_for_no_block_that_it_does_not_concern() {
         let at = |sequence| Version { epoch: 1, sequence };

@@ -1,8 +1,8 @@
-//! The map that a pool has: in memory where it is small enough for that, else the tree.
+//! A pool's map: in memory if it is small enough, otherwise the LSM tree.
 //!
-//! The tree names places by the *use* of their segment, not by its number: the generation under which it was filled,
-//! in the place's field for the segment. So what the tree gives up long after a segment was emptied and taken anew
-//! concerns a use that is over, and counts for nothing. Here they are translated, in both directions.
+//! In the tree, the segment field of a location holds the segment's *generation* instead of its number. The tree may
+//! release a location long after its segment was emptied and reused. That release then refers to a past generation and
+//! is ignored. This module translates locations in both directions.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, ready};
@@ -25,7 +25,7 @@ use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{ChangedRun, Changes, StoreError};
 
-/// The map that the store is built with.
+/// The map that the store uses.
 pub(crate) enum StoreMap {
     Memory(MemoryMap),
     Tree(TreeMap),
@@ -37,7 +37,7 @@ pub(crate) struct TreeMap {
     uses: SegmentUses,
 }
 
-/// Which use each segment has now.
+/// Maps each segment to its current generation, and back.
 #[derive(Clone, Default)]
 pub(crate) struct SegmentUses(Rc<RefCell<Uses>>);
 
@@ -45,12 +45,12 @@ pub(crate) struct SegmentUses(Rc<RefCell<Uses>>);
 struct Uses {
     generations: Vec<u64>,
     segments: HashMap<u32, SegmentIndex>,
-    /// The one of these that was found last: neighbouring blocks mostly lie in one segment.
+    /// The last result, cached because adjacent blocks are usually in the same segment.
     last: Cell<Option<(u32, SegmentIndex)>>,
 }
 
 impl SegmentUses {
-    /// From now on a segment has this use, and the one before is over.
+    /// Sets a segment's generation, which ends the previous one.
     pub(crate) fn set(&self, segment: SegmentIndex, generation: u64) {
         let uses = &mut *self.0.borrow_mut();
         uses.last.take();
@@ -62,7 +62,7 @@ impl SegmentUses {
         uses.segments.insert(short(generation), segment);
     }
 
-    /// The use of a segment is over.
+    /// Ends a segment's current generation.
     pub(crate) fn end(&self, segment: SegmentIndex) {
         let uses = &mut *self.0.borrow_mut();
         uses.last.take();
@@ -71,7 +71,7 @@ impl SegmentUses {
         }
     }
 
-    /// A place in a segment as it is used now, as the tree names it.
+    /// Translates a physical location to the tree's form, using the segment's current generation.
     fn named(&self, place: Place) -> Place {
         if mutant::is(Mutant::PlacesByNumber) {
             return place;
@@ -80,7 +80,7 @@ impl SegmentUses {
         place.in_segment(SegmentIndex(short(generation)))
     }
 
-    /// Where a place is that the tree names; none when that use is over.
+    /// Translates a location from the tree's form; `None` if that generation has ended.
     #[inline]
     fn found(&self, place: Place) -> Option<Place> {
         if mutant::is(Mutant::PlacesByNumber) {
@@ -104,8 +104,8 @@ impl SegmentUses {
         }
     }
 
-    /// An entry as the tree has it, with its real place. What the map shows is never in a use that is over; should it
-    /// be, the block is lost, which is an error and no silence.
+    /// Translates an entry of the tree to its physical location. A visible entry is never in a past generation. If one
+    /// were, the block is reported as lost, which is an error and not silent corruption.
     #[inline]
     fn find_entry(&self, entry: MapEntry) -> MapEntry {
         let MapValue::Data { place, checksum } = entry.value else { return entry };
@@ -114,12 +114,12 @@ impl SegmentUses {
     }
 }
 
-/// Generations are counted far below this in the life of a pool: one a segment written.
+/// Truncates a generation to 32 bits. There is one per segment written, so a pool stays far below that in its lifetime.
 fn short(generation: u64) -> u32 {
     generation as u32
 }
 
-/// Tells of places that the tree names; of those of uses that are over nobody has to know.
+/// Translates the tree's references to physical locations, and ignores those in past generations.
 struct Named<'a, R> {
     references: &'a mut R,
     uses: &'a SegmentUses,
@@ -152,8 +152,8 @@ impl TreeMap {
         &self.tree
     }
 
-    /// Every entry with data from a block on, in a bounded part of the map, and where to go on; those that nothing
-    /// can give back included.
+    /// The entries with data, including lost ones, in a bounded part of the map starting at `from`, and the key at
+    /// which to continue.
     pub(crate) fn data_entries(
         &self,
         from: (VolumeId, u64),
@@ -161,12 +161,12 @@ impl TreeMap {
         self.tree.data_entries(from)
     }
 
-    /// Where an entry lies that the tree has; none when that use of the segment is over, or it is lost.
+    /// The physical location of an entry of the tree; `None` if its generation has ended or the block is lost.
     pub(crate) fn place_of(&self, entry: &MapEntry) -> Option<Place> {
         self.uses.find_entry(*entry).value.place()
     }
 
-    /// What a flush or merge gave up.
+    /// Updates the live counts for the locations that a flush or merge released.
     pub(crate) fn apply_turn(&self, turn: &Turn, segments: &mut SegmentTable) {
         let mut named = Named { references: segments, uses: &self.uses };
         if mutant::is(Mutant::LostPlacesNotTold) {
@@ -175,7 +175,7 @@ impl TreeMap {
         turn.lost.iter().for_each(|place| named.lost(*place));
     }
 
-    /// Places of statements that are in no table yet, as so many rows from one on: a replay finds them again.
+    /// The locations that only memtables reference, as a first location and a row count. Replay counts them again.
     pub(crate) fn places_in_memory(&self) -> impl Iterator<Item = (Place, u32)> {
         self.tree
             .places_in_memory()
@@ -188,7 +188,7 @@ impl TreeMap {
         self.tree.set_snapshots(volume, snapshots);
     }
 
-    /// Takes an entry of another map, whose places are counted.
+    /// Imports an entry from another map. Its location is already counted.
     pub(crate) fn take_over(
         &mut self,
         volume: VolumeId,
@@ -201,7 +201,7 @@ impl TreeMap {
 }
 
 impl StoreMap {
-    /// See [`MemoryMap::allow_packing`]; a tree is packed anyway.
+    /// See [`MemoryMap::allow_packing`]. A tree is always packed.
     pub(crate) fn allow_packing(&mut self, is_allowed: bool) {
         if let Self::Memory(map) = self {
             map.allow_packing(is_allowed);
@@ -224,7 +224,7 @@ impl StoreMap {
         }
     }
 
-    /// What [`Map::look_up`] finds, as runs.
+    /// The result of [`Map::look_up`], as runs.
     pub(crate) fn runs(
         &self,
         lineage: &Lineage,

@@ -1,12 +1,13 @@
-//! Entries of the map as a checkpoint keeps them: 64 neighbours in a record.
+//! The checkpoint format of map entries: one record per 64 adjacent blocks.
 //!
-//! From stream version 2 on an entry says how its block is stored and which identity its checksum is bound
-//! to, as the log's entries do, so that compressed and shared blocks need no new format. This release
-//! knows plain blocks that are their own origin, and refuses others rather than misread them. From version 3
-//! on a record has room for any number of versions of its blocks.
+//! From stream version 2 on, an entry stores its block's encoding and the identity that its checksum is bound to, as
+//! log entries do. Compressed and shared blocks therefore need no new format. This release supports plain blocks that
+//! are their own origin, and rejects others instead of misreading them. From version 3 on, a record can hold any number
+//! of versions of its blocks.
 //!
-//! A packed record has the same head, and then of each field the least value, and what the entries have above it, as blocks of
-//! the tree's tables do. An entry takes some 12 bytes so, in place of 29. Only releases that pack records read them.
+//! A packed record has the same header, followed by each field's minimum and the entries' offsets from it, as in
+//! SSTable blocks. An entry then takes about 12 bytes instead of 29. Only releases that write packed records can read
+//! them.
 
 use gemel_array::{Geometry, Place, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
@@ -36,8 +37,8 @@ const WHOLE_BLOCK: u8 = (BLOCK_SIZE / 512) as u8;
 /// The checksum is bound to the entry's own identity.
 const ORIGIN_OWN: u8 = 0;
 
-/// Appends a record of `entries`, each with its position in the page; of several entries of a block the last is
-/// the newest. It is packed where it may be and gets shorter by it.
+/// Appends a record of `entries`, each with its position in the page. Of several entries for a block, the last is the
+/// newest. The record is packed if that is allowed and makes it shorter.
 pub fn encode(
     bytes: &mut Vec<u8>,
     volume: VolumeId,
@@ -75,7 +76,7 @@ fn stored_sectors(kind: u8) -> u8 {
 
 type Fields = [u64; COLUMNS];
 
-/// An entry's fields, and how many of them it has: holes have no place.
+/// An entry's fields, and how many of them are used: holes have no location.
 fn fields_of(index: usize, entry: &MapEntry) -> (Fields, usize) {
     let (kind, place, checksum) = entry.value.parts();
     let fields = [
@@ -102,7 +103,7 @@ fn columns_of(entries: impl Iterator<Item = (usize, MapEntry)>) -> [Column; COLU
     ranges.map(|(least, greatest)| Column::between(least, greatest))
 }
 
-/// Bytes that `count` entries take, with the heads of the columns.
+/// The size of `count` packed entries, including the column headers.
 fn packed_bytes(columns: &[Column; COLUMNS], count: usize) -> usize {
     let heads: usize = columns.iter().map(|column| column.head_bytes()).sum();
     heads + row_bytes(columns, count)
@@ -131,7 +132,7 @@ fn unpack(reader: &mut Reader<'_>, count: u32, geometry: &Geometry) -> Result<Op
         *column = found;
     }
     let rows = reader.bytes(row_bytes(&columns, count as usize))?;
-    // No two entries are alike, and so many of them would take no bytes.
+    // Zero bytes would mean that all entries are identical, which is invalid for more than one.
     if rows.is_empty() && count > 1 {
         return Ok(None);
     }
@@ -159,7 +160,7 @@ fn entry_of(fields: Fields, geometry: &Geometry) -> Option<(u8, MapEntry)> {
     checked(index.try_into().ok()?, version, kind.try_into().ok()?, data, geometry)
 }
 
-/// An entry that makes sense in a pool of this geometry.
+/// The entry, if it is valid for this geometry.
 fn checked(
     index: u8,
     version: Version,
@@ -174,19 +175,19 @@ fn checked(
 }
 
 const COLUMNS: usize = 8;
-/// The columns from here on are those of data only.
+/// This and the following columns are used only by entries with data.
 const FIRST_OF_DATA: usize = 4;
 
 /// Entries with their positions in a page.
 type Entries = Vec<(u8, MapEntry)>;
 
-/// What a record says.
+/// The contents of a record.
 pub type Page = (VolumeId, Vec<(BlockAddress, MapEntry)>);
 
-/// Reads a record behind its tag; none when it makes no sense in a pool of this geometry.
+/// Decodes a record after its tag; `None` if it is invalid for this geometry.
 ///
 /// # Errors
-/// [`CutShort`] when the record is not all there.
+/// [`CutShort`] if the record is incomplete.
 pub fn decode(reader: &mut Reader<'_>, format: u32, geometry: &Geometry) -> Result<Option<Page>, CutShort> {
     let (volume, page) = (VolumeId(reader.u32()?), reader.u64()?);
     let count = if format < 3 { u32::from(reader.u8()?) } else { reader.u32()? };

@@ -1,4 +1,4 @@
-//! Pools on simulated disks of which one dies and is replaced, or some do not give what they have.
+//! Pools on simulated disks, with a disk that fails and is replaced, or disks that have read errors.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -40,7 +40,7 @@ pub(crate) fn what_one_disk_of_two_took_is_rebuilt_on_the_other() {
 pub(crate) fn what_the_log_is_writing_to_is_rebuilt_too() {
     let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
     pool.write(VOLUME, 0..200).unwrap();
-    // Nothing is written while the disk is away: the log stays in the segment that had it.
+    // Nothing is written while the disk is missing, so the log stays in the segment that included it.
     fail(&pool, 0);
     replace(&mut pool, 0);
     fail(&pool, 1);
@@ -122,7 +122,7 @@ fn what_is_wrong_on_another_disk_is_repaired_before_a_retired_one_is_let_go() {
     for rotten in 1..4 {
         let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
         pool.write(VOLUME, 0..200).unwrap();
-        // The headers of batches are there, and parity of them.
+        // The batch headers and their parity stay intact.
         for (index, segment) in pool.store.segments() {
             if segment.state != SegmentState::Free {
                 pool.media[rotten].rot(first_row(index));
@@ -146,7 +146,7 @@ fn what_is_wrong_on_another_disk_is_repaired_before_a_retired_one_is_let_go() {
 pub(crate) fn what_a_scrub_has_repaired_stays_so_when_the_power_fails() {
     let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
     pool.write(VOLUME, 0..200).unwrap();
-    // Then opening the pool reads nothing of that.
+    // After this, opening the pool reads none of that data.
     pool.block_on(pool.store.renew_checkpoint()).unwrap();
     pool.wait(Duration::from_secs(1));
     let is_full = |segment: &Segment| segment.state == SegmentState::Sealed && segment.live_blocks > 0;
@@ -296,7 +296,7 @@ fn what_the_cleaner_gave_up_is_told_again_after_a_crash_until_it_is_back() {
     }
 }
 
-/// Writes all but each 32nd block again and again, so that segments with the others are cleaned.
+/// Repeatedly overwrites all but every 32nd block, so that the segments with the remaining ones are cleaned.
 fn overwrite_most(pool: &Pool) {
     for turn in 0..600 {
         let scattered = |n: u64| (turn * 16 + n).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
@@ -306,7 +306,7 @@ fn overwrite_most(pool: &Pool) {
     }
 }
 
-/// Meanwhile what the cleaner reads is overwritten, and would come free and be filled anew.
+/// While the cleaner reads a segment, its blocks are overwritten, so it could be freed and reused.
 #[test]
 fn a_disk_that_takes_long_does_not_have_the_cleaner_give_up_what_is_new() {
     let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
@@ -317,7 +317,7 @@ fn a_disk_that_takes_long_does_not_have_the_cleaner_give_up_what_is_new() {
         pool.write(VOLUME, addresses.into_iter()).unwrap();
         pool.wait(Duration::from_millis(20));
         if turn % 4 == 0 {
-            // Beside the cleaner's own.
+            // In addition to the cleaner's own checkpoints.
             pool.block_on(pool.store.renew_checkpoint()).unwrap();
         }
     }
@@ -347,7 +347,7 @@ fn a_disk_that_was_pulled_out_is_no_full_file_system() {
     for offset in [0, 1 << 20] {
         let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
         pool.write(VOLUME, 0..100).unwrap();
-        // So Linux answers for a device that is gone.
+        // Linux returns this for a device that was removed.
         let medium = &pool.media[2];
         let places = offset..medium.size_bytes();
         let no_space = Effect::Fail(DiskErrorKind::NoSpace);
@@ -456,14 +456,15 @@ fn writing_goes_on_as_before_when_a_disk_fails_as_it_joins() {
     assert!(in_use() <= before + 8, "{} and {before}", in_use());
 }
 
-/// A pool with a snapshot of 200 blocks, all written anew since; with what it shows, of which two disks have lost a part.
+/// A pool with a snapshot of 200 blocks that have all been overwritten since. Two disks have lost part of the
+/// snapshot's data. Also returns that data.
 fn with_lost_history(options: StoreOptions) -> (Pool, Version, Vec<Bytes>) {
     let pool = Pool::new(4, ROWS, 200, options);
     pool.write(VOLUME, 0..200).unwrap();
     let at = pool.append(VOLUME, vec![BlockWrite::Snapshot { record: "snapshot".into() }]).unwrap();
     let shown = pool.block_on(pool.store.read_at(VOLUME, at, BlockAddress(0), 200)).unwrap().concat();
     fail(&pool, 0);
-    // But for the headers of batches.
+    // Except for the batch headers.
     for segment in full_segments(&pool) {
         let start = first_row(segment).start;
         pool.media[1].rot(start + 4 * BLOCK_SIZE as u64..start + ROWS * BLOCK_SIZE as u64);
@@ -472,7 +473,7 @@ fn with_lost_history(options: StoreOptions) -> (Pool, Version, Vec<Bytes>) {
     (pool, at, shown.chunks(BLOCK_SIZE).map(Bytes::copy_from_slice).collect())
 }
 
-/// The blocks of which a snapshot does not show what it showed.
+/// The blocks that a snapshot no longer returns correctly.
 fn lost_at(pool: &Pool, at: Version, was: &[Bytes]) -> Vec<usize> {
     let is_lost = |address: &usize| {
         let block = BlockAddress(*address as u64);
@@ -522,7 +523,7 @@ fn what_a_snapshot_shows_is_put_back_where_it_was() {
     }
 }
 
-/// The cleaner has looked before, or comes to it meanwhile, and gives up what it can't read.
+/// The cleaner reads the segment before or during the restore, and marks unreadable blocks as lost.
 #[test]
 pub(crate) fn what_is_put_back_while_its_segment_is_cleaned_stays() {
     for moment in 0..30 {
@@ -552,7 +553,7 @@ fn fail(pool: &Pool, slot: u8) {
     pool.block_on(pool.store.array().fail(Slot(slot), "somebody wanted it")).unwrap();
 }
 
-/// Puts a new disk into the place of one that left, and waits until it has everything.
+/// Replaces a failed disk with a new one, and waits until it is rebuilt.
 fn replace(pool: &mut Pool, slot: u8) {
     let medium = begin_to_replace(pool, slot);
     wait_until_rebuilt(pool);
@@ -581,7 +582,7 @@ fn full_segments(pool: &Pool) -> Vec<SegmentIndex> {
     pool.store.segments().into_iter().filter(is_full).map(|(index, _)| index).collect()
 }
 
-/// Where a disk has the first row of a segment.
+/// The byte range of a segment's first row on a disk.
 fn first_row(segment: SegmentIndex) -> Range<u64> {
     let at = (1 << 20) + u64::from(segment.0) * ROWS * BLOCK_SIZE as u64;
     at..at + BLOCK_SIZE as u64

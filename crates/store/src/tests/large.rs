@@ -1,4 +1,5 @@
-//! What must not grow with the size of a pool, counted in small ones; and segments that are read in several pieces.
+//! Costs that must not grow with the size of a pool, measured in small pools; and segments that are read in several
+//! pieces.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use gemel_testkit::fault::{Effect, Fault};
 const VOLUME: VolumeId = VolumeId(1);
 const BLOCK: u64 = BLOCK_SIZE as u64;
 
-/// Writes had no next segment when the power failed, so any that is free may hold the end of the log.
+/// The head had no next segment when the power failed, so any free segment may hold the end of the log.
 #[test]
 fn a_recovery_reads_no_more_than_the_tops_of_free_segments() {
     let (rows, segments) = (32, 200);
@@ -130,7 +131,7 @@ fn tall_segments_are_scrubbed_cleaned_and_replayed_around_what_can_not_be_read()
 #[test]
 fn writes_go_on_in_a_pool_of_so_many_segments_that_its_cleaner_rests() {
     let pool = Pool::new(3, 16, 2100, StoreOptions::default());
-    // As when blocks wait to be put in order, and nothing is worth cleaning for that.
+    // As when defragmentation wants space, but no segment is worth cleaning for it.
     pool.store.shared().segments_for_order.set(2000);
     pool.write(VOLUME, 0..SCATTERED).unwrap();
     pool.overwrite(VOLUME, SCATTERED);

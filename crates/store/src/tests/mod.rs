@@ -1,4 +1,4 @@
-//! Tests of the store: of its state without disks, of pools that are short of space, and of disks that are replaced.
+//! Tests of the store: its state without disks, pools that are short of space, and disk replacement.
 
 pub(crate) mod healing;
 mod large;

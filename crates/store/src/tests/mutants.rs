@@ -1,4 +1,5 @@
-//! The seeded bugs that a scenario finds, or random histories of the store's state (`versions`) or of a tree (`histories`).
+//! The seeded bugs that are found by a scenario, or by random histories of the store's state (`versions`) or of a tree
+//! (`histories`).
 
 use super::{healing, recovery, space, versions};
 use crate::map::lsm::tests::{histories, runs};

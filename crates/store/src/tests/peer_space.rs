@@ -1,4 +1,4 @@
-//! A pool whose volumes are bounded by the pool of the other node.
+//! A pool whose volumes are limited by the free space of the peer's pool.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn what_is_on_both_takes_no_more_than_the_other_pool_has_room_for() {
     report(&pool, 300);
     assert_eq!(pool.write(BOTH, 320..384), Ok(()), "there is room again");
 
-    // The other node has left, or takes over: what it has acknowledged is taken.
+    // The peer is down or has taken over. Writes that it has acknowledged are accepted.
     report(&pool, 0);
     pool.store.set_on_both(BOTH, false);
     assert_eq!(pool.write(BOTH, 400..464), Ok(()));
@@ -46,7 +46,7 @@ fn nobody_is_refused_by_an_old_report() {
     let pool = serving();
     report(&pool, 256);
     pool.write(BOTH, 0..200).unwrap();
-    // The other node has counted these, or has not: that is known after two more reports.
+    // Whether the peer has counted these is known only after two more reports.
     let (store, world) = (pool.store.clone(), pool.world.clone());
     pool.world.spawn(Box::pin(async move {
         for free in [256, 100, 100] {
@@ -59,7 +59,7 @@ fn nobody_is_refused_by_an_old_report() {
     let waited = pool.world.now().since(began);
     assert!((Duration::from_millis(500)..Duration::from_secs(1)).contains(&waited), "{waited:?}");
 
-    // Without reports the wait has an end.
+    // Without reports, the wait times out.
     let began = pool.world.now();
     assert_eq!(pool.write(BOTH, 300..350), Err(StoreError::OutOfSpace));
     assert!(pool.world.now().since(began) < Duration::from_secs(4));
@@ -78,7 +78,7 @@ fn room(free_blocks: u64) -> Option<Room> {
     Some(Room { capacity_bytes: bytes(4096), free_bytes: bytes(free_blocks) })
 }
 
-/// The other node says that so many blocks are free there.
+/// Simulates a report from the peer with this many free blocks.
 fn report(pool: &Pool, free_blocks: u64) {
     pool.store.set_peer_room(room(free_blocks));
 }

@@ -1,4 +1,4 @@
-//! Pools on simulated disks in which space is short, lies scattered, or is shared.
+//! Pools on simulated disks with low space, fragmented data or shared blocks.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -82,7 +82,7 @@ fn a_full_pool_with_its_map_on_disk_gets_back_what_dropped_snapshots_kept() {
     pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: snapshots[0] }]).unwrap();
     pool.wait(Duration::from_secs(60));
     assert!(pool.used_blocks() <= full - part, "nobody has to be refused for it: {}", pool.used_blocks());
-    // That does not happen again so soon, unless somebody is refused.
+    // That is not repeated so soon, unless a write is refused.
     pool.fill(VOLUME, capacity * 2);
     pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: snapshots[1] }]).unwrap();
     let _ = pool.write(VOLUME, capacity * 3..capacity * 3 + 64);
@@ -174,7 +174,7 @@ fn a_full_pool_that_gets_its_map_on_disk_goes_on() {
 fn a_full_pool_goes_on_when_its_first_checkpoint_comes_late() {
     let pool = Pool::new(3, 16, 1500, StoreOptions::default());
     pool.write(VOLUME, 0..SCATTERED).unwrap();
-    // Cleaning takes long, so that writes have taken all that they may when it has gained the first segments.
+    // Cleaning is slow, so writes have used all their space by the time it frees the first segments.
     let slow = Fault::always(Operation::Read, Effect::Stall(Duration::from_secs(1)));
     pool.media.iter().for_each(|medium| medium.inject(slow.clone()));
     pool.overwrite(VOLUME, SCATTERED / 4);
@@ -218,7 +218,7 @@ fn the_end_of_the_last_read_in_an_emptied_segment_is_noticed() {
 #[test]
 fn a_pool_in_which_moves_lack_room_too_says_that_it_is_stuck() {
     let pool = Pool::new(4, 32, 100, StoreOptions::default());
-    // Half of each segment lives, from all over the volume: none is empty before all moves are done.
+    // Half of each segment is live, with blocks from all over the volume. None is empty until all moves are done.
     pool.write(VOLUME, (0..4096).map(|n| n * 43 % 4096)).unwrap();
     pool.write(VOLUME, (0..4096).step_by(2)).unwrap();
     let shared = pool.store.shared_handle();
@@ -262,7 +262,7 @@ fn a_pool_whose_log_has_gone_round_is_put_in_order_too() {
         Pool::new(4, 64, 400, StoreOptions { defragment: Some(Quiet::default()), ..Default::default() });
     let blocks = pool.capacity_blocks() * 6 / 10;
     pool.write(VOLUME, 0..blocks).unwrap();
-    // Each turn writes one half anew, and another one each time: then segments have to be cleaned.
+    // Each round overwrites a different half, so segments have to be cleaned.
     for turn in 0.. {
         if pool.store.statistics().cleaned_segments.get() > 0 {
             break;
@@ -310,7 +310,7 @@ pub(crate) fn copies_on_their_way_leave_the_cleaner_enough() {
     let pool = &Pool::new(4, 32, 100, StoreOptions::default());
     let count = pool.capacity_blocks() * 9 / 10 / 64;
     pool.write(VOLUME, 0..count * 64).unwrap();
-    // Each part of the volume becomes what another one is, while all of it is written anew.
+    // Each part of the volume is copied from another part, while the whole volume is overwritten.
     let copies = (0..count).map(|part| {
         let (from, to) = (part * 64, (part + count / 2) % count * 64);
         async move {
@@ -342,7 +342,7 @@ pub(crate) fn copies_on_their_way_leave_the_cleaner_enough() {
 pub(crate) fn what_is_copied_while_its_segment_is_cleaned_stays() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     pool.write(VOLUME, 0..1024).unwrap();
-    // The copy looks when cleaning has begun, and is written when that has ended.
+    // The copy looks up its source after cleaning has begun, and is written after cleaning has ended.
     let cleaning = cleaner::clean(pool.store.shared_handle(), pool.full_segments());
     let (is_clean, found) = pool.block_on(join(cleaning, pool.store.share(VOLUME, BlockAddress(0), 64)));
     assert!(is_clean);
@@ -362,7 +362,7 @@ pub(crate) fn what_is_copied_stays_though_it_is_overwritten_before_the_copy_is()
 #[test]
 pub(crate) fn a_snapshot_that_comes_late_shows_what_stays() {
     let mut options = options_with_tree();
-    options.tree.tier_runs = 1000; // no merge comes by itself
+    options.tree.tier_runs = 1000; // no merge starts automatically
     let pool = &Pool::new(4, 32, 200, options);
     let snapshot = || vec![BlockWrite::Snapshot { record: "snapshot".into() }];
     let write_scattered = || {
@@ -378,7 +378,7 @@ pub(crate) fn a_snapshot_that_comes_late_shows_what_stays() {
     let version = pool.append(VOLUME, snapshot()).unwrap();
     write_scattered();
     pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: version }]).unwrap();
-    // What it showed is cleaned away, and the map does not know it yet.
+    // The snapshot's blocks are cleaned away, and the map does not know that yet.
     for _ in 0..300 {
         pool.write(OTHER, 0..64).unwrap();
         pool.wait(Duration::from_millis(10));
@@ -397,7 +397,7 @@ pub(crate) fn a_snapshot_that_comes_late_shows_what_stays() {
     assert!(shown().iter().all(|run| !run.mapped));
 }
 
-/// A block that tells where it belongs and when it was written: a new disk gives zeros.
+/// A block that contains its address and version, to tell it from the zeros of a new disk.
 fn block(address: u64, version: Version) -> BlockWrite {
     let mut data = AlignedBuf::zeroed(BLOCK_SIZE);
     for words in data.chunks_exact_mut(16) {
@@ -442,7 +442,7 @@ fn a_copy_whose_record_is_lost_keeps_nothing_else_from_being_read() {
     let lies_at =
         |at: &u64| pool.media.iter().any(|medium| medium.peek(page(*at)) == record.as_ref().unwrap()[..]);
     let at = pages.into_iter().find(lies_at).unwrap();
-    // With what it could be rebuilt from, but for the header, which lies beside it.
+    // Also damage the blocks that it could be reconstructed from, except for the header in the same row.
     let is_header = |medium: &Rc<SimulatedMedium>| BatchHeader::peek_blocks(&medium.peek(page(at))).is_some();
     pool.media.iter().filter(|medium| !is_header(medium)).for_each(|medium| medium.rot(page(at)));
     pool.restart();
@@ -485,12 +485,12 @@ impl Pool {
         Self { executor, world, media, options, store, events, sequence: Cell::new(0) }
     }
 
-    /// Loses its power, and is opened again.
+    /// Simulates a power failure and reopens the pool.
     pub(super) fn restart(&mut self) {
         self.reopen().unwrap();
     }
 
-    /// The same, where it may be refused.
+    /// Like `restart`, but opening may fail.
     pub(super) fn reopen(&mut self) -> Result<(), PoolError> {
         self.world.crash();
         self.media.iter().for_each(|medium| medium.crash());
@@ -504,7 +504,7 @@ impl Pool {
         self.executor.block_on(future).unwrap()
     }
 
-    /// What comes of it; none when it takes longer.
+    /// The future's result; `None` on a timeout.
     pub(super) fn within<T>(&self, patience: Duration, future: impl Future<Output = T>) -> Option<T> {
         match self.block_on(select(pin!(future), self.world.sleep(patience))) {
             Either::Left((done, _)) => Some(done),
@@ -543,7 +543,8 @@ impl Pool {
         Ok(version)
     }
 
-    /// Writes what was found as the first blocks of the other volume, and reads them when what is free was given back.
+    /// Shares the blocks that were found as the first blocks of the other volume, and reads them after the empty
+    /// segments have been freed.
     fn finish_copy(&self, (blocks, prepared): (SharedBlocks, Prepared)) {
         self.append(OTHER, vec![BlockWrite::Shared { address: BlockAddress(0), blocks }]).unwrap();
         drop(prepared);
@@ -583,7 +584,7 @@ impl Pool {
         }
     }
 
-    /// Writes blocks anew that lie scattered over the first [`SCATTERED`] of a volume.
+    /// Overwrites blocks scattered over the first [`SCATTERED`] of a volume.
     pub(super) fn overwrite(&self, volume: VolumeId, count: u64) {
         let (mut random, part) = (self.sequence.get(), SCATTERED / 256);
         let scattered = (0..count).map(|n| {
@@ -593,7 +594,7 @@ impl Pool {
         self.write(volume, scattered).unwrap();
     }
 
-    /// Writes new blocks from one on until that is refused, though all of the map has been merged.
+    /// Writes new blocks starting at `first` until a write is refused even after a full compaction.
     fn fill(&self, volume: VolumeId, first: u64) {
         let mut at = first;
         for _ in 0..2 {
@@ -604,7 +605,7 @@ impl Pool {
         }
     }
 
-    /// Whether something of this kind was reported.
+    /// Whether an event of this kind was reported.
     pub(super) fn was_told(&self, kind: &str) -> bool {
         self.events.borrow().iter().any(|event| event.kind == kind)
     }

@@ -1,8 +1,8 @@
-//! What the log has stated, against a model that keeps every version of every block: random statements, some
-//! of them late, checkpoints that are taken while statements go on, crashes, and replay from a checkpoint.
+//! Compares the store's state with a model that keeps every version of every block. The histories have random log
+//! records, some of them late, concurrent checkpoints, crashes, and replay from a checkpoint.
 //!
-//! After each step every view of every snapshot, and the newest one, shows what the full history says, and no
-//! more is kept than is shown; after each replay the same.
+//! After each step and each replay, every snapshot and the current view must match the model, and only visible versions
+//! may be kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ pub(crate) fn run(seed: u64, met: &mut Met) {
     history.crash(met);
 }
 
-/// Proof that rare things were met.
+/// Counters that prove that rare cases were reached.
 #[derive(Debug, Default)]
 pub(crate) struct Met {
     held: u64,
@@ -50,17 +50,17 @@ pub(crate) struct Met {
     holes_forgotten: u64,
 }
 
-/// A volume's whole history, and what the store makes of it.
+/// A volume's whole history, and the store's state for it.
 struct History {
     random: Random,
     contents: Contents,
-    /// Statements since the last checkpoint that is whole, with their places.
+    /// The log records since the last complete checkpoint, with their locations.
     log: Vec<(Entry, Option<Place>)>,
     durable: Vec<u8>,
     checkpoint: Option<Checkpoint>,
     sequence: u64,
     places: u32,
-    /// By block and version: data at a place, or a hole.
+    /// By block and version: the location of the data, or a hole.
     written: BTreeMap<(u64, Version), Option<Place>>,
     snapshots: BTreeSet<Version>,
     /// Snapshots are dropped several at a time, too.
@@ -165,7 +165,7 @@ impl History {
         self.state(version, Content::SnapshotDropped { snapshot }, 0, None);
     }
 
-    /// Several, one behind the other in one batch.
+    /// Deletes several snapshots consecutively in one batch.
     fn drop_snapshots(&mut self, snapshots: &[Version]) {
         let mut entries = Vec::new();
         for snapshot in snapshots {
@@ -181,7 +181,7 @@ impl History {
         self.log.extend(entries.into_iter().map(|entry| (entry, None)));
     }
 
-    /// What a snapshot shows is put there late, where no hole that is newer was forgotten.
+    /// Writes a late version that a snapshot shows, where no newer hole has been purged.
     fn write_late(&mut self, address: u64, met: &mut Met) {
         let all: Vec<_> = self.snapshots.iter().copied().collect();
         if all.is_empty() {
@@ -270,13 +270,13 @@ impl History {
         }
     }
 
-    /// Everything comes from the last whole checkpoint and the log behind it.
+    /// Restores the state from the last complete checkpoint and the log after it.
     fn crash(&mut self, met: &mut Met) {
         self.checkpoint = None;
         let mut decoder = Decoder::new(GEOMETRY, None);
         decoder.feed(&self.durable).unwrap();
         self.contents = decoder.finish().unwrap();
-        // Earlier releases, which may have to read it, go through the map for each dropped snapshot.
+        // Earlier releases, which may have to read the checkpoint, scan the map for each deleted snapshot.
         let is_earlier = met.replayed % 2 == 1;
         for (entry, place) in &self.log {
             if is_earlier || !self.contents.drop_in_replay(entry, None) {
@@ -292,7 +292,7 @@ impl History {
         look_up(&self.contents, Version::GREATEST, address)
     }
 
-    /// Everything that can be seen is as the history says, and nothing more is kept.
+    /// Checks that every view matches the history, and that nothing else is kept.
     fn check(&self) {
         let snapshots: Vec<Version> = self.snapshots.iter().copied().collect();
         let (mut mapped, mut held, mut places) = (0, 0, BTreeSet::new());

@@ -1,4 +1,4 @@
-//! How changes get into the store: checked, in the order of their calls, and after a while.
+//! The write path of the store: appends are validated, and applied in call order after a delay.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -39,7 +39,7 @@ impl Shared {
         })
     }
 
-    /// Checks an append for what its caller owes and for what the store can take.
+    /// Asserts the caller's side of the contract, and checks the store's limits.
     fn admit(&self, volume: VolumeId, version: Version, writes: &[BlockWrite]) -> Result<(), StoreError> {
         let latest = self.latest.borrow().get(&volume).map_or(version, |latest| version.max(*latest));
         self.latest.borrow_mut().insert(volume, latest);
@@ -53,7 +53,9 @@ impl Shared {
                 BlockWrite::Data { address, data, checksum } => {
                     assert_eq!(data.len(), BLOCK_SIZE);
                     assert!(is_block_aligned(data), "block {} is not aligned in memory", address.0);
-                    assert_eq!(*checksum, Crc32::of(data), "checksum of block {}", address.0);
+                    if self.verifies_checksums.get() {
+                        assert_eq!(*checksum, Crc32::of(data), "checksum of block {}", address.0);
+                    }
                     data_count += u64::from(!learned.contains(&(volume, *address)));
                     (address, 1)
                 }
@@ -81,12 +83,12 @@ impl Shared {
             end = address.0 + count;
         }
         self.check(volume)?;
-        // Counts overwrites as new blocks unless it was prepared for them, which is only ever too strict.
+        // Overwrites count as new blocks unless they were prepared, which errs on the strict side.
         let fits = data_count == 0 || self.data_count.get() + data_count <= self.capacity_blocks.get();
         if fits { Ok(()) } else { Err(StoreError::OutOfSpace) }
     }
 
-    /// Puts an append into the log; it becomes durable after a delay whether anyone waits or not.
+    /// Adds an append to the log. It becomes durable after a delay, even if it is not awaited.
     pub(super) fn log_append(
         self: Rc<Self>,
         volume: VolumeId,
@@ -110,7 +112,7 @@ impl Shared {
         receiver
     }
 
-    /// Applies the durable beginning of the log.
+    /// Applies the durable prefix of the log.
     fn settle(&self) {
         let mut log = self.log.borrow_mut();
         while log.front().is_some_and(|entry| entry.is_durable.get()) {
@@ -120,18 +122,18 @@ impl Shared {
                     self.apply(entry.volume, entry.version, write);
                 }
             }
-            // Nobody may be waiting any more.
+            // The receiver may have been dropped.
             let _ = entry.settled.send(());
         }
     }
 
-    /// As the real store does: entries take their place by version, of equal ones the later append wins, and
-    /// what no view shows is not kept.
+    /// Like the real store: entries are ordered by version, the later append wins for equal versions, and entries that
+    /// no view shows are discarded.
     fn apply(&self, volume: VolumeId, version: Version, write: BlockWrite) {
         match write {
             BlockWrite::Data { address, data, .. } => {
                 let mut blocks = self.blocks.borrow_mut();
-                // A copy, so that a buffer reused too early shows.
+                // Copy the data, to expose a buffer that is reused too early.
                 let kept = AlignedBuf::copy_of(&data).freeze();
                 let block = blocks.entry((volume, address)).or_default();
                 self.unreadable.borrow_mut().remove(&(volume, address, version));
@@ -144,7 +146,7 @@ impl Shared {
                 let nothing = self.zeros.clone();
                 self.change(volume, block, |block| drop(block.insert(version, Some(nothing))));
             }
-            // Was expanded, or refused.
+            // Already expanded or rejected.
             BlockWrite::Shared { .. } => {}
             BlockWrite::Hole { address, count } => {
                 if self.remembers_all_holes.get() {
@@ -173,9 +175,11 @@ impl Shared {
         }
     }
 
-    /// Changes a block, and gives up what no view shows any more.
-    fn change(&self, volume: VolumeId, block: &mut Block, change: impl FnOnce(&mut Block)) {
-        let before = data_count(block);
+    /// Changes a block, and discards the entries that no view shows.
+    pub(super) fn change(&self, volume: VolumeId, block: &mut Block, change: impl FnOnce(&mut Block)) {
+        let mapped =
+            |block: &Block| u64::from(block.last_key_value().is_some_and(|(_, data)| data.is_some()));
+        let (before, was_mapped) = (data_count(block), mapped(block));
         change(block);
         let snapshots: Vec<Version> =
             self.snapshots.borrow().get(&volume).into_iter().flatten().map(|(version, _)| *version).collect();
@@ -184,5 +188,8 @@ impl Shared {
             block.remove(&pair[0]);
         }
         self.data_count.set(self.data_count.get() + data_count(block) - before);
+        let mut counts = self.mapped_counts.borrow_mut();
+        let count = counts.entry(volume).or_default();
+        *count = *count + mapped(block) - was_mapped;
     }
 }

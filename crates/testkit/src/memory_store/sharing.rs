@@ -1,4 +1,4 @@
-//! Copies that name the blocks whose data they are to have.
+//! Shared blocks, which this store implements by copying their data.
 
 use std::rc::{Rc, Weak};
 
@@ -10,14 +10,14 @@ use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, VolumeId};
 use gemel_store_api::{BlockWrite, SharedBlocks, StoreError};
 
-/// Contents of blocks that are to be shared.
+/// The data of the source blocks of a share.
 pub(super) struct FoundBlocks {
     blocks: SharedBlocks,
     data: Vec<Bytes>,
 }
 
 impl Shared {
-    /// The contents of blocks that are to be shared, if they are what is said.
+    /// The data of the source blocks, if they still match their description.
     pub(super) fn find(&self, blocks: &SharedBlocks) -> Option<Rc<FoundBlocks>> {
         let SharedBlocks { source, from, count, through, digest } = *blocks;
         let is_older = |address| {
@@ -46,7 +46,7 @@ impl Shared {
         Crc32::of_pieces(&(0..count).map(checksum).collect::<Vec<_>>())
     }
 
-    /// Writes with the contents of blocks that are to be shared.
+    /// Replaces a shared write with ordinary writes of the source data.
     pub(super) fn expand(&self, writes: Vec<BlockWrite>) -> Result<Vec<BlockWrite>, StoreError> {
         let [BlockWrite::Shared { address, blocks }] = writes[..] else { return Ok(writes) };
         let found = self.found.borrow().iter().filter_map(Weak::upgrade).find(|found| found.blocks == blocks);

@@ -1,4 +1,4 @@
-//! Each operation by itself: what it changes, what it asks of the store, and how it fails.
+//! Tests of individual operations: their effects, their store requests, and their errors.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -256,7 +256,7 @@ fn an_abandoned_write_keeps_its_lock_and_is_drained() {
             let outcome = select(write, pause).await;
             let completed = matches!(&outcome, Either::Left(_));
             drop(outcome);
-            // A merge of other sectors: it sees the abandoned one whole, or will never.
+            // A merge into other sectors sees the abandoned write completely, or that write never takes effect.
             rig.volume.write(5, vec![bytes(512, 60)]).await.unwrap();
             let seen = read_all(&rig).await;
             rig.volume.close().await;
@@ -290,7 +290,7 @@ fn closing_drains_and_then_everything_is_gone() {
         };
         let (in_time, refused) = join(drained, rig.volume.read(0, 1)).await;
         assert_eq!(refused, Err(DeviceError::Gone));
-        // Each writer counts in the very poll in which its operation ends.
+        // Each writer increments the count in the same poll in which its operation ends.
         assert_eq!(in_time, 20);
         assert_eq!(rig.volume.write(0, vec![bytes(512, 1)]).await, Err(DeviceError::Gone));
         assert_eq!(rig.volume.unmap(0, 1).await, Err(DeviceError::Gone));
@@ -344,7 +344,7 @@ fn copies_share_whole_blocks_and_say_when_they_have_to_be_copied() {
         assert_eq!((rig.store.read_count(), rig.store.append_count()), (reads, appends + 1));
         let copied = volume.read(128, 32).await.unwrap().concat();
         assert_eq!(copied, volume.read(8, 32).await.unwrap().concat());
-        // Parts of blocks, and blocks on themselves.
+        // Partial blocks and overlapping ranges cannot be shared.
         assert_eq!(volume.share(kib(64) + 512, volume, kib(4) + 512, kib(4)).await, Ok(false));
         assert_eq!(volume.share(kib(64), volume, kib(4), kib(4) + 512).await, Ok(false));
         assert_eq!(volume.share(kib(8), volume, kib(4), kib(8)).await, Ok(false));

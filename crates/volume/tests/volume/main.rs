@@ -37,7 +37,7 @@ impl Rig {
         Self { executor, world, store, volume }
     }
 
-    /// The volume as another epoch opens it, with another size.
+    /// Reopens the volume in a new epoch with a different size.
     fn reopen(&self, block_count: u64) -> Volume<MemoryStore> {
         let geometry = DeviceGeometry { block_count, ..self.volume.geometry() };
         open(4, geometry, self.world.clone(), self.store.clone())

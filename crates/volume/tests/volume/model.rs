@@ -1,5 +1,5 @@
-//! Random concurrent operations under seeded schedules: the history of every sector is linearizable,
-//! whatever is abandoned, frozen, resized or full in between.
+//! Random concurrent operations under seeded schedules. The history of every sector must be linearizable, despite
+//! abandoned operations, freezes, resizes and a full store.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -42,7 +42,7 @@ struct Model {
     rig: Rig,
     random: Random,
     sector_bytes: usize,
-    /// A time that is never shown twice.
+    /// A strictly increasing clock.
     clock: Cell<u64>,
     next_stamp: Cell<u64>,
     frozen: Cell<usize>,
@@ -69,7 +69,7 @@ impl Model {
         }
     }
 
-    /// Several rounds of concurrent operations, with a look at everything after each.
+    /// Runs several rounds of concurrent operations, and checks all sectors after each.
     fn check(&self) {
         self.rig.run(async {
             for _ in 0..4 {
@@ -228,8 +228,8 @@ impl Model {
         }
     }
 
-    /// Runs an operation, or abandons it on the way: then nothing is returned, and what it may still
-    /// do goes into the history as optional. A range that has just been cut off gives no result.
+    /// Runs an operation, or abandons it midway. An abandoned operation returns nothing, and its possible effects enter
+    /// the history as optional. A range that has just been truncated gives no result.
     async fn perform<T>(
         &self,
         operation: impl Future<Output = Result<T, DeviceError>>,
@@ -264,7 +264,7 @@ impl Model {
         }
     }
 
-    /// Adds what an operation that was called at `called` and has just ended did from `start` on.
+    /// Records the effects, starting at sector `start`, of an operation that began at `called` and has just ended.
     fn record(&self, called: u64, start: u64, actions: impl Iterator<Item = Action>) {
         let ended = self.tick();
         let mut events = self.events.borrow_mut();
@@ -337,5 +337,5 @@ impl Model {
     }
 }
 
-/// Few, so that operations meet.
+/// Small, so that operations overlap.
 const MOST_BLOCKS: u64 = 5;

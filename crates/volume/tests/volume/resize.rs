@@ -60,7 +60,7 @@ fn what_a_failed_shrink_left_behind_never_shows() {
 
 #[test]
 fn growth_clears_what_an_unrecorded_shrink_left_beyond_the_end() {
-    // The node stopped after a shrink was recorded and before its space was given back.
+    // The node stopped after a shrink was recorded and before its space was freed.
     let rig = Rig::new(3, 4096, 20);
     rig.run(async {
         rig.volume.write(0, vec![ones(20 * 4096)]).await.unwrap();
@@ -78,7 +78,7 @@ fn growth_that_is_prepared_shows_zeros_to_whoever_opens_the_volume_next() {
     let rig = Rig::new(4, 4096, 20);
     rig.run(async {
         rig.volume.write(0, vec![ones(20 * 4096)]).await.unwrap();
-        // An earlier shrink has given nothing back.
+        // An earlier shrink freed nothing.
         let before = &rig.volume;
         rig.store.set_offline(true);
         before.resize(10 * 4096, Shrinking::DiscardBeyond).await.unwrap_err();
@@ -89,7 +89,7 @@ fn growth_that_is_prepared_shows_zeros_to_whoever_opens_the_volume_next() {
         assert_eq!(before.size_bytes(), 10 * 4096, "hosts see nothing of it");
         assert_eq!(before.write(10, vec![ones(4096)]).await, Err(DeviceError::OutOfRange));
         before.close().await;
-        // The size was recorded, and the node fell over before it took effect.
+        // The size was recorded, and the node crashed before it took effect.
         let after = rig.reopen(15);
         let read = after.read(0, 15).await.unwrap().concat();
         assert!(read[..40_960].iter().all(|byte| *byte == 1));
@@ -155,7 +155,7 @@ fn what_a_shrink_has_cut_off_of_a_snapshot_is_known() {
             assert_eq!(volume.is_cut_off(small, blocks).await, Ok(false), "{blocks} blocks");
         }
 
-        // What a shrink has left behind was never in the volume of a later snapshot.
+        // Data left behind by a shrink is not part of a later snapshot.
         volume.write(12, vec![ones(4096)]).await.unwrap();
         rig.store.set_offline(true);
         volume.resize(10 * 4096, Shrinking::DiscardBeyond).await.unwrap_err();
@@ -173,7 +173,7 @@ fn a_snapshot_is_looked_at_in_its_own_size() {
         volume.write(12, vec![ones(4096)]).await.unwrap();
         let taken = volume.take_snapshot(&snapshot("taken")).await.unwrap();
         volume.resize(10 * 4096, Shrinking::DiscardBeyond).await.unwrap();
-        // Whoever began to read it before the shrink does not take it for the end.
+        // A reader that started before the shrink must not mistake the new size for the snapshot's end.
         let (runs, next) = volume.ranges(Some(taken), None, 10..20).await.unwrap();
         let mapped: Vec<_> = runs.iter().filter(|run| run.mapped).map(|run| run.address.0).collect();
         assert_eq!((mapped, next), (vec![12], None));

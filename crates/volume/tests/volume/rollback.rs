@@ -1,4 +1,4 @@
-//! Rollbacks, over a real store: the one in memory does not show them.
+//! Rollbacks on a real store, because the in-memory store does not implement them.
 
 use bytes::Bytes;
 use gemel_array::superblock::{LogKey, Uuid};
@@ -14,7 +14,7 @@ use gemel_testkit::medium::SimulatedMedium;
 use super::*;
 
 const VOLUME: VolumeId = VolumeId(5);
-/// A gibibyte: more than is put back as one hole.
+/// 1 GiB: more than a rollback writes as one hole.
 const BLOCKS: u64 = 1 << 18;
 
 #[test]
@@ -60,7 +60,7 @@ fn a_wide_hole_is_put_back_in_few_steps_and_takes_nothing_with_it() {
     executor.block_on(work).unwrap();
 }
 
-/// Its map is on the disks, so that it remembers holes where nothing was ever written.
+/// A store with an on-disk map, which records holes even over blocks that were never written.
 async fn store_with_tree(world: &Rc<World>) -> Store {
     let disk =
         |n| -> Rc<dyn Disk> { SimulatedDisk::open(&SimulatedMedium::new("disk", 1 << 30, n), world.clone()) };

@@ -1,10 +1,11 @@
-//! Random faults in the world of three members, and the seeded bugs that they find.
+//! Random faults in the three-member simulation, and the seeded bugs that they find.
 
 use super::*;
 
-/// Random faults; the oracles of [`World::take_effects`] look on. Gives the last epoch, and how much was decided.
+/// Injects random faults under the oracles of [`World::take_effects`]. Returns the last epoch and the number of
+/// decisions.
 fn run_with_faults(seed: u64) -> (u32, usize) {
-    // Every other one begins before a newer format, and is upgraded from start to start.
+    // Every second run starts in an older format, and members are upgraded as they restart.
     let mut world = World::of_format(seed, NEWEST_FORMAT - (seed % 2) as u32);
     world.decide(0, &create("v", "a")).unwrap();
     world.lossy = true;
@@ -72,7 +73,7 @@ impl World {
         }
     }
 
-    /// A change of the epoch, or reservations, of which each may come once.
+    /// An epoch change or a save of reservations; each may be applied only once.
     fn propose_something(&mut self, seat: usize) {
         let record = self.state(seat).volume_by_id(VolumeId(1)).cloned();
         let Some(record) = record else { return };
@@ -122,7 +123,7 @@ fn nothing_comes_twice_and_no_deposed_node_serves() {
     );
 }
 
-/// The same at length: `cargo test -p gemel-cluster many_worlds -- --ignored`.
+/// A longer run: `cargo test -p gemel-cluster many_worlds -- --ignored`.
 #[test]
 #[ignore = "takes minutes"]
 fn many_worlds() {

@@ -1,8 +1,8 @@
-//! Who leads: a node, and the witness only until one of them can, or while they do not see each other.
+//! Leadership: a node leads. The witness leads only until a node can, or while the nodes are partitioned.
 
 use super::*;
 
-/// All were off but the witness, which asked for votes before the nodes that are back did so.
+/// Both nodes were off, and the witness started an election before the returning nodes did.
 fn led_by_the_witness(nodes: &[usize]) -> World {
     for late_ms in (0..1600).step_by(400) {
         let mut world = World::new(8);
@@ -53,8 +53,8 @@ fn a_node_that_loses_only_its_link_to_the_leading_witness_serves() {
     }
 }
 
-/// Whoever leads when the link between the nodes is cut, and whichever member is lost then: who is there has a leader, and so
-/// has a node that comes back while the link is still cut.
+/// Whichever member leads when the link between the nodes is cut, and whichever is lost afterwards, the remaining
+/// members have a leader. So does a node that returns while the link is still cut.
 #[test]
 fn nodes_that_do_not_see_each_other_are_led_by_the_witness() {
     for (first, lost) in [(0, 0), (0, 1), (0, 2), (1, 0), (1, 1), (1, 2)] {
@@ -87,7 +87,7 @@ fn nodes_that_do_not_see_each_other_are_led_by_the_witness() {
     }
 }
 
-/// In the middle of an upgrade the lead stays with a node: an older witness would hand it back at once.
+/// During a rolling upgrade a node keeps the leadership, because an older witness would return it immediately.
 #[test]
 fn an_older_witness_is_not_given_the_lead() {
     let mut world = World::new(10);
@@ -104,7 +104,7 @@ fn an_older_witness_is_not_given_the_lead() {
     });
 }
 
-/// An older node that the witness leads would take the other one for lost, again and again.
+/// An older node led by the witness would repeatedly consider its peer lost.
 #[test]
 fn beside_an_older_node_the_witness_has_no_lead() {
     for older in 0..2 {

@@ -1,4 +1,4 @@
-//! Who may use what, and how they prove who they are.
+//! Access lists, host groups and CHAP.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Clones: what may be cloned, and what stays as long as they do.
+//! Clones: what may be cloned, and what they keep from being deleted.
 
 use super::*;
 use gemel_base::units::Version;

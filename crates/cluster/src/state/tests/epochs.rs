@@ -1,4 +1,4 @@
-//! Epochs: who may begin which, what they make of the history, and what is known to have been acknowledged.
+//! Epochs: allowed transitions, their effect on the history, and watermarks.
 
 use super::super::history::{CommonPoint, KeptThrough};
 use super::*;
@@ -20,7 +20,7 @@ fn epochs_are_compared_and_swapped() {
     assert!(matches!(other.apply(epoch(1, 1, Shrink, "a", &["a"])), Err(Rejection::StaleEpoch { .. })));
     assert_eq!(other.record("x").primary.as_str(), "b");
 
-    // The node left behind can't serve, however it is put.
+    // The out-of-sync node cannot serve, whatever the transition.
     for transition in [TakeOver, Move, Restart, Shrink, Expand] {
         let refused = machine.apply(epoch(1, 2, transition, "b", &["b"]));
         assert!(matches!(refused, Err(Rejection::NotInSync { .. })));
@@ -106,7 +106,7 @@ fn a_force_is_a_fork_of_the_history() {
     assert_eq!(machine.must(force(3, "b", kept(1, 7))), Outcome::EpochBegun { epoch: 4 });
     let record = machine.record("x");
     assert_eq!((record.primary.as_str(), record.in_sync.len(), record.is_settled()), ("b", 1, true));
-    // A comes back with what was given up: acknowledged versions of two whole epochs too.
+    // A returns with discarded versions, including acknowledged ones of two whole epochs.
     for (newest, expected) in [
         (kept(1, 7), CommonPoint::Everything),
         (kept(1, 8), CommonPoint::Through(kept(1, 7))),
@@ -116,7 +116,7 @@ fn a_force_is_a_fork_of_the_history() {
     ] {
         assert_eq!(record.common_point(newest), expected, "{newest:?}");
     }
-    // What A had acknowledged alone is given up; what both had is not, nor what came behind the force.
+    // Writes that A acknowledged solo are discarded. Those on both nodes, and those after the force, are kept.
     let version = |epoch, sequence| Version { epoch, sequence };
     let given_up: Vec<bool> = [(1, 7), (1, 8), (2, 11), (3, 99), (4, 8)]
         .map(|(epoch, sequence)| record.has_given_up(version(epoch, sequence)))
@@ -183,11 +183,11 @@ fn watermarks_only_grow_and_belong_to_their_epoch() {
     assert_eq!(machine.apply(record(1, 19)), Ok(Outcome::Unchanged));
     assert_eq!(machine.apply(record(2, 30)), Ok(Outcome::Unchanged), "of an epoch that has not begun");
     machine.must(epoch(1, 1, Transition::Restart, "a", &["a"]));
-    // A primary goes on into an epoch with writes of the one before in flight.
+    // A primary continues into a new epoch with writes of the previous one in flight.
     machine.must(record(1, 40));
     machine.must(record(2, 41));
     assert_eq!(machine.record("x").watermark, Watermark { epoch: 2, sequence: 41 });
-    // What an operator has given up does not come back.
+    // Writes discarded by a force do not come back.
     machine.must(epoch(1, 2, Transition::Restart, "a", &["a"]));
     machine
         .state

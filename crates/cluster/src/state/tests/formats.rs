@@ -1,4 +1,4 @@
-//! What is read: states of this format and of older ones, and nothing else.
+//! Decoding: states of the current and older formats are read, and all other input is refused.
 
 use std::sync::Arc;
 
@@ -30,12 +30,12 @@ fn damaged_and_newer_states_are_refused() {
     }
 }
 
-/// The state that a log of commands makes, of a cluster of the oldest format that is written.
+/// The state produced by a log of commands, in the oldest format that is still written.
 fn made_by(log: &str) -> ControlState {
     made_from(ControlState::in_format(8), log, 0)
 }
 
-/// The state that a log of commands makes; since format 6 it says who proposed the present epoch.
+/// The state produced by a log of commands. Since format 6 it records the proposer of the current epoch.
 fn made_from(mut state: ControlState, log: &str, life: u64) -> ControlState {
     let log: Vec<Command> = serde_json::from_str(log).unwrap();
     for (index, command) in (1..).zip(log) {
@@ -70,7 +70,7 @@ fn format_1_is_still_read() {
 #[test]
 fn format_2_is_still_read() {
     let mut state = made_by(include_str!("../fixtures/commands-2.json"));
-    // Format 2 kept no reasons, and missed what a force had given up.
+    // Format 2 kept no reasons, and its watermark still covered writes that a force had discarded.
     state.volumes.values_mut().map(Arc::make_mut).for_each(|record| {
         record.reason.clear();
         record.started_in = 0;

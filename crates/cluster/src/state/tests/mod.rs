@@ -208,7 +208,7 @@ fn a_node_says_where_hosts_reach_it() {
     let portal = |address: &str, prefix| NodePortal { address: address.to_owned(), prefix };
     let set = |node: &str, portals| Command::SetPortals { node: node.parse().unwrap(), portals };
     let good = vec![portal("192.0.2.1:3260", Some(24)), portal("[2001:db8::1]:3260", None)];
-    // Nothing of it is written while a member may be of a release that can't read it.
+    // The field is not written while a member may run a release that cannot read it.
     machine.state.format = PORTALS_FORMAT - 1;
     let refused = Rejection::NewerFormat { needed: PORTALS_FORMAT, present: PORTALS_FORMAT - 1 };
     assert_eq!(machine.apply(set("a", good.clone())), Err(refused));
@@ -239,7 +239,7 @@ fn rooms_are_known_by_the_names_of_members() {
         member: member.parse().unwrap(),
         room: room.map(|room| room.parse().unwrap()),
     };
-    // Nothing of it is written while a member may be of a release that can't read it.
+    // The field is not written while a member may run a release that cannot read it.
     machine.state.format = ROOMS_FORMAT - 1;
     let refused = Rejection::NewerFormat { needed: ROOMS_FORMAT, present: ROOMS_FORMAT - 1 };
     assert_eq!(machine.apply(set("a", Some("Building A"))), Err(refused));
@@ -280,7 +280,7 @@ fn a_machine_that_was_removed_or_replaced_is_refused() {
     machine.must(set(Some(&b), 1, true));
     assert_eq!(machine.apply(set(Some(&b), 2, true)), Ok(Outcome::Unchanged));
     assert_eq!(machine.state.check_key(Some(&b), &key(2)), Err(KeyRefused::Other));
-    // Another machine has joined in its place, and asks again.
+    // Another machine has replaced it, and repeats its request.
     machine.must(set(Some(&b), 2, false));
     assert_eq!(machine.apply(set(Some(&b), 2, false)), Ok(Outcome::Unchanged));
     assert_eq!(machine.state.check_key(Some(&b), &key(2)), Ok(()));

@@ -1,4 +1,4 @@
-//! Random logs of commands that meet each other's effects.
+//! Random logs of commands that interact with each other.
 
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt, SeedableRng};
@@ -8,7 +8,7 @@ use super::*;
 use crate::state::alert::{AlertTarget, Channel, Level};
 use crate::state::schedule::SnapshotSchedule;
 
-/// A command from small pools, so that commands meet each other's effects.
+/// A command with arguments from small sets, so that commands interact.
 fn alert(url: &str) -> AlertTarget {
     let channel = Channel::Webhook { url: Secret::new(url.to_owned()), token: None };
     AlertTarget { channel, least: Level::Warning, repeat_hours: 1, summary_minute: None }

@@ -1,4 +1,4 @@
-//! Pools that know more than the state.
+//! Recovery from pools that are newer than the control state.
 
 use super::*;
 use crate::state::history::{CommonPoint, KeptThrough};

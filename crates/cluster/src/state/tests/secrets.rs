@@ -1,4 +1,4 @@
-//! Secrets that are sealed: by whom they are set, and in the place of clear text.
+//! Sealed secrets: setting them, and replacing unencrypted ones.
 
 use super::*;
 use crate::state::alert::{AlertTarget, Channel, Level};
@@ -7,7 +7,7 @@ use crate::state::secret::{Placed, SEALING_FORMAT, URL_SEALING_FORMAT};
 const HOST: &str = "iqn.2026-01.org:host";
 const OTHER: &str = "iqn.2026-01.org:other";
 
-/// As good as sealed, for a state that can't open it.
+/// A stand-in for sealing, which is enough because the state never opens secrets.
 fn seal((_, secret): Placed<'_>) -> Result<(), std::convert::Infallible> {
     let text = secret.clear().map(|text| text.chars().rev().collect());
     if let Some(sealed) = text {
@@ -16,7 +16,7 @@ fn seal((_, secret): Placed<'_>) -> Result<(), std::convert::Infallible> {
     Ok(())
 }
 
-/// As a node proposes it to a cluster of this format.
+/// The command as a node would propose it to a cluster of this format.
 fn sealed_in(format: u32, mut command: Command) -> Command {
     command.seal_secrets(format, seal).unwrap();
     command

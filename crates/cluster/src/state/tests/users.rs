@@ -34,7 +34,7 @@ fn a_link_sets_one_password_in_its_time() {
     machine.must(set(hash("one"), Some(1), 100));
     assert_eq!(user(&machine).password, Some(hash("one")));
     assert_eq!(machine.apply(set(hash("two"), Some(1), 100)), Err(Rejection::BadInvitation), "used");
-    // Another one leaves the password as it is until it is used; a password that is set otherwise voids it.
+    // A new link leaves the password unchanged until it is used. Setting the password another way invalidates the link.
     let name: crate::name::UserName = "anne".parse().unwrap();
     machine.must(Command::InviteUser { name: name.clone(), invitation: link(3, 900) });
     assert_eq!(user(&machine).password, Some(hash("one")));

@@ -1,4 +1,4 @@
-//! Volumes: their sizes, numbers, and how they go.
+//! Volumes: sizes, numbers and deletion.
 
 use super::*;
 use crate::state::limits::VolumeLimits;
@@ -145,14 +145,14 @@ fn a_save_of_reservations_that_comes_late_changes_nothing() {
         registration_count: 1,
         encoded: vec![byte],
     };
-    // What came of the first is not learned, so the second is made from the same state. It commits before.
+    // The outcome of the first is unknown, so the second is built from the same state. The second commits first.
     let (first, second) = (save(Some(0), 1), save(Some(0), 2));
     assert_eq!(machine.apply(second), Ok(Outcome::ReservationsSaved { revision: 1 }));
     let late = machine.apply(first);
     assert!(matches!(late, Err(Rejection::StaleReservations { expected: 0, current: 1, .. })));
     assert_eq!(machine.record("x").reservations.encoded, [2]);
     machine.must(save(Some(1), 3));
-    // Entries of older programs do not say what they expect.
+    // Entries of older releases have no expected revision.
     machine.must(save(None, 4));
     let old = r#"{"save_reservations":{"volume":1,"epoch":0,"registration_count":1,"encoded":"05"}}"#;
     machine.must(serde_json::from_str(old).unwrap());
@@ -196,7 +196,7 @@ fn schedules_are_told_apart_by_their_intervals() {
     assert!(change(ScheduleChange::EndAll, Outcome::Changed).is_empty());
 }
 
-/// One member has an older release, which knows one schedule a volume.
+/// One member runs an older release that supports one schedule per volume.
 #[test]
 fn a_single_schedule_is_set_as_ever_until_all_members_know_several() {
     let mut machine = Machine::with_nodes(&["a"]);

@@ -1,4 +1,4 @@
-//! Disks in memory that come to a pool, change their keys, and end.
+//! Tests on in-memory disks: joining a pool, key rotation and erasure.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use gemel_node::state_directory::StateDirectory;
 const SIZE: u64 = 8 << 20;
 const POOL: Uuid = Uuid([7; 16]);
 
-/// A disk that does at once what it is asked, or never.
+/// A disk whose operations complete immediately, or never.
 struct MemoryDisk {
     properties: DiskProperties,
     bytes: RefCell<Vec<u8>>,
@@ -94,7 +94,7 @@ impl Rig {
         self.encryption.keys.replace(Some(changed));
     }
 
-    /// What is told when the disks go over to the present key.
+    /// Rewraps the disks with the current key, and returns the events.
     async fn rewrap(&self) -> Vec<Event> {
         let state = StateDirectory::open(&self.folder.path().join("state")).unwrap();
         let (events, log, writer) = event_log::open(Arc::new(state), 100).unwrap();
@@ -105,7 +105,7 @@ impl Rig {
         log.after(before, 100)
     }
 
-    /// A disk that comes to the pool, and is written to.
+    /// Adds a disk to the pool and writes to it.
     async fn join(&self, disk: &Rc<MemoryDisk>) -> Rc<dyn Disk> {
         let opened = self.encryption.open_new(disk.clone(), Some(POOL), false).await.unwrap();
         format(&opened).await;
@@ -145,7 +145,7 @@ async fn a_disk_that_held_something_in_the_clear_is_remembered_as_such() {
     let rig = Rig::new();
     let [blank, used, wiped] = ["blank", "used", "wiped"].map(MemoryDisk::new);
     format(&(used.clone() as Rc<dyn Disk>)).await;
-    // Somebody has overwritten its beginning.
+    // Its start has been zeroed.
     wiped.put(SIZE / 2, &vec![5; 1 << 20]);
     for (disk, was_blank) in [(&blank, true), (&used, false), (&wiped, false)] {
         for _ in 0..2 {
@@ -172,7 +172,7 @@ async fn a_disk_that_does_not_answer_keeps_no_other_one_from_the_new_key_and_is_
         assert!(told[0].message.contains("/dev/dead") && !told[0].message.contains("/dev/well"), "{told:?}");
         let present = rig.encryption.keys.borrow().as_ref().unwrap().present().name();
         assert_eq!(record_of(&well).await.key, present);
-        assert!(rig.rewrap().await.is_empty(), "it is said once");
+        assert!(rig.rewrap().await.is_empty(), "it is reported once");
     }
 }
 
@@ -210,5 +210,5 @@ fn an_erased_disk_that_held_something_in_the_clear_is_named() {
     }
     let (keys, left) = erase(&engine, &paths).unwrap();
     assert_eq!((keys, left.len()), (2, 1));
-    assert!(left[0].contains("used.img") && left[0].contains("overwrite all of it"), "{left:?}");
+    assert!(left[0].contains("used.img") && left[0].contains("overwrite the whole disk"), "{left:?}");
 }

@@ -23,7 +23,7 @@ fn a_command_without_data_goes_up_and_its_status_down() {
     wire.connection.complete_command(handed.task, result, wire.now);
     assert_eq!(wire.response(), (2, Residual::None, (0x24, 0)));
     assert!(wire.connection.is_drained());
-    // A second completion of the same command is none.
+    // A second completion of the same command is ignored.
     wire.good(handed.task, 0);
     assert!(wire.answers().is_empty());
 }
@@ -377,7 +377,7 @@ fn without_memory_solicited_writes_and_reads_wait() {
     let read = wire.command(2, Kind::Read(65536));
     wire.send_command(&read, &[]);
     assert!(wire.event().is_none() && wire.answers().is_empty());
-    // What needs no more than the guarantee goes on.
+    // A command that fits in the guarantee proceeds.
     let small = wire.command(3, Kind::Write(4096));
     wire.send_command(&small, &pattern(4096));
     let small = wire.handed_up();

@@ -1,4 +1,4 @@
-//! The initiator's end of a test: sends PDUs, reads PDUs, answers the driver's part by hand.
+//! The initiator's side of a test: sends and reads PDUs, and stands in for the driver.
 
 use std::cell::Cell;
 use std::io::IoSlice;
@@ -65,7 +65,7 @@ impl LoginPolicy for TestPolicy {
     }
 }
 
-/// What a test may set up differently.
+/// The options of a test.
 pub(crate) struct Setup {
     pub settings: TargetSettings,
     pub policy: TestPolicy,
@@ -108,7 +108,7 @@ pub(crate) struct Wire {
     pub command_sn: u32,
     pub woken: Rc<Cell<u32>>,
     received: Vec<u8>,
-    /// Most bytes that one read or send moves.
+    /// Maximum bytes per read or send.
     pub step: usize,
 }
 
@@ -281,7 +281,7 @@ impl Wire {
         self.send(&command.emit(), &command.additional_headers().emit(), data);
     }
 
-    /// The command that the driver is handed now.
+    /// The next command delivered to the driver.
     pub(crate) fn handed_up(&mut self) -> Command {
         match self.event() {
             Some(Event::Command(command)) => command,
@@ -371,7 +371,7 @@ pub(crate) enum Kind {
     NoData,
 }
 
-/// Bytes that tell their place.
+/// Bytes whose values depend on their offset.
 pub(crate) fn pattern(length: usize) -> Vec<u8> {
     (0..length).map(|index| (index / 7 + index / 4096) as u8).collect()
 }

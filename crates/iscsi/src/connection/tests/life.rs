@@ -69,7 +69,7 @@ fn data_that_never_comes_ends_the_connection() {
     assert_stalls(wire);
 }
 
-/// Pings don't make up for what does not come.
+/// Pings do not count as progress.
 fn assert_stalls(mut wire: Wire) {
     for _ in 0..2 {
         wire.pass(Duration::from_secs(15));
@@ -361,7 +361,7 @@ fn an_abort_can_fill_a_gap() {
     assert_eq!(wire.handed_up().cdb.as_slice()[0], 2);
     wire.send(&abort.emit(), &[], &[]);
     assert_eq!(wire.managed(), TaskManagementResult::TaskDoesNotExist);
-    // A command that waits behind a gap, aborted, leaves none itself.
+    // Aborting a command that waits after a gap does not create another gap.
     let gap = wire.command(3, Kind::NoData);
     let early = wire.command(4, Kind::NoData);
     wire.send_command(&early, &[]);
@@ -545,7 +545,7 @@ fn a_login_waits_no_longer_for_its_session_than_it_may_take() {
     assert!(wire.event().is_none());
     wire.pass(Duration::from_secs(1));
     assert_eq!(wire.closed(), CloseReason::LoginTimeout);
-    // What comes too late is nothing to it.
+    // A late admission is ignored.
     wire.connection.admit_session(Tsih(7), wire.now);
     assert!(wire.event().is_none() && wire.answers().is_empty());
 }

@@ -1,4 +1,4 @@
-//! Many sessions in bounded memory: nothing exceeds the budget, nobody starves.
+//! Many sessions in bounded memory: the budget is never exceeded, and no session starves.
 
 use bytes::Bytes;
 
@@ -14,8 +14,7 @@ const COMMANDS: u32 = 24;
 const LIMIT_BYTES: u64 = 4 << 20;
 const LENGTH: u32 = 65536;
 
-/// Answers everything that one wire has waiting; gives how many commands ended, and whether
-/// anything happened.
+/// Answers everything pending on one wire. Returns the number of completed commands, and whether anything happened.
 fn turn(wire: &mut Wire, budget: &DataBudget) -> (u32, bool) {
     let (mut ended, mut any) = (0, false);
     if wire.woken.replace(0) > 0 {

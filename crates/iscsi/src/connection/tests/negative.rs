@@ -1,4 +1,4 @@
-//! What broken and hostile initiators send: every violation has a defined end.
+//! Input from broken and hostile initiators: every violation has a defined outcome.
 
 use super::initiator::*;
 use crate::connection::{CloseReason, ProtocolFault};

@@ -1,11 +1,11 @@
-//! Clients of the world, and its oracle.
+//! The simulation's clients and oracle.
 
 use super::node::Primary;
 use super::*;
 use gemel_volume::device::DeviceError;
 
 impl Primary {
-    /// A client, as long as it is served.
+    /// Runs a client for as long as it is served.
     pub(super) async fn work(self: Rc<Self>, client: u64) {
         let (cluster, world) = (self.life.cluster.clone(), self.life.world.clone());
         while !cluster.is_ending.get() {
@@ -26,7 +26,7 @@ impl Primary {
         }
     }
 
-    /// Reads what others write: what is shown of a write that is in flight stays.
+    /// Reads other clients' blocks. Data of an in-flight write must persist once it has been read.
     pub(super) async fn observe(self: Rc<Self>) {
         let (cluster, world) = (self.life.cluster.clone(), self.life.world.clone());
         while !cluster.is_ending.get() {
@@ -65,7 +65,7 @@ impl Primary {
 
     pub(super) async fn write(&self, index: usize, count: u64, unmaps: bool) -> bool {
         let stamps = (0..count).map(|_| if unmaps { 0 } else { self.life.cluster.stamp() }).collect();
-        // What reaches a client's last block takes all with it up to the next one's: a wide hole.
+        // A range that reaches a client's last block extends to the next client's first block, making a large hole.
         let behind = if (index as u64 + count).is_multiple_of(BLOCKS) { APART - BLOCKS } else { 0 };
         self.alter(index, stamps, async |stamps| match unmaps {
             true => self.volume.unmap(address_of(index), count + behind).await,
@@ -76,7 +76,7 @@ impl Primary {
         .await
     }
 
-    /// Copies blocks of a client to others of its own, as a host has it done: shared where that can be.
+    /// Copies blocks within a client's range as a host's offloaded copy does, sharing them where possible.
     async fn copy(&self, client: u64, from: u64, count: u64) -> bool {
         let to = if from + 2 * count <= BLOCKS { from + count } else { 0 };
         let [from, to] = [from, to].map(|block| (client * BLOCKS + block) as usize);
@@ -98,7 +98,7 @@ impl Primary {
         .await
     }
 
-    /// Has `change` make blocks show other stamps.
+    /// Runs `change`, which gives blocks new stamps.
     async fn alter(
         &self,
         index: usize,

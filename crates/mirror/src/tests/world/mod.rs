@@ -1,9 +1,9 @@
-//! Two nodes with real stores on simulated disks, a stream that delays, breaks and delivers late, the real
-//! control state, crashes of either side, take-overs, moves, epochs that change under load; and an oracle.
+//! A simulation of two nodes with real stores on simulated disks, the real control state, and an oracle. The stream
+//! delays, breaks and delivers late. Either node can crash, volumes fail over and move, and epochs change under load.
 //!
-//! Each client has blocks of its own and one operation on them at a time, so a block is its last
-//! acknowledged value or one that was in flight when its server went, and stays what it was read as. In the
-//! end the two stores are equal, block by block, in all snapshots (`snapshots`) and now.
+//! Each client has its own blocks and runs one operation at a time. So a block holds either its last acknowledged value
+//! or one that was in flight when its server stopped, and keeps a value once that has been read. At the end the two
+//! stores must be equal, block by block, in all snapshots (`snapshots`) and in the current view.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -44,15 +44,15 @@ mod snapshots;
 use self::node::{Life, Node, Primary, newest_in};
 
 const VOLUME: VolumeId = VolumeId(1);
-/// All space can be kept for it.
+/// A volume for which all space can be reserved.
 const OTHER: VolumeId = VolumeId(2);
 const NAMES: [&str; 2] = ["a", "b"];
 const CLIENTS: u64 = 5;
-/// Blocks of a client, and how far apart clients are.
+/// Blocks per client, and the distance between clients' ranges.
 const BLOCKS: u64 = 24;
 const APART: u64 = 3000;
 
-/// What a run did.
+/// Statistics of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
     pub(super) writes: u64,
@@ -77,19 +77,19 @@ pub(super) struct Totals {
 struct Cluster {
     control: RefCell<ControlState>,
     sites: [Site; 2],
-    /// By client and block: what it may be.
+    /// The allowed values, by client and block.
     oracle: RefCell<Vec<Vec<u64>>>,
-    /// By client and block: the value of a write without an answer.
+    /// The value of an unacknowledged write, by client and block.
     in_flight: RefCell<Vec<Option<u64>>>,
     snapshots: RefCell<Vec<snapshots::Known>>,
     turns: Cell<u64>,
-    /// No connection comes up.
+    /// No connection can be established.
     is_cut: Cell<bool>,
     random: Random,
     next_stamp: Cell<u64>,
     is_ending: Cell<bool>,
     problem: RefCell<Option<String>>,
-    /// What happened, for whoever looks into a seed: printed when `HISTORY` is set.
+    /// A trace for debugging a seed, printed when `HISTORY` is set.
     history: RefCell<Vec<String>>,
     totals: Cell<Totals>,
 }
@@ -123,7 +123,7 @@ pub(super) fn run(seed: u64) -> Result<(Totals, u64), String> {
     }
     outcome.map_err(|problem| format!("seed {seed}: {problem}"))?;
     for site in &cluster.sites {
-        // Lives and the cluster hold each other.
+        // Break the reference cycles between incarnations and the cluster.
         if let Some(life) = site.life.take() {
             life.primary.take();
             life.replicas.take();
@@ -203,7 +203,7 @@ impl Cluster {
         self.heal(executor, &clock).await
     }
 
-    /// Faults are over: both nodes come back, get equal, and hold what was acknowledged.
+    /// Ends the faults. Both nodes must return, become identical, and hold all acknowledged writes.
     async fn heal(self: &Rc<Self>, executor: &Executor, clock: &World) -> Result<(), String> {
         for node in 0..2 {
             if self.life(node).is_none() {
@@ -284,7 +284,7 @@ impl Cluster {
         self.control.borrow().volume_by_id(VOLUME).unwrap().clone()
     }
 
-    /// The epoch that has begun, if it has.
+    /// Returns the new epoch if the proposal commits.
     fn commit(
         &self,
         expected_epoch: u32,
@@ -416,7 +416,7 @@ impl Cluster {
         }
     }
 
-    /// The replica refuses for a while what needs new space.
+    /// Makes the replica reject writes that need new space for a while.
     async fn fill_replica(&self, clock: &World) {
         let replica = usize::from(self.record().primary == name(0));
         let Some(life) = self.life(replica) else { return };
@@ -430,7 +430,7 @@ impl Cluster {
         life.store.bind_space(VOLUME, false);
     }
 
-    /// Whoever the record names serves, in a new epoch if it did not until now.
+    /// Makes the primary named in the record serve, in a new epoch if it was not serving.
     async fn tend(self: &Rc<Self>) {
         for node in 0..2 {
             let record = self.record();
@@ -448,13 +448,13 @@ impl Cluster {
         }
     }
 
-    /// The other node takes over, if it is in the set.
+    /// Fails over to the other node, if it is in the in-sync set.
     async fn take_over(self: &Rc<Self>) {
         let record = self.record();
         let deposed = usize::from(record.primary == name(1));
         let Some(life) = self.life(1 - deposed).filter(|_| record.in_sync.len() == 2) else { return };
         if let Some(old) = self.primary(deposed) {
-            old.stop(); // its lease is over
+            old.stop(); // its lease has expired
         }
         let Ok(held) = life.end_replica(record.epoch + 1).await else { return };
         let first = held.whole_through.sequence + 1;
@@ -466,7 +466,7 @@ impl Cluster {
         }
     }
 
-    /// At times the replica returns alone and takes over, being in the set.
+    /// Sometimes only the replica returns, and takes over because it is in the in-sync set.
     async fn both_crash(self: &Rc<Self>, executor: &Executor) -> Result<(), String> {
         let replica = usize::from(self.record().primary == name(0));
         self.crash(executor, 0).await;

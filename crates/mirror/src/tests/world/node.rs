@@ -1,10 +1,10 @@
-//! A node of the world: its life between a start and a crash, what a daemon would do for the mirror, and
-//! the driver of a primary.
+//! A simulated node: its incarnation between a start and a crash, the daemon's duties for the mirror, and the primary's
+//! driver.
 
 use super::*;
 use gemel_volume::snapshot::SnapshotRecord;
 
-/// One life of a node.
+/// One incarnation of a node.
 pub(super) struct Life {
     pub(super) cluster: Rc<Cluster>,
     pub(super) node: usize,
@@ -18,10 +18,10 @@ pub(super) struct Life {
     pub(super) primary: RefCell<Option<Rc<Primary>>>,
 }
 
-/// One time that a node serves the volume.
+/// One period in which a node serves the volume.
 pub(super) struct Primary {
     pub(super) life: Rc<Life>,
-    /// No other time has this number.
+    /// Unique number of this period.
     pub(super) turn: u64,
     pub(super) epoch: Cell<u32>,
     pub(super) mirror: Mirror<Store>,
@@ -37,7 +37,7 @@ pub(super) struct Primary {
 pub(super) struct Wire {
     pub(super) to_replica: UnboundedSender<ToReplica>,
     pub(super) is_broken: Cell<bool>,
-    /// What was under way when it broke is not delivered late.
+    /// Messages in flight when it broke are dropped instead of delivered late.
     pub(super) drops: Cell<bool>,
 }
 
@@ -77,7 +77,7 @@ impl Life {
             .unwrap()
     }
 
-    /// What this node has as replica, with everything older than `epoch` fenced off.
+    /// Fences everything older than `epoch`, and returns the versions that this node has as replica.
     pub(super) async fn end_replica(&self, epoch: u32) -> Result<Held, ()> {
         self.promised.set(self.promised.get().max(epoch));
         let site = &self.cluster.sites[self.node];
@@ -98,7 +98,7 @@ impl Life {
     }
 }
 
-/// The daemon's part of a node.
+/// Stands in for the daemon.
 pub(super) struct Node(pub(super) Rc<Life>);
 
 impl Fence for Node {
@@ -145,7 +145,8 @@ impl Records for Node {
         self.0.world.now().0 / 1000
     }
 
-    /// Here also what a deposed primary has taken alone, and nobody has heard of: no force is in this world.
+    /// This includes unacknowledged snapshots that a deposed primary took solo, as the simulation has no forced
+    /// promotions.
     fn must_stay(
         &self,
         _volume: VolumeId,
@@ -201,7 +202,7 @@ impl Primary {
         world.spawn(Box::pin(primary.drive()));
     }
 
-    /// Nothing is served any more.
+    /// Stops serving.
     pub(super) fn stop(&self) {
         self.is_stopped.set(true);
         self.life.cluster.end_turn(self.turn);

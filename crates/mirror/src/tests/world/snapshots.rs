@@ -1,9 +1,10 @@
-//! Snapshots in the world, and their oracle.
+//! Snapshots in the simulation, and their oracle.
 //!
-//! Of each snapshot it is known of each block what it may show: what was possible when it was asked for, and what was
-//! written until it was acknowledged. What was read of it once stays. One that was acknowledged is there until somebody
-//! wants it dropped; one without an acknowledgement is there or not, and stays so once somebody has looked. Some are protected: what
-//! a deposed primary has taken alone of these is set aside there, and shows what it may show for ever.
+//! The oracle knows the allowed values of each block in each snapshot: those possible when the snapshot was requested,
+//! and those written before it was acknowledged. A value that has been read must not change. An acknowledged snapshot
+//! exists until its deletion is requested. An unacknowledged one may or may not exist, but that is fixed once it has
+//! been observed. Some snapshots are protected: if a deposed primary took one solo, it is set aside there and keeps its
+//! allowed values permanently.
 
 use super::client::address_of;
 use super::node::Primary;
@@ -11,21 +12,21 @@ use super::*;
 use gemel_store_api::SnapshotStore;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
-/// What is known of a snapshot.
+/// The oracle's state for a snapshot.
 pub(super) struct Known {
     name: String,
-    /// Once it was seen.
+    /// Known once the snapshot has been observed.
     version: Option<Version>,
     state: State,
-    /// By client and block: what it may show.
+    /// The allowed values, by client and block.
     possible: Vec<Vec<u64>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// This turn of service takes it: what that writes may be in it.
+    /// Being taken in this serving period, whose writes it may contain.
     Asked(u64),
-    /// Nobody knows, and nobody takes it any more.
+    /// No longer being taken, with an unknown outcome.
     InDoubt,
     There,
     DropAsked,
@@ -33,7 +34,7 @@ enum State {
 }
 
 impl Cluster {
-    /// A write begins: it may be in what is being taken.
+    /// Records the start of a write, which snapshots being taken may contain.
     pub(super) fn note_write(&self, turn: u64, index: usize, stamp: u64) {
         for known in &mut *self.snapshots.borrow_mut() {
             if known.state == State::Asked(turn) {
@@ -42,7 +43,7 @@ impl Cluster {
         }
     }
 
-    /// A turn of service is over: what it was taking is in doubt.
+    /// Ends a serving period. The snapshots that it was taking are in doubt.
     pub(super) fn end_turn(&self, turn: u64) {
         for known in &mut *self.snapshots.borrow_mut() {
             if known.state == State::Asked(turn) {
@@ -51,7 +52,7 @@ impl Cluster {
         }
     }
 
-    /// What has to be there or must not be.
+    /// Checks which snapshots must and must not exist.
     fn check_list(&self, list: &[(Version, SnapshotRecord)], turn: u64) {
         for known in &mut *self.snapshots.borrow_mut() {
             let found =
@@ -164,12 +165,12 @@ impl Primary {
         self.check_view(index, version, first as usize, count).await
     }
 
-    /// Reads of a snapshot, and compares with what it may show.
+    /// Reads from a snapshot and compares the data with the allowed values.
     async fn check_view(&self, index: usize, version: Version, first: usize, count: u64) -> bool {
         let cluster = &self.life.cluster;
         let read = self.volume.read_at(version, address_of(first), count).await;
         let Ok(pieces) = read else {
-            // Somebody may have dropped it meanwhile.
+            // The snapshot may have been deleted in the meantime.
             return cluster.snapshots.borrow()[index].state != State::There;
         };
         cluster.note(|totals| totals.views += 1);
@@ -189,7 +190,7 @@ impl Primary {
         true
     }
 
-    /// Everything that snapshots show.
+    /// Checks the content of all snapshots.
     pub(super) async fn check_all_views(&self) {
         self.check_snapshots().await;
         let all: Vec<_> = {
@@ -207,13 +208,13 @@ impl Primary {
     }
 }
 
-/// Whether the snapshot of this number is a protected one.
+/// Whether the snapshot with this index is protected.
 fn is_protected(index: usize) -> bool {
     index % 2 == 1
 }
 
 impl Cluster {
-    /// What a store has set aside shows what was there when it was taken.
+    /// Checks that a store's set-aside snapshots still have their original content.
     async fn check_set_aside(&self, store: &Store) -> Result<(), String> {
         for entry in store.set_aside(VOLUME) {
             let name = SnapshotRecord::decode_aside(&entry.record).unwrap().name;

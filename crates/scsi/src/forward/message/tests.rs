@@ -18,7 +18,7 @@ fn pieces(random: &mut ChaCha8Rng) -> Vec<Bytes> {
     (0..count).map(|_| piece(random)).collect()
 }
 
-/// As what arrives is: one piece, or none.
+/// The data as it arrives: in one piece, or none.
 fn one(pieces: Vec<Bytes>) -> Vec<Bytes> {
     let whole: Bytes = pieces.concat().into();
     if whole.is_empty() { Vec::new() } else { vec![whole] }

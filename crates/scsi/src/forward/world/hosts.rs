@@ -1,4 +1,4 @@
-//! The hosts of the world: sessions at both nodes, each with a few commands at a time, and what they know.
+//! The simulation's hosts: sessions on both nodes, each with a few commands in flight, and their expectations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use crate::task_set::TaskAttribute;
 
 type Unit = Rc<LogicalUnit<SlowDevice>>;
 
-/// What a session has asked for and waits for.
+/// A session's pending command.
 struct Asked {
     what: What,
     execution: LocalBoxFuture<'static, Option<Response>>,
@@ -24,12 +24,12 @@ struct Asked {
 enum What {
     Write(u64),
     Read,
-    /// PERSISTENT RESERVE OUT, and which one it is of all.
+    /// PERSISTENT RESERVE OUT, with its global sequence number.
     Reserve(u64),
     Other,
 }
 
-/// A management function, or the end of the session, that is waited for.
+/// A pending task management function or session end.
 struct Ending {
     done: LocalBoxFuture<'static, bool>,
     /// Writes that must not take effect once it is done.
@@ -38,7 +38,7 @@ struct Ending {
     ends_session: bool,
 }
 
-/// An initiator with one session after the other at one node.
+/// An initiator with successive sessions on one node.
 pub(super) struct Host {
     common: Rc<Common>,
     number: u8,
@@ -47,7 +47,7 @@ pub(super) struct Host {
     asked: BTreeMap<u64, Asked>,
     ending: Vec<Ending>,
     next_tag: u64,
-    /// What was answered, by status.
+    /// Response counts, by status.
     pub(super) good: u64,
     pub(super) other: u64,
 }
@@ -76,7 +76,7 @@ impl Host {
         u64::from(self.number) + 1
     }
 
-    /// Begins something, or does not.
+    /// Randomly starts an operation, or does nothing.
     pub(super) fn act(&mut self, units: &[Unit; 2]) {
         let unit = &units[self.node];
         let Some(session) = self.session else {
@@ -189,7 +189,7 @@ impl Host {
         self.ending.push(Ending { writes: self.writes(None), done, why, ends_session: true });
     }
 
-    /// Takes what has come to an end.
+    /// Collects the operations that have completed.
     pub(super) fn poll(&mut self, units: &[Unit; 2]) {
         let mut ended = Vec::new();
         for (tag, asked) in &mut self.asked {
@@ -207,7 +207,7 @@ impl Host {
                 What::Write(stamp) if is_good => {
                     assert!(medium.applied.contains(&stamp), "GOOD for write {stamp}, which took no effect");
                 }
-                // Answered, it is over; without an answer, what has aborted it says when.
+                // A write with a response has ended. Without one, it ends when its abort completes.
                 What::Write(stamp) if response.is_some() => {
                     medium.dead.entry(stamp).or_insert("it was answered");
                 }
@@ -217,14 +217,14 @@ impl Host {
                 }
                 What::Reserve(number) => {
                     self.common.reserving.set(self.common.reserving.get() - 1);
-                    // One that was aborted may be in force with what it forbids still under way: that is over with the next
-                    // one that is GOOD, if it came later.
+                    // An aborted command may be in force while tasks that it forbids are still in flight. Those have
+                    // ended once a later command returns GOOD.
                     if matches!(status, None | Some(Status::TaskAborted)) {
                         self.common.doubtful.set(self.common.reserves.get());
                     }
                     let is_certain =
                         is_good && self.common.reserving.get() == 0 && number > self.common.doubtful.get();
-                    // One that was deposed may not know it yet.
+                    // A deposed node may not know that yet.
                     let epoch = |unit: &&Unit| unit.device().map(|device| device.epoch);
                     let serving = units.iter().filter(|unit| unit.has_device()).max_by_key(epoch);
                     if let Some(serving) = serving.filter(|_| is_certain) {

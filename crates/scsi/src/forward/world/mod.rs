@@ -1,10 +1,11 @@
-//! Two units over one volume, with everything between them in a seeded world: messages that arrive late or, when the
-//! connection is cut, never; the device at one node or the other, by plan or because a node is deposed; sessions that
-//! end, begin again, abort, preempt.
+//! A seeded simulation of two units on one volume. Messages arrive late, or never if the connection is cut. The device
+//! moves between the nodes, by plan or because a node is deposed. Sessions end, restart, abort and preempt.
 //!
-//! Checked: a write takes effect once at most, and never after its command has ended otherwise than in good order, its
-//! abort, the end of its session or the preemption of its nexus has been acknowledged (I16, I17); a write that was
-//! answered GOOD has taken effect; in the end everything is answered, and nothing is counted as under way.
+//! The simulation checks that:
+//! - a write takes effect at most once, and never after its command has failed, or after its abort, the end of its
+//!   session or the preemption of its nexus has been acknowledged (I16, I17);
+//! - a write that was answered GOOD has taken effect;
+//! - in the end every command is answered, and none is counted as in flight.
 
 mod hosts;
 mod site;
@@ -29,7 +30,7 @@ pub(super) const VOLUME: VolumeId = VolumeId(1);
 pub(super) const BLOCKS: u64 = 8;
 pub(super) const HOSTS: usize = 4;
 
-/// What all of a world share.
+/// State shared by the whole simulation.
 pub(super) struct Common {
     pub(super) random: RefCell<ChaCha8Rng>,
     /// Steps since the start.
@@ -38,21 +39,21 @@ pub(super) struct Common {
     pub(super) medium: RefCell<Medium>,
     /// PERSISTENT RESERVE OUT commands that have not ended.
     pub(super) reserving: Cell<usize>,
-    /// How many there were so far, and through which of them nobody can tell what is under way against the reservations.
+    /// Their total so far, and the number through which forbidden tasks may still be in flight.
     pub(super) reserves: Cell<u64>,
     pub(super) doubtful: Cell<u64>,
 }
 
-/// The blocks, and what has ever been done to them.
+/// The blocks and their write history.
 #[derive(Default)]
 pub(super) struct Medium {
     pub(super) blocks: BTreeMap<u64, u64>,
     pub(super) applied: BTreeSet<u64>,
     /// Writes that must not take effect any more, and why.
     pub(super) dead: BTreeMap<u64, &'static str>,
-    /// Hosts that a reservation shuts out for certain.
+    /// Hosts that a reservation definitely excludes.
     pub(super) forbidden: BTreeSet<u8>,
-    /// Devices of lower epochs write nothing any more.
+    /// Devices of lower epochs can no longer write.
     pub(super) fence: u64,
 }
 
@@ -76,7 +77,7 @@ impl Common {
         self.spawned.borrow().len()
     }
 
-    /// Some steps go by.
+    /// Waits for a random number of steps.
     async fn delay(self: &Rc<Self>, most: usize) {
         let until = self.now.get() + self.below(most) as u64;
         std::future::poll_fn(|_| if self.now.get() >= until { Poll::Ready(()) } else { Poll::Pending }).await;
@@ -90,7 +91,7 @@ pub(super) fn poll<T>(future: std::pin::Pin<&mut (dyn Future<Output = T> + 'stat
     }
 }
 
-/// The common world as a runtime: a step is ten milliseconds.
+/// The simulation as a runtime. A step is ten milliseconds.
 pub(super) struct Steps(pub(super) Rc<Common>);
 
 impl Runtime for Steps {
@@ -183,7 +184,7 @@ pub(super) fn stamp_of(data: &[u8]) -> u64 {
     u64::from_be_bytes(data[..8].try_into().expect("a block"))
 }
 
-/// A connection from one node to the other: messages on their way, in both directions.
+/// A connection from one node to the other, with the messages in flight in both directions.
 #[derive(Default)]
 pub(super) struct Wire {
     pub(super) to_serving: RefCell<VecDeque<Bytes>>,

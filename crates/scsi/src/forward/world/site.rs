@@ -1,4 +1,4 @@
-//! A node of the world: its unit, and both ends of what is forwarded.
+//! A simulated node: its unit, and both sides of forwarding.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -34,13 +34,13 @@ pub(super) struct Site {
     pub(super) unit: Rc<LogicalUnit<SlowDevice>>,
     pub(super) front: Front,
     service: Service<SlowDevice>,
-    /// Its call to the other node.
+    /// Its outgoing connection to the other node.
     pub(super) call: RefCell<Option<Rc<Wire>>>,
-    /// The other node's call, as this one has taken it.
+    /// The accepted connection from the other node.
     taken: RefCell<Option<Taken>>,
 }
 
-/// A call, and the end of it that takes its messages.
+/// A connection, and the service side that handles its messages.
 type Taken = (Rc<Wire>, Rc<Connection<SlowDevice>>);
 
 struct Authority {
@@ -128,7 +128,7 @@ impl Site {
         }
     }
 
-    /// Takes the device, fencing whoever had it.
+    /// Attaches the device, fencing its previous owner.
     pub(super) fn take_device(&self) {
         let epoch = {
             let mut medium = self.common.medium.borrow_mut();
@@ -144,7 +144,7 @@ impl Site {
         self.service.serve(VOLUME, &self.unit);
     }
 
-    /// Gives the device up.
+    /// Detaches the device.
     pub(super) fn leave_device(&self) -> LocalBoxFuture<'static, ()> {
         self.tell_as(AccessState::Transitioning);
         let detached = self.unit.detach_device();
@@ -157,7 +157,7 @@ impl Site {
         self.unit.has_device()
     }
 
-    /// Tells the unit the states of both groups.
+    /// Sets the states of both groups on the unit.
     pub(super) fn tell(&self) {
         self.tell_as(match (self.has_device(), self.front.is_forwarding(VOLUME)) {
             (true, _) => AccessState::ActiveOptimized,
@@ -179,13 +179,13 @@ impl Site {
         self.unit.set_access_states(&[group(0), group(1)]);
     }
 
-    /// Hears of the reservations that the cluster has decided.
+    /// Learns the reservations that the cluster has committed.
     pub(super) fn learn(&self) {
         let saved = self.decided.reservations.borrow().clone();
         self.unit.learn_reservations(&saved).expect("reservations that were saved");
     }
 
-    /// Calls `other`, which takes the call at once.
+    /// Connects to `other`, which accepts at once.
     pub(super) fn connect(&self, other: &Self) {
         let wire = Rc::new(Wire::default());
         let back = wire.clone();
@@ -200,7 +200,7 @@ impl Site {
         *other.taken.borrow_mut() = Some((wire, connection));
     }
 
-    /// Notices at the front's end that its call is cut.
+    /// Notices on the forwarding side that the connection is cut.
     pub(super) fn notice_as_front(&self) {
         let is_cut = self.call.borrow().as_ref().is_some_and(|wire| wire.is_cut.get());
         if is_cut {
@@ -209,7 +209,7 @@ impl Site {
         }
     }
 
-    /// Notices at the serving end, when all that had arrived has been read.
+    /// Notices the cut on the serving side, once all messages that arrived have been read.
     pub(super) fn notice_as_server(&self) {
         let is_over = |wire: &Wire| wire.is_cut.get() && wire.to_serving.borrow().is_empty();
         if self.taken.borrow().as_ref().is_some_and(|(wire, _)| is_over(wire)) {
@@ -217,7 +217,7 @@ impl Site {
         }
     }
 
-    /// Takes one message of the other node's call.
+    /// Handles one message from the other node's connection.
     pub(super) fn serve_one(&self) -> bool {
         let taken = self.taken.borrow().clone();
         let message = taken.as_ref().and_then(|(wire, _)| wire.to_serving.borrow_mut().pop_front());
@@ -226,7 +226,7 @@ impl Site {
         true
     }
 
-    /// Takes one answer to its own call.
+    /// Handles one reply on its own connection.
     pub(super) fn hear_one(&self) -> bool {
         let wire = self.call.borrow().clone();
         let message = wire.and_then(|wire| wire.from_serving.borrow_mut().pop_front());

@@ -1,4 +1,4 @@
-//! Random lives of the pair, what was met in them, and the seeded bugs that they find.
+//! Random runs of the pair, the situations that they cover, and the seeded bugs that they find.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use gemel_test_support::mutant_search::{self as search, Found};
 
 const STEPS: u64 = 3000;
 
-/// What a life has met.
+/// The situations that a run has covered.
 #[derive(Clone, Copy, Debug, Default)]
 struct Met {
     cuts: u64,
@@ -37,9 +37,9 @@ struct World {
     decided: Rc<Decided>,
     sites: [Site; 2],
     hosts: Vec<Host>,
-    /// A planned move under way: to whom, and the end of the former service.
+    /// A planned move in progress: its destination, and the drain of the former serving node.
     moving: Option<(usize, LocalBoxFuture<'static, ()>)>,
-    /// What deposed nodes still drain.
+    /// Unfinished drains of deposed nodes.
     leaving: Vec<LocalBoxFuture<'static, ()>>,
     met: Met,
 }
@@ -82,7 +82,7 @@ impl World {
                 }
                 Some(wire) if wire.is_cut.get() && common.chance(10) => site.notice_as_front(),
                 Some(wire) if !wire.is_cut.get() && !is_quiet && common.chance(150) => {
-                    // What has arrived is read still; what is on its way is lost, or some of it.
+                    // Messages that have arrived are still read. Some or all of those in flight are lost.
                     wire.is_cut.set(true);
                     let kept = common.below(wire.to_serving.borrow().len() + 1);
                     wire.to_serving.borrow_mut().truncate(kept);
@@ -125,7 +125,7 @@ impl World {
         }
         let primary = self.decided.primary.get();
         let (serving, other) = (&self.sites[primary], &self.sites[1 - primary]);
-        // A deposed node gives its device up before long, and in any case before it may serve again.
+        // A deposed node detaches its device soon, and always before it may serve again.
         if other.has_device() {
             if common.chance(20) {
                 self.leaving.push(other.leave_device());
@@ -227,7 +227,7 @@ fn begin_write(world: &World, session: NexusId) -> LocalBoxFuture<'static, Optio
     Box::pin(async move { unit.execute(task, command).await })
 }
 
-/// The same, and the connection is lost while it is under way.
+/// Starts such a write, and cuts the connection while it is in flight.
 fn write_in_limbo(world: &World, session: NexusId) -> LocalBoxFuture<'static, Option<Response>> {
     let mut write = begin_write(world, session);
     assert!(poll(write.as_mut()).is_none());
@@ -260,7 +260,7 @@ fn a_unit_attention_is_reported_once_wherever_it_was_established() {
     let ready = || Command::new(&[0; 6], 0);
     assert_eq!(sense_of(&execute(&mut world, session, ready())), (6, 0x2a09));
     assert_eq!(execute(&mut world, session, ready()).status, Status::Good);
-    // Told already when the connection is lost, it does not come again; the volume moves, and that is told.
+    // A reported unit attention is not repeated after the connection is lost. The volume moves, and that is reported.
     cut(&world);
     world.sites[1].notice_as_front();
     assert!(world.sites[1].unit.take_attentions(session).is_empty());
@@ -286,12 +286,12 @@ fn who_holds_the_unit_by_reserve_hears_that_the_connection_is_lost() {
     let (mut world, session) = forwarding_world();
     good(&mut world, session, RESERVE);
     assert_eq!(lost(&world, session), [AdditionalSense::POWER_ON_RESET]);
-    // Who has released it has lost nothing.
+    // A nexus that has released its reservation has lost nothing.
     let (mut world, session) = forwarding_world();
     good(&mut world, session, RESERVE);
     good(&mut world, session, RELEASE);
     assert!(lost(&world, session).is_empty());
-    // Nor has who was told of a reset since.
+    // Nor has a nexus that was notified of a reset since.
     let (mut world, session) = forwarding_world();
     good(&mut world, session, RESERVE);
     drop(world.sites[0].unit.reset(None));
@@ -314,7 +314,7 @@ fn whoever_takes_over_by_plan_can_wait_for_the_last_answers() {
         world.common.poll_tasks();
     }
     assert!(poll(drained.as_mut()).is_some());
-    // All of that is still on its way when the next node knows that it serves.
+    // All of that is still in flight when the next node learns that it serves.
     let front = next.front.clone();
     let mut handed_over: LocalBoxFuture<'static, ()> =
         Box::pin(async move { front.handed_over(VOLUME).await });
@@ -329,7 +329,7 @@ fn whoever_takes_over_by_plan_can_wait_for_the_last_answers() {
 fn a_write_in_limbo_is_to_be_sent_again_when_it_can_have_no_effect_any_more() {
     let (world, session) = forwarding_world();
     let mut execution = write_in_limbo(&world, session);
-    // As long as the other node is silent there is no answer, also when the session has ended.
+    // There is no response while the other node is unreachable, even after the session has ended.
     let drain = world.sites[1].unit.detach(session);
     let mut drain: LocalBoxFuture<'static, ()> = Box::pin(drain.wait());
     for _ in 0..100 {

@@ -1,4 +1,4 @@
-//! Disks that are slow, and not dead.
+//! Disks that are slow but have not failed.
 
 use super::*;
 

@@ -1,21 +1,20 @@
-//! Data blocks of a table: rows of one volume, packed.
+//! The data blocks of an SSTable: bit-packed rows of one volume.
 //!
-//! Each field of a row is a column: the block has the column's least value and how many bits the others are above
-//! it, and then the rows, all of one length. So an entry of random overwrites takes some 14 bytes, and a column
-//! that says the same in all rows takes none. A block's checksum covers which table it is of and where it stands in
-//! it, so that no block passes for another.
+//! Each field of a row is a column. The block stores each column's minimum and bit width, and then the fixed-width
+//! offsets from that minimum. An entry for random overwrites takes about 14 bytes, and a column that is constant takes
+//! none. A block's checksum covers its table and its position, so that no block can be mistaken for another.
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! |---|---|
 //! | 4 | CRC-32 of table, block number and the rest |
 //! | 1 | format: 1 |
 //! | 1 | 0 |
 //! | 2 | rows |
 //! | 4 | volume |
-//! | for each of 11 columns | bits a row (1 byte), bytes of the base (1), base |
+//! | for each of 11 columns | bits per row (1 byte), length of the base (1), base |
 //! | rest | rows, column by column |
 //!
-//! The fifth column is not used any more: it is 0, and what it says is ignored.
+//! The fifth column is unused: it is written as 0 and ignored when read.
 
 use std::ops::Range;
 
@@ -29,7 +28,7 @@ use super::super::bits::{self, BitWriter, Column};
 use super::statement::{Row, Statement};
 use super::storage::TableId;
 
-/// The checksum of a block's bytes behind the first four.
+/// The checksum of a block's bytes after the first four.
 fn checksum(table: TableId, number: u32, rest: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&table.0.to_le_bytes());
@@ -38,14 +37,14 @@ fn checksum(table: TableId, number: u32, rest: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-/// Whether these bytes are block `number` of a table, unharmed: data blocks and others alike.
+/// Whether these bytes are an intact copy of block `number` of a table. Applies to data and footer blocks.
 #[must_use]
 pub fn is_intact(table: TableId, number: u32, bytes: &[u8]) -> bool {
     let Some((stored, rest)) = bytes.split_first_chunk::<4>() else { return false };
     bytes.len() == BLOCK_SIZE && checksum(table, number, rest) == u32::from_le_bytes(*stored)
 }
 
-/// Puts the checksum into a block.
+/// Computes and stores a block's checksum.
 pub(super) fn sign(table: TableId, number: u32, bytes: &mut [u8]) {
     let checksum = Crc32(checksum(table, number, &bytes[4..]));
     bytes[..4].copy_from_slice(&checksum.0.to_le_bytes());
@@ -88,17 +87,17 @@ fn row_of(volume: VolumeId, fields: &Fields) -> Option<Row> {
     Some(Row { volume, start, end: start.checked_add(length)?.checked_add(1)?, order: 0, statement })
 }
 
-/// Rows on their way to a block.
+/// Collects the rows of a block.
 pub(super) struct BlockBuilder {
     rows: Vec<Row>,
-    /// Most rows of a block.
+    /// Maximum rows in a block.
     limit: usize,
-    /// Least and greatest value of each column; of places and checksums only those that are there.
+    /// The minimum and maximum of each column. Locations and checksums count only for rows that have them.
     least: Fields,
     greatest: Fields,
     /// The greatest values that the columns hold without becoming wider.
     widest: Fields,
-    /// Rows that fit with these.
+    /// The number of rows that fit with these widths.
     room: usize,
 }
 
@@ -119,7 +118,7 @@ impl BlockBuilder {
         &self.rows
     }
 
-    /// Makes room for a row's fields in the columns, unless the block would be too large with one row more.
+    /// Widens the columns for a row's fields. Returns false if the block has no space for one more row.
     #[inline(always)]
     fn widen(&mut self, row: &Row) -> bool {
         let fields = fields_of(row);
@@ -129,7 +128,7 @@ impl BlockBuilder {
         }
     }
 
-    /// The same where only the first columns are there.
+    /// Widens only the first `THERE` columns.
     #[inline(always)]
     fn widen_first<const THERE: usize>(&mut self, fields: &Fields) -> bool {
         let holds = |at: usize| (self.least[at] <= fields[at]) & (fields[at] <= self.widest[at]);
@@ -141,7 +140,7 @@ impl BlockBuilder {
         has_room
     }
 
-    /// Gives the columns other bases or widths that hold these values too, if one row more fits then.
+    /// Changes the columns' bases or widths to hold these values too, if one more row still fits.
     fn lay_out_for(&mut self, values: &[u64]) -> bool {
         let (mut least, mut greatest) = (self.least, self.greatest);
         for (at, value) in values.iter().enumerate() {
@@ -157,7 +156,7 @@ impl BlockBuilder {
         self.rows.len() < room
     }
 
-    /// Takes a row, if there is room for it.
+    /// Adds a row if it fits.
     #[inline(always)]
     pub(super) fn push(&mut self, row: Row) -> bool {
         if self.rows.first().is_some_and(|first| first.volume != row.volume) {
@@ -170,10 +169,10 @@ impl BlockBuilder {
         true
     }
 
-    /// Lets a row that is there already end later, if there is room for that.
+    /// Extends an existing row to `end`, if that fits.
     pub(super) fn extend(&mut self, index: usize, end: u64) -> bool {
         let row = Row { end, ..self.rows[index] };
-        // One row is counted twice here, which costs a row of room.
+        // This counts the row twice, which wastes the space of one row.
         if !self.widen(&row) {
             return false;
         }
@@ -181,7 +180,7 @@ impl BlockBuilder {
         true
     }
 
-    /// The block. There are rows.
+    /// Encodes the block, which must have rows.
     pub(super) fn finish(&mut self, table: TableId, number: u32) -> (Vec<u8>, Vec<Row>) {
         let rows = std::mem::take(&mut self.rows);
         let columns = columns_between(&self.least, &self.greatest);
@@ -215,7 +214,7 @@ fn columns_between(least: &Fields, greatest: &Fields) -> [Column; COLUMNS] {
     std::array::from_fn(|at| Column::between(least[at], greatest[at]))
 }
 
-/// Reads a block whose checksum was found right; none when it makes no sense.
+/// Decodes a block whose checksum has been verified; `None` if it is invalid.
 pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Row>> {
     let packed = Packed::new(bytes)?;
     let mut rows = Vec::with_capacity(packed.count);
@@ -223,7 +222,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Row>> {
     Some(rows)
 }
 
-/// Whether [`decode`] would read a block: mostly without unpacking it.
+/// Whether [`decode`] would accept a block. Usually this does not unpack it.
 pub(super) fn is_sound(bytes: &[u8]) -> bool {
     let Some(packed) = Packed::new(bytes) else { return false };
     let may_overflow =
@@ -239,8 +238,8 @@ pub(super) fn is_sound(bytes: &[u8]) -> bool {
     (0..packed.count).all(is_row)
 }
 
-/// Gives the rows of a block that are about some of these addresses, in their order, without unpacking the others; none
-/// when the block makes no sense.
+/// Calls `found` for each row that overlaps `addresses`, in order, without unpacking the others. `None` if the block is
+/// invalid.
 pub(super) fn rows_about(bytes: &[u8], addresses: &Range<u64>, mut found: impl FnMut(Row)) -> Option<()> {
     let packed = Packed::new(bytes)?;
     let are_single = packed.columns[LENGTH] == Column::default();
@@ -253,12 +252,12 @@ pub(super) fn rows_about(bytes: &[u8], addresses: &Range<u64>, mut found: impl F
     packed.unpack(first..packed.rows_before(addresses.end)?, found)
 }
 
-/// A block as it lies there.
+/// A block in its packed form.
 struct Packed<'a> {
     volume: VolumeId,
     count: usize,
     columns: [Column; COLUMNS],
-    /// The bit at which each begins.
+    /// The bit offset of each column.
     begins: [usize; COLUMNS],
     bits: &'a [u8],
 }
@@ -282,7 +281,7 @@ impl<'a> Packed<'a> {
         base.checked_add(bits::get(self.bits, self.begins[column] + row * width as usize, width))
     }
 
-    /// How many rows begin before an address: they stand in the order of their first blocks.
+    /// The number of rows that start before an address. Rows are sorted by their first block.
     fn rows_before(&self, address: u64) -> Option<usize> {
         let (mut low, mut high) = (0, self.count);
         while low < high {
@@ -296,7 +295,8 @@ impl<'a> Packed<'a> {
         Some(low)
     }
 
-    /// Gives these rows. Some at a time go column by column, as they lie, and what is the same in all is set once.
+    /// Calls `found` for each of these rows. They are unpacked in groups, column by column as stored, and constant
+    /// columns are set only once.
     fn unpack(&self, rows: Range<usize>, mut found: impl FnMut(Row)) -> Option<()> {
         let mut some = [self.columns.map(|column| column.base); ROWS_AT_A_TIME];
         for first in rows.clone().step_by(ROWS_AT_A_TIME) {
@@ -335,14 +335,14 @@ fn read_head(reader: &mut Reader<'_>) -> Result<Option<Head>, CutShort> {
 const FORMAT: u8 = 1;
 const COLUMNS: usize = 11;
 const START: usize = 0;
-/// Less one.
+/// Stored as the length minus one.
 const LENGTH: usize = 1;
 const KIND: usize = 5;
-/// The columns from here on are those of places and checksums.
+/// This and the following columns hold locations and checksums.
 const FIRST_OF_PLACE: usize = 6;
 const FIXED_BYTES: usize = 12;
 const ROWS_AT_A_TIME: usize = 16;
-/// Rows that are all alike take no room.
+/// A limit is needed because identical rows take no space.
 pub(super) const MAX_ROWS: usize = 2048;
 const SECTORS: u64 = (BLOCK_SIZE / 512) as u64;
 

@@ -1,4 +1,4 @@
-//! Blocks of tables in memory: a cache of bounded size, and what one lookup or merge holds on to.
+//! SSTable blocks in memory: a bounded cache, and the blocks that one lookup or merge has pinned.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -18,7 +18,7 @@ use gemel_store_api::StoreError;
 
 type BlockKey = (TableId, u32);
 
-/// Blocks and indexes that were read, up to a size: blocks have what indexes leave of it. The one that was not asked for the longest goes first.
+/// An LRU cache of blocks and indexes with a size limit. Blocks get the space that indexes leave.
 pub(super) struct Cache {
     capacity: usize,
     index_capacity: usize,
@@ -28,7 +28,7 @@ pub(super) struct Cache {
     /// Tables whose indexes are in memory, and how many bytes those take.
     indexed: VecDeque<(Weak<Table>, usize)>,
     index_bytes: usize,
-    /// Reads so far, in blocks of data and in indexes.
+    /// The number of data block reads and index reads so far.
     pub(super) block_reads: u64,
     pub(super) index_reads: u64,
 }
@@ -73,7 +73,7 @@ impl Cache {
         }
     }
 
-    /// A table has its index in memory now: others give theirs up when that is too much.
+    /// Accounts for a table's newly loaded index, and evicts other indexes if the limit is exceeded.
     pub(super) fn note_index(&mut self, table: &Rc<Table>) {
         let bytes = table.index.borrow().as_ref().map_or(0, |index| index.memory());
         self.clock += 1;
@@ -85,7 +85,7 @@ impl Cache {
             let Some((weak, bytes)) = self.indexed.pop_front() else { break };
             self.index_bytes -= bytes;
             let Some(other) = weak.upgrade() else { continue };
-            // Asked since it stood here last: it gets another turn.
+            // It was used since it was last considered, so it gets a second chance.
             if other.used.replace(0) > 0 && spared > 0 {
                 spared -= 1;
                 self.index_bytes += bytes;
@@ -97,7 +97,7 @@ impl Cache {
         self.bound_blocks();
     }
 
-    /// Indexes of tables that are no more are in no memory: no other one has to make room for them.
+    /// Stops counting the indexes of dropped tables, so that no other index is evicted for them.
     fn forget_dropped_tables(&mut self) {
         self.indexed.retain(|(table, _)| table.strong_count() > 0);
         self.index_bytes = self.indexed.iter().map(|(_, bytes)| bytes).sum();
@@ -110,14 +110,14 @@ impl Cache {
     }
 }
 
-/// What one lookup or merge has read.
+/// The blocks and indexes that one lookup or merge has read.
 pub(super) struct Pins {
     cache: Rc<RefCell<Cache>>,
     rows: RefCell<HashMap<BlockKey, Rc<Vec<Row>>>>,
-    /// Blocks that were read, of which not all rows may be wanted.
+    /// Blocks in packed form, because not all their rows may be needed.
     blocks: RefCell<HashMap<BlockKey, Bytes>>,
     indexes: RefCell<HashMap<TableId, Rc<Index>>>,
-    /// Whether what it reads goes to the cache.
+    /// Whether the blocks that it reads are added to the cache.
     is_cached: bool,
 }
 
@@ -127,7 +127,7 @@ impl Pins {
         Self { cache, rows, blocks, indexes, is_cached }
     }
 
-    /// Forgets rows when there are many: whoever uses them holds them.
+    /// Unpins the decoded rows when there are many. Their users hold their own references.
     pub(super) fn bound_rows(&self) {
         if self.rows.borrow().len() >= MAX_PINNED {
             self.rows.borrow_mut().clear();
@@ -168,7 +168,7 @@ impl Pins {
                 let reading = storage.read(id, wanted.start, wanted.len() as u32);
                 let bytes = match reading.await {
                     Ok(bytes) => bytes,
-                    // The one that is needed may be readable by itself.
+                    // The first block, which is the one needed, may be readable on its own.
                     Err(_) if wanted.len() > 1 => {
                         storage.read(id, wanted.start, 1).await.map_err(|error| unreadable(Some(error)))?
                     }
@@ -193,7 +193,7 @@ impl Pins {
 }
 
 impl Pins {
-    /// Holds on to a block that was read. Whether it makes sense.
+    /// Pins a block that was read. Returns whether it is valid.
     fn take(&self, key: BlockKey, block: Bytes) -> bool {
         if !self.is_cached {
             let rows = block::decode(&block);
@@ -201,14 +201,14 @@ impl Pins {
         }
         let is_sound = block::is_sound(&block);
         if is_sound {
-            // A copy: the block may be a slice of a long read.
+            // Copied, because the block may be a slice of a large read.
             self.cache.borrow_mut().put(key, Bytes::copy_from_slice(&block));
             self.blocks.borrow_mut().insert(key, block);
         }
         is_sound
     }
 
-    /// A data block; none when it has to be read first.
+    /// A data block; `None` if it must be read first.
     pub(super) fn block(&self, key: BlockKey) -> Option<Bytes> {
         if let Some(bytes) = self.blocks.borrow().get(&key) {
             return Some(bytes.clone());
@@ -219,17 +219,17 @@ impl Pins {
     }
 }
 
-/// A block in the cache, with what it is found by.
+/// The memory that a cached block takes, including its bookkeeping.
 const CACHED_BLOCK_BYTES: usize = BLOCK_SIZE + 192;
-/// Blocks that a merge holds on to beside those that it is at.
+/// Maximum blocks that a merge pins besides its current ones.
 const MAX_PINNED: usize = 512;
 
-/// A part of a table can't be read, or is not what it should be.
+/// Part of a table is unreadable or corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Unreadable {
     /// The data block; none for the footer.
     pub(super) block: Option<u32>,
-    /// What the storage said.
+    /// The storage's error.
     pub(super) error: Option<StoreError>,
 }
 
@@ -247,7 +247,7 @@ impl Blocks for Pins {
     fn index(&self, table: &Rc<Table>) -> Option<Rc<Index>> {
         table.used.set(1);
         let index = table.index.borrow().clone();
-        // What was read for this lookup stays for it.
+        // An index read for this lookup stays available to it after eviction.
         index.or_else(|| self.indexes.borrow().get(&table.meta.id).cloned())
     }
 }

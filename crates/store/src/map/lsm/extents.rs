@@ -1,7 +1,7 @@
-//! What copies say, as a memtable holds it: four bytes for a block, where a row takes a hundred.
+//! The extents of copies in a memtable: four bytes per block, whereas a row takes a hundred.
 //!
-//! So a copy of ten gigabytes fits one memtable, and is acknowledged before any of it goes to a table. Whoever asks gets a row
-//! for each block all the same. Invariant: no two extents are about one block.
+//! A copy of ten gigabytes therefore fits in one memtable, and is acknowledged before any of it is flushed. Lookups
+//! still see one row per block. Invariant: no two extents overlap.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +11,7 @@ use super::statement::{Key, Row, Statement};
 use gemel_array::Place;
 use gemel_base::units::VolumeId;
 
-/// See the head of this file.
+/// The extents of one memtable.
 #[derive(Default)]
 pub(super) struct Extents {
     /// By the key of their last blocks.
@@ -32,30 +32,30 @@ impl Extents {
         self.blocks
     }
 
-    /// So many rows take no less memory than they do.
+    /// Their memory use, as an upper bound in rows.
     pub(super) fn weight(&self) -> usize {
         ROWS_AN_EXTENT * self.all.len() + self.blocks / BLOCKS_A_ROW
     }
 
-    /// Whether one about these blocks is worth it, and meets none of the others.
+    /// Whether these blocks are enough to justify an extent, and overlap no existing one.
     pub(super) fn has_place_for(&self, volume: VolumeId, blocks: &Range<u64>) -> bool {
         let is_behind = |row: Row| row.key() >= (volume, blocks.end);
         blocks.end - blocks.start > ROWS_AN_EXTENT as u64
             && self.from((volume, blocks.start)).next().is_none_or(is_behind)
     }
 
-    /// Takes one for which there is a place, from the block with this key on.
+    /// Inserts an extent that starts at this key. It must not overlap another.
     pub(super) fn insert(&mut self, (volume, first): Key, extent: MapExtent, order: u32, counts: bool) {
         self.blocks += extent.checksums.len();
         self.all.insert((volume, first + extent.blocks() - 1), Held { extent, order, counts });
     }
 
-    /// Where each begins, and how many blocks it has.
+    /// The location and block count of each extent.
     pub(super) fn places(&self) -> impl Iterator<Item = (Place, u32)> {
         self.all.values().map(|held| (held.extent.place, held.extent.checksums.len() as u32))
     }
 
-    /// A row for each block, from a key on.
+    /// One row per block, starting at a key.
     pub(super) fn from(&self, from: Key) -> impl Iterator<Item = Row> {
         self.all.range(from..).flat_map(move |(&(volume, last), Held { extent, order, counts })| {
             let first = last + 1 - extent.blocks();
@@ -67,7 +67,7 @@ impl Extents {
     }
 }
 
-/// What an extent takes beside its checksums.
+/// The memory of an extent besides its checksums, in rows.
 const ROWS_AN_EXTENT: usize = 2;
-/// Fewer than would fit: it bounds the rows of a flush, too.
+/// Blocks that weigh as much as one row. This is fewer than would fit, because it also bounds the rows of a flush.
 const BLOCKS_A_ROW: usize = 16;

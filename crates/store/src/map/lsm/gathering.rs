@@ -1,9 +1,10 @@
-//! What memtables and tables say of some neighbouring blocks, gathered from the newest source to the oldest.
+//! Gathers the records for a range of blocks from memtables and tables, from the newest source to the oldest.
 //!
-//! It knows for each block below which version nothing is of interest any more, so that tables which have nothing else
-//! are not read, and forgets what is found to be of none: its memory is bounded by the answer, however much is said. Rows that
-//! make an extent are joined as they come, and stay so unless something else is said of their blocks: what was written in
-//! sequence is decided of once, not block by block. Left to [`super::lookup`]: finding and reading the sources.
+//! For each block it tracks the version below which records are irrelevant. It drops such records, and tables that have
+//! nothing newer are not read. Memory is therefore bounded by the size of the result, however many records there are.
+//! Rows that form an extent are coalesced as they arrive, and stay so unless another record covers their blocks.
+//! Sequential data is thus resolved once per extent instead of once per block. [`super::lookup`] finds and reads the
+//! sources.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,40 +18,40 @@ use gemel_base::units::Version;
 /// Which entries of a block are asked for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Wanted {
-    /// The one that the view at this version shows, and the next one.
+    /// The entry that the view at this version shows, and the next one.
     ShownAt(Version),
-    /// Those of this version and newer ones.
+    /// The entries of this version and newer ones.
     From(Version),
 }
 
-/// See the head of this file.
+/// The records gathered so far for a range of blocks.
 pub(super) struct Gathering {
     blocks: Range<u64>,
     wanted: Wanted,
-    /// For each block: what is older than this is not wanted.
+    /// Per block: older versions than this are irrelevant.
     floors: Vec<Version>,
-    /// For each block, in the view at a snapshot: the oldest version that is too new, which is all that is wanted of those.
+    /// Per block, for a snapshot view: the oldest version that is too new. No newer one is needed.
     ceilings: Vec<Version>,
     said: Vec<(Rank, Statement)>,
-    /// At this length what is not wanted any more is taken out of `said`.
+    /// The length at which irrelevant records are pruned from `said`.
     thinned_at: usize,
     source: u32,
-    /// How many rows and extents have come.
+    /// The number of rows and extents received.
     arrived: u32,
-    /// The last rows, while the next one may continue them.
+    /// The latest rows, while the next row may still extend them.
     joining: Option<Joined>,
-    /// By their first blocks; no two are about one block.
+    /// Keyed by their first block. They do not overlap.
     joined: BTreeMap<u64, Joined>,
 }
 
-/// Of a statement: its block's offset, its source, its order there, and when it came.
+/// A record's sort key: its block's offset, its source, its order in that source, and its arrival.
 type Rank = (u32, Reverse<u32>, u32, u32);
 
-/// Rows of one source that came one behind the other, and make an extent.
+/// Consecutive rows of one source that form an extent.
 struct Joined {
     start: u64,
     extent: MapExtent,
-    /// Of each row.
+    /// The order of each row.
     orders: Vec<u32>,
     source: u32,
     arrived: u32,
@@ -61,7 +62,7 @@ impl Joined {
         self.start + self.extent.blocks()
     }
 
-    /// Takes a row if it is the next one.
+    /// Appends a row if it continues the extent.
     #[inline(always)]
     fn takes(&mut self, row: &Row) -> bool {
         let (Statement { version, value, is_move, .. }, extent) = (row.statement, &mut self.extent);
@@ -99,13 +100,13 @@ impl Gathering {
         }
     }
 
-    /// What is taken from now on came earlier in the log than all before.
+    /// Starts the next source, whose records are earlier in the log than all previous ones.
     pub(super) fn next_source(&mut self) {
         self.end_joining();
         self.source += 1;
     }
 
-    /// The blocks, from the first to the last, of which a source that has nothing newer than this may have something wanted.
+    /// The range of blocks for which a source with no version above `greatest` may have relevant records.
     pub(super) fn open_to(&self, greatest: Version) -> Range<u64> {
         let first = self.floors.iter().position(|floor| *floor <= greatest);
         let last = first.and_then(|_| self.floors.iter().rposition(|floor| *floor <= greatest));
@@ -113,7 +114,8 @@ impl Gathering {
         first.zip(last).map_or(0..0, |(first, last)| address(first)..address(last + 1))
     }
 
-    /// Takes what a row says of these of the blocks. Rows of one source and of equal order come in log order.
+    /// Adds a row's record for those of its blocks that are in `blocks`. Rows of one source with equal order must
+    /// arrive in log order.
     #[inline(always)]
     pub(super) fn take(&mut self, row: &Row, blocks: &Range<u64>) {
         if !self.joining.as_mut().is_some_and(|joining| joining.takes(row)) {
@@ -121,7 +123,7 @@ impl Gathering {
         }
     }
 
-    /// The same for one that continues nothing. It begins an extent, unless what came before was scattered.
+    /// Adds a row that does not continue an extent. It starts a new one, unless the previous rows were scattered.
     fn take_anew(&mut self, row: &Row, blocks: &Range<u64>) {
         let (Statement { version, value, is_move, .. }, source) = (row.statement, self.source);
         let follows_extent =
@@ -147,7 +149,7 @@ impl Gathering {
         self.say(blocks, row.statement, (source, row.order, self.arrived));
     }
 
-    /// Keeps the rows that were being joined as one, if they are enough for that and the first about their blocks.
+    /// Keeps the coalesced rows as an extent, if there are enough of them and they overlap no other extent.
     fn end_joining(&mut self) {
         let Some(rows) = self.joining.take() else { return };
         let before = self.joined.range(..rows.end()).next_back();
@@ -159,14 +161,14 @@ impl Gathering {
         self.joined.insert(rows.start, rows);
     }
 
-    /// Takes joined rows one by one after all.
+    /// Splits coalesced rows into individual records.
     fn part(&mut self, rows: &Joined) {
         for ((address, entry), order) in (rows.start..).zip(rows.extent.entries()).zip(&rows.orders) {
             self.say(address..address + 1, Statement::of(entry), (rows.source, *order, rows.arrived));
         }
     }
 
-    /// Keeps a statement for those of some blocks of which it is wanted.
+    /// Keeps a record for each of `blocks` for which it is relevant.
     #[inline]
     fn say(&mut self, blocks: Range<u64>, statement: Statement, (source, order, arrived): (u32, u32, u32)) {
         let Statement { version, is_move, .. } = statement;
@@ -196,7 +198,7 @@ impl Gathering {
         self.thinned_at = self.thinned_at.max(2 * self.said.len());
     }
 
-    /// The extents of whose blocks nothing else is said, each with its first block; the others are parted.
+    /// Takes the extents that no other record overlaps, each with its first block. The others are split.
     fn take_extents(&mut self) -> Vec<(u64, MapExtent)> {
         self.end_joining();
         let mut joined = std::mem::take(&mut self.joined);
@@ -214,8 +216,8 @@ impl Gathering {
         joined.into_values().map(|rows| (rows.start, rows.extent)).collect()
     }
 
-    /// Gives the wanted entries of each block that has any, by version, but for those of the extents that it returns: all that
-    /// is wanted of their blocks. There are none but in a view.
+    /// Calls `found` with the wanted entries of each block that has any, sorted by version. Blocks in the returned
+    /// extents are skipped, because the extent is their whole result. Only a view lookup returns extents.
     pub(super) fn resolve(
         mut self,
         history: &History,

@@ -1,9 +1,10 @@
-//! The index of a table: the first key of each data block, and, of tables above the bottom, which blocks have rows.
+//! The index of an SSTable: the first key of each data block (fence pointers) and, above the bottom level, a filter of
+//! the addresses that have rows.
 //!
-//! Keys are kept as differences, about two bytes a block. Presence is kept exactly, as the gaps between
-//! addresses in Golomb-Rice code: where a run has one address in g it takes about 1.5 + log2 g bits an entry, which is
-//! less than a Bloom filter of a useful error rate takes, as the addresses of volumes are dense; and it is never
-//! wrong. So of all the runs that may have a block only those are read which have it.
+//! Keys are delta-encoded, at about two bytes per block. The filter is exact: it stores the gaps between addresses in
+//! Golomb-Rice code. If a run has one address in g, that takes about 1.5 + log2 g bits per entry. Because volume
+//! addresses are dense, this is less than a Bloom filter with a useful error rate, and it has no false positives. A
+//! lookup therefore reads only the runs that do have the block.
 
 use std::ops::Range;
 
@@ -13,20 +14,20 @@ use gemel_base::units::VolumeId;
 use super::super::bits::{self, BitWriter};
 use super::statement::{Key, Row};
 
-/// Finds the data blocks of a table that have rows of a block of a volume.
+/// Finds the data blocks of a table that have rows for a volume's block.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
     fences: Vec<u8>,
     restarts: Vec<Restart>,
     count: u32,
-    /// For each block where its part of `gaps` begins, and the end; nothing in tables without.
+    /// The offset of each block's part of `gaps`, and the end. Empty in tables without a filter.
     offsets: Vec<u32>,
     gaps: Vec<u8>,
     /// For each block.
     marks: Vec<Marks>,
 }
 
-/// The key before every [`RESTART_BLOCKS`]th block, and where the fences go on.
+/// A restart point, one per [`RESTART_BLOCKS`] blocks: the previous key, and the offset at which the fences continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Restart {
     before: Key,
@@ -34,7 +35,7 @@ struct Restart {
     offset: u32,
 }
 
-/// The first key of a block, and how far rows of blocks before reach: not to it, to it, or beyond it.
+/// The first key of a block, and how far the rows of earlier blocks reach: short of that key, to it, or beyond it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Fence {
     key: Key,
@@ -42,7 +43,7 @@ struct Fence {
 }
 
 impl Index {
-    /// Takes the next block. `end` is the key behind all rows of the blocks before.
+    /// Adds the next block. `end` is the key after all rows of earlier blocks.
     pub(super) fn push(&mut self, rows: &[Row], end: Key, has_presence: bool) {
         let Some(first) = rows.first() else { return };
         let key = (first.volume, first.start);
@@ -90,7 +91,7 @@ impl Index {
         self.count += 1;
     }
 
-    /// Goes through the fences from a restart's block on, while told to.
+    /// Iterates over the fences from the restart point of block `from`, while `each` returns true.
     fn walk(&self, from: u32, mut each: impl FnMut(u32, Fence) -> bool) {
         let Some(restart) = self.restarts.get((from / RESTART_BLOCKS) as usize) else { return };
         let (mut before, mut rest) = (restart.before, &self.fences[restart.offset as usize..]);
@@ -103,7 +104,7 @@ impl Index {
         }
     }
 
-    /// The data blocks with rows about a key, if there were any; blocks behind it are those with greater ones.
+    /// The data blocks that would hold the rows for a key. Later blocks hold greater keys.
     pub(super) fn blocks_of(&self, key: Key) -> Range<u32> {
         let mut restart = self.restarts.partition_point(|restart| restart.first < key).saturating_sub(1);
         loop {
@@ -125,7 +126,7 @@ impl Index {
         }
     }
 
-    /// Whether a block has rows about some of these addresses, as far as it is known.
+    /// Whether a block may have rows for any of these addresses.
     pub(super) fn may_have(&self, block: u32, volume: VolumeId, addresses: &Range<u64>) -> bool {
         let (Some(gaps), Some(marks)) = (self.gaps_of(block as usize), self.marks.get(block as usize)) else {
             return true;
@@ -169,7 +170,7 @@ impl Index {
         bytes.put(&self.gaps);
     }
 
-    /// Reads what [`Self::encode`] wrote; none when it makes no sense.
+    /// Decodes what [`Self::encode`] wrote; `None` if it is invalid.
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Option<Self>, CutShort> {
         let (count, length) = (reader.u32()?, reader.u32()? as usize);
         let mut rest = reader.bytes(length)?;
@@ -210,8 +211,8 @@ fn read_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
     Ok((Fence { key, reach }, &bytes[bytes.len() - reader.remaining()..]))
 }
 
-/// The parameter, the number of addresses and the gaps between them; of a block with ranges only that it may have
-/// anything.
+/// Encodes the Rice parameter, the number of addresses and the gaps between them. A block with range rows gets only a
+/// marker that it may hold any address.
 fn encode_gaps(rows: &[Row], bytes: &mut Vec<u8>) {
     if rows.iter().any(|row| row.end != row.start + 1) {
         bytes.put_u8(MAYBE);
@@ -233,8 +234,8 @@ fn encode_gaps(rows: &[Row], bytes: &mut Vec<u8>) {
     bytes.extend(writer.finish());
 }
 
-/// Some of the addresses of a block, evenly spread over its gaps, so that not all before one have to be read: each as
-/// its distance from the first, and the bit behind its gap. Both are 0 where the numbers are too large.
+/// Skip pointers, spread evenly over a block's gaps, so that a search need not decode from the start. Each has an
+/// address as its distance from the first, and the bit offset after its gap. Both are 0 if they do not fit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Marks {
     distances: [u32; MARKS],
@@ -242,7 +243,7 @@ struct Marks {
 }
 
 impl Marks {
-    /// Those of what [`encode_gaps`] wrote.
+    /// The skip pointers for the output of [`encode_gaps`].
     fn of(bytes: &[u8]) -> Self {
         let mut marks = Self::default();
         let Some((parameter, count, gaps)) = split_gaps(bytes) else { return marks };
@@ -265,7 +266,7 @@ fn mark_step(count: usize) -> usize {
     count / (MARKS + 1)
 }
 
-/// The parameter, the number of addresses and the gaps; none where it is not known which there are.
+/// The Rice parameter, the number of addresses and the gaps; `None` if the addresses are unknown.
 fn split_gaps(bytes: &[u8]) -> Option<(u32, usize, &[u8])> {
     let [parameter, low, high, gaps @ ..] = bytes else { return None };
     Some((u32::from(*parameter), usize::from(u16::from_le_bytes([*low, *high])), gaps))
@@ -309,7 +310,7 @@ fn read_varint(reader: &mut Reader<'_>) -> Result<u128, CutShort> {
 }
 
 const RESTART_BLOCKS: u32 = 16;
-/// A few decide how long is looked, and each takes a sixth of a bit a row.
+/// Skip pointers per block. A few are enough to shorten the search, and each costs a sixth of a bit per row.
 const MARKS: usize = 4;
 const MAYBE: u8 = 0xff;
 const NO_KEY: Key = (VolumeId(0), 0);

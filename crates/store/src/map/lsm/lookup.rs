@@ -1,8 +1,8 @@
-//! Lookups: each is tried with what is in memory, reads what it misses, and is tried again.
+//! Lookups: each is attempted with the data in memory, reads what is missing, and is retried.
 //!
-//! A try does not wait, so the one that finds everything says what holds at the moment it completes, whatever
-//! was applied, flushed or merged while others read. Only the runs that have a block are read, and none that is
-//! older than what is asked for ([`super::gathering`]).
+//! An attempt never waits. The attempt that succeeds therefore returns the state at the instant it completes, whatever
+//! was applied, flushed or merged during the reads. Only runs that have the block are read, and none that is older than
+//! needed ([`super::gathering`]).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -25,21 +25,21 @@ use gemel_base::runtime::yield_now;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{ChangedRun, Changes, StoreError};
 
-/// The parts of a tree that a lookup needs; it borrows nothing.
+/// The parts of a tree that a lookup needs. It borrows nothing.
 pub(super) struct Tree<S> {
     pub(super) storage: S,
     pub(super) state: RefCell<State>,
     pub(super) cache: Rc<RefCell<Cache>>,
 }
 
-/// Versions of blocks that may be in a segment, and where to go on.
+/// Versions of blocks that may be in a segment, and the key at which to continue.
 type Candidates = (Vec<(VolumeId, u64, Version)>, Option<Key>);
 
-/// What is shown of a block, with the volume whose entry it is.
+/// The result of a lookup for one block, with the volume that owns the entry.
 pub(crate) enum Shown {
     Nothing,
     Entry(VolumeId, MapEntry),
-    /// Of this one and of those behind it.
+    /// An extent that covers this block and the following ones.
     Extent(VolumeId, Box<MapExtent>),
     InExtent,
 }
@@ -49,7 +49,7 @@ impl Shown {
         matches!(self, Self::Nothing)
     }
 
-    /// This is shown, unless a nearer view has shown something else.
+    /// Sets the entry, unless a nearer view has already provided one.
     fn or_entry(&mut self, volume: VolumeId, entry: MapEntry) {
         if self.is_nothing() {
             *self = Self::Entry(volume, entry);
@@ -57,7 +57,7 @@ impl Shown {
     }
 }
 
-/// What keeps a try from being the last one.
+/// Why an attempt did not succeed.
 enum Stop {
     Missing(Vec<Missing>),
     Failed(StoreError),
@@ -71,7 +71,7 @@ struct Attempt<'t, S> {
 }
 
 impl<S: TableStorage> Tree<S> {
-    /// Tries until all is there.
+    /// Retries until all needed data is in memory.
     async fn attempt<T>(
         &self,
         mut attempt: impl FnMut(&State, &Attempt<'_, S>) -> Result<T, Stop>,
@@ -88,7 +88,7 @@ impl<S: TableStorage> Tree<S> {
         }
     }
 
-    /// What is shown of each of some blocks, up to the first one that can't be looked up; and why that is.
+    /// Looks up a range of blocks, stopping at the first that cannot be looked up. Also returns that block's error.
     pub(super) async fn show(
         &self,
         lineage: &Lineage,
@@ -103,7 +103,7 @@ impl<S: TableStorage> Tree<S> {
         .await
     }
 
-    /// As [`Map::look_up`](super::super::Map::look_up) says.
+    /// Implements [`Map::look_up`](super::super::Map::look_up).
     pub(super) async fn look_up(
         &self,
         lineage: &Lineage,
@@ -127,7 +127,7 @@ impl<S: TableStorage> Tree<S> {
         error.map_or(Ok(()), Err)
     }
 
-    /// As [`Map::look_up_version`](super::super::Map::look_up_version) says.
+    /// Implements [`Map::look_up_version`](super::super::Map::look_up_version).
     pub(super) async fn look_up_version(
         &self,
         (volume, address): Key,
@@ -140,7 +140,7 @@ impl<S: TableStorage> Tree<S> {
         .await
     }
 
-    /// The entry that follows the one of a version.
+    /// The version of the block's entry that follows `version`.
     pub(super) async fn next_version(
         &self,
         key: Key,
@@ -153,7 +153,7 @@ impl<S: TableStorage> Tree<S> {
         .await
     }
 
-    /// As [`Map::run_from`](super::super::Map::run_from) says.
+    /// Implements [`Map::run_from`](super::super::Map::run_from).
     pub(super) async fn run_from(
         &self,
         lineage: &Lineage,
@@ -173,8 +173,8 @@ impl<S: TableStorage> Tree<S> {
         .await
     }
 
-    /// As [`Map::changed_since`](super::super::Map::changed_since) says. Tables that have nothing but what is
-    /// covered are read only where others have more.
+    /// Implements [`Map::changed_since`](super::super::Map::changed_since). A table that `since` covers entirely is
+    /// read only where other tables have changes.
     pub(super) async fn changed_since(
         &self,
         volume: VolumeId,
@@ -187,7 +187,7 @@ impl<S: TableStorage> Tree<S> {
             .await
     }
 
-    /// As [`Map::history_since`](super::super::Map::history_since) says.
+    /// Implements [`Map::history_since`](super::super::Map::history_since).
     pub(super) async fn history_since(
         &self,
         (volume, from): Key,
@@ -211,7 +211,7 @@ impl<S: TableStorage> Tree<S> {
         .await
     }
 
-    /// As [`Map::entries_in`](super::super::Map::entries_in) says: reads the whole map.
+    /// Implements [`Map::entries_in`](super::super::Map::entries_in). It reads the whole map.
     pub(super) async fn entries_in(
         &self,
         segment: SegmentIndex,
@@ -235,12 +235,13 @@ impl<S: TableStorage> Tree<S> {
         Ok(inside)
     }
 
-    /// Every entry with data from a block on, in a bounded part of the map, and where to go on: for audits.
+    /// For audits: the entries with data in a bounded part of the map starting at `from`, and the key at which to
+    /// continue.
     pub(super) async fn data_entries(&self, from: Key) -> Result<DataEntries, StoreError> {
         self.attempt(|state, attempt| attempt.data_entries(state, from)).await
     }
 
-    /// Finds out of blocks which of them have space.
+    /// Looks up which of these blocks are allocated, and caches the result.
     pub(super) async fn learn_space(&self, (volume, address): Key, count: u64) -> Result<(), StoreError> {
         let lineage = Lineage::newest(volume);
         let limit = self.state.borrow().options.mixed_regions;
@@ -271,7 +272,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         }
     }
 
-    /// Whether what is missing was tried in vain: then these blocks can't be looked up.
+    /// Requests a read of `missing`, or fails the lookup if that read has already failed.
     fn stop(&self, missing: Missing, (volume, address): Key) -> Stop {
         match self.bad.get(&key_of(&missing)) {
             None => Stop::Missing(vec![missing]),
@@ -280,7 +281,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         }
     }
 
-    /// For each block, what the first view shows that knows it.
+    /// For each block, the entry from the first view that has one.
     fn shown(&self, state: &State, lineage: &Lineage, blocks: Range<u64>) -> Result<Vec<Shown>, Stop> {
         let mut all: Vec<Shown> = blocks.clone().map(|_| Shown::Nothing).collect();
         for View { volume, at } in lineage.views() {
@@ -307,7 +308,8 @@ impl<S: TableStorage> Attempt<'_, S> {
         Ok(all)
     }
 
-    /// The same where a part of the map can't be read: block by block, up to the first one that needs that part.
+    /// The fallback if part of the map is unreadable: looks up block by block, up to the first one that needs that
+    /// part.
     fn shown_until_error(
         &self,
         state: &State,
@@ -331,7 +333,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         Ok(entries)
     }
 
-    /// Gives the wanted entries of each of some blocks that has any, as [`Gathering::resolve`] does.
+    /// Calls `found` with the wanted entries of each block that has any, as [`Gathering::resolve`] does.
     fn gather(
         &self,
         state: &State,
@@ -361,7 +363,7 @@ impl<S: TableStorage> Attempt<'_, S> {
                 && blocks.end == blocks.start + 1
                 && !missing.is_empty()
             {
-                break; // as a rule what is newest decides, and nothing else has to be read
+                break; // the newest source usually decides, so nothing else has to be read
             }
         }
         if let Some(bad) = missing.iter().find(|missing| self.bad.contains_key(&key_of(missing))) {
@@ -373,7 +375,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         Ok(gathering.resolve(&volume_state.history, found))
     }
 
-    /// Gives the rows of a table that are about some blocks. Returns what has to be read for them to be all.
+    /// Calls `found` for the rows of a table that overlap `blocks`. Returns the reads needed to get all of them.
     fn rows_in(
         &self,
         table: &Rc<Table>,
@@ -401,8 +403,8 @@ impl<S: TableStorage> Attempt<'_, S> {
         missing
     }
 
-    /// A sweep over all that is said from a key on, of each memtable about so many rows, and the key before which
-    /// that is all.
+    /// A sweep over all records starting at a key, with about `memtable_rows` rows of each memtable. Also returns the
+    /// key before which it is complete.
     fn sweep(
         &self,
         state: &State,
@@ -435,8 +437,8 @@ impl<S: TableStorage> Attempt<'_, S> {
         (Sweep::new(sources), until)
     }
 
-    /// How many blocks from one on are alike in a view of one volume, and whether they are allocated; none where it
-    /// does not know them.
+    /// How many blocks starting at `address` have the same allocation state in a view of one volume, and that state;
+    /// `None` if the view has no entries for them.
     fn alike(&self, state: &State, view: View, address: u64) -> Result<(u64, Option<bool>), Stop> {
         let from = (view.volume, address);
         let Some(volume_state) = state.volumes.get(&view.volume) else {
@@ -451,7 +453,7 @@ impl<S: TableStorage> Attempt<'_, S> {
             let has_more = match sweep.step(&self.pins, &mut group) {
                 Ok(has_more) => has_more && group.volume == view.volume && group.start < until,
                 Err(missing) if end == address => return Err(self.stop(missing, from)),
-                // Nobody may want to know more than this.
+                // The caller may not need more than this.
                 Err(_) => break,
             };
             let start = if has_more { group.start } else { until };
@@ -506,7 +508,7 @@ impl<S: TableStorage> Attempt<'_, S> {
                 continue;
             }
             address = group.start.max(address);
-            // Beginning a sweep costs as much as going on for a while, and where one block has changed its neighbours often have.
+            // Starting a sweep costs as much as continuing one for a while, and changed blocks tend to be clustered.
             let end = group.end.max(address.saturating_add(BLOCKS_A_SWEEP));
             let rows =
                 usize::try_from(end - address).map_or(ROWS_A_MEMTABLE, |blocks| blocks.min(ROWS_A_MEMTABLE));
@@ -584,7 +586,7 @@ fn behind(until: Key, volume: VolumeId) -> u64 {
     if until.0 == volume { until.1 } else { u64::MAX }
 }
 
-/// Adds blocks of one version, joined with those before where they go on. Whether there was room.
+/// Adds blocks of one version, extending the previous run if they continue it. Returns whether they fit within `limit`.
 fn push_run(changes: &mut Changes, (first, last): (u64, u64), entry: &Statement, limit: usize) -> bool {
     let is_mapped = entry.is_mapped();
     if !changes.push(BlockAddress(first), entry.version, is_mapped, limit) {
@@ -603,15 +605,15 @@ fn key_of(missing: &Missing) -> (TableId, Option<u32>) {
     }
 }
 
-/// Tables of a run that one call goes through.
+/// Maximum tables of a run that one call scans.
 const TABLES_A_RUN: usize = 64;
 const ROWS_A_MEMTABLE: usize = 1024;
-/// That one look at the allocation goes through, and takes of each memtable: runs may be single blocks.
+/// Rows that one allocation query scans and takes from each memtable. It is small because runs may be single blocks.
 const ROWS_A_LOOK: usize = 64;
-/// Blocks that are looked at together behind one that may have changed.
+/// Blocks that are examined together, starting at one that may have changed.
 const BLOCKS_A_SWEEP: u64 = 64;
-/// Blocks of which all entries are gathered together: each may have thousands.
+/// Blocks whose full histories are gathered together. Each may have thousands of entries.
 const HISTORIES_AT_A_TIME: u64 = 8;
 const ROWS_A_CALL: usize = 2048;
-/// Rows without news that one look for changes goes through.
+/// Maximum unchanged rows that one query for changes skips.
 const ROWS_PASSED: usize = 8192;

@@ -1,9 +1,8 @@
-//! The manifest: what a checkpoint keeps of the tree, in records.
+//! The manifest: the records that a checkpoint stores for the LSM tree.
 //!
-//! It has the volumes with their snapshots and what is known of their space, the runs with their tables, and
-//! the merges that are under way, up to where. What memtables have is not in it: replay begins behind the statements of the tables, at the place in the
-//! log where the oldest memtable began that was not in a table yet. Statements that are in tables may come again:
-//! that changes nothing.
+//! It lists the volumes with their snapshots and known allocation, the runs with their tables, and the merges in
+//! progress with their positions. It does not include the memtables: replay starts at the log position where the oldest
+//! unflushed memtable began. Replay may repeat log records that are already in tables, which changes nothing.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -35,12 +34,12 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
         let mut bytes = vec![TAG_TREE, VOLUME];
         bytes.put_u32(volume.0);
         put_version(&mut bytes, known.history.newest);
-        bytes.put_u32(0); // not used any more
+        bytes.put_u32(0); // unused
         bytes.put_u64(known.in_tables);
         bytes.put_u32(known.history.snapshots.len() as u32);
         for snapshot in &known.history.snapshots {
             put_version(&mut bytes, *snapshot);
-            bytes.put_u32(0); // not used any more
+            bytes.put_u32(0); // unused
             bytes.put_u32(ALIVE);
         }
         records.push(bytes);
@@ -73,7 +72,7 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
     records
 }
 
-/// Takes a record behind its tag. Whether it makes sense.
+/// Loads a record after its tag. Returns whether it is valid.
 pub(super) fn load(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
     match reader.u8()? {
         HEAD => load_head(state, reader),
@@ -172,8 +171,8 @@ const VOLUME: u8 = 2;
 const RUN: u8 = 3;
 const TABLE: u8 = 4;
 const SPACE: u8 = 5;
-/// What earlier releases did not say of snapshots that had gone.
+/// Marks a snapshot as existing. Earlier releases also list deleted snapshots, with other values.
 const ALIVE: u32 = u32::MAX;
 const REGIONS_A_RECORD: usize = 1024;
-/// Of the largest volume.
+/// The number of regions in the largest volume.
 const MOST_REGIONS: u64 = 1 << 36;

@@ -1,4 +1,4 @@
-//! The statements of the log that are in no table yet.
+//! The memtable: the log records that have not been flushed to an SSTable yet.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,37 +13,38 @@ use super::extents::Extents;
 use super::sorted_rows::SortedRows;
 use super::statement::{END_OF_KEYS, History, Key, Resolved, Row, Statement, resolve};
 
-/// Statements by block, and of one block in log order.
+/// Log records sorted by block, and within a block in log order.
 #[derive(Default)]
 pub(super) struct Memtable {
     points: SortedRows,
-    /// Of most blocks it says without a search that there is no such row.
+    /// A filter that rules out most absent blocks without a search.
     present: Presence,
-    /// Older than the rows about their blocks: so those, which are resolved as they come, are neighbours in the log.
+    /// Always older than the rows for their blocks. Those rows, which are resolved on insertion, are therefore adjacent
+    /// in log order.
     extents: Extents,
-    /// Holes over several blocks, with the block behind the last, in classes of alike lengths, so that those that
-    /// reach a block are found in a bounded part of each.
+    /// Multi-block holes (range tombstones) with their exclusive ends. They are grouped by length, so that finding
+    /// those that cover a block takes a bounded scan of each class.
     ranges: [BTreeMap<MemoryKey, (u64, Statement)>; LENGTH_CLASSES],
     range_count: usize,
     next_serial: u32,
     oldest: BTreeMap<VolumeId, Version>,
 }
 
-/// Volume, address, and which statement of this table.
+/// Volume, address, and the record's serial number in this memtable.
 type MemoryKey = (VolumeId, u64, u32);
 
 impl Memtable {
-    /// Statements in it.
+    /// The number of records.
     pub(super) fn len(&self) -> usize {
         self.points.len() + self.range_count + self.extents.blocks()
     }
 
-    /// The memory that it takes, in statements about single blocks.
+    /// Its memory use, in units of single-block records.
     pub(super) fn weight(&self) -> usize {
         self.points.len() + self.range_count + self.extents.weight()
     }
 
-    /// Takes a statement about one block; what is left of those before is in `found`.
+    /// Inserts a record for one block. `found` gets the result of resolving it with the earlier ones.
     #[inline]
     pub(super) fn insert(&mut self, row: Row, history: &History, found: &mut Resolved) {
         let order = self.note(row.volume, row.statement.version);
@@ -60,13 +61,13 @@ impl Memtable {
         (is_first || mutant::is(Mutant::ExtentBetweenRows)) && self.extents.has_place_for(volume, blocks)
     }
 
-    /// Takes such an extent; `counts` is that of each of its statements.
+    /// Inserts such an extent. `counts` applies to each of its records.
     pub(super) fn insert_extent(&mut self, first: Key, extent: MapExtent, counts: bool) {
         let order = self.note(first.0, extent.version);
         self.extents.insert(first, extent, order, counts);
     }
 
-    /// Takes a hole over several blocks, in the place of the last one over the same blocks where no snapshot shows that.
+    /// Inserts a multi-block hole. It replaces the last hole over the same blocks if no snapshot shows that one.
     pub(super) fn insert_range(&mut self, row: Row, history: &History) {
         let serial = self.note(row.volume, row.statement.version);
         let ranges = &mut self.ranges[length_class(row.end - row.start)];
@@ -82,14 +83,14 @@ impl Memtable {
         ranges.insert((row.volume, row.start, serial), (row.end, row.statement));
     }
 
-    /// Gives all rows about some blocks; `order` says which came first.
+    /// Calls `found` for all rows that overlap `blocks`. Their `order` gives the log order.
     pub(super) fn rows_about(&self, volume: VolumeId, blocks: &Range<u64>, mut found: impl FnMut(Row)) {
         let end = (volume, blocks.end, 0);
         if self.extents.blocks() > 0 {
             let rows = self.extents.from((volume, blocks.start));
             rows.take_while(|row| row.key() < (volume, blocks.end)).for_each(&mut found);
         }
-        // Of many blocks a search tells sooner.
+        // For many blocks, a search is faster than the filter.
         if blocks.end - blocks.start > 64
             || blocks.clone().any(|address| self.present.may_have(volume, address))
         {
@@ -103,7 +104,7 @@ impl Memtable {
         }
     }
 
-    /// Holes that begin at or before a block, and reach it.
+    /// The holes that cover a block.
     fn reaching(&self, volume: VolumeId, address: u64) -> impl Iterator<Item = Row> {
         self.ranges.iter().enumerate().flat_map(move |(class, ranges)| {
             let from = address.saturating_sub(longest_of(class));
@@ -112,8 +113,8 @@ impl Memtable {
         })
     }
 
-    /// About `limit` rows from a block on, in the order of their first blocks and of the log, those that reach it
-    /// cut there; and the key before which they are all that there are.
+    /// About `limit` rows starting at a key, sorted by first block and then in log order. Holes that start earlier are
+    /// clipped to that key. Also returns the key before which the rows are complete.
     pub(super) fn rows_from(&self, from: Key, limit: usize) -> (Vec<Row>, Key) {
         let (volume, address) = from;
         let (mut rows, until) = self.rows_beginning(from, limit);
@@ -123,7 +124,7 @@ impl Memtable {
         (rows, until)
     }
 
-    /// The same without those that begin before.
+    /// Like `rows_from`, but without the holes that start earlier.
     pub(super) fn rows_beginning(&self, from: Key, limit: usize) -> (Vec<Row>, Key) {
         let mut rows = Vec::with_capacity(limit.min(self.len()));
         let mut until = take_some(self.extents.from(from), limit, &mut rows);
@@ -147,12 +148,12 @@ impl Memtable {
         self.oldest.get(&volume).copied()
     }
 
-    /// The volumes that it knows of.
+    /// The volumes that it has records for.
     pub(super) fn volumes(&self) -> impl Iterator<Item = VolumeId> {
         self.oldest.keys().copied()
     }
 
-    /// Takes note of a statement; which one of this table it is.
+    /// Accounts for a new record, and returns its serial number.
     #[inline]
     fn note(&mut self, volume: VolumeId, version: Version) -> u32 {
         let oldest = self.oldest.entry(volume).or_insert(version);
@@ -161,14 +162,14 @@ impl Memtable {
         self.next_serial
     }
 
-    /// Every place that it refers to, as so many rows from one on.
+    /// Every location that it references, as a first location and a row count.
     pub(super) fn places(&self) -> impl Iterator<Item = (Place, u32)> {
         let copied = self.extents.places().filter(|_| !mutant::is(Mutant::ExtentsCountedInCheckpoint));
         self.points.from((VolumeId(0), 0)).filter_map(|row| Some((row.statement.place()?, 1))).chain(copied)
     }
 }
 
-/// One bit for each of the numbers to which blocks are scattered: eight times as many as a memtable has statements.
+/// A hashed bitmap of the blocks that have rows. It has eight times as many bits as a memtable has records.
 #[derive(Default)]
 struct Presence(Vec<u64>);
 
@@ -186,14 +187,14 @@ impl Presence {
         self.0.get(bit / 64).is_some_and(|word| word >> (bit % 64) & 1 == 1)
     }
 
-    /// Neighbours have bits of one word.
+    /// Adjacent blocks map to the same word.
     fn bit(volume: VolumeId, address: u64) -> usize {
         let key = (address / 64) ^ u64::from(volume.0).rotate_right(16);
         ((key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - PRESENCE_BITS)) ^ (address % 64)) as usize
     }
 }
 
-/// What is left of some rows about one block, each where the last of its kind stood in the log.
+/// Resolves rows of one block. Each survivor takes the log position of the last row with its version and kind.
 fn kept_of(rows: &[Row], history: &History, found: &mut Resolved) -> Vec<Row> {
     resolve(&mut Vec::from_iter(rows.iter().map(|row| row.statement)), history, false, found);
     let mut rows = rows.to_vec();
@@ -208,8 +209,8 @@ fn kept_of(rows: &[Row], history: &History, found: &mut Resolved) -> Vec<Row> {
     kept
 }
 
-/// Takes so many rows, and all others of the last one's block, however many: whoever goes on gets further. Where the next
-/// one begins.
+/// Takes `limit` rows, plus all remaining rows of the last block so that the caller always makes progress. Returns the
+/// key of the next row.
 fn take_some(mut next: impl Iterator<Item = Row>, limit: usize, rows: &mut Vec<Row>) -> Key {
     next.by_ref().take(limit).for_each(|row| rows.push(row));
     for row in next {
@@ -225,7 +226,7 @@ fn hole_row(((volume, start, order), (end, statement)): (&MemoryKey, &(u64, Stat
     Row { volume: *volume, start: *start, end: *end, order: *order, statement: *statement }
 }
 
-/// Lengths of one class differ by less than sixteen times.
+/// Lengths in one class differ by less than a factor of sixteen.
 fn length_class(length: u64) -> usize {
     (super::super::bits::width_of(length) as usize / 4).min(LENGTH_CLASSES - 1)
 }
@@ -234,8 +235,8 @@ fn longest_of(class: usize) -> u64 {
     if class + 1 == LENGTH_CLASSES { u64::MAX } else { (1 << (4 * class + 4)) - 1 }
 }
 
-/// How many of a block's last statements are resolved when one comes; the flush sees all. In a retention window a block that is written
-/// all the time has thousands.
+/// How many of a block's latest records are resolved on insertion. The flush resolves all of them. Within a retention
+/// window, a frequently written block has thousands.
 const RESOLVED_TOGETHER: usize = 4;
 const LENGTH_CLASSES: usize = 13;
 const PRESENCE_BITS: u32 = 21;

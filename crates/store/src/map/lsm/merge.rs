@@ -1,12 +1,14 @@
-//! Flushes and merges: memtables become runs, runs become fewer.
+//! Flushes and merges (compaction): a flush turns a memtable into a run, and a merge combines runs.
 //!
-//! Levels above the bottom are tiered: so many runs of one make one of the next. The bottom is one run, and what
-//! stands above it is merged into it when that is a certain part of it, or too many runs: docs/map.md has the
-//! arithmetic. A merge goes by in turns. Each makes one table of what its inputs have next, and puts it in
-//! their place, with the key up to which that is done; so a merge can stop between any two turns, goes on after a
-//! restart where the manifest says, needs room for one table only, and gives its inputs' tables back one by one.
+//! The levels above the bottom are tiered: a fixed number of runs on one level merge into one run on the next. The
+//! bottom is a single run. The runs above are merged into it when they reach a fraction of its size or become too many;
+//! docs/map.md has the arithmetic.
 //!
-//! Invariant: a run is merged only with those right beside it, so that log order is the order of the runs.
+//! A merge proceeds in steps. Each step writes one table from the next keys of the inputs, installs it in their place,
+//! and records the key reached. A merge can therefore stop between any two steps, resumes from the manifest after a
+//! restart, needs space for only one table, and frees its input tables one by one.
+//!
+//! Invariant: a run is merged only with adjacent runs, so the order of the runs is log order.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,16 +29,16 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store_api::StoreError;
 
-/// What a turn did.
+/// The result of a flush or of one merge step.
 #[derive(Debug, Default)]
 pub struct Turn {
-    /// Places that the map does not refer to any more.
+    /// Locations that the map no longer references.
     pub lost: Vec<Place>,
     /// Blocks that were written.
     pub written_blocks: u64,
 }
 
-/// A table that was made, or several, of what comes before `until`.
+/// The tables that were written for the keys before `until`.
 struct Made {
     tables: Vec<Rc<Table>>,
     until: Key,
@@ -46,20 +48,20 @@ struct Made {
     forgot_holes: bool,
 }
 
-/// What a merge goes by while it runs.
+/// The inputs that decide what a merge may drop.
 struct Rules<'a, F> {
     histories: BTreeMap<VolumeId, Option<History>>,
-    /// There is nothing older elsewhere.
+    /// No older records exist outside the inputs.
     is_all: bool,
     has_presence: bool,
-    /// The oldest version in what is newer than the inputs.
+    /// Per volume, the oldest version in the memtables and runs that are newer than the inputs.
     oldest_above: BTreeMap<VolumeId, Version>,
     may_forget: &'a F,
     state: &'a RefCell<State>,
 }
 
 impl<F: Fn(VolumeId, Version) -> bool> Rules<'_, F> {
-    /// The volume's snapshots when the merge began with it; none when it is no more.
+    /// The volume's snapshots as of when the merge reached it; `None` if the volume was deleted.
     fn history(&mut self, volume: VolumeId) -> Option<&History> {
         let found = self.histories.entry(volume).or_insert_with(|| {
             let state = self.state.borrow();
@@ -70,7 +72,7 @@ impl<F: Fn(VolumeId, Version) -> bool> Rules<'_, F> {
         found.as_ref()
     }
 
-    /// Whether nothing can come to light again that is behind a hole.
+    /// Whether a hole can be purged, because no data that it hides can reappear.
     fn may_forget(&self, volume: VolumeId, hole: Version) -> bool {
         self.is_all
             && !self.state.borrow().was_overtaken
@@ -101,7 +103,7 @@ pub(super) async fn flush<S: TableStorage>(
     let mut state = state.borrow_mut();
     let is_there = state.frozen.front().is_some_and(|front| Rc::ptr_eq(front, &memtable));
     if !is_there || state.runs.is_empty() != is_all {
-        return Ok(Some(discard(made))); // another flush was quicker
+        return Ok(Some(discard(made))); // another flush finished first
     }
     state.frozen.pop_front();
     let turn = install_flush(&mut state, &memtable, made);
@@ -132,12 +134,12 @@ fn install_flush(state: &mut State, memtable: &Memtable, made: Made) -> Turn {
     Turn { lost: made.lost, written_blocks: made.written_blocks }
 }
 
-/// What was made is not wanted.
+/// Abandons the output of a step.
 fn discard(made: Made) -> Turn {
     Turn { lost: Vec::new(), written_blocks: made.written_blocks }
 }
 
-/// Does the next turn of a merge, if there is anything to merge.
+/// Runs the next merge step, if there is anything to merge.
 pub(super) async fn merge<S: TableStorage>(
     storage: &S,
     state: &RefCell<State>,
@@ -178,7 +180,7 @@ pub(super) async fn merge<S: TableStorage>(
     Ok(Some(turn))
 }
 
-/// The oldest versions that are newer in the log than a merge's inputs.
+/// Per volume, the oldest version among the records that are later in the log than a merge's inputs.
 fn oldest_above(state: &State, job: &Job) -> BTreeMap<VolumeId, Version> {
     let mut oldest: BTreeMap<VolumeId, Version> = BTreeMap::new();
     let mut note = |volume: VolumeId, version: Version| {
@@ -227,7 +229,7 @@ fn install_merge(state: &mut State, job: &Job, made: Made) -> Turn {
     Turn { lost: made.lost, written_blocks: made.written_blocks }
 }
 
-/// Of dropped volumes of which nothing is left nothing has to be known.
+/// Forgets the deleted volumes that have no records left.
 fn forget_dropped(state: &mut State) {
     let dropped = std::mem::take(&mut state.dropped);
     let is_left = |volume: &VolumeId| {
@@ -242,7 +244,7 @@ fn forget_dropped(state: &mut State) {
     state.dropped = left;
 }
 
-/// Begins what is due.
+/// Starts the merges that are due.
 pub(super) fn begin(state: &mut State) {
     let free = |state: &State, run: &Run| {
         !state.jobs.iter().any(|job| job.output == run.number || job.inputs.contains(&run.number))
@@ -255,7 +257,7 @@ pub(super) fn begin(state: &mut State) {
         if here.len() < due.min(state.options.tier_runs) {
             continue;
         }
-        // All that is older, down to the bottom, if nothing of it is being merged.
+        // All older runs down to the bottom. They can be merged if none of them is being merged already.
         let newest = here.last().copied().unwrap_or(0);
         let older: Vec<&Run> = {
             let end = state.runs.iter().position(|run| run.number == newest).map_or(0, |index| index + 1);
@@ -291,7 +293,7 @@ fn start(state: &mut State, inputs: Vec<u64>, level: u8) {
     state.jobs.push(Job { inputs, output: number });
 }
 
-/// Merges everything into one run, unless something is being merged: to count exactly. Whether it could.
+/// Starts merging all runs into one, which makes the counts exact. Returns false if a merge is already in progress.
 pub(super) fn begin_all(state: &mut State) -> bool {
     if !state.jobs.is_empty() {
         return false;
@@ -303,7 +305,7 @@ pub(super) fn begin_all(state: &mut State) -> bool {
     true
 }
 
-/// The merge at the least level first: it is the shortest.
+/// Picks the merge at the lowest level, because it is the shortest.
 fn next_job(state: &State) -> Option<Job> {
     let level = |job: &&Job| state.run(job.output).map_or(BOTTOM, |run| run.level);
     state.jobs.iter().min_by_key(level).cloned()
@@ -316,7 +318,7 @@ fn note_indexes(state: &State, cache: &Rc<RefCell<Cache>>) {
     }
 }
 
-/// Makes tables of what a sweep gives: one of `limit` blocks, or as many as it takes when there is no limit.
+/// Writes tables from a sweep: one table of `limit` blocks, or as many as needed if there is no limit.
 async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
     storage: &S,
     sweep: &mut Sweep,
@@ -354,7 +356,7 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
             }
         }
         steps += 1 + take_plain(sweep, group.volume, rules, (&mut builder, whole), &mut made);
-        // A flush has nothing to keep up with as long as there is room in memory.
+        // A flush is not urgent while the memtables have space left.
         let is_leisurely =
             || limit == u64::MAX && rules.state.borrow().memtables_worth() < TreeOptions::PRESSING_MEMTABLES;
         let ready = builder.ready.len();
@@ -381,7 +383,7 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
     Ok(made)
 }
 
-/// Takes what is left of what was said of some blocks.
+/// Resolves the records of a group of blocks, and adds the survivors to the table.
 fn take<F: Fn(VolumeId, Version) -> bool>(
     group: &mut Group,
     found: &mut Resolved,
@@ -413,7 +415,8 @@ fn take<F: Fn(VolumeId, Version) -> bool>(
     }
 }
 
-/// Takes the next rows of a volume that stay as they are, while the table has fewer blocks than `whole`. How many.
+/// Copies the next rows of a volume that need no resolving, while the table has fewer than `whole` blocks. Returns
+/// their number.
 fn take_plain<F: Fn(VolumeId, Version) -> bool>(
     sweep: &mut Sweep,
     volume: VolumeId,
@@ -457,7 +460,7 @@ async fn append<S: TableStorage>(
     storage.append(builder.id(), blocks).await
 }
 
-/// A table that is being written: given up when the turn is.
+/// A table that is being written. It is abandoned if the step is.
 struct Unfinished<'a, S: TableStorage> {
     storage: &'a S,
     table: Option<TableId>,
@@ -485,7 +488,7 @@ async fn complete<S: TableStorage>(
     Ok(())
 }
 
-/// A merge can't go on over what can't be read: its inputs stay, and lookups say which blocks are concerned.
+/// A merge cannot continue past unreadable data. Its inputs stay, and lookups report the affected blocks.
 fn unreadable(unreadable: Unreadable) -> StoreError {
     match unreadable.error {
         Some(StoreError::Offline) => StoreError::Offline,
@@ -495,11 +498,11 @@ fn unreadable(unreadable: Unreadable) -> StoreError {
 
 /// A table whose index has not been counted yet.
 const NEW: u64 = u64::MAX;
-/// Bytes that are appended at a time; the storage may give others their turn then.
+/// Bytes appended at a time. The storage may yield to other tasks after each append.
 const APPEND_BYTES: usize = 16 * BLOCK_SIZE;
-/// The same where hosts come first: rows of copies are some thousand to a block.
+/// Bytes appended at a time when host I/O has priority. A block holds about a thousand rows of a copy.
 const LEISURELY_BYTES: usize = 2 * BLOCK_SIZE;
-/// Blocks of the map that a turn looks at for each block of its table, most of the time in vain.
+/// Maximum keys that a step scans per block of its table. This ends a step that drops most of its input.
 const STEPS_A_BLOCK: u64 = 4096;
-/// Places that a turn gives up at most, as when a volume was dropped: they are counted off in one go.
+/// Maximum locations that a step releases, for example after a volume was deleted. They are processed without yielding.
 const MOST_LOST: usize = 1 << 20;

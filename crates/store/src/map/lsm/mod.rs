@@ -1,16 +1,16 @@
-//! The map as a log-structured merge tree of bounded memory.
+//! The map as a log-structured merge (LSM) tree with bounded memory.
 //!
-//! Statements of the log go to a memtable unseen what they replace ([`statement`] says how that is made good), full
-//! memtables become sorted runs of tables ([`table`]), and runs are merged ([`merge`]). Lookups read what they need
-//! ([`lookup`]). docs/map.md has the design, what it costs and what is not there yet.
+//! Log records go to a memtable as blind writes, without a lookup of what they replace; [`statement`] resolves them
+//! later. Full memtables are flushed to sorted runs of SSTables ([`table`]), and compaction merges the runs
+//! ([`merge`]). Lookups read only what they need ([`lookup`]). A hole is a tombstone. docs/map.md has the design, its
+//! costs and its limitations.
 //!
-//! What differs from the map in memory, as [`super::Map`] allows:
-//! - Places that are not referenced any more are told by flushes and merges, not when they are replaced.
-//! - Blocks of a volume are counted too high until merges have seen that what was written was there before
-//!   (account.md).
-//! - A hole is known where nothing was before, too.
+//! Differences from the in-memory map, all of which [`super::Map`] allows:
+//! - Dead locations are reported by flushes and merges, not when they are overwritten.
+//! - A volume's block count is too high until merges have found which writes were overwrites (account.md).
+//! - A hole is recorded even where there was no data.
 //!
-//! # What counts as space
+//! # Space accounting
 #![doc = include_str!("account.md")]
 
 mod block;
@@ -53,14 +53,14 @@ pub use storage::{TableId, TableStorage};
 use tree::State;
 pub use tree::TreeOptions;
 
-/// The map of all volumes, in tables.
+/// The map of all volumes, stored in SSTables.
 pub struct LsmMap<S> {
     tree: Rc<Tree<S>>,
-    /// The records of the save that is under way.
+    /// The records of the save in progress.
     saving: Vec<Vec<u8>>,
 }
 
-/// What only a merge of all gives back.
+/// Deletions whose space only a full compaction reclaims.
 #[derive(Debug)]
 pub struct GivenUp {
     has_dropped: bool,
@@ -68,27 +68,27 @@ pub struct GivenUp {
     unmapped_alone: u64,
 }
 
-/// Entries with data, and where to go on.
+/// Entries with data, and the key at which to continue.
 pub type DataEntries = (Vec<(VolumeId, BlockAddress, MapEntry)>, Option<(VolumeId, u64)>);
 
-/// Bytes of memory, by what they are for; and what is on disk.
+/// The tree's memory use by purpose, and its size on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TreeUsage {
-    /// Statements in memtables.
+    /// Records in memtables.
     pub memory_statements: usize,
     /// Cached blocks.
     pub cache_bytes: usize,
     /// Indexes.
     pub index_bytes: usize,
-    /// What is known of blocks that have space.
+    /// The cache of which blocks are allocated.
     pub space_bytes: usize,
-    /// Runs and tables.
+    /// The number of runs.
     pub runs: usize,
-    /// See above.
+    /// The number of tables.
     pub tables: usize,
-    /// Blocks of all tables, and rows in them.
+    /// Blocks in all tables.
     pub table_blocks: u64,
-    /// See above.
+    /// Rows in all tables.
     pub rows: u64,
     /// Reads of data blocks so far.
     pub block_reads: u64,
@@ -97,8 +97,8 @@ pub struct TreeUsage {
 }
 
 impl<S: TableStorage> LsmMap<S> {
-    /// A blank map; [`Map::load`] gives it what was saved. Before tables are written, [`Self::number_tables_from`] has
-    /// to say from which number on none was ever given.
+    /// An empty map; [`Map::load`] restores a saved one. Before any table is written, call [`Self::number_tables_from`]
+    /// with a number from which on none has ever been used.
     #[must_use]
     pub fn new(storage: S, options: TreeOptions) -> Self {
         let cache = Rc::new(RefCell::new(Cache::new(options.cache_bytes, options.index_bytes)));
@@ -106,42 +106,44 @@ impl<S: TableStorage> LsmMap<S> {
         Self { tree: Rc::new(Tree { storage, state: RefCell::new(state), cache }), saving: Vec::new() }
     }
 
-    /// What is in memory, in memtables' worths: at one and more it is time to flush.
+    /// The records in memory, in units of full memtables. At one or more, a flush is due.
     #[must_use]
     pub fn memtables(&self) -> usize {
         self.tree.state.borrow().memtables_worth()
     }
 
-    /// Runs that no merge has met, in the number of them that is merged together: at some of it merges are behind.
+    /// The number of level 0 runs, in units of the number that is merged together. A higher value means that compaction
+    /// is behind.
     #[must_use]
     pub fn merges_behind(&self) -> usize {
         let state = self.tree.state.borrow();
         state.runs.iter().filter(|run| run.level == 0).count() / state.options.tier_runs
     }
 
-    /// Whether a merge is under way or due.
+    /// Whether a merge is in progress or due.
     #[must_use]
     pub fn has_merges(&self) -> bool {
         merge::begin(&mut self.tree.state.borrow_mut());
         !self.tree.state.borrow().jobs.is_empty()
     }
 
-    /// Numbers of tables are from now on at least this.
+    /// Makes all future table numbers at least `first`.
     pub fn number_tables_from(&self, first: TableId) {
         let mut state = self.tree.state.borrow_mut();
         state.next_table = state.next_table.max(first.0);
     }
 
-    /// What keeps the tables.
+    /// The storage of the tables.
     #[must_use]
     pub fn storage(&self) -> &S {
         &self.tree.storage
     }
 
-    /// Every entry with data from a block on, in a bounded part of the map, and where to go on: for audits.
+    /// For audits: the entries with data in a bounded part of the map starting at `from`, and the key at which to
+    /// continue.
     ///
     /// # Errors
-    /// Those of lookups.
+    /// The same as for lookups.
     pub fn data_entries(
         &self,
         from: (VolumeId, u64),
@@ -150,7 +152,7 @@ impl<S: TableStorage> LsmMap<S> {
         async move { tree.data_entries(from).await }
     }
 
-    /// What [`Map::look_up`] finds, with extents as they are; nothing where it ends in an error.
+    /// Like [`Map::look_up`], but keeps extents whole, and returns no partial result on an error.
     pub(crate) fn show(
         &self,
         lineage: &Lineage,
@@ -164,27 +166,26 @@ impl<S: TableStorage> LsmMap<S> {
         }
     }
 
-    /// The memtable takes nothing more. Once [`Self::flush`] has said that there is nothing to flush, all statements
-    /// so far are in tables.
+    /// Freezes the active memtable. Once [`Self::flush`] has nothing left to flush, all records so far are in tables.
     pub fn freeze(&self) {
         self.tree.state.borrow_mut().freeze();
     }
 
-    /// Writes the oldest memtable that takes nothing more to a run. None when there is none.
+    /// Writes the oldest frozen memtable to a run. Returns `None` if there is none.
     ///
     /// # Errors
-    /// What the storage says; nothing has changed then.
+    /// The storage's error. Nothing has changed in that case.
     pub fn flush(&self) -> impl Future<Output = Result<Option<Turn>, StoreError>> + use<S> {
         let tree = self.tree.clone();
         async move { merge::flush(&tree.storage, &tree.state, &tree.cache).await }
     }
 
-    /// Does a turn of a merge; dropping the future gives that turn up and no other. None when nothing is to be
-    /// merged. `may_forget` is as [`Map::save`] has it. One call at a time.
+    /// Runs one merge step. Dropping the future abandons only that step. Returns `None` if there is nothing to merge.
+    /// `may_forget` is as for [`Map::save`]. Calls must not overlap.
     ///
     /// # Errors
-    /// What the storage says, and [`StoreError::Offline`] when a block of an input is not what it should be; nothing
-    /// has changed then.
+    /// The storage's error, or [`StoreError::Offline`] if a block of an input is corrupt. Nothing has changed in either
+    /// case.
     pub fn merge<F: Fn(VolumeId, Version) -> bool>(
         &self,
         may_forget: F,
@@ -193,13 +194,14 @@ impl<S: TableStorage> LsmMap<S> {
         async move { merge::merge(&tree.storage, &tree.state, &tree.cache, &may_forget).await }
     }
 
-    /// Has all runs merged into one by the next turns. False while something is being merged: then nothing was begun.
+    /// Starts a full compaction, which the next steps carry out. Returns false and starts nothing if a merge is in
+    /// progress.
     pub fn begin_full_merge(&self) -> bool {
         merge::begin_all(&mut self.tree.state.borrow_mut())
     }
 
-    /// All will be merged, with all that was said so far: what was given up before this is not asked about any more.
-    /// Returns that, for [`Self::expect_no_full_merge`].
+    /// Announces a full compaction of all records so far, and resets the counters of deletions. Returns their values
+    /// for [`Self::expect_no_full_merge`].
     #[must_use]
     pub fn expect_full_merge(&self) -> GivenUp {
         let mut state = self.tree.state.borrow_mut();
@@ -210,7 +212,8 @@ impl<S: TableStorage> LsmMap<S> {
         }
     }
 
-    /// What is merged lacks some of what was said before: another merge has to give back what was given up.
+    /// Restores the counters of deletions because the compaction misses some earlier records. Another one must reclaim
+    /// that space.
     pub fn expect_no_full_merge(&self, given_up: &GivenUp) {
         let mut state = self.tree.state.borrow_mut();
         state.has_dropped |= given_up.has_dropped;
@@ -218,31 +221,32 @@ impl<S: TableStorage> LsmMap<S> {
         state.unmapped_alone += given_up.unmapped_alone;
     }
 
-    /// How often something was said of each volume that may have hidden what was there: who merges all when no more is said
-    /// of one has nothing left of it that is hidden.
+    /// Per volume, the number of changes that may have hidden earlier entries. If it does not change during a full
+    /// compaction, the volume has no hidden entries left.
     #[must_use]
     pub fn changes(&self) -> BTreeMap<VolumeId, u64> {
         let state = self.tree.state.borrow();
         state.volumes.iter().map(|(volume, known)| (*volume, known.changes)).collect()
     }
 
-    /// Whether a merge of all would give back much: what dropped snapshots or volumes had, or more unmapped blocks than so many.
+    /// Whether a full compaction would reclaim much: snapshots or volumes were deleted, or more than `most_unmapped`
+    /// blocks were unmapped.
     #[must_use]
     pub fn has_given_up(&self, most_unmapped: u64) -> bool {
         let state = self.tree.state.borrow();
         state.has_dropped || state.unmapped.saturating_add(state.unmapped_alone) > most_unmapped
     }
 
-    /// Whether a merge is under way that gives back what the oldest run has.
+    /// Whether a merge into the oldest run is in progress, which reclaims that run's dead blocks.
     #[must_use]
     pub fn is_merging_oldest(&self) -> bool {
         self.tree.state.borrow().oldest_job().is_some()
     }
 
-    /// Finds out of `count` blocks which of them have space: then [`Map::has_space`] knows.
+    /// Looks up which of `count` blocks are allocated, so that [`Map::has_space`] knows.
     ///
     /// # Errors
-    /// Those of lookups.
+    /// The same as for lookups.
     pub fn learn_space(
         &self,
         volume: VolumeId,
@@ -256,7 +260,7 @@ impl<S: TableStorage> LsmMap<S> {
     /// The version of the block's entry that follows `version`.
     ///
     /// # Errors
-    /// Those of lookups.
+    /// The same as for lookups.
     pub fn next_version(
         &self,
         volume: VolumeId,
@@ -267,22 +271,22 @@ impl<S: TableStorage> LsmMap<S> {
         async move { tree.next_version((volume, address.0), version).await }
     }
 
-    /// Tables to which neither the tree nor any lookup refers any more: they may go when no durable manifest does
-    /// either.
+    /// Takes the tables that neither the tree nor any lookup references. They may be freed once no durable manifest
+    /// does either.
     #[must_use]
     pub fn take_retired(&self) -> Vec<TableId> {
         self.tree.state.borrow().retired.take()
     }
 
-    /// Whether merges have met all that there is: then all that is counted is exact.
+    /// Whether the tree is fully compacted, in which case all counts are exact.
     #[must_use]
     pub fn is_one_run(&self) -> bool {
         let state = self.tree.state.borrow();
         state.runs.len() <= 1 && state.memtables().all(|memtable| memtable.len() == 0)
     }
 
-    /// Whether merging all would tell hardly anything new of space: nothing was dropped, and little is outside of the
-    /// oldest run and of what is being merged into it.
+    /// Whether a full compaction would barely change the counts: nothing was deleted, and little is outside the oldest
+    /// run and the inputs being merged into it.
     #[must_use]
     pub fn is_nearly_exact(&self) -> bool {
         let state = self.tree.state.borrow();
@@ -293,7 +297,7 @@ impl<S: TableStorage> LsmMap<S> {
         !state.has_dropped && news.saturating_mul(NEARLY) <= oldest
     }
 
-    /// How many tables [`Self::take_retired`] would give.
+    /// The number of tables that [`Self::take_retired`] would return.
     #[must_use]
     pub fn retired_tables(&self) -> usize {
         self.tree.state.borrow().retired.borrow().len()
@@ -306,14 +310,14 @@ impl<S: TableStorage> LsmMap<S> {
         state.runs.iter().flat_map(|run| run.tables.iter()).map(|table| table.meta.id).collect()
     }
 
-    /// Places to which statements refer that are in no table, as so many rows from one on: replay finds them again.
+    /// The locations that only memtables reference, as a first location and a row count. Replay counts them again.
     #[must_use]
     pub fn places_in_memory(&self) -> Vec<(Place, u32)> {
         let state = self.tree.state.borrow();
         state.memtables().flat_map(memtable::Memtable::places).collect()
     }
 
-    /// What it takes.
+    /// The tree's memory and disk usage.
     #[must_use]
     pub fn usage(&self) -> TreeUsage {
         let (state, mut cache) = (self.tree.state.borrow(), self.tree.cache.borrow_mut());
@@ -425,7 +429,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
         );
     }
 
-    /// One statement, however many blocks; there is never anything left to be done.
+    /// Inserts one record for any number of blocks, so nothing is ever left to do.
     fn apply_hole(
         &mut self,
         volume: VolumeId,
@@ -440,7 +444,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
         None
     }
 
-    /// Merges give up what was kept for it.
+    /// Merges release the snapshot's blocks later.
     fn drop_snapshot(
         &mut self,
         volume: VolumeId,
@@ -453,13 +457,14 @@ impl<S: TableStorage> Map for LsmMap<S> {
         None
     }
 
-    /// Merges give up what it had.
+    /// Merges release the volume's blocks later.
     fn drop_volume(&mut self, volume: VolumeId, _: &mut impl References) -> bool {
         self.tree.state.borrow_mut().drop_volume(volume);
         false
     }
 
-    /// With [`Map::held_blocks`] never less than is true; the split is what merges know.
+    /// The sum of this and [`Map::held_blocks`] is never too low. The split between them is only as accurate as the
+    /// last merges.
     fn mapped_blocks(&self, volume: VolumeId) -> u64 {
         let state = self.tree.state.borrow();
         state.volumes.get(&volume).map_or(0, |known| known.counted().saturating_sub(known.older))
@@ -511,7 +516,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
         async move { tree.history_since((volume, from.0), since, count).await }
     }
 
-    /// The manifest, as it was when the first piece was asked for. Holes are forgotten by merges.
+    /// Saves the manifest as of the request for the first piece. Holes are purged by merges instead.
     fn save(
         &mut self,
         from: SavePosition,
@@ -540,7 +545,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
     }
 }
 
-/// What is this part of the oldest run is little.
+/// The counts are nearly exact if the newer rows are at most the oldest run's rows divided by this.
 const NEARLY: u64 = 64;
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Rows about single blocks, by key and of one block in log order: what a memtable mostly holds.
+//! Single-block rows, sorted by key and within a block in log order. They are the bulk of a memtable.
 //!
-//! They lie in short vectors, so that a block which follows the one before takes no search, and going through them is as
-//! fast as memory. Invariant: all rows of a block are in one chunk.
+//! They are stored in short vectors, so a sequential insert needs no search and iteration runs at memory speed.
+//! Invariant: all rows of a block are in one chunk.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,10 +9,10 @@ use std::ops::Range;
 use super::statement::{END_OF_KEYS, Key, Row};
 use gemel_base::units::VolumeId;
 
-/// See the head of this file.
+/// The single-block rows of a memtable.
 pub(super) struct SortedRows {
     chunks: Vec<Chunk>,
-    /// Each chunk by the first of its keys.
+    /// Maps the first key of each chunk to its index.
     order: BTreeMap<Key, usize>,
     /// The chunk that was changed last.
     last: usize,
@@ -20,7 +20,7 @@ pub(super) struct SortedRows {
 }
 
 struct Chunk {
-    /// Those of all chunks follow each other without a gap.
+    /// The key ranges of all chunks are contiguous.
     keys: Range<Key>,
     rows: Vec<Row>,
 }
@@ -45,8 +45,8 @@ impl SortedRows {
         here.iter().chain(later.flat_map(|(_, chunk)| &self.chunks[*chunk].rows))
     }
 
-    /// Puts a row behind those of its block. Where there are any, `thin_out` gets the last of them, `most` with the new one,
-    /// and says which take their place.
+    /// Inserts a row after the others of its block. If there are others, `thin_out` gets the last `most` rows,
+    /// including the new one, and returns their replacement.
     #[inline]
     pub(super) fn insert(&mut self, row: Row, most: usize, thin_out: impl FnOnce(&[Row]) -> Vec<Row>) {
         let key = row.key();
@@ -81,14 +81,15 @@ impl SortedRows {
         self.order.range(..=key).next_back().map_or(0, |(_, chunk)| *chunk)
     }
 
-    /// Makes two of the chunk that `key` is about to go to: at its end where that follows its last block, else in the middle.
+    /// Splits the chunk that `key` is about to go to: at its end if `key` follows its last block, otherwise in the
+    /// middle.
     fn split(&mut self, key: Key) {
         let Chunk { keys, rows } = &mut self.chunks[self.last];
         let (first, last) = (rows[0].key(), rows[rows.len() - 1].key());
         let is_in_sequence = key == (last.0, last.1 + 1);
         let start = if is_in_sequence { key } else { rows[rows.len() / 2].key().max((first.0, first.1 + 1)) };
         if start >= keys.end {
-            return; // all are about one block
+            return; // all rows belong to one block
         }
         let mut behind = rows.split_off(rows.partition_point(|row| row.key() < start));
         rows.shrink_to_fit();
@@ -102,7 +103,7 @@ impl SortedRows {
 }
 
 const CHUNK_ROWS: usize = 32;
-/// A chunk grows by so many, not to twice its size: a row then takes 100 bytes at most, with what is free beside it.
+/// A chunk grows by this many rows instead of doubling. A row then takes at most 100 bytes, including spare capacity.
 const GROWTH_ROWS: usize = 8;
 
 #[cfg(test)]

@@ -1,34 +1,34 @@
-//! Which blocks certainly have space already: asked before each write, so all of it is in memory.
+//! A cache of the blocks that are certainly allocated. It is checked before each write, so it is entirely in memory.
 //!
-//! A region of 4096 blocks costs nothing while nothing is known of it, a bit when all of it is known to have
-//! space, and 512 bytes in between. The regions in between are bounded; beyond that some are forgotten, and of
-//! their blocks it is not known any more. What is not known counts as new space until a merge finds that it was not
-//! (see account.md); who must know asks for it to be learned.
+//! A region of 4096 blocks costs nothing while nothing is known about it, one bit when all of it is known to be
+//! allocated, and 512 bytes in between. The number of partly known regions is limited, and some are evicted beyond
+//! that. A write to an unknown block counts as new space until a merge finds that it was an overwrite (see account.md).
+//! A caller that needs certainty requests a lookup.
 //!
-//! Invariant: a block that is marked has data, newer than `floor`, as its newest entry.
+//! Invariant: the newest entry of a marked block has data, and is newer than `floor`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use gemel_base::units::Version;
 
-/// Blocks of a volume that certainly have space.
+/// The blocks of a volume that are certainly allocated.
 #[derive(Default)]
 pub(super) struct KnownSpace {
-    /// No snapshot that is newer than this was there when the marks were made.
+    /// No snapshot newer than this existed when the marks were set.
     floor: Option<Version>,
-    /// A bit for each region, by the number of its word.
+    /// One bit per fully marked region, keyed by word index.
     full: BTreeMap<u64, u64>,
     full_count: u64,
-    /// A bit for each block, by region.
+    /// One bit per block, keyed by region.
     mixed: BTreeMap<u64, Box<[u64; WORDS]>>,
-    /// The first region that may be forgotten next.
+    /// The next candidate for eviction.
     forget_next: u64,
 }
 
 impl KnownSpace {
-    /// The volume's newest snapshot is this: what is older does not count as space any more. What is known under an
-    /// older one of a volume whose newest snapshot was dropped holds all the same.
+    /// Sets the volume's newest snapshot. Overwriting older data then needs new space, so a newer snapshot clears the
+    /// marks. If the newest snapshot was deleted, the marks stay valid.
     pub(super) fn set_floor(&mut self, newest: Option<Version>) {
         if newest > self.floor {
             *self = Self::default();
@@ -36,18 +36,18 @@ impl KnownSpace {
         self.floor = newest;
     }
 
-    /// Whether a block certainly has space, where `newest` is the newest snapshot.
+    /// Whether a block can certainly be overwritten without new space, given that `newest` is the newest snapshot.
     pub(super) fn has(&self, address: u64, newest: Option<Version>) -> bool {
         self.marks_around(address, newest) & bit(address) != 0
     }
 
-    /// How many of some blocks do.
+    /// The number of blocks in a range for which that holds.
     pub(super) fn count(&self, blocks: &Range<u64>, newest: Option<Version>) -> u64 {
         let marked = |(address, mask): (u64, u64)| (self.marks_around(address, newest) & mask).count_ones();
         words_of(blocks.clone()).map(marked).map(u64::from).sum()
     }
 
-    /// [`Self::has`] of each of some blocks, in order.
+    /// Calls `found` with [`Self::has`] for each block of a range, in order.
     pub(super) fn have(&self, blocks: Range<u64>, newest: Option<Version>, mut found: impl FnMut(u64, bool)) {
         let mut marks = 0;
         for address in blocks.clone() {
@@ -58,7 +58,7 @@ impl KnownSpace {
         }
     }
 
-    /// The word of marks in which a block has its bit.
+    /// The word that contains a block's mark.
     fn marks_around(&self, address: u64, newest: Option<Version>) -> u64 {
         match address / REGION_BLOCKS {
             _ if !self.holds_under(newest) => 0,
@@ -67,7 +67,7 @@ impl KnownSpace {
         }
     }
 
-    /// Whether its marks hold where this is the newest snapshot.
+    /// Whether the marks are valid if `newest` is the newest snapshot.
     pub(super) fn holds_under(&self, newest: Option<Version>) -> bool {
         newest <= self.floor
     }
@@ -85,7 +85,7 @@ impl KnownSpace {
         }
     }
 
-    /// Those of some regions that are full, in order.
+    /// The full regions from `first` to `last`, in order.
     fn full_among(&self, first: u64, last: u64) -> impl Iterator<Item = u64> {
         let of_word = |(index, word): (&u64, &u64)| {
             let word = *word;
@@ -95,21 +95,21 @@ impl KnownSpace {
         near.filter(move |number| (first..=last).contains(number))
     }
 
-    /// Marks a block whose newest entry has data, of this version. Forgets others when more than `limit` regions
-    /// are known in part. Whether it was marked before.
+    /// Marks a block whose newest entry has data of this version. Evicts another region if more than `limit` are partly
+    /// known. Returns whether the block was already marked.
     #[inline]
     pub(super) fn mark(&mut self, address: u64, version: Version, limit: usize) -> bool {
         self.mark_in_word(address, bit(address), version, limit) & bit(address) != 0
     }
 
-    /// The same for each of some blocks.
+    /// Marks each block of a range.
     pub(super) fn mark_all(&mut self, blocks: Range<u64>, version: Version, limit: usize) {
         for (address, mask) in words_of(blocks) {
             self.mark_in_word(address, mask, version, limit);
         }
     }
 
-    /// Sets these marks of the word in which a block has its bit. What the word was before.
+    /// Sets the marks in `mask` in the word that contains a block's mark. Returns the word's previous value.
     #[inline]
     fn mark_in_word(&mut self, address: u64, mask: u64, version: Version, limit: usize) -> u64 {
         let number = address / REGION_BLOCKS;
@@ -129,7 +129,7 @@ impl KnownSpace {
         before
     }
 
-    /// Nothing is known of these blocks any more.
+    /// Clears the marks of a range of blocks.
     pub(super) fn clear(&mut self, start: u64, end: u64, limit: usize) {
         let (first, last) = (start / REGION_BLOCKS, (end - 1) / REGION_BLOCKS);
         let mixed = self.mixed.range(first..=last).map(|(number, _)| *number);
@@ -151,18 +151,18 @@ impl KnownSpace {
         }
     }
 
-    /// Regions that are known in part.
+    /// The number of partly known regions.
     pub(super) fn mixed(&self) -> usize {
         self.mixed.len()
     }
 
-    /// Forgets so many of them.
+    /// Evicts `count` partly known regions.
     pub(super) fn forget(&mut self, count: usize) {
         (0..count.min(self.mixed.len())).for_each(|_| self.forget_one(NO_REGION));
     }
 
     fn forget_one(&mut self, but: u64) {
-        // Each in its turn, so that what was just learned stays for a while.
+        // Round robin, so that a region that was just loaded stays for a while.
         let mut in_turn = self.mixed.range(self.forget_next..).chain(&self.mixed).map(|(number, _)| *number);
         if let Some(number) = in_turn.find(|number| *number != but) {
             self.mixed.remove(&number);
@@ -170,7 +170,7 @@ impl KnownSpace {
         }
     }
 
-    /// What a manifest keeps of it: the floor, and runs of regions that are full, each its first and how many.
+    /// The state that a manifest stores: the floor, and the runs of full regions as first region and count.
     pub(super) fn full_regions(&self) -> (Option<Version>, Vec<(u64, u64)>) {
         let mut runs: Vec<(u64, u64)> = Vec::new();
         for number in self.full_among(0, NO_REGION) {
@@ -188,7 +188,7 @@ impl KnownSpace {
         self.full_count * 40
     }
 
-    /// Takes what [`Self::full_regions`] gave.
+    /// Restores the result of [`Self::full_regions`].
     pub(super) fn restore(&mut self, floor: Option<Version>, runs: impl IntoIterator<Item = (u64, u64)>) {
         self.set_floor(floor);
         for (first, count) in runs {
@@ -196,13 +196,13 @@ impl KnownSpace {
         }
     }
 
-    /// Bytes that it takes, about.
+    /// Its approximate memory use in bytes.
     pub(super) fn memory(&self) -> usize {
         self.full.len() * 64 * FULL_REGION_BYTES as usize + self.mixed.len() * REGION_BYTES
     }
 }
 
-/// For each word of marks that some blocks reach: the first of them that is in it, and their bits.
+/// For each word of marks that a range touches: the range's first block in it, and the range's mask.
 fn words_of(blocks: Range<u64>) -> impl Iterator<Item = (u64, u64)> {
     let firsts = std::iter::successors(Some(blocks.start), |address| Some((address | 63) + 1));
     firsts.take_while(move |first| *first < blocks.end).map(move |first| {
@@ -223,9 +223,9 @@ pub(super) const REGION_BLOCKS: u64 = 4096;
 /// Greater than any number of a region.
 const NO_REGION: u64 = u64::MAX;
 const WORDS: usize = REGION_BLOCKS as usize / 64;
-/// Memory of a region that is known in part.
+/// Memory of a partly known region.
 pub(super) const REGION_BYTES: usize = WORDS * 8;
-/// Memory of a region that is full, or lies beside some that are, at most.
+/// Maximum memory of a region that is full or shares a word with full ones.
 pub(super) const FULL_REGION_BYTES: u64 = 1;
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
-//! Statements about blocks, and which of those about one block count.
+//! Log records for blocks, and the rules for which records of a block survive.
 //!
-//! All that lookups, merges and the memtable decide is decided here, by [`resolve`]: from statements of one block
-//! in log order it finds the entries that the map has, as [`super::super::older`] would have them. So a statement
-//! can be taken in without a look at what is there. What it can't decide, because older statements are
-//! elsewhere, it keeps: a move waits for the version that it moves.
+//! Lookups, merges and the memtable all use [`resolve`]. From one block's records in log order, it computes the same
+//! entries that the in-memory map would have ([`super::super::older`]). A record can therefore be inserted without a
+//! lookup. Records that cannot be resolved yet, because older ones are elsewhere, are kept: a move waits for the
+//! version that it moves.
 //!
-//! Invariants: what is given up of some neighbouring statements would be given up of all of them; and resolving a
-//! part of the statements first, then the rest with what is left of it, ends in what resolving all at once does.
+//! Invariants: a record that is dropped when some adjacent records are resolved would also be dropped when all are.
+//! Resolving some records first, and then the survivors together with the rest, gives the same result as resolving all
+//! at once.
 
 use gemel_array::Place;
 use gemel_array::mutant::{self, Mutant};
@@ -15,20 +16,20 @@ use gemel_base::units::{Version, VolumeId};
 use super::super::older::is_kept;
 use super::super::{MapEntry, MapValue};
 
-/// What the log said about a block.
+/// A log record for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Statement {
     pub(super) version: Version,
     pub(super) value: MapValue,
-    /// It takes effect only on this very version with this very data.
+    /// A move takes effect only on an entry with exactly this version and this data.
     pub(super) is_move: bool,
-    /// The block counts as taking space for it. There are at least as many such statements of a block as there
-    /// are entries with data: see account.md.
+    /// Whether it counts as one used block. A block has at least as many such records as entries with data: see
+    /// account.md.
     pub(super) counts: bool,
 }
 
 impl Statement {
-    /// That a block has this entry; it does not count as space yet.
+    /// The record that gives a block this entry. It does not count as used space yet.
     #[inline]
     pub(super) fn of(entry: MapEntry) -> Self {
         Self { version: entry.version, value: entry.value, is_move: false, counts: false }
@@ -38,7 +39,7 @@ impl Statement {
         MapEntry { version: self.version, value: self.value }
     }
 
-    /// What becomes of it where it is no move, and no other one is about its block; `is_all` as [`resolve`] has it.
+    /// Resolves a record that is not a move and is the only one for its block. `is_all` is as for [`resolve`].
     #[inline]
     pub(super) fn alone(self, is_all: bool) -> Self {
         Self { counts: self.is_mapped() && (is_all || self.counts), ..self }
@@ -53,20 +54,20 @@ impl Statement {
     }
 }
 
-/// A statement and the blocks that it is about: one, or for holes any number.
+/// A record and the blocks that it applies to: one block, or any number for a hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) volume: VolumeId,
     pub(super) start: u64,
-    /// The block behind the last one.
+    /// The exclusive end of the blocks.
     pub(super) end: u64,
-    /// Which it is of those about one block in one source, where their order does not follow from where they stand.
+    /// Its log order among a source's rows for the same block, where their positions do not imply it.
     pub(super) order: u32,
     pub(super) statement: Statement,
 }
 
 impl Row {
-    /// That of its first block.
+    /// The key of its first block.
     #[inline]
     pub(super) fn key(&self) -> Key {
         (self.volume, self.start)
@@ -76,15 +77,15 @@ impl Row {
 /// A block's key.
 pub(super) type Key = (VolumeId, u64);
 
-/// Behind every key.
+/// Greater than every key.
 pub(super) const END_OF_KEYS: Key = (VolumeId(u32::MAX), u64::MAX);
 
 /// The snapshots of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
-    /// Ascending, as the store says them.
+    /// Ascending, as set by the store.
     pub(super) snapshots: Vec<Version>,
-    /// Of anything in the volume.
+    /// The version of the newest change to the volume.
     pub(super) newest: Version,
 }
 
@@ -98,12 +99,12 @@ impl History {
         self.snapshots.last().copied()
     }
 
-    /// Takes note of the snapshots that there are now. Whether one has gone.
+    /// Updates the list of snapshots. Returns whether any was deleted.
     pub(super) fn observe(&mut self, snapshots: &[Version]) -> bool {
         if let Some((last, before)) = snapshots.split_last()
             && self.snapshots == before
         {
-            // As a rule there is one more, of tens of thousands.
+            // The common case: one snapshot was added to a list of up to tens of thousands.
             self.snapshots.push(*last);
             return false;
         }
@@ -113,27 +114,26 @@ impl History {
     }
 }
 
-/// What [`resolve`] found.
+/// The result of [`resolve`].
 #[derive(Debug, Default)]
 pub(super) struct Resolved {
-    /// By version; moves that wait, in log order.
+    /// The surviving records, sorted by version. Unresolved moves are in log order.
     pub(super) kept: Vec<Statement>,
-    /// Places that no statement refers to any more.
+    /// Locations that no record references any more.
     pub(super) lost: Vec<Place>,
-    /// By how much the count of the volume's blocks changes.
+    /// The change in the volume's count of used blocks.
     pub(super) counted: i64,
-    /// Entries with data that have a newer one.
+    /// The number of entries with data that have a newer entry.
     pub(super) older: u64,
 }
 
-/// Decides what is left of statements about one block, the first in the log first. `is_all` says that there are
-/// no older ones elsewhere.
+/// Resolves the records of one block, which must be in log order. `is_all` means that no older records exist elsewhere.
 #[inline]
 pub(super) fn resolve(statements: &mut [Statement], history: &History, is_all: bool, found: &mut Resolved) {
     found.kept.clear();
     found.lost.clear();
     found.older = 0;
-    // As a rule there is one, and it stays.
+    // The common case: there is one record, and it survives.
     if let [only] = statements[..]
         && !only.is_move
     {
@@ -165,7 +165,7 @@ fn resolve_several(statements: &mut [Statement], history: &History, is_all: bool
     }
 }
 
-/// Of statements of one version the last counts, and moves of it.
+/// Resolves records of the same version: the last one wins, together with any moves of it.
 fn fold_version(statements: &[Statement], is_all: bool, found: &mut Resolved) {
     let first = found.kept.len();
     for statement in statements {
@@ -185,12 +185,12 @@ fn fold_version(statements: &[Statement], is_all: bool, found: &mut Resolved) {
             }
             Some(base) if !base.is_move => found.lost.extend(statement.place()),
             _ if is_all || mutant::is(Mutant::WaitingMoveForgotten) => found.lost.extend(statement.place()),
-            // What is lost is lost whatever moved before.
+            // A loss supersedes all earlier moves.
             Some(_) if statement.place().is_none() => {
                 lose(found, first);
                 found.kept.push(*statement);
             }
-            // Of moves of the same data the last decides.
+            // Among moves of the same data, the last one wins.
             Some(before) if before.place().is_some() && before.value.may_move_as(&statement.value) => {
                 lose(found, found.kept.len() - 1);
                 found.kept.push(*statement);
@@ -200,7 +200,7 @@ fn fold_version(statements: &[Statement], is_all: bool, found: &mut Resolved) {
     }
 }
 
-/// Gives up what no snapshot shows.
+/// Drops the older versions that no snapshot shows.
 fn give_up_unshown(history: &History, found: &mut Resolved) {
     let mut next: Option<Version> = None;
     for index in (0..found.kept.len()).rev() {
@@ -217,7 +217,7 @@ fn give_up_unshown(history: &History, found: &mut Resolved) {
     }
 }
 
-/// The entry that a view shows, of what was kept of all statements.
+/// The entry that the view at `at` shows, given the result of resolving all records.
 pub(super) fn shown_at(kept: &[Statement], at: Version) -> Option<&Statement> {
     kept.iter().rev().find(|statement| statement.version <= at)
 }

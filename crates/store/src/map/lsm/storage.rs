@@ -1,8 +1,7 @@
-//! What the tree asks of whoever keeps its tables.
+//! The storage interface that the tree needs for its SSTables.
 //!
-//! A table is written once, from its first block to its last, and never changed; it has a number that no other
-//! table ever has. The pool will put each into segments. The tree knows no runtime: what it waits for are the
-//! futures of this trait.
+//! A table is written once, from its first block to its last, and is immutable. Its number is never reused. The pool
+//! stores each table in segments. The tree does not depend on a runtime: it waits only for the futures of this trait.
 
 use std::future::Future;
 
@@ -10,14 +9,14 @@ use bytes::Bytes;
 
 use gemel_store_api::StoreError;
 
-/// Number of a table, which is never given twice in a pool.
+/// The number of a table. It is never reused within a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct TableId(pub u64);
 
-/// Keeps tables: sequences of 4 KiB blocks.
+/// Stores tables, which are sequences of 4 KiB blocks.
 pub trait TableStorage: 'static {
-    /// Reads `count` blocks from block `first` on. Each has its own checksum (see [`super::is_intact`]); whoever
-    /// can repair what fails it does so here.
+    /// Reads `count` blocks starting at block `first`. Each has its own checksum (see [`super::is_intact`]). An
+    /// implementation that can repair corrupt blocks does so here.
     fn read(
         &self,
         table: TableId,
@@ -25,14 +24,13 @@ pub trait TableStorage: 'static {
         count: u32,
     ) -> impl Future<Output = Result<Bytes, StoreError>> + 'static;
 
-    /// Appends whole blocks to a table that is being written, which begins with the first of them.
+    /// Appends whole blocks to a table. The first append creates the table.
     fn append(&self, table: TableId, blocks: Bytes)
     -> impl Future<Output = Result<(), StoreError>> + 'static;
 
-    /// A table that was begun, and may not have been, is not wanted.
+    /// Discards an unfinished table, which may not have been created yet.
     fn abandon(&self, table: TableId);
 
-    /// The table is whole: completes when it can be read. It has to be on stable media only when a manifest that
-    /// names it is to be.
+    /// Finishes a table, and completes when it is readable. It need not be durable until a manifest that lists it is.
     fn finish(&self, table: TableId) -> impl Future<Output = Result<(), StoreError>> + 'static;
 }

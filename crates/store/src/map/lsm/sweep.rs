@@ -1,8 +1,8 @@
-//! Goes through sorted sources side by side, and gives what all of them say of each block.
+//! A merging iterator: scans sorted sources in parallel, and yields all their records for each block.
 //!
-//! Nothing here waits: where a block or an index is not in memory, the sweep says so, has changed nothing, and goes
-//! on when it is asked again with what was missing. So merges and lookups of ranges are the same code; a lookup
-//! begins anew with what it has read, until one go finds all of it and holds at that moment.
+//! It never waits. If a block or an index is not in memory, the sweep reports that without changing its state, and
+//! continues when it is called again with the missing data. Merges and range lookups therefore share this code. A
+//! lookup restarts with the data that it has read until one pass succeeds, so its result is valid at that instant.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -13,14 +13,14 @@ use super::statement::{END_OF_KEYS, Key, Row, Statement};
 use super::table::Table;
 use gemel_base::units::VolumeId;
 
-/// What has to be read first.
+/// Data that must be read first.
 #[derive(Clone)]
 pub(super) enum Missing {
     Index(Rc<Table>),
     Blocks(Rc<Table>, Range<u32>),
 }
 
-/// What is in memory.
+/// The blocks and indexes that are in memory.
 pub(super) trait Blocks {
     /// The rows of a data block.
     fn rows(&self, table: &Rc<Table>, number: u32) -> Option<Rc<Vec<Row>>>;
@@ -28,21 +28,21 @@ pub(super) trait Blocks {
     fn index(&self, table: &Rc<Table>) -> Option<Rc<Index>>;
 }
 
-/// Rows in the order of their first blocks, and of one block in log order, from a key on.
+/// Rows starting at a key, sorted by first block and within a block in log order.
 pub(super) struct Source {
     from: Key,
-    /// Those that are at hand, and which is next.
+    /// The buffered rows, and the index of the next one.
     rows: Rc<Vec<Row>>,
     position: usize,
     rest: Rest,
 }
 
-/// Where the rows behind those at hand come from.
+/// The origin of the rows after the buffered ones.
 enum Rest {
     Nothing,
     /// From this key on.
     Memtable(Rc<Memtable>, Key),
-    /// `block` says which is next; none before the index was asked.
+    /// `block` is the next block; `None` until the index has been consulted.
     Run {
         tables: Rc<Vec<Rc<Table>>>,
         table: usize,
@@ -55,7 +55,7 @@ impl Source {
         Self { from: (VolumeId(0), 0), rows: Rc::new(rows), position: 0, rest: Rest::Nothing }
     }
 
-    /// All of a memtable that takes nothing more.
+    /// All rows of a frozen memtable.
     pub(super) fn of_memtable(memtable: Rc<Memtable>) -> Self {
         Self { rest: Rest::Memtable(memtable, (VolumeId(0), 0)), ..Self::of_rows(Vec::new()) }
     }
@@ -66,11 +66,11 @@ impl Source {
         Self { from, rest: Rest::Run { tables, table, block: None }, ..Self::of_rows(Vec::new()) }
     }
 
-    /// Goes on to the next row. Where it begins.
+    /// Advances to the next row, and returns its first key.
     #[inline]
     fn settle(&mut self, blocks: &impl Blocks) -> Result<Key, Missing> {
         loop {
-            // What ends before where this begins is passed.
+            // Skip rows that end before the source's start.
             while let Some(row) = self.rows.get(self.position) {
                 if (row.volume, row.end) > self.from {
                     return Ok(row.key().max(self.from));
@@ -119,7 +119,7 @@ impl Rest {
     }
 }
 
-/// Some blocks about which the same was said.
+/// A range of blocks that have the same records.
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) volume: VolumeId,
@@ -135,20 +135,20 @@ impl Default for Group {
     }
 }
 
-/// See the head of this file.
+/// A merging iterator over sources.
 pub(super) struct Sweep {
     /// The oldest first.
     sources: Vec<Source>,
-    /// Where the next row of each begins, but for those that are not settled.
+    /// The key of each source's next row. It is not valid for the sources in `unsettled`.
     heads: Vec<Key>,
     unsettled: Vec<usize>,
-    /// Holes that reach the present block, each with its source.
+    /// The holes that cover the current block, each with its source.
     active: Vec<(usize, Row)>,
     volume: VolumeId,
     at: u64,
-    /// What is said of the present block.
+    /// The rows for the current block.
     points: Vec<(usize, Row)>,
-    /// While the rows of a block are taken: which.
+    /// Whether the rows of the current block are still being collected.
     taking: bool,
 }
 
@@ -159,7 +159,7 @@ impl Sweep {
         Self { sources, heads, unsettled, active, volume: VolumeId(0), at: 0, points, taking: false }
     }
 
-    /// Has all sources stand at their next rows.
+    /// Advances all sources to their next rows.
     fn settle(&mut self, blocks: &impl Blocks) -> Result<(), Missing> {
         if self.unsettled.is_empty() {
             return Ok(());
@@ -179,13 +179,13 @@ impl Sweep {
         missing.map_or(Ok(()), Err)
     }
 
-    /// Where the next row of all begins.
+    /// The smallest key among the sources' next rows.
     fn next(&mut self, blocks: &impl Blocks) -> Result<Key, Missing> {
         self.settle(blocks)?;
         Ok(self.heads.iter().copied().min().unwrap_or(END_OF_KEYS))
     }
 
-    /// Where the next group begins, if the sources are settled: nothing is said of the blocks before.
+    /// The key at which the next group begins. No records remain for earlier blocks.
     pub(super) fn position(&mut self, blocks: &impl Blocks) -> Result<Key, Missing> {
         if self.taking {
             return Ok((self.volume, self.at));
@@ -194,8 +194,8 @@ impl Sweep {
         Ok(if self.active.is_empty() { next } else { next.min((self.volume, self.at)) })
     }
 
-    /// Takes the next rows as long as each is all that is said of its one block, has data, and is no move: nothing has to
-    /// be decided of these, and most are such. `each` says whether it has taken one.
+    /// The fast path: takes rows for as long as each is the only record for its block, has data, and is not a move.
+    /// Such rows need no resolving, and they are the majority. `each` returns whether it accepted the row.
     pub(super) fn take_plain(&mut self, mut each: impl FnMut(&Row) -> bool) {
         if self.taking || !self.active.is_empty() || !self.unsettled.is_empty() {
             return;
@@ -205,7 +205,7 @@ impl Sweep {
             let others = others.copied().min().unwrap_or(END_OF_KEYS);
             let source = &mut self.sources[rank];
             let first = source.position;
-            // Of the last one at hand it is not known what follows.
+            // The last buffered row is left out, because its successor is unknown.
             for pair in source.rows[first..].windows(2).take_while(|pair| pair[0].key() < others) {
                 let (row, next) = (&pair[0], pair[1].key());
                 let is_plain = row.key() < next && row.statement.is_mapped() && !row.statement.is_move;
@@ -221,7 +221,7 @@ impl Sweep {
         }
     }
 
-    /// What is said of the next blocks; false at the end.
+    /// Fills `group` with the records of the next blocks. Returns false at the end.
     pub(super) fn step(&mut self, blocks: &impl Blocks, group: &mut Group) -> Result<bool, Missing> {
         if !self.taking {
             let next = self.next(blocks)?;
@@ -240,7 +240,7 @@ impl Sweep {
             self.taking = true;
             self.points.clear();
         }
-        // Rows of one block may be spread over several blocks of a table.
+        // The rows of one volume block may span several data blocks of a table.
         self.settle(blocks)?;
         let here = (self.volume, self.at);
         for (rank, source) in self.sources.iter_mut().enumerate() {
@@ -278,5 +278,5 @@ impl Sweep {
 
 /// Blocks that are read at a time.
 const READ_AHEAD: u32 = 8;
-/// Rows that are taken of a memtable at a time.
+/// Rows taken from a memtable at a time.
 const MEMTABLE_ROWS: usize = 256;

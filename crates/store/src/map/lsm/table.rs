@@ -1,8 +1,8 @@
-//! Tables: a part of a sorted run, written once.
+//! SSTables: the immutable parts of a sorted run.
 //!
-//! A table is a sequence of 4 KiB blocks: data blocks ([`super::block`]), and behind them a footer in blocks of its
-//! own, each with the same kind of checksum: the format, what the table holds of each volume, and the index. What
-//! of it says which blocks it is about is in the manifest too, so that opening the tree reads no table.
+//! A table is a sequence of 4 KiB blocks: data blocks ([`super::block`]), followed by footer blocks with the same kind
+//! of checksum. The footer holds the format, a summary of each volume, and the index. The manifest also stores the key
+//! range and the summaries, so opening the tree reads no table.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -17,15 +17,15 @@ use super::index::Index;
 use super::statement::{Key, Row};
 use super::storage::TableId;
 
-/// What a table holds of a volume.
+/// A summary of a table's rows for one volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) volume: VolumeId,
     pub(super) least: Version,
     pub(super) greatest: Version,
-    /// Greatest number of any epoch: with the greatest version's epoch it says what covers all.
+    /// The greatest sequence number in any epoch. With the epoch of `greatest`, it gives a point that covers all rows.
     pub(super) greatest_sequence: u64,
-    /// Rows that count as taking space, and those that are known not to be the newest of their blocks.
+    /// The rows that count as used space, and those known not to be the newest of their blocks.
     pub(super) counted: u64,
     pub(super) older: u64,
 }
@@ -38,7 +38,7 @@ impl Summary {
     }
 }
 
-/// What is known of a table without reading it.
+/// The metadata of a table, available without reading it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TableMeta {
     pub(super) id: TableId,
@@ -46,7 +46,7 @@ pub(super) struct TableMeta {
     pub(super) footer_blocks: u32,
     pub(super) rows: u64,
     pub(super) first: Key,
-    /// The last block that it is about.
+    /// The last key that it covers.
     pub(super) last: Key,
     /// In the order of the volumes.
     pub(super) volumes: Vec<Summary>,
@@ -58,7 +58,7 @@ impl TableMeta {
         self.volumes.get(index)
     }
 
-    /// How many bytes [`Self::encode`] writes, and the head of a record.
+    /// The bytes that [`Self::encode`] writes, plus a record header.
     pub(super) fn saved_bytes(&self) -> u64 {
         64 + self.volumes.len() as u64 * 64
     }
@@ -86,7 +86,7 @@ impl TableMeta {
         }
     }
 
-    /// Reads what [`Self::encode`] wrote; none when the format is another.
+    /// Decodes what [`Self::encode`] wrote; `None` for an unknown format.
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Option<Self>, CutShort> {
         if reader.u32()? != FORMAT {
             return Ok(None);
@@ -108,7 +108,7 @@ impl TableMeta {
     }
 }
 
-/// Tables to which nothing in memory refers any more: neither the tree, nor a lookup or a merge that began before.
+/// Tables with no remaining reference in memory, from the tree or from a lookup or merge that began earlier.
 pub(super) type Retired = Rc<RefCell<Vec<TableId>>>;
 
 /// A table, and its index while that is in memory.
@@ -116,9 +116,9 @@ pub(super) struct Table {
     pub(super) meta: TableMeta,
     retired: Retired,
     pub(super) index: RefCell<Option<Rc<Index>>>,
-    // One reads the index, of megabytes, however many miss it.
+    // Only one task reads the index, which can be megabytes, however many miss it.
     pub(super) reading_index: Mutex<()>,
-    /// When the index was asked last.
+    /// When the index was last used.
     pub(super) used: Cell<u64>,
 }
 
@@ -140,7 +140,7 @@ impl Drop for Table {
     }
 }
 
-/// The index in a table's footer blocks, whose checksums were found right; none when it makes no sense.
+/// Decodes the index from a table's footer blocks, whose checksums have been verified; `None` if it is invalid.
 pub(super) fn read_index(meta: &TableMeta, blocks: &[u8]) -> Option<Index> {
     let parts: Vec<&[u8]> = blocks.chunks(BLOCK_SIZE).map(|block| &block[FOOTER_HEAD..]).collect();
     let bytes = parts.concat();
@@ -149,14 +149,14 @@ pub(super) fn read_index(meta: &TableMeta, blocks: &[u8]) -> Option<Index> {
     Index::decode(&mut reader).ok()?
 }
 
-/// A table on its way out.
+/// Builds a table.
 pub(super) struct TableBuilder {
     id: TableId,
     has_presence: bool,
     block: BlockBuilder,
-    /// Holes in the present block that may go on.
+    /// Holes in the current block that may still be extended.
     open: Vec<usize>,
-    /// Where the block before ends.
+    /// The end key of the previous block.
     end_before: Key,
     end: Key,
     blocks: u32,
@@ -197,7 +197,7 @@ impl TableBuilder {
         self.blocks
     }
 
-    /// Appends a row. Its key is not less than those before, and no row before reaches beyond its first block.
+    /// Appends a row. Its key must not be less than earlier keys, and no earlier row may reach beyond its first block.
     #[inline(always)]
     pub(super) fn push(&mut self, row: Row, is_older: bool) {
         self.sum_up(&row, is_older);
@@ -219,7 +219,7 @@ impl TableBuilder {
         self.end = self.end.max((row.volume, row.end));
     }
 
-    /// Lets a hole go on that ends where this one begins.
+    /// Extends an identical hole that ends where this one begins.
     fn extend(&mut self, row: &Row) -> bool {
         let (rows, volume) = (self.block.rows(), row.volume);
         self.open.retain(|index| rows[*index].volume == volume && rows[*index].end >= row.start);
@@ -251,7 +251,7 @@ impl TableBuilder {
         }
     }
 
-    /// Ends the present block.
+    /// Finishes the current block.
     fn cut(&mut self) {
         let (bytes, rows) = self.block.finish(self.id, self.blocks);
         self.index.push(&rows, self.end_before, self.has_presence);
@@ -261,7 +261,7 @@ impl TableBuilder {
         self.open.clear();
     }
 
-    /// Ends the table; its last blocks are in `ready`. None when no row was appended.
+    /// Finishes the table, and leaves its last blocks in `ready`. `None` if no row was appended.
     pub(super) fn finish(&mut self) -> Option<(TableMeta, Index)> {
         let first = self.first?;
         if !self.block.rows().is_empty() {
@@ -297,5 +297,5 @@ impl TableBuilder {
 
 /// Format of tables.
 const FORMAT: u32 = 1;
-/// The checksum.
+/// Bytes of the checksum at the start of each footer block.
 const FOOTER_HEAD: usize = 4;

@@ -1,4 +1,4 @@
-//! The tree's state: memtables, runs, volumes; and how statements of the log change it.
+//! The state of the LSM tree (memtables, runs and volumes), and how log records change it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -12,28 +12,29 @@ use super::table::{Retired, Table};
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 
-/// Knobs of a tree.
+/// The tunable settings of a tree.
 #[derive(Clone, Debug)]
 pub struct TreeOptions {
-    /// Statements after which the memtable is to be written to a table; some twelve times as many where they are in extents.
+    /// The number of records at which a memtable is due to be flushed; about twelve times as many if they are in
+    /// extents.
     pub memtable_statements: usize,
-    /// Most rows of a data block.
+    /// Maximum rows in a data block.
     pub block_rows: usize,
-    /// Data blocks of a table of a run, about.
+    /// Approximate number of data blocks in a table.
     pub table_blocks: u32,
     /// Runs of one level that are merged together.
     pub tier_runs: usize,
     /// Levels above the bottom.
     pub tiers: u8,
-    /// Runs of the last of them that are merged into the bottom.
+    /// The number of runs on the last of these levels that triggers a merge into the bottom.
     pub last_tier_runs: usize,
-    /// What is above the bottom is merged into it when it is this part of it.
+    /// The upper levels are merged into the bottom when they reach its size divided by this.
     pub bottom_part: u64,
-    /// Bytes of blocks and indexes in memory: blocks have what indexes leave.
+    /// Bytes of cached blocks and indexes. Blocks get the space that indexes leave.
     pub cache_bytes: usize,
-    /// Most bytes of indexes in memory.
+    /// Maximum bytes of indexes in memory.
     pub index_bytes: usize,
-    /// Regions of which it is known in part which blocks have space, of all volumes together.
+    /// Maximum regions with partly known allocation, over all volumes.
     pub mixed_regions: usize,
 }
 
@@ -55,13 +56,13 @@ impl Default for TreeOptions {
 }
 
 impl TreeOptions {
-    /// Memtables' worths of statements at which writes have to wait.
+    /// Writes stall when the records in memory would fill this many memtables.
     pub const MOST_MEMTABLES: usize = 4;
-    /// From so many on they are about to.
+    /// At this many memtables, a write stall is imminent.
     pub const PRESSING_MEMTABLES: usize = Self::MOST_MEMTABLES - 1;
 
-    /// So much memory: a sixteenth for what is known of space, what memtables need, and the rest for indexes and cached
-    /// blocks. Where memtables need more than a quarter, that comes on top.
+    /// Options for a memory budget: a sixteenth for the allocation cache, what the memtables need, and the rest for
+    /// indexes and cached blocks. If memtables need more than a quarter, the excess is added to the budget.
     #[must_use]
     pub fn within(bytes: u64) -> Self {
         let (bytes, defaults) = (usize::try_from(bytes).unwrap_or(usize::MAX), Self::default());
@@ -70,7 +71,7 @@ impl TreeOptions {
         Self { index_bytes: cache_bytes - cache_bytes / 32, cache_bytes, mixed_regions, ..defaults }
     }
 
-    /// Bytes that a tree of so many blocks takes at most.
+    /// The maximum memory of a tree with `blocks` blocks.
     #[must_use]
     pub fn most_bytes(&self, blocks: u64) -> u64 {
         let cached = self.cache_bytes.max(self.index_bytes) + self.mixed_regions * REGION_BYTES;
@@ -85,15 +86,15 @@ impl TreeOptions {
 /// A sorted run: tables of ascending keys.
 pub(super) struct Run {
     pub(super) number: u64,
-    /// 0 for what memtables became; [`BOTTOM`] for the oldest.
+    /// 0 for flushed memtables; [`BOTTOM`] for the oldest run.
     pub(super) level: u8,
-    /// What is before this key is in the run that it is being merged into.
+    /// Keys before this one have already been merged into the output run.
     pub(super) from: Key,
     pub(super) tables: Rc<Vec<Rc<Table>>>,
 }
 
 impl Run {
-    /// The tables that may have rows of some blocks, and which of the blocks this run still answers for.
+    /// The tables that may have rows for `blocks`, and the part of `blocks` for which this run is still authoritative.
     pub(super) fn tables_of(&self, volume: VolumeId, blocks: &Range<u64>) -> (&[Rc<Table>], Range<u64>) {
         let (start, end) = (self.from.max((volume, blocks.start)), (volume, blocks.end));
         let tables = &self.tables[self.tables.partition_point(|table| table.meta.last < start)..];
@@ -106,24 +107,24 @@ impl Run {
     }
 }
 
-/// Runs that are being merged into one, which stands before them.
+/// A merge in progress. The output run precedes its inputs in the list of runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Job {
     pub(super) inputs: Vec<u64>,
     pub(super) output: u64,
 }
 
-/// What is known of a volume.
+/// The tree's state of a volume.
 #[derive(Default)]
 pub(super) struct VolumeState {
     pub(super) history: History,
-    /// Statements that count as taking space: in tables, and in memtables.
+    /// The records that count as used space: in tables, and in memtables.
     pub(super) in_tables: u64,
     pub(super) in_memory: u64,
-    /// Of those in tables, older versions as far as it is known.
+    /// How many of those in tables are known to be older versions.
     pub(super) older: u64,
     pub(super) space: KnownSpace,
-    /// How often something was said that may have hidden what was there, since the tree was opened.
+    /// The number of changes since the tree was opened that may have hidden earlier entries.
     pub(super) changes: u64,
 }
 
@@ -132,12 +133,12 @@ impl VolumeState {
         self.in_tables + self.in_memory
     }
 
-    /// Takes note of a version that came: whether it is late.
+    /// Records a new version. Returns whether it is late, that is, older than the newest.
     fn observe(&mut self, version: Version, snapshots: Option<&[Version]>) -> bool {
-        // Not compared for each write: there may be tens of thousands.
+        // Only a debug assertion: there may be tens of thousands of snapshots to compare.
         debug_assert!(
             snapshots.is_none_or(|snapshots| self.history.snapshots == snapshots),
-            "nobody has said so"
+            "the snapshots changed without a call to set_snapshots"
         );
         let is_late = version < self.history.newest;
         self.history.newest = self.history.newest.max(version);
@@ -145,35 +146,36 @@ impl VolumeState {
     }
 }
 
-/// All of it.
+/// The state of the tree.
 pub(super) struct State {
     pub(super) options: TreeOptions,
     pub(super) volumes: BTreeMap<VolumeId, VolumeState>,
-    /// Statements since what is known of their space was last held to its bound.
+    /// Records applied since the limit of the allocation cache was last enforced.
     unbounded: usize,
-    /// Volumes that are no more, as long as there may be statements about them.
+    /// Deleted volumes that may still have records.
     pub(super) dropped: BTreeSet<VolumeId>,
     pub(super) active: Memtable,
-    /// Those that are on their way to tables, the oldest first.
+    /// Memtables waiting to be flushed, oldest first.
     pub(super) frozen: VecDeque<Rc<Memtable>>,
     /// The oldest first.
     pub(super) runs: Vec<Run>,
     pub(super) jobs: Vec<Job>,
     pub(super) next_table: u64,
     pub(super) next_run: u64,
-    /// How often a statement came that was older than its volume's newest.
+    /// The number of records that were older than their volume's newest version.
     pub(super) late_statements: u64,
-    /// The last turn of a merge was in vain for one of them: the next one forgets no holes, so that it is not.
+    /// A late record invalidated the last merge step. The next step purges no holes, so that it cannot be invalidated
+    /// too.
     pub(super) was_overtaken: bool,
     /// Tables that the tree does not refer to any more.
     pub(super) retired: Retired,
-    /// What a manifest says of the tables.
+    /// The size of the tables' records in a manifest.
     pub(super) table_bytes: u64,
-    /// Snapshots or volumes were dropped since a merge of all was last expected.
+    /// Whether snapshots or volumes were deleted since a full compaction was last announced.
     pub(super) has_dropped: bool,
-    /// Blocks of holes over several since then.
+    /// Blocks covered by multi-block holes since then.
     pub(super) unmapped: u64,
-    /// Holes of one block since then.
+    /// Single-block holes since then.
     pub(super) unmapped_alone: u64,
     pub(super) found: Resolved,
 }
@@ -207,7 +209,7 @@ impl State {
         std::iter::once(&self.active).chain(self.frozen.iter().rev().map(|memtable| &**memtable))
     }
 
-    /// How many full ones would take the memory that they do.
+    /// Their memory use, in units of full memtables.
     pub(super) fn memtables_worth(&self) -> usize {
         self.memtables().map(Memtable::weight).sum::<usize>() / self.options.memtable_statements
     }
@@ -223,7 +225,7 @@ impl State {
         known.space.set_floor(known.history.newest_snapshot());
     }
 
-    /// Takes statements about blocks that follow each other, one each.
+    /// Applies one record each to consecutive blocks.
     pub(super) fn apply(
         &mut self,
         (volume, first): Key,
@@ -239,7 +241,8 @@ impl State {
         let marks_hold = state.space.holds_under(state.history.newest_snapshot());
         for (address, mut statement) in (first..).zip(statements) {
             let is_late = state.observe(statement.version, snapshots);
-            // A move shows nothing without what it moves, and the cleaner makes them all the time.
+            // Moves do not count: a move exposes nothing without the version that it moves, and the cleaner logs them
+            // constantly.
             self.late_statements += u64::from(is_late && !statement.is_move);
             state.changes += u64::from(!statement.is_move);
             if statement.is_mapped() && !statement.is_move {
@@ -259,7 +262,7 @@ impl State {
         self.bound_space();
     }
 
-    /// Takes an extent: as it is where the same is to be said of all its blocks, else block by block.
+    /// Applies an extent: as a whole if all its blocks are accounted in the same way, otherwise block by block.
     pub(super) fn apply_extent(
         &mut self,
         (volume, first): Key,
@@ -314,8 +317,8 @@ impl State {
         self.bound_space();
     }
 
-    /// What is known in part stays within its bound over all volumes: the one of which most is known gives up what is
-    /// too much. Looked at now and then, as there may be thousands of them.
+    /// Enforces the limit on partly known regions over all volumes, by evicting from the volume that has most. It runs
+    /// only periodically, because there may be thousands of volumes.
     fn bound_space(&mut self) {
         let most = self.options.mixed_regions;
         self.unbounded += 1;
@@ -336,7 +339,7 @@ impl State {
         self.dropped.insert(volume);
     }
 
-    /// Gives the memtable's place to a blank one.
+    /// Freezes the active memtable and starts an empty one.
     pub(super) fn freeze(&mut self) {
         if self.active.len() > 0 {
             let full = std::mem::take(&mut self.active);
@@ -344,13 +347,13 @@ impl State {
         }
     }
 
-    /// The merge that makes the oldest run, if there is one.
+    /// The merge that writes the oldest run, if there is one.
     pub(super) fn oldest_job(&self) -> Option<&Job> {
         let oldest = self.runs.first()?.number;
         self.jobs.iter().find(|job| job.output == oldest)
     }
 
-    /// Rows of the oldest run, and of what is being merged into it.
+    /// The rows of the oldest run and of the runs being merged into it.
     pub(super) fn oldest_rows(&self) -> u64 {
         let inputs = self.oldest_job().into_iter().flat_map(|job| &job.inputs);
         let inputs = inputs.filter_map(|number| self.run(*number));
@@ -365,7 +368,8 @@ impl State {
         self.runs.iter_mut().find(|run| run.number == number)
     }
 
-    /// A table is part of the tree now, or is no more: its older versions count, and its place in the manifest.
+    /// Accounts for a table that was added to or removed from the tree: its older versions, and its size in the
+    /// manifest.
     pub(super) fn count_older(&mut self, table: &Table, is_there: bool) {
         let bytes = table.meta.saved_bytes();
         self.table_bytes =
@@ -383,7 +387,7 @@ impl State {
     }
 }
 
-/// What a statement takes in a memtable, about.
+/// Approximate memory of a record in a memtable.
 const STATEMENT_BYTES: usize = 100;
 /// The level of the oldest run.
 pub(super) const BOTTOM: u8 = u8::MAX;
@@ -395,7 +399,7 @@ mod tests {
     use gemel_array::{Place, SegmentIndex, Slot};
     use gemel_base::checksum::Crc32;
 
-    /// In extents as they are of what was written in batches of 1 MiB to four disks.
+    /// The extents have the size that results from 1 MiB batches on four disks.
     #[test]
     fn a_copy_of_ten_gigabytes_fits_one_memtable() {
         let (mut state, volume, blocks) = (State::new(TreeOptions::default()), VolumeId(1), 10 << 18);

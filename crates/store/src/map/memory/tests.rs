@@ -6,7 +6,7 @@ use gemel_array::Slot as DiskSlot;
 const VOLUME: VolumeId = VolumeId(3);
 const NOTHING: Covered<'_> = Covered { snapshots: &[], ancestors: &[] };
 
-/// What the map said of places.
+/// The references that the map reported.
 #[derive(Default)]
 struct Told {
     gained: Vec<Place>,
@@ -160,7 +160,7 @@ fn what_is_large_goes_in_turns_of_bounded_length() {
     assert_eq!((told.lost.len(), map.total_mapped_blocks(), map.pages.len()), (1000, 0, 0));
 }
 
-/// What the map tells never has to wait.
+/// Unwraps a future of the in-memory map, which is always ready.
 fn now<T>(told: impl Future<Output = Result<T, StoreError>>) -> T {
     futures::FutureExt::now_or_never(told).unwrap().unwrap()
 }

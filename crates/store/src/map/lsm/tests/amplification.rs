@@ -1,4 +1,4 @@
-//! What merges write and lookups read, at random fill of a blank volume and random overwrites of a full one.
+//! Write and read amplification, when an empty volume is filled randomly and when a full one is overwritten randomly.
 
 use futures::FutureExt;
 
@@ -10,7 +10,7 @@ use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_testkit::random::Random;
 
-/// Writes `count` blocks in an order, and merges as they come. Returns the bytes of tables written a block.
+/// Writes `count` blocks in the given order, merging as needed. Returns the table bytes written per block.
 fn write(tree: &mut LsmMap<MemoryStorage>, storage: &MemoryStorage, from: u64, order: &[u64]) -> f64 {
     let before = storage.written_blocks.get();
     for (sequence, address) in (from..).zip(order) {
@@ -74,7 +74,8 @@ fn measure(blocks: u64, memtable: usize) {
         usage.runs,
     );
     assert!(overwrite < 410.0 && fill < 410.0);
-    // The newest table that has a block decides, and indexes are in memory: more comes only of moves and late history.
+    // The newest table that has a block decides, and indexes are in memory. Only moves and late history cause more
+    // reads.
     assert!(most <= 2, "{most} block reads a cold lookup");
 }
 

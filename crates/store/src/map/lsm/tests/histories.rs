@@ -1,9 +1,9 @@
-//! Random histories, applied to the tree and to the map in memory side by side.
+//! Random histories, applied to both the LSM tree and the in-memory map.
 //!
-//! Statements of all kinds come in random order, with late ones, snapshots and late snapshots, clones, dropped
-//! volumes; meanwhile memtables are flushed and runs merged, turns are given up half way, lookups wait for reads that
-//! complete in any order, and the tree is thrown away and made again from a manifest and the log behind it. What a
-//! lookup finds is compared at the moment it completes.
+//! Log records of all kinds arrive in random order, including late records, snapshots, late snapshots, clones and
+//! volume deletions. Concurrently, memtables are flushed, runs are merged, steps are abandoned halfway, reads complete
+//! in any order, and the tree is rebuilt from a manifest and the log after it. Each lookup is compared with the model
+//! at the instant it completes.
 
 mod lookups;
 mod statements;
@@ -30,7 +30,7 @@ use gemel_store_api::{ChangedRun, StoreError};
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::random::Random;
 
-/// How often each place is referred to.
+/// The reference count of each location.
 #[derive(Clone, Default)]
 struct Counts(BTreeMap<Place, i64>);
 
@@ -51,13 +51,13 @@ struct Volume {
     newest: u64,
     snapshots: Vec<Version>,
     parent: Option<View>,
-    /// Holes through this may be forgotten, and nothing older comes late.
+    /// Holes through this sequence number may be purged, and no older record arrives late.
     floor: u64,
 }
 
 type Volumes = BTreeMap<VolumeId, Volume>;
 
-/// What a checkpoint has kept.
+/// The contents of a checkpoint.
 struct Saved {
     records: Vec<u8>,
     log_index: usize,
@@ -75,7 +75,7 @@ struct World_ {
     volumes: RefCell<Volumes>,
     log: RefCell<Vec<Op>>,
     next_place: RefCell<u64>,
-    /// Which tree this is: what belongs to an earlier one is of no interest.
+    /// The tree's incarnation. Results from an earlier one are ignored.
     life: RefCell<u32>,
     has_late_snapshots: bool,
     features: u32,
@@ -104,7 +104,7 @@ impl World_ {
         all
     }
 
-    /// A statement is appended and settles.
+    /// Appends and settles one log record.
     fn step(&self) {
         if self.random.chance(4_000) {
             self.begin_clone();
@@ -134,8 +134,8 @@ impl World_ {
         }
     }
 
-    /// Whether a statement comes late under a hole that the map in memory has not recorded, as nothing was there:
-    /// the tree has, and is right.
+    /// Whether a late record lands under a hole that the in-memory map did not record because the block was empty. The
+    /// tree did record it, and is right.
     fn is_hidden(&self, op: &Op, newest: impl Fn(VolumeId) -> u64) -> bool {
         let (volume, start, end, version) = match *op {
             Op::Apply(volume, address, entry) => (volume, address, address + 1, entry.version),
@@ -180,7 +180,7 @@ impl World_ {
         *self.compared.borrow_mut() += 1;
         let mapped = |shown: Option<(VolumeId, MapEntry)>| shown.filter(|(_, entry)| entry.value.is_mapped());
         assert_eq!(mapped(expected), mapped(found), "{what}");
-        // A hole is known in both, but for those that may be forgotten, and those over nothing.
+        // Both maps have the same holes, except for those that may be purged and those over no data.
         if let Some((volume, entry)) = expected
             && entry.value == MapValue::Hole
         {
@@ -206,7 +206,7 @@ impl World_ {
         Lineage::new(View { volume, at }, Self::ancestors(&volumes, volume))
     }
 
-    /// Whether a view is still one.
+    /// Whether a view still exists.
     fn is_there(&self, lineage: &Lineage) -> bool {
         let volumes = self.volumes.borrow();
         lineage.views().all(|view| {
@@ -225,9 +225,9 @@ fn may_forget(world: &Rc<World_>) -> impl Fn(VolumeId, Version) -> bool + use<> 
     }
 }
 
-/// Flushes and merges until the tree is another one.
+/// Flushes and merges until the tree is replaced.
 fn keep_up(world: Rc<World_>, machine: Rc<World>) -> impl Future<Output = ()> {
-    // Of the life in which it is begun, whenever it has its first turn.
+    // Bind to the current incarnation, whenever the future is first polled.
     let (tree, life) = (world.tree(), *world.life.borrow());
     keep_up_in(life, tree, world, machine)
 }
@@ -248,7 +248,7 @@ async fn keep_up_in(
         let turn = match world.random.below(3) {
             0 => flushing.await,
             1 => merging.await,
-            // Given up where it happens to be.
+            // Abandon the step wherever it is.
             _ => {
                 let sleep = machine.sleep(Duration::from_micros(world.random.below(300)));
                 match futures::future::select(Box::pin(merging), sleep).await {
@@ -304,7 +304,7 @@ async fn checkpoint(world: &Rc<World_>, most_steps: u64) -> Saved {
     Saved { records, log_index, counts, volumes: volumes.clone() }
 }
 
-/// Makes the tree again of what was saved and the log.
+/// Rebuilds the tree from the checkpoint and the log.
 fn restart(world: &Rc<World_>, saved: Option<&Saved>) {
     *world.life.borrow_mut() += 1;
     let first = TableId(u64::from(*world.life.borrow()) << 32);
@@ -338,7 +338,7 @@ fn restart(world: &Rc<World_>, saved: Option<&Saved>) {
     }
 }
 
-/// What is counted, and in the end that it is exact.
+/// Checks the counts, and with `is_exact` that they are exact.
 fn check_counts(world: &Rc<World_>, is_exact: bool) {
     let (tree, model, counts) = (world.tree(), world.model.borrow(), world.counts.borrow());
     let tree = tree.borrow();
@@ -434,7 +434,7 @@ fn run_with(seed: u64, features: u32) -> u64 {
                 _ => {}
             }
         }
-        // Quiet: everything is looked at.
+        // With no more changes, check everything.
         for _ in 0..40 {
             look_up(world.clone(), false).await;
         }
@@ -451,7 +451,7 @@ fn run_with(seed: u64, features: u32) -> u64 {
     *world.compared.borrow()
 }
 
-/// Some blocks can't be read: lookups say so, or are right.
+/// Makes some blocks unreadable. Lookups must either fail or be correct.
 async fn damage(world: &Rc<World_>) {
     for (table, bytes) in world.storage.tables.borrow().iter() {
         for block in 0..(bytes.len() / 4096) as u32 {
@@ -467,7 +467,7 @@ async fn damage(world: &Rc<World_>) {
     }
 }
 
-/// A snapshot is made that is older than something that its volume has had: behind a merge of all, and a checkpoint.
+/// Creates a snapshot that is older than a change to its volume, after a full compaction and a checkpoint.
 async fn late_snapshot(world: &Rc<World_>, machine: &Rc<World>) -> Saved {
     *world.life.borrow_mut() += 1;
     machine.sleep(Duration::from_millis(10)).await;
@@ -485,7 +485,7 @@ async fn late_snapshot(world: &Rc<World_>, machine: &Rc<World>) -> Saved {
     saved
 }
 
-/// All is merged into one run.
+/// Merges everything into one run.
 async fn merge_all(world: &Rc<World_>) {
     let tree = world.tree();
     tree.borrow().freeze();
@@ -504,7 +504,7 @@ async fn merge_all(world: &Rc<World_>) {
     assert!(usage.runs <= 1, "{usage:?}");
 }
 
-/// Behind a merge of all, all counts are exact.
+/// Checks that all counts are exact after a full compaction.
 async fn finish(world: &Rc<World_>) {
     merge_all(world).await;
     let tree = world.tree();

@@ -1,4 +1,4 @@
-//! Tests of the tree: storage in memory whose reads complete in random order, and what is measured.
+//! Tests of the LSM tree, and in-memory storage for them whose reads complete in random order.
 
 mod amplification;
 pub(crate) mod histories;
@@ -22,11 +22,11 @@ use gemel_testkit::random::Random;
 #[derive(Clone, Default)]
 pub(super) struct MemoryStorage {
     tables: Rc<RefCell<BTreeMap<TableId, Vec<u8>>>>,
-    /// Blocks that give an error, and blocks that give something else.
+    /// Blocks that return an error, and blocks that return wrong data.
     bad: Rc<RefCell<BTreeSet<(TableId, u32)>>>,
     wrong: Rc<RefCell<BTreeSet<(TableId, u32)>>>,
     written_blocks: Rc<Cell<u64>>,
-    /// Nothing is done at once.
+    /// No operation completes immediately.
     is_slow: bool,
     /// Where reads wait.
     runtime: Option<(RuntimeHandle, Rc<Random>)>,
@@ -63,7 +63,7 @@ impl TableStorage for MemoryStorage {
             wait.await;
             let blocks = first..first + count;
             if blocks.clone().any(|block| this.bad.borrow().contains(&(table, block))) {
-                return Err(StoreError::OutOfSpace); // no error that a lookup may give
+                return Err(StoreError::OutOfSpace); // an error that no lookup may return
             }
             let tables = this.tables.borrow();
             let bytes = &tables[&table][first as usize * BLOCK_SIZE..(first + count) as usize * BLOCK_SIZE];

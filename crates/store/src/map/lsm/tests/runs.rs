@@ -1,4 +1,4 @@
-//! How much one look at the allocation covers: as few runs as there are, whatever they are made of. And that merges get on.
+//! Allocation queries return maximal runs, whatever records those consist of; and merges make progress.
 
 use futures::FutureExt;
 
@@ -32,10 +32,10 @@ fn punch(tree: &mut LsmMap<MemoryStorage>, blocks: std::ops::Range<u64>, sequenc
     tree.apply_hole(VOLUME, address, count, version(sequence), covered, &mut Uncounted);
 }
 
-/// What each look finds, up to a block: where it began, how many blocks are alike, and whether they are allocated.
+/// The results of allocation queries up to `until`: the first block, the run length, and whether the run is allocated.
 fn looks(tree: &LsmMap<MemoryStorage>, until: u64) -> Vec<(u64, u64, bool)> {
     let (mut looks, mut address) = (Vec::new(), 0);
-    // No test has more: it fails with the first ones instead of never.
+    // No test expects more, so a bug fails the test instead of hanging it.
     while address < until && looks.len() < 20 {
         let looking = tree.run_from(&Lineage::newest(VOLUME), BlockAddress(address));
         let (length, mapped) = looking.now_or_never().unwrap().unwrap();

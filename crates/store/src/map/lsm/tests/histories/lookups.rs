@@ -12,7 +12,7 @@ fn of_model(model: &MemoryMap, lineage: &Lineage, address: u64) -> Option<(Volum
     found.borrow_mut().take()
 }
 
-/// A lookup that is compared when it completes. Says whether it was an error.
+/// Runs a lookup and compares it when it completes. Returns whether it failed.
 pub(super) async fn look_up(world: Rc<World_>, may_fail: bool) -> bool {
     let (lineage, address, life) = (world.lineage(), world.address(), *world.life.borrow());
     let count = 1 + world.random.below(6 << world.random.below(4));
@@ -122,7 +122,7 @@ pub(super) async fn changed_since(world: &Rc<World_>) {
     assert!(expected.values().all(is_forgotten), "since {since:?} at {at:?} not found: {expected:?}");
 }
 
-/// What blocks have been; holes may be forgotten, or be known over nothing.
+/// Compares the history of blocks. Holes may be purged, or recorded over no data.
 pub(super) async fn history_since(world: &Rc<World_>) {
     let volumes = world.volumes.borrow().clone();
     for (volume, state) in &volumes {

@@ -1,12 +1,12 @@
-//! The statements of a history: how they are drawn, and how the tree and the model take them.
+//! The log records of a history: how they are generated, and how they are applied to the tree and the model.
 
 use super::*;
 
-/// A statement of the log.
+/// A log record.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Op {
     Apply(VolumeId, u64, MapEntry),
-    /// An extent of so many blocks, of which this is the first.
+    /// An extent, given by its first block and its length.
     Copy(VolumeId, u64, MapEntry, u32),
     Move(VolumeId, u64, MapEntry),
     Hole(VolumeId, u64, u64, Version),
@@ -109,7 +109,7 @@ impl World_ {
             0..=49 => Op::Apply(volume, address, self.data(version)),
             50..=54 => {
                 let (volume, address, version) = match self.log.borrow().last() {
-                    // What a resync has brought may come again, as the copy that it was.
+                    // A resync may resend a block as the copy that originally wrote it.
                     Some(&Op::Apply(of, address, entry)) if of == volume && !has_clones && random.coin() => {
                         (of, address, entry.version)
                     }
@@ -121,7 +121,7 @@ impl World_ {
                 Op::Copy(volume, address, self.data(version), 1 + random.below(u64::from(MOST_COPIED)) as u32)
             }
             55..=69 if self.features & 32 != 0 => {
-                // Of an entry that is there, or was, or with other data.
+                // A move of a current entry, of a former one, or with different data.
                 let model = self.model.borrow();
                 let all: Vec<_> = model.data_entries().take(400).collect();
                 let (volume, address, mut entry) = match self.log.borrow().last() {

@@ -1,0 +1,190 @@
+//! The commands and options of the command line. Their doc comments are the help text.
+
+mod access;
+mod alert;
+mod demo;
+mod disk;
+mod event;
+mod force;
+mod node;
+mod pool;
+mod volume;
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+
+pub use self::access::{AccessVerb, ChapVerb, GroupVerb};
+pub use self::alert::{AlertChannel, AlertSeverity, AlertTimes, AlertVerb, MailProtection};
+pub use self::demo::{DemoArguments, DemoVerb};
+pub use self::disk::{DiskVerb, SpareVerb};
+pub use self::event::EventVerb;
+pub use self::force::ForceVerb;
+pub use self::node::{NodeVerb, Switch};
+pub use self::pool::{PoolVerb, RebuildPriority, ScrubAction};
+pub use self::volume::VolumeVerb;
+use super::cluster::args::ClusterVerb;
+use super::drill::DrillArguments;
+use super::setup_args::SetupArguments;
+use super::snapshot::{CloneVerb, SnapshotVerb};
+use super::support::SupportVerb;
+use super::user::UserVerb;
+
+/// Administer a gemel storage array.
+#[derive(Debug, Parser)]
+#[command(
+    name = "gemel",
+    version,
+    about,
+    after_help = "Exit codes: 0 success, 64 usage error, 65 refused by the node, 69 node unreachable, \
+                  74 local error. `gemel status` exits with 0 if healthy, 1 if degraded, 2 if down."
+)]
+#[command(disable_help_subcommand = true, subcommand_required = true, arg_required_else_help = true)]
+pub struct Arguments {
+    /// Nodes to connect to, as HOST or HOST:PORT; the first that responds is used. Use unix:PATH for a local socket.
+    #[arg(
+        long,
+        global = true,
+        value_name = "ENDPOINT,…",
+        value_delimiter = ',',
+        value_parser = |text: &str| Ok::<_, std::convert::Infallible>(text.trim().to_owned()),
+        env = "GEMEL_CLUSTER",
+        default_value = "127.0.0.1:3261"
+    )]
+    pub cluster: Vec<String>,
+    /// Administrator identity file for connecting over the network, such as the admin.pem created by `gemel cluster
+    /// init` (default: ~/.config/gemel/admin.pem, then /etc/gemel/admin.pem).
+    #[arg(long, global = true, value_name = "FILE", env = "GEMEL_IDENTITY")]
+    pub identity: Option<PathBuf>,
+    /// Print JSON: one object, or one object per line for lists and streams.
+    #[arg(long, global = true)]
+    pub json: bool,
+    /// The command to run.
+    #[command(subcommand)]
+    pub noun: Noun,
+}
+
+/// The top-level commands.
+#[derive(Debug, Subcommand)]
+pub enum Noun {
+    /// Show the health of the cluster, its problems, and how to fix them.
+    Status,
+    /// Create, join and manage the cluster (two nodes and a witness).
+    #[command(subcommand)]
+    Cluster(ClusterVerb),
+    /// Manage the nodes and the witness.
+    #[command(subcommand)]
+    Node(NodeVerb),
+    /// Manage volumes.
+    #[command(subcommand)]
+    Volume(VolumeVerb),
+    /// Manage snapshots, snapshot schedules and retention windows.
+    #[command(subcommand)]
+    Snapshot(SnapshotVerb),
+    /// Clone volumes and snapshots.
+    #[command(subcommand)]
+    Clone(CloneVerb),
+    /// Manage the disks of a pool.
+    #[command(subcommand)]
+    Disk(DiskVerb),
+    /// Show, scrub and tune a node's storage pool.
+    #[command(subcommand)]
+    Pool(PoolVerb),
+    /// Override the cluster's safety checks, as a last resort (can lose data).
+    #[command(subcommand)]
+    Force(ForceVerb),
+    /// Control which initiators can access which volumes.
+    #[command(subcommand)]
+    Access(AccessVerb),
+    /// Show the event log.
+    #[command(subcommand)]
+    Event(EventVerb),
+    /// Manage alert recipients (email and webhooks).
+    #[command(subcommand)]
+    Alert(AlertVerb),
+    /// Manage users of the console and the REST API.
+    #[command(subcommand)]
+    User(UserVerb),
+    /// Collect diagnostic information.
+    #[command(subcommand)]
+    Support(SupportVerb),
+    /// Test failover, and report how long host I/O paused.
+    ///
+    /// Moves a test volume between the nodes and drains each node. With --stop or --kill, also stops or kills each
+    /// node.
+    Drill(DrillArguments),
+    /// Set up a new machine in a web browser (run as root).
+    ///
+    /// A wizard creates a new cluster or joins an existing one.
+    Setup(SetupArguments),
+    /// Print a shell completion script.
+    Completions {
+        /// Shell to generate the script for.
+        shell: clap_complete::Shell,
+    },
+    /// Write the manual pages to a directory.
+    #[command(hide = true)]
+    Man {
+        /// Output directory.
+        directory: PathBuf,
+    },
+    /// Run a complete demo array on this machine.
+    Demo(DemoArguments),
+}
+
+/// Parses a size such as 512M, 10G or 2T.
+pub fn size(text: &str) -> Result<u64, String> {
+    gemel_rpc::size::parse(text).map_err(|error| error.to_string())
+}
+
+/// The logical sector size, and the physical sector size reported to hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sector {
+    /// 512 or 4096.
+    pub bytes: u32,
+    /// 512 or 4096.
+    pub physical_bytes: u32,
+}
+
+/// Parses a sector size.
+pub fn sector(text: &str) -> Result<Sector, String> {
+    match text {
+        "512" | "512e" => Ok(Sector { bytes: 512, physical_bytes: 4096 }),
+        "512n" => Ok(Sector { bytes: 512, physical_bytes: 512 }),
+        "4096" | "4K" | "4k" => Ok(Sector { bytes: 4096, physical_bytes: 4096 }),
+        _ => Err("the sector size must be 512 or 4096 bytes: use 512, 512n or 4096".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_grammar_is_consistent() {
+        Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn what_is_not_there_yet_is_not_understood() {
+        for words in [
+            ["gemel", "clone", "list"],
+            ["gemel", "cluster", "frobnicate"],
+            ["gemel", "force", "primary"],
+            ["gemel", "volume", "move"],
+        ] {
+            assert!(Arguments::try_parse_from(words).is_err(), "{words:?}");
+        }
+    }
+
+    #[test]
+    fn options_may_stand_before_and_after_the_verb() {
+        for words in ["gemel --json volume create v --size 10G", "gemel volume create v --size=10g --json"] {
+            let parsed = Arguments::try_parse_from(words.split(' ')).unwrap();
+            assert!(parsed.json);
+            let Noun::Volume(VolumeVerb::Create { size, sector, .. }) = parsed.noun else { panic!() };
+            assert_eq!((size, sector), (10 << 30, Sector { bytes: 512, physical_bytes: 4096 }));
+        }
+    }
+}

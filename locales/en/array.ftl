@@ -1,0 +1,66 @@
+# Errors and events of the RAID layer.
+
+## I/O errors
+
+array-offline = the array is offline
+array-rows-unreadable = part of a stripe is unreadable
+
+## Superblocks
+
+superblock-blank = the disk is blank
+superblock-foreign = the disk contains non-gemel data
+superblock-too-new = the disk has format version { $found }, but this release supports only versions up to { $max }: upgrade gemeld on this node, or remove the disk
+superblock-damaged = the superblock is damaged
+
+## Formatting and opening a pool
+
+array-disk-count-invalid = a pool must have 1 to { $max } disks, not { $count }
+array-disk-too-small = disk { $path } is too small: it has { $bytes } bytes, and this segment size requires at least { $needed }
+array-disk-not-blank = disk { $path }: { $reason }; to destroy its contents, format it with --force
+array-no-pool = none of the disks belongs to a pool ({ $disks }); format them first
+array-disk-skipped = { $path }: { $reason }
+array-disk-rejected = disk { $path }: { $reason }
+array-disks-of-two-pools = disk { $path } belongs to pool { $found }, but the other disks belong to pool { $expected }; remove it from the configuration
+array-disks-missing = { $missing } of the pool's disks are missing, and parity covers only { $tolerated }; not found: { $slots }. Connect them and restart
+array-slot = slot { $slot }
+array-disks-outdated = { $count ->
+        [one] disk { $paths } is an older copy of a pool disk
+       *[other] disks { $paths } are older copies of pool disks
+    }, and parity cannot make up for that. Reconnect the current disks and restart
+array-one-of-two-disks = only one of the pool's two disks was found, and it has no record that the other one failed, so its data may be stale. Connect the other disk and restart
+array-not-last-used-pool = the disks hold pool { $found }, but this node last used pool { $pool }
+array-pool-older-copy = the disks hold an older copy of this node's pool
+
+## Why a disk is not used
+
+array-disk-of-pool = it belongs to pool { $pool }
+array-disk-of-node = it belongs to pool { $pool } of node { $node } in cluster { $cluster }
+array-older-copy = it is an older copy of the disk and lacks later writes
+array-older-copy-at = { $path } is an older copy of the disk and lacks later writes
+array-disk-duplicate = it is a copy of { $other }
+array-disk-shrunk = it is smaller than when it was formatted
+array-disk-excluded = it was removed from the pool, and its data is stale
+array-disk-absent = it was missing when the pool was opened
+array-disk-timed-out = an I/O operation timed out after { $seconds } s
+
+## Disk failures
+
+array-disk-failed = disk { $slot } ({ $path }) failed: { $reason }. All data is intact and available, but another disk failure would take this pool offline. Replace the disk
+array-last-disk-failed = disk { $slot } ({ $path }) failed with no redundancy left: { $reason }
+array-went-offline = the pool went offline: { $reason }. No acknowledged write is lost. Reconnect the disks, then restart this node
+array-disk-slow = disk { $slot } ({ $path }) has not responded for { $seconds } s. Reads are served from parity. The disk will be marked as failed if it stays unresponsive
+array-needed-disk-slow = disk { $slot } ({ $path }) has not responded for { $seconds } s. The pool cannot run without it, so it stays in use and host I/O waits for it
+array-file-system-full = the file system that holds disk { $slot } ({ $path }) is full. No data is lost and reads continue; writes are blocked, and those that need new space are refused. Free space in that file system, and writes will resume automatically
+array-writes-unblocked = writes to disk { $slot } ({ $path }) are no longer waiting for space
+
+## Disk replacement
+
+array-slot-in-use = disk { $slot } is in use
+array-rebuild-in-progress = another disk is being rebuilt; wait for the rebuild to finish
+array-replacement-too-small = disk { $path } is too small: it has { $bytes } bytes, and the pool requires { $needed }
+array-replacement-not-blank = disk { $path }: { $reason }; to destroy its contents, use --force
+array-disk-join-failed = the pool went offline, or the disk failed while it was being added
+array-disk-joined = disk { $path } was added to slot { $slot } of the pool. New writes are fully redundant, and existing data is being rebuilt onto it
+array-disk-rejoined = disk { $path } is back in slot { $slot } of the pool. The writes that it missed are being rebuilt
+array-spare-used = spare disk { $path } replaced disk { $slot }, which is out of service. If it was the only spare, add another one
+array-spare-unusable = spare disk { $path } cannot replace disk { $slot }: { $error }. Replace the disk

@@ -1,0 +1,4 @@
+# Separators of lists and clauses.
+
+list = { ", " }
+clauses = { "; " }

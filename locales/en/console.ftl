@@ -1,0 +1,361 @@
+# The web console.
+
+## Layout
+
+console-skip-to-content = Skip to content
+console-navigation = Main menu
+console-status = Status
+console-volumes = Volumes
+console-hosts = Hosts
+console-disks = Disks
+console-nodes = Nodes
+console-events = Events
+console-alerts = Alerts
+console-users = Users
+console-sign-out = Sign out
+console-no-response-since = This node has not responded since
+
+## Common labels
+
+console-name = Name
+console-state = State
+console-size = Size
+console-used = Used
+console-path = Path
+console-reason = Reason
+console-node = Node
+console-witness = Witness
+console-volume = Volume
+console-target = Target
+console-type = Type
+console-role = Role
+console-password = Password
+console-created = Created
+console-yes = yes
+console-no = no
+console-none = None
+console-create = Create
+console-add = Add
+console-save = Save
+console-remove = Remove
+console-remove-title = Remove…
+console-delete = Delete
+console-delete-title = Delete…
+
+## Form results
+
+console-done = Done.
+console-shown-once = Shown only once:
+console-type-to-confirm = To confirm, type:
+console-confirmation-required = Nothing was changed: type { $name } to confirm.
+console-form-expired = This form belongs to another session. Go back and reload the page.
+
+## Status page
+
+console-question-safe = Is my data safe?
+console-answer-redundant = Yes, with full redundancy.
+console-answer-one-node = Yes, but some data is on one node only.
+console-answer-pool-degraded = Yes, but a pool has lost a disk.
+console-answer-data-offline = It is preserved, but some of it is offline.
+console-question-served = Is it being served?
+console-answer-all-served = Yes, all volumes are online.
+console-answer-no-volumes = There are no volumes yet.
+console-answer-not-served = No. Offline:
+console-question-action = Must I do something?
+console-answer-no-action = No.
+console-answer-recovering = No: recovery is automatic.
+console-answer-action-needed = Yes: see below.
+console-state-unknown = state unknown
+console-active-alerts = Active alerts
+console-cause = Cause
+console-what-is-safe = What is safe
+console-action = Action
+console-next-failure = Impact of the next failure
+console-activity-of-node = Activity of node
+console-last-hour = last hour
+console-last-month = last 30 days
+console-iops = IOPS
+console-throughput = Throughput (MiB/s)
+console-latency-p99 = Latency p99 (ms)
+console-latency-p50 = Latency p50 (ms)
+console-pool-usage = Pool usage (%)
+console-reads = reads
+console-writes = writes
+console-no-samples = No data yet
+console-pools = Pools
+console-mirrored = Mirrored
+console-progress = Progress
+console-full-date = Estimated full date
+
+## Volumes
+
+console-create-volume-title = Create a volume…
+console-size-field = Size (e.g. 512M, 10G, 2T)
+console-sector-size = Sector size (bytes)
+console-initial-primary = Initial primary node
+console-least-loaded-node = Automatic (least loaded)
+console-local-volume = Local volume (not mirrored, on that node only)
+console-primary-node = Primary node
+console-last-change = Reason for last change
+console-offline-reason = Reason offline
+console-resync-progress = Resync progress
+console-snapshot-space = Used by snapshots
+console-clone-origin = Clone of
+console-home-node = Home node
+console-sessions = Sessions
+console-portals = Portals
+console-manage-volume = Manage volume
+console-move-title = Move…
+console-move = Move
+console-destination-node = Destination node
+console-home-node-title = Set home node…
+console-fail-back-to = Fail back automatically to
+console-no-failback = None (no failback)
+console-limits-title = Limits and quota…
+console-iops-limit = IOPS limit (0: unlimited)
+console-bandwidth-limit = Bandwidth limit (bytes/s, e.g. 100M; 0: unlimited)
+console-quota = Quota, including snapshots (0: unlimited)
+console-reservation = Reserved space (0: none)
+console-expand-title = Expand…
+console-expand = Expand
+console-new-size = New size
+console-shrink-title = Shrink…
+console-shrink = Shrink
+console-shrink-warning = All data beyond the new size will be permanently deleted on both nodes.
+console-delete-volume-warning = The volume’s data and all its snapshots will be permanently deleted on both nodes.
+console-force-delete = Force while hosts are connected
+
+## Snapshots, clones and the retention window
+
+console-snapshots = Snapshots
+console-show-older-snapshots = Show older snapshots ({ $count })
+console-protected-until = Protected until
+console-clones = Clones
+console-only-on-node = only on node { $node }
+console-create-snapshot-title = Create a snapshot…
+console-snapshot-name = Name (default: the current time)
+console-protect-until = Protect from deletion until
+console-crash-consistent = Crash-consistent (skip the pre- and post-snapshot commands)
+console-delete-snapshot-warning = The snapshot will be permanently deleted. The volume’s current data is not affected.
+console-clone-title = Clone…
+console-clone = Clone
+console-clone-name = New volume name
+console-roll-back-title = Roll back…
+console-roll-back = Roll back
+console-roll-back-warning = The volume will revert to that state immediately, on both nodes. Its current state is saved as snapshot before-rollback-…, so the rollback can be undone.
+console-force-roll-back = Force while hosts are connected (may corrupt their file systems)
+console-schedule-title = Add or change a schedule…
+console-schedule-interval = Snapshot interval
+console-schedule-keep = Snapshots to keep
+console-schedule-protection = Protection period
+console-schedule-interval-field = Interval (e.g. 15m, 1h, 1day; replaces a schedule with the same interval)
+console-schedule-protection-field = Protect from deletion for (e.g. 7days, maximum 90days; optional)
+console-schedule-warning = If this schedule already has more snapshots, the oldest will be permanently deleted. To confirm, type:
+console-point-in-time-recovery = Point-in-time recovery
+console-oldest-recovery-point = One recovery point per second, since
+console-no-recovery-points = No recovery points. Only snapshots can be restored.
+console-point-in-time = Point in time (UTC)
+console-clone-time-title = Clone from a point in time…
+console-roll-back-time-title = Roll back to a point in time…
+console-retention-title = Set retention window…
+console-retention-field = Retention window (e.g. 8h, 1day; 0: disabled)
+console-retention-warning = Shortening the window permanently deletes older recovery points. To confirm, type:
+
+## Hosts
+
+console-host-access = Host access
+console-initiator = Initiator
+console-initiators = Initiators
+console-all-initiators = All initiators
+console-chap-mutual = mutual
+console-allow-host-title = Allow a host…
+console-allow = Allow
+console-initiator-or-group = Initiator name (IQN), group:NAME, or * for all
+console-revoke-access-title = Revoke access…
+console-revoke = Revoke
+console-revoke-access-warning = The host will lose access to the volume immediately, even if it is connected.
+console-access-help = To give a host access to a volume, open the volume’s page.
+console-rejected-logins = If a host cannot see its volume, check the rejected logins:
+console-on-node = on node { $node }
+console-host-groups = Host groups
+console-group = Group
+console-group-help = To give a group access to a volume, allow group:NAME on the volume’s page.
+console-edit-group-title = Create a group or add hosts…
+console-group-name = Group name
+console-initiators-to-add = Initiators to add (comma-separated)
+console-remove-hosts-title = Remove hosts…
+console-initiators-to-remove = Initiators to remove (comma-separated)
+console-remove-hosts-warning = These hosts will lose access to the group’s volumes immediately, even if they are connected.
+console-set-chap-title = Set CHAP credentials…
+console-initiator-name = Initiator name (IQN)
+console-chap-user = CHAP user name
+console-chap-secret = CHAP secret (at least 12 characters)
+console-mutual-chap-user = Target user name (mutual CHAP)
+console-mutual-chap-secret = Target secret (mutual CHAP)
+console-remove-chap-title = Remove CHAP credentials…
+
+## Disks
+
+console-pool-of-node = Pool on node { $node }
+console-pool-space = { $used } of { $capacity } used, { $provisioned } provisioned
+console-full-on = estimated to be full on
+console-slot = Slot
+console-errors = Errors
+console-health = Health
+console-health-good = good
+console-health-failing = failing
+console-health-file = file-backed
+console-health-unknown = unknown
+console-encrypted = encrypted
+console-rebuild-progress = { $done } / { $total }, { $remaining } remaining
+console-unused-disks = Disks that appear unused on this node:
+console-replace-disk-title = Replace a failed disk…
+console-force-replace-disk-title = Replace a failed disk and erase the new disk…
+console-replace = Replace
+console-old-disk = Slot or path of the old disk (default: the failed disk)
+console-new-disk = Path of the new disk (/dev/disk/by-id/…)
+console-new-disk-confirmation = the path of the new disk
+console-erase-disk-warning = All data on the new disk will be permanently erased.
+console-add-spare-title = Add a spare…
+console-add-spare = Add spare
+console-spare-path = Path of a blank disk
+console-remove-spare = Remove spare
+console-fail-disk-title = Take out of service…
+console-fail-disk = Take out of service
+console-fail-disk-warning = The pool will run with reduced redundancy until this disk is replaced.
+console-scrub = Scrub:
+console-scrub-never = never completed
+console-scrub-errors = errors: { $found } found, { $repaired } repaired, { $unrecoverable } unrecoverable
+console-start-scrub = Start scrub
+console-stop-scrub = Stop scrub
+console-rebuild-priority-title = Set rebuild priority…
+console-priority = Priority
+console-priority-low = Low (favour host I/O)
+console-priority-normal = Normal
+console-priority-high = High (favour the rebuild)
+
+## Nodes
+
+console-reachable = Reachable
+console-voting = Voting
+console-version = Version
+console-enter-maintenance = Enter maintenance mode
+console-exit-maintenance = Exit maintenance mode
+console-maintenance-help = Maintenance mode moves the volumes to the other node without disrupting hosts. This node can then be shut down.
+console-room = Room:
+console-set-room-title = Set room…
+console-room-field = Room (e.g. Building B, basement)
+console-stop-service-title = Stop the service…
+console-stop = Stop
+console-stop-service-warning = The node will move its volumes to the other node and stop. It can only be restarted on the machine itself.
+console-force-stop = Force even if volumes go offline
+console-cluster = Cluster
+console-shut-down-cluster-title = Shut down both nodes…
+console-shut-down = Shut down
+console-shut-down-cluster-warning = All hosts will lose access to all volumes until a node is restarted. Shut down or disconnect the hosts first. This console will also go offline.
+console-force-shut-down = Force even if the nodes are not in sync
+
+## Events
+
+console-time = Time
+console-message = Message
+console-keywords = Keywords
+console-minimum-severity = Minimum severity
+console-search = Search
+console-older-events = Older events
+console-node-timed-out = node { $node } is not responding
+
+## Alert recipients
+
+console-alert-recipients = Alert recipients
+console-destination = Destination
+console-last-delivery = Last delivery
+console-never-sent = Never
+console-send-test = Send test alert
+console-delivered = delivered
+console-add-email-title = Add an alert recipient (email)…
+console-add-webhook-title = Add an alert recipient (webhook)…
+console-smtp-server = SMTP server
+console-port = Port
+console-encryption = Encryption
+console-no-encryption = None
+console-smtp-user = User name (optional)
+console-mail-from = From address
+console-mail-to = To addresses (comma-separated)
+console-webhook-url = URL (https://…)
+console-webhook-token = Bearer token (optional)
+console-repeat-hours = Repeat every (hours; 0: never)
+console-daily-summary = Daily summary at (HH:MM UTC; optional)
+
+## Users
+
+console-roles-help = Viewers have read-only access. Operators can also make non-destructive changes. Administrators have full access.
+console-add-user-title = Add a user…
+console-initial-password = Password (leave empty to create an invitation link)
+console-link-expires = link valid until
+console-change-role-title = Change role…
+console-reset-password = Create password reset link
+console-remove-user-warning = The user and all their API tokens will lose access immediately.
+
+## Account
+
+console-your-role = Role:
+console-directory-account = Your account is managed by the directory service (LDAP or Active Directory). API tokens are available only to local users.
+console-current-password = Current password
+console-new-password = New password
+console-confirm-password = Confirm password
+console-change-password = Change password
+console-password-changed = Password changed.
+console-api-tokens = API tokens
+console-api-tokens-help = Scripts send a token in the Authorization: Bearer header. API reference:
+console-expires = Expires
+console-never-expires = Never
+console-create-token-title = Create a token…
+console-token-name = Token name
+console-token-validity = Valid for (e.g. 30d; empty: no expiry)
+
+## Sign-in
+
+console-sign-in-title = Sign in
+console-sign-in = Sign in
+console-user-name = User name
+console-no-users = There are no users yet. To create the first one, run this on a node as root:
+console-import-ca = To avoid certificate warnings, import the cluster’s CA certificate into your browser:
+console-welcome = Welcome
+console-choose-password = Choose a password of at least 10 characters.
+console-continue = Continue
+
+## Certificate
+
+console-certificate-unusable = cannot use the console certificate { $path }: { $reason }; check console.certificate and console.key in the configuration
+console-certificate-expires = the console certificate { $path } is valid only until { $end }: replace the certificate and its key
+
+## Protocol values. The English labels are the values that the command line prints.
+
+console-word-ok = ok
+console-word-in-sync = in-sync
+console-word-resyncing = resyncing
+console-word-solo = solo
+console-word-offline = offline
+console-word-degraded = degraded
+console-word-rebuilding = rebuilding
+console-word-failing = failing
+console-word-failed = failed
+console-word-missing = missing
+console-word-spare = spare
+console-word-up = up
+console-word-maintenance = maintenance
+console-word-down = down
+console-word-unspecified = unspecified
+console-word-unknown = unknown
+console-word-viewer = viewer
+console-word-operator = operator
+console-word-administrator = administrator
+console-word-info = info
+console-word-warning = warning
+console-word-error = error
+console-word-manual = manual
+console-word-schedule = schedule
+console-word-resync = resync
+console-word-node = node
+console-word-witness = witness

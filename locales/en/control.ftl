@@ -1,0 +1,417 @@
+# The control plane: refusals of management commands, their events, and the alerts of a status.
+# An action whose identifier starts with `no-action-` tells the console that the alert clears by itself.
+
+## General
+
+random-source-failed = cannot get random bytes from the operating system: { $error }
+quorum-ended-before-acceptance = the quorum service has stopped: see the gemeld log for the cause
+data-service-not-responding = the data service on node { $node } is not responding
+no-action-needed = no action needed
+
+## Host access
+
+access-allowed = { $initiator } was granted access to volume { $volume }
+access-allowed-to-all = volume { $volume } is now open to every initiator that can reach the portals
+access-removed = { $initiator } no longer has access to volume { $volume }
+access-entry-not-found = { $initiator } is not on the access list of volume { $volume }: see `gemel access list { $volume }`
+host-group-changed = host group { $group } was changed
+host-group-initiators-added = host group { $group } was changed; added: { $added }
+host-group-initiators-removed = host group { $group } was changed; removed: { $removed }
+host-group-initiators-replaced = host group { $group } was changed; added: { $added }; removed: { $removed }
+host-group-removed = host group { $group } was removed
+chap-secret-required = a CHAP secret is required
+chap-secrets-set = CHAP secrets were set for { $initiator }
+chap-secrets-not-found = { $initiator } has no CHAP secrets
+chap-secrets-removed = the CHAP secrets of { $initiator } were removed
+administrator-identities-revoked = all identities of administrator { $name } were revoked
+
+## Secrets
+
+secrets-cannot-encrypt = this node cannot encrypt secrets: { $reason }
+secrets-cannot-decrypt = this node cannot decrypt secrets, so it cannot accept CHAP logins if it has to serve alone, and cannot send alerts to webhooks: { $reason }
+secrets-ca-key-missing = { $path } is missing or is not the key of this cluster's certificate authority; copy it from the other node, with the same owner and mode
+secrets-encrypted = the URLs, passwords and tokens of alert recipients are now stored encrypted. The witness could read the existing ones, so change them when you can
+secrets-encrypted-with-chap = CHAP secrets and the URLs, passwords and tokens of alert recipients are now stored encrypted. The witness could read the existing ones, so change them when you can
+chap-encrypted-with-other-key = logins from { $initiator } are refused because its CHAP secrets were not encrypted with this cluster's key: set them again with `gemel access chap set { $initiator }`
+chap-cannot-decrypt = this node refuses logins from { $initiator } because it cannot decrypt its CHAP secrets: { $reason }
+
+## Users and API tokens
+
+user-role-viewer = viewer
+user-role-operator = operator
+user-role-administrator = administrator
+user-added = user { $user } was added with the { $role } role
+user-removed = user { $user } was removed
+user-role-changed = user { $user } now has the { $role } role
+user-password-set = the password of user { $user } was set
+user-password-link-created = a password link was created for user { $user }
+api-token-role-too-high = a token for user { $user } cannot have the { $role } role: the highest allowed role is { $max }
+api-token-created = token { $name } was created for user { $user } with the { $role } role
+api-token-not-found = user { $user } has no token { $name }: see `gemel user token list { $user }`
+api-token-removed = token { $name } of user { $user } was removed
+api-token-changes-exceeded = user { $user } has reached the limit of { $max } token changes per hour: try again later, or ask an administrator
+
+## Alert recipients
+
+alert-recipient-required = an alert recipient is required
+alert-recipient-mail-set = alert recipient { $name } was set: mail to { $to } through { $server }:{ $port }
+alert-recipient-webhook-set = alert recipient { $name } was set: { $url }
+alert-recipient-not-found = alert recipient { $name } does not exist: see `gemel alert list`
+alert-recipient-removed = alert recipient { $name } was removed
+alert-summary-time-invalid = the time of day must be HH:MM, from 00:00 to 23:59
+alert-mail-port-invalid = the port must be at most 65535
+alert-mail-credentials-incomplete = specify both a user name and a password for the mail server, or neither
+alert-mail-password-needs-tls = a password cannot be sent over an unencrypted connection: use starttls or tls
+alert-mail-address-invalid = "{ $address }" is not a valid mail address (such as ops@example.org): { $error }
+alert-channel-required = an alert recipient needs exactly one channel: mail or webhook
+
+## Volumes
+
+mirrored-volume-created = mirrored volume { $volume } ({ $size }) was created
+local-volume-created = volume { $volume } ({ $size }) was created
+local-volume-on-wrong-node = a local volume on node { $node } must be created by that node
+local-volume-open-failed = volume { $volume } cannot be brought online: { $error }
+volume-deleted = volume { $volume } ({ $size }) was deleted
+volume-resized = volume { $volume } was resized from { $from } to { $to }
+resize-outcome-unknown = { $error }; repeat the command even if volume { $volume } then shows the new size: hosts see it only after that
+volume-served-by-other-node = volume { $volume } is served by node { $node }
+volume-temporarily-not-served = volume { $volume } is currently offline: see `gemel status`
+volume-has-sessions =
+    { $sessions ->
+        [one] volume { $volume } is in use by 1 session: log out the initiator first
+       *[other] volume { $volume } is in use by { $sessions } sessions: log out the initiators first
+    }
+reservations-epoch-ended = this node no longer serves the volume, or the volume has been restarted
+move-node-not-found = node { $node } does not exist: see `gemel node list`
+move-volume-not-mirrored = volume { $volume } cannot be moved: it is not mirrored, and exists only on node { $node }
+move-volume-not-in-sync = volume { $volume } cannot be moved to node { $node } because it is not in sync: `gemel status` shows the resync progress
+move-timed-out = moving volume { $volume } to node { $node } timed out: `gemel status` shows which node serves it
+
+## Limits and quotas
+
+volume-limits-set = the limits of volume { $volume } were set: IOPS { $iops }, bandwidth { $bandwidth }, quota { $quota }, reserved space { $reserved }
+volume-limit-none = unlimited
+quota-or-reservation-too-small = { $bytes } bytes is too small for a quota or a reservation: add a unit, as in 200G, or use 0 for none
+space-reservation-too-large = the pool on node { $node } has { $free } free, but the reservations would need { $needed }: reserve less, or free up space first
+space-reservation-needs-peer = cannot check the free space on the other node: try again when it is reachable
+status-quota-usage = volume { $volume } uses { $percent } % of its { $quota } quota
+status-quota-reached = volume { $volume } has reached its { $quota } quota: writes that need new space fail, and hosts pause the workloads on it
+action-raise-quota = raise the quota (`gemel volume set { $volume } --quota SIZE`), delete some of the volume's snapshots, or unmap (trim) free space on its hosts; then resume any paused virtual machines
+
+## Failover and other decisions
+
+volume-decision = volume { $volume }: { $decision }
+volume-decision-with-reason = volume { $volume }: { $decision }: { $reason }
+decision-opened = online on node { $node }
+decision-solo = mirroring suspended on node { $node }
+decision-in-sync = in sync on both nodes again
+decision-failed-over = failed over to node { $node }
+decision-moved = moved to node { $node }
+decision-yielded = primary role ceded to node { $node }
+decision-stopped = stopped cleanly, with both replicas in sync
+decision-started = restarted on node { $node }
+decision-forced = forced online on node { $node }
+epoch-reason-reopened = node { $node } reopened the volume
+cluster-format-raised = all members have switched to control state format { $format }: older releases can no longer join the cluster
+force-on-wrong-node = only node { $node } can force itself to become the primary
+force-not-confirmed = node { $node } has not become the primary of volume { $volume }: the witness must be reachable, and node { $primary } must have been down or disconnected for several seconds. `gemel cluster show` shows which members are reachable
+
+## Status: volumes that are not redundant
+
+status-volumes = { $volumes }: { $problem }
+started-after-planned-stop = started on node { $node } after a planned shutdown, with both replicas in sync
+solo-only-copy = only node { $primary } has up-to-date data
+solo-replica-unreachable = only node { $primary } has up-to-date data; node { $other } is unreachable
+solo-primary-unreachable = only node { $primary } has up-to-date data; this node cannot reach it and cannot tell whether it is serving hosts
+solo-resync-not-running = only node { $primary } has up-to-date data, and node { $other } is not resyncing
+solo-mirror-rejected = only node { $primary } has up-to-date data; the mirror connection to node { $other } was refused ({ $reason })
+solo-resyncing = node { $other } is resyncing, { $progress }
+resync-progress-so-far = { $percent } % of { $size }
+resync-progress-with-estimate = { $percent } % of { $size } at { $rate }/s, about { $left } left
+no-action-resync = no action needed: the resync completes automatically. Do not shut down node { $primary } until both nodes are in sync
+no-action-resync-pending = no action needed: node { $other } resyncs automatically. Do not shut down node { $primary } until both nodes are in sync
+action-start-replica-node = start node { $other } or repair the network to it; it then resyncs automatically. Do not shut down node { $primary } until both nodes are in sync
+action-repair-pair-network = repair the network between the nodes; node { $other } then resyncs automatically. Do not shut down node { $primary } until both nodes are in sync
+action-fix-mirror-mismatch = fix the reported mismatch between the nodes; node { $other } then resyncs automatically. Do not shut down node { $primary } until both nodes are in sync
+action-see-replica-alerts = see the other alerts about node { $other }. Do not shut down node { $primary } until both nodes are in sync
+action-check-replica-node = check node { $other }: it resyncs once it accepts writes again. Do not shut down node { $primary } until both nodes are in sync
+action-ask-primary = check the resync progress on node { $primary }. Do not shut down node { $primary } until both nodes are in sync
+
+## Status: volumes that are offline
+
+status-volumes-offline = { $volumes }: offline; { $problem }
+offline-planned-stop = stopped by a planned shutdown, with both replicas in sync
+action-start-after-stop = start a node, or wait for the running node to resume service
+offline-node-cannot-serve = node { $node } cannot serve hosts: { $problem }
+action-fix-and-restart = fix the problem that `gemel event list --node { $node }` reports, then restart gemeld on node { $node }
+action-reconnect-lost-disks = reconnect the disks that have the missing writes; `gemel event list --node { $node }` has details
+offline-pool-offline = the pool on node { $node } is offline
+action-reconnect-pool-disks = reconnect the disks of node { $node }, then restart gemeld on it
+offline-node-stopping = node { $node } is shutting down
+action-await-failover = the other node takes over if it is in sync; otherwise start gemeld on node { $node } again
+action-restart-if-hung = if this lasts more than a minute, restart gemeld on node { $node }
+offline-local-node-unreachable = the only copy is on node { $node }, which is unreachable
+action-bring-node-back = bring node { $node } back online
+offline-no-quorum = this node has no quorum: it cannot reach the other members, and two of the three are needed to choose a primary
+action-bring-member-back = bring the other node or the witness back online, or repair the network to them; service then resumes automatically
+offline-only-copy-unreachable = only node { $node } has all acknowledged writes, and it is unreachable
+action-bring-primary-back = bring node { $node } back online; service then resumes automatically
+offline-starting = a node is about to resume service
+action-wait-for-start = wait a few seconds; if this persists, see `gemel event list --node { $node }`
+offline-awaiting-pool-report = the cluster's records were restored, and node { $node } has not yet reported the contents of its pool
+action-start-node-with-disks = start node { $node } with its disks
+offline-no-complete-copy = the cluster's records were restored, and no pool has a complete copy
+action-reconnect-volume-disks = reconnect the disks that have the complete copy
+action-or-force-primary = { $action }. Last resort, only if the up-to-date copy is permanently lost: `gemel force primary { $volume } --on { $node }`. This loses data: all acknowledged writes that are missing on node { $node } are permanently discarded
+action-or-force-other-copy = { $action }. Last resort, only if those disks are permanently lost: use the other node's copy with `gemel force primary { $volume } --on NODE`. This can lose data: any writes that are missing from that copy are permanently discarded
+action-or-force-incomplete-copy = { $action }. Last resort, only if those disks are permanently lost: use an incomplete copy with `gemel force primary { $volume } --on NODE`. This loses data: everything that is missing from that copy is permanently discarded
+
+## Status: the node
+
+status-data-service-hung = the data service on node { $node } is not responding: host I/O is blocked
+status-data-service-hung-with-peer = the data service on node { $node } is not responding: volumes that are in sync fail over to the other node
+action-restart-data-service = if this lasts more than a minute, restart gemeld on node { $node } (`systemctl restart gemeld`); check `journalctl -k` on that node for a hung disk
+status-state-directory-unwritable = the state directory of node { $node } ({ $path }) is not writable: { $reason }
+state-directory-writable-again = the state directory of node { $node } is writable again
+action-repair-system-disk = free up space on the system disk of node { $node }, or repair that disk; the node then recovers automatically
+status-mirror-connection-down = node { $node } has no mirror connection to node { $peer } ({ $reason })
+action-check-mirror-network = check the network and the firewall for that address. If node { $peer } has a new address, correct pair.peers on node { $node } (see docs/operation.md)
+status-resync-stalled = the resync of node { $node } has made no progress for { $duration }: { $cause }
+status-rebuild-stalled = the rebuild on node { $node } has made no progress for { $duration }: { $cause }
+stall-peer-slow = node { $node } is slow to respond
+stall-disk-not-responding = disk { $path } is not responding
+stall-no-space-or-unreadable = the pool is out of space, or other disks are unreadable
+action-unblock-recovery = fix the cause (`gemel event list --node { $node }` has details); recovery then resumes automatically
+
+## Pool and disks
+
+status-pool-offline = the pool on node { $node } is offline: the node cannot serve any volume
+action-restore-pool = find out why the disks are missing (`gemel disk list`, `gemel event list --node { $node }`), reconnect them, then restart gemeld on node { $node }
+action-restore-or-recreate-pool = find out why the disks are missing (`gemel disk list`, `gemel event list --node { $node }`), reconnect them, then restart gemeld on node { $node }. Only if they are permanently lost: stop gemeld on that node, replace them with blank disks, and start it again; the node then recreates its pool and resyncs from the other node
+status-pool-filling = the pool on node { $node } is more than { $percent } % full
+action-free-space-soon = delete unneeded volumes or snapshots, or unmap (trim) free space on the hosts. Once the pool is full, writes that need new space fail
+status-pool-full = the pool on node { $node } is full: writes that need new space fail
+status-pool-full-in-pair = the pool on node { $node } is full: writes that need new space fail, including those to mirrored volumes that the other node serves
+action-free-space-now = delete unneeded data, starting with snapshots, or unmap (trim) free space on the hosts; then resume any paused virtual machines
+status-blocks-unrecoverable =
+    { $count ->
+        [one] the last scrub on node { $node } found 1 block that cannot be reconstructed from parity
+       *[other] the last scrub on node { $node } found { $count } blocks that cannot be reconstructed from parity
+    }
+action-recover-blocks = `gemel pool scrub status --node { $node }` lists the first affected blocks. Blocks of mirrored volumes are fetched from the other node; rewrite the others or restore them from a backup. Then run `gemel pool scrub start --node { $node }`
+status-disk-out = disk { $disk } on node { $node } is out of service: { $reason }; new data is still written with redundancy
+status-disk-out-no-redundancy = disk { $disk } on node { $node } is out of service: { $reason }; another disk failure would take the pool offline
+action-replace-disk = check the disk and its cable, or install a new disk; then run `gemel disk replace { $disk } PATH`
+status-disk-rebuilding = disk { $disk } on node { $node } is being rebuilt; until the rebuild completes, another disk failure would take the pool offline
+status-disk-rebuilding-progress = disk { $disk } on node { $node } is being rebuilt: { $percent } % done; until the rebuild completes, another disk failure would take the pool offline
+status-disk-rebuilding-estimate = disk { $disk } on node { $node } is being rebuilt: { $percent } % done, about { $left } left; until the rebuild completes, another disk failure would take the pool offline
+no-action-rebuild = no action needed: the rebuild completes automatically
+action-see-stalled-rebuild = see the alert about the stalled rebuild
+status-disk-slow = disk { $disk } ({ $path }) on node { $node } has not responded for { $duration }
+action-check-slow-disk = check the disk, its cable and its controller (`journalctl -k`); replace the disk if this recurs
+status-disk-failing = disk { $disk } ({ $path }) on node { $node } is failing: { $detail }
+action-replace-failing-spare = remove this spare with `gemel disk spare remove { $path }`, and add another
+action-fail-disk-to-spare = if all other disks are healthy, run `gemel disk fail { $disk }`; the spare then replaces it
+action-fail-and-replace-disk = if all other disks are healthy, run `gemel disk fail { $disk }`, then `gemel disk replace { $disk } PATH`
+status-disks-unencrypted = node { $node } has unencrypted disks: { $disks }
+action-encrypt-disks = to encrypt them, replace them one at a time: `gemel disk fail DISK`, then `gemel disk replace DISK PATH`
+disk-failed-on-request = disk { $disk } was taken out of service by an administrator
+disk-retired-reason = retired because it was failing: { $reason }
+failing-disk-retired = disk { $disk } ({ $path }) on node { $node } is failing and was retired: { $reason }. The spare replaces it, and no data was at risk. Remove the disk and add another spare
+failing-disk-not-retired = disk { $disk } ({ $path }) on node { $node } is failing ({ $reason }) and could not be retired: { $error }. It remains in use
+disk-not-in-pool = the pool has no disk { $disk }: see `gemel disk list`
+disk-path-not-absolute = { $path } is not an absolute path: it must start with /
+rebuild-priority-invalid = "{ $priority }" is not a valid priority: use low, normal or high
+scrub-action-invalid = "{ $action }" is not a valid scrub action: use start, stop or status
+
+## Members and quorum
+
+member-named-node = node { $name }
+member-named-witness = witness { $name }
+member-with-room = { $member } ({ $room })
+member-now-reachable = { $member } is reachable
+member-now-unreachable = { $member } is unreachable
+member-now-rejected = { $member } and this node refuse to connect to each other: { $reason }
+member-link-lost =
+    { $links ->
+        [one] { $member } is no longer reachable at { $addresses }: one link remains
+       *[other] { $member } is no longer reachable at { $addresses }: { $links } links remain
+    }
+member-link-restored = { $member } is reachable at { $addresses } again
+status-link-lost =
+    { $links ->
+        [one] node { $node } cannot reach { $member } at { $addresses }: one link remains, and if it fails the two are disconnected
+       *[other] node { $node } cannot reach { $member } at { $addresses }: { $links } links remain
+    }
+action-repair-link = repair the network path to that address (cables, switches, firewall); the link is then used again automatically
+status-member-unreachable = { $member } is unreachable ({ $reason }); { $consequence }
+status-member-rejected = { $member } and this node refuse to connect to each other ({ $reason }); { $consequence }
+member-loss-risks-quorum = if another member fails now, the cluster loses quorum and no changes are possible
+member-needed-for-quorum = it is needed for quorum
+action-start-member = start { $member } or repair the network to it
+action-fix-member-mismatch = fix the reported mismatch; { $member } then catches up automatically
+status-no-quorum = this node has no quorum: its status may be out of date, and no changes are possible
+action-restore-quorum = bring the other members back online, or repair the network to them (see `gemel cluster show`)
+status-no-vote = this node cannot vote in the cluster: { $reason }
+action-replace-stale-log = the state directory of node { $node } is an outdated copy. On that node, stop gemeld, delete { $directory } and start gemeld; then run `gemel node replace { $node }` on the other node
+action-repair-log = if the state directory is the cause, free up space on its disk or repair that disk; otherwise check the gemeld log and restart gemeld
+status-vote-lost = { $member } has lost its log and cannot vote
+action-restore-vote = find the cause, then readmit it with `gemel node replace { $name }`
+single-node-has-no-members = a single node has no other members
+other-member-not-found = { $name } is not one of the other members: see `gemel cluster show`
+room-member-not-found = there is no node or witness named { $name }: see `gemel cluster show`
+replace-member-unreachable = { $name } is unreachable ({ $reason }): start it first
+replace-member-timed-out = { $name } has not been accepted: both other members must be available; check them with `gemel cluster show`
+member-replaced = { $name } was accepted in place of the member that lost its log
+remove-member-is-self = node { $name } cannot remove itself: shut it down, and run the command on the remaining node
+remove-member-still-reachable = { $name } is still reachable, and only a member that is permanently gone can be removed: shut it down first (`gemel node shutdown`)
+remove-member-needs-others = removing { $name } requires both other members, and one of them is unreachable: bring it back online first
+remove-member-would-lose-data = node { $node } cannot be removed because it may have the only up-to-date copy of { $volumes }: wait until the other node runs solo (see `gemel status`). To permanently discard that data instead, use `gemel force primary` or `gemel volume delete`
+remove-member-incomplete = the certificate of { $name } was revoked, but it still has its vote: check the other members with `gemel cluster show`, then repeat the command
+member-removed = { $name } was removed from the cluster: its certificate is revoked, and it has no vote
+join-member-in-service = { $name } is in service: stop it before another machine replaces it
+join-token-issued = a join token was created for { $name }
+resync-limit-too-low = the resync limit must be at least 1 MiB/s, because a volume has no second copy until its resync completes; use 0 for no limit
+
+## Maintenance and shutdown
+
+maintenance-needs-pair = a single node has no other node to hand over to: stop it with `gemel node shutdown`
+maintenance-not-in-sync = node { $node } cannot enter maintenance because it has the only up-to-date copy of { $volumes }: wait until both nodes are in sync (see `gemel status`)
+maintenance-handover-incomplete = node { $node } is in maintenance but has not handed over all its volumes yet, and keeps trying: `gemel status` shows which remain and why
+maintenance-entered = node { $node } is in maintenance and serves no mirrored volumes
+maintenance-ended = node { $node } is back in service
+status-maintenance = node { $node } is in maintenance: it serves no mirrored volumes and can be shut down
+status-maintenance-still-serving = node { $node } is in maintenance but still serves mirrored volumes: do not shut it down
+action-end-maintenance = when the work is done, run `gemel node maintenance off { $node }`
+shutdown-on-wrong-node = only node { $node } can shut itself down
+shutdown-not-in-sync = node { $node } has the only up-to-date copy of { $volumes }, which would go offline: wait until both nodes are in sync (see `gemel status`), or use --force to shut it down anyway
+shutdown-for-power-failure = node { $node } is shutting down because of a power failure
+shutdown-with-cluster = node { $node } is shutting down because an administrator shut down the cluster
+shutdown-on-request = node { $node } is shutting down at an administrator's request
+stop-volumes-on-one-node = only node { $node } has an up-to-date copy of { $volumes }
+cluster-shutdown-needs-pair = this is a single node: stop it with `gemel node shutdown`
+cluster-shutdown-needs-quorum = this node has no quorum, which is needed to stop the volumes: bring the other members back online (see `gemel cluster show`), or stop only this node with `gemel node shutdown`
+cluster-shutdown-node-unreachable = node { $node } is unreachable: bring it back online first, so that either node can start all volumes later. With --force, the reachable members shut down now, and each volume can then be started only by the node that has its up-to-date copy
+cluster-shutdown-not-in-sync = { $problem }: wait until both nodes are in sync (see `gemel status`), so that either node can start all volumes later. With --force, the cluster shuts down now, and only that node can bring this data back online
+
+## Snapshots, clones and rollback
+
+snapshot-created = snapshot { $volume }@{ $snapshot } was created
+snapshot-deleted = snapshot { $volume }@{ $snapshot } was deleted
+snapshot-name-not-found = volume { $volume } has no snapshot { $snapshot }: see `gemel snapshot list { $volume }`
+snapshot-missing-after-creation = snapshot { $volume }@{ $snapshot } is missing after it was created
+snapshot-name-not-allowed = "{ $name }" is not a valid snapshot name: use 1 to 128 letters, digits, '.', '_', '-' or ':', and do not start with '-'
+volume-snapshot-exists = volume { $volume } already has a snapshot named { $snapshot }: choose another name
+volume-snapshot-limit-reached = volume { $volume } has { $max } snapshots, which is the maximum: delete some with `gemel snapshot delete { $volume }@NAME`; `gemel snapshot list { $volume }` lists them, oldest first
+snapshot-outcome-unknown = volume { $volume } went offline on this node during the operation, which may or may not have completed: check the result with `gemel snapshot list { $volume }`, and the cause with `gemel status`
+snapshot-not-quiesced = no snapshot was taken because the pre-snapshot command failed: { $reason }. Fix the command, or use --crash-consistent to take a snapshot without quiescing the hosts
+action-resume-hosts = resume (unfreeze) the hosts, then fix the command; its next successful run clears this alert
+snapshot-larger-than-volume = volume { $volume } was larger when { $volume }@{ $snapshot } was taken, so the data beyond its current end would be missing: grow the volume to its former size first
+rollback-volume-has-sessions =
+    { $sessions ->
+        [one] volume { $volume } is in use by 1 session, and a rollback may corrupt that host's file systems: log out the initiator first, or use --force to roll back anyway
+       *[other] volume { $volume } is in use by { $sessions } sessions, and a rollback may corrupt the hosts' file systems: log out the initiators first, or use --force to roll back anyway
+    }
+volume-rolled-back = volume { $volume } was rolled back to snapshot { $volume }@{ $snapshot }; its previous contents are saved in { $volume }@{ $previous }
+volume-rollback-in-progress = volume { $volume } is being rolled back: until that completes, no snapshot can be taken and the target snapshot cannot be deleted. `gemel volume show { $volume }` shows the progress
+volume-cloned = volume { $clone } was cloned from { $volume }@{ $snapshot }
+clone-source-ambiguous = specify either a snapshot or a time as the source of a clone, not both
+snapshot-clone-pending = a clone of { $volume }@{ $snapshot } may still be in progress: `gemel volume list` will show whether it was created
+snapshot-needed-by-clone = snapshot { $volume }@{ $snapshot } cannot be deleted while its clone { $clone } exists: delete volume { $clone } first
+snapshot-needed-by-deleted-clone = snapshot { $volume }@{ $snapshot } cannot be deleted until all nodes have reclaimed the space of its deleted clone { $clone }: try again later (`gemel status` shows whether a node is down)
+
+## Group snapshots
+
+group-snapshots-created = snapshots { $snapshots } were created at the same point in time
+group-size-invalid = a group snapshot must cover 1 to { $max } volumes
+group-snapshot-exists = one of these volumes already has a snapshot named { $snapshot }: choose another name
+group-served-by-other-node = these volumes are served by node { $node }
+group-not-served-by-node = node { $node } serves none of these volumes
+group-snapshot-timed-out = nodes { $node } and { $other } could not take these snapshots at the same point in time, so none was kept: try again, and see `gemel status` if this persists
+group-peer-too-old = node { $node } serves some of these volumes, but its release does not support group snapshots across nodes: upgrade it, or move the volumes to one node with `gemel volume move`
+group-peer-failed = node { $node } serves some of these volumes and could not take their snapshots: { $error }
+group-peer-stream-ended = it stopped responding
+
+## Protected snapshots
+
+snapshot-still-protected = snapshot { $volume }@{ $snapshot } is protected until { $until } and cannot be deleted before then. Protection counts the time elapsed on node { $node }, not the system clock: { $left } left
+snapshot-protection-unknown = cannot determine whether a snapshot of volume { $volume } is protected ({ $error }): use the gemeld release that created it
+protection-date-in-past = the protection end date is in the past
+protection-date-too-far = a snapshot can be protected for at most 10 years. Check the date: until then, neither the snapshot nor its volume could be deleted
+protection-clock-behind = the system clock of node { $node } is { $hours } h ahead of the elapsed time that the node has measured: the clock was set forward, or the machine was powered off. Protected snapshots are kept that much longer than their dates show
+
+## Snapshot schedules
+
+schedule-set = volume { $volume } now has a snapshot schedule: every { $interval }, keeping the last { $keep }
+schedule-set-with-protection = volume { $volume } now has a snapshot schedule: every { $interval }, keeping the last { $keep }; each snapshot is protected from deletion for { $protection }
+schedule-removed = the snapshot schedule of volume { $volume } that ran every { $interval } was removed
+schedules-all-removed = all snapshot schedules of volume { $volume } were removed
+schedule-not-found = volume { $volume } has no snapshot schedule that runs every { $interval }: `gemel volume show { $volume }` lists its schedules
+schedule-request-ambiguous = specify either `schedule` to set a schedule or `every_seconds` to remove one, not both
+scheduled-snapshot-failed = the scheduled snapshot of volume { $volume } failed: { $reason }
+
+## Retention windows
+
+retention-seconds-required = `seconds` is required: the length of the retention window, such as 28800 for 8 hours, or 0 to disable it
+retention-window-set = the retention window of volume { $volume } was set to { $length }
+retention-window-disabled = the retention window of volume { $volume } was disabled; its snapshots are kept
+retention-window-shortened = space is low: the retention window of volume { $volume } was shortened to start at { $since }, and may be shortened again. Snapshots are kept, and writes continue. Add space, or set a shorter window
+retention-window-closed = this node or the other one is out of space: the recovery points of volume { $volume } were discarded so that hosts can keep writing. Snapshots are kept. A new retention window starts once space has been available for a while
+retention-window-reopened = space is available again: a new retention window has started for volume { $volume }
+retention-window-stuck = cannot take recovery points of volume { $volume }: { $reason }
+retention-window-empty = volume { $volume } has no retention window, or the window is empty: `gemel snapshot list { $volume }` lists its snapshots, and `gemel snapshot window { $volume } 8h` starts a window
+recovery-time-in-future = { $time } is in the future
+recovery-time-before-window = the retention window of volume { $volume } starts at { $since }: specify a later time, or a snapshot (see `gemel snapshot list { $volume }`)
+recovery-time-during-rollback = volume { $volume } has no recovery point for that time because it was being rolled back: specify a time before { $before }, or from { $after } on
+recovery-time-during-running-rollback = volume { $volume } has no recovery point for that time because it was being rolled back: specify a time before { $before }, or wait for the rollback to complete
+recovery-time-ambiguous = a clock was set back, so { $time } matches two recovery points of volume { $volume }: { $first } (before the change) and { $second } (after it). Specify one of them, including its milliseconds; create a clone to check that it is the right one
+
+## Export and import
+
+read-snapshot-required = a volume's contents can only be read from a snapshot: specify one
+read-base-snapshot-not-older = snapshot { $volume }@{ $since } is not older than { $volume }@{ $snapshot }
+read-digests-options-invalid = `digests` requires `ranges_only` and cannot be combined with `since`
+read-granularity-invalid = the granularity must be a power of two from 4096 to 1048576
+read-range-misaligned = the range must start and end at multiples of the granularity
+stream-volume-not-served = the volume is currently offline: see `gemel status`
+stream-snapshot-deleted = a snapshot that this operation needs has been deleted: start again with snapshots that will be kept (`gemel snapshot create --protect-until` prevents deletion)
+import-replacing-volume = an import is replacing the contents of volume { $volume }
+import-updating-volume = an import is updating the contents of volume { $volume }
+import-piece-invalid = invalid write of { $length } bytes at offset { $offset }: the volume has { $size } bytes, and the previous write ended at { $previous }
+import-incomplete = the import ended before it was complete
+import-interrupted-by-failover = the import was interrupted by a failover: run it again
+import-undo-needs-upgrade = an import cannot be undone until all members are upgraded: finish the upgrade, or use --in-place
+import-undo-needs-space = to undo a failed import, volume { $volume } needs { $needed } of free space, but its pool or quota has only { $free }: free up space, or import with --in-place, which cannot be undone
+import-undone = the import into volume { $volume } did not finish: the volume's previous contents were restored
+snapshot-needed-by-import = a running import needs snapshot { $snapshot }, and deletes it when it ends
+status-import-undo-failed = hosts have no access to volume { $volume }: an interrupted import cannot be undone ({ $reason })
+action-unblock-import-undo = fix the cause; the import is then undone automatically
+
+## Recovery of volume records
+
+volume-records-recovered =
+    { $count ->
+        [one] the record of 1 volume was updated from the pool
+       *[other] the records of { $count } volumes were updated from the pool
+    }
+status-volumes-found = the pool on node { $node } holds { $volumes }, missing from the cluster's records: the state directory was lost, or restored from an older backup
+action-adopt-volumes = run `gemel volume adopt --node { $node }`, then grant the hosts access again and delete any unneeded volumes
+volume-adopted = volume { $volume } was adopted. No host has access yet: run `gemel access allow { $volume } IQN`
+adopt-nothing-found = the pool on node { $node } has no volumes to adopt: `gemel status` lists the volumes that have no record
+adopt-volume-not-found = the pool on node { $node } has no volume { $volume } to adopt: `gemel status` lists the volumes that have no record
+adopt-options-need-one-volume = a new name or size applies to a single volume: specify which one
+adopt-origin-first = volume { $volume } is a clone: adopt its origin first, or adopt all volumes at once
+adopt-name-taken = volume { $taken } already exists: use `gemel volume adopt { $volume } --as NEW-NAME`
+adopt-copy-incomplete = this copy of volume { $volume } is incomplete: its resync did not finish
+adopt-size-required = the pool does not record the size of { $volume }. Specify at least its original size: `gemel volume adopt { $volume } --size 100G --as NAME`
+
+## Effect of the next failure
+
+next-loss-volumes-offline = Some volumes are offline. See the alerts above for what to do.
+next-loss-nodes-disconnected = The nodes cannot reach each other; only the witness reaches both. If a node fails, the volumes that it serves go offline. Keep both nodes running, and repair the network between them.
+next-loss-no-outage = All mirrored volumes are in sync. Service continues if either node or the witness fails.
+next-loss-witness-unreachable = All mirrored volumes are in sync, but the witness is unreachable. If a node fails, service stops until that node or the witness is back.
+next-loss-vote-missing = All mirrored volumes are in sync, but not all three members can vote. If a node fails, service may stop.
+next-loss-single-copy = Some volumes are up to date on only one node. If that node fails, they are offline until it is back. Service continues if the other node or the witness fails.
+next-loss-single-node = Node { $node } is the only node available. If it fails, all volumes are offline until it is back. Service continues if the witness fails.
+next-loss-single-member = Node { $node } is the only member available. If it stops, it cannot resume service until node { $other } or the witness is back.

@@ -1,0 +1,15 @@
+# Messages of gemeld's startup, shutdown and cluster port.
+
+## Startup and shutdown
+
+node-service-ready = node { $node } of cluster { $cluster } is ready
+node-service-stopping = node { $node } is shutting down
+node-still-starting = the node is starting: it may be waiting for the other members to accept it
+node-shutting-down = the node is shutting down
+
+## Cluster port
+
+witness-cannot-manage = { $name } is a witness and cannot manage the cluster
+administrator-identity-required = { $error }: specify an administrator identity with --identity (admin.pem, from the first node)
+machine-joined = a machine at { $from } has joined as { $name }
+machine-join-refused = a join request from { $from } was refused: { $reason }

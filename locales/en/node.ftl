@@ -1,0 +1,66 @@
+# Messages of the parts that a node's threads share.
+
+## Requests between threads
+
+control-thread-exited = the control service has stopped
+data-service-exited = the data service has stopped; see the gemeld log for the reason
+disk-not-in-this-pool = the pool has no disk { $disk }; `gemel disk list` shows its disks
+volume-not-open = volume { $volume } is not being served
+volume-not-served-by-this-node = this node does not serve volume { $volume }; only the serving node can take or read snapshots, and a group snapshot needs all its volumes on one node (`gemel volume list` shows the serving nodes, `gemel volume move` moves a volume)
+
+## LDAP
+
+ldap-credentials-wrong = the user name or password is incorrect
+ldap-user-in-no-group = your directory account is not in any group that is allowed to sign in
+ldap-unavailable = cannot query the directory: { $reason }; local users can still sign in (gemel user add)
+ldap-server-failed = { $url }: { $error }
+ldap-server-timed-out = { $url }: timed out
+ldap-authority-unreadable = cannot read ldap.authority { $path }: { $error }
+ldap-authority-missing = no CA certificate is available to verify the server (ldap.authority)
+
+## Requests to the other node
+
+node-address-failed = { $address }: { $reason }
+forward-node-unreachable = node { $node } must handle this request but is unreachable ({ $reasons }): check its state with `gemel cluster show`
+node-status-query-failed = cannot get the status of node { $node }: { $error }
+node-status-query-timed-out = node { $node } is not responding
+node-scrub-request-failed = cannot start a scrub on node { $node }: { $error }
+
+## Pool recreation
+
+pool-recreation-postponed = the pool of node { $node } has a permanently damaged map and cannot be recreated yet: { $reason }
+recreation-disk-out-of-service = not all of its disks are in service: find the affected disk with `gemel disk list` and replace it
+recreation-disk-unused = disk { $path } is not in use: remove it from pool.disks and restart gemeld
+recreation-peer-degraded = the pool of node { $node } is missing a disk
+recreation-peer-not-scrubbed = node { $node } has not completed a scrub of its pool yet (`gemel pool scrub status`)
+recreation-peer-pool-unknown = node { $node } did not report the state of its pool
+recreation-peer-awaits-blocks = { $count ->
+    [one] node { $node } has lost { $count } block and is waiting to recover the data, which may still exist on this node
+   *[other] node { $node } has lost { $count } blocks and is waiting to recover the data, which may still exist on this node
+}
+recreation-peer-unreadable = node { $node } has unreadable blocks (`gemel pool scrub status`) that may still exist on this node
+recreation-may-lose-snapshots = node { $node } may have snapshots that volume { $volume } has discarded, and has not been in sync since then
+recreation-peer-in-maintenance = node { $node } is in maintenance
+recreation-peer-without-witness = node { $node } cannot reach the witness, which it needs to run solo
+
+## State directory
+
+state-directory-inaccessible = cannot use the state directory { $path }: { $error }; check state_dir in the configuration
+state-database-failed = the state directory { $path } cannot be used: { $cause }
+state-file-system-full = its file system is full
+state-file-system-read-only = its file system is read-only
+
+## UPS server
+
+upsd-timed-out = timed out
+upsd-returned-error = upsd returned { $error }
+upsd-response-invalid = upsd sent an invalid response: "{ $line }"
+
+## Volume names
+
+volume-name-list = { $count ->
+    [one] volume { $names }
+   *[other] volumes { $names }
+}
+volume-name-list-truncated = volumes { $names } and { $more } more
+node-holds-only-copy = node { $node } has the only up-to-date copy of { $volumes }

@@ -1,0 +1,156 @@
+# Messages of the control thread's services: accounts, auditing, management, alerts and monitors.
+
+## Accounts
+
+sign-in-credentials-wrong = the user name or password is incorrect
+passwords-do-not-match = the passwords do not match
+sign-in-rate-limited = too many attempts: wait { $seconds } s
+user-signed-in = { $name } signed in to the console from { $from }
+ldap-user-signed-in = directory user { $name } signed in to the console as { $role } from { $from }
+sign-in-failed = console sign-in as "{ $name }" from { $from } failed
+ldap-sign-in-failed = console sign-in as "{ $name }" from { $from } failed: { $error }
+password-set-by-link = { $name } set a password using a link, from { $from }
+own-password-changed = { $name } changed their password
+password-length-invalid = a password must have { $min } to { $max } characters
+password-hashing-failed = cannot save the password: { $reason }
+
+## Authorization and auditing
+
+audit-caller = { $name } ({ $role }, { $way }, { $origin })
+audit-done = { $caller }: { $act }: done
+audit-refused = { $caller }: { $act }: refused: { $reason }
+audit-refused-repeatedly = { $caller }: { $act }: refused: { $reason } (too many refusals: further ones are not logged for a few minutes)
+caller-via-command-line = command line
+caller-via-console = console
+caller-via-rest-api = REST API
+caller-via-other-node = the other node
+caller-this-machine = this machine
+caller-unauthenticated = the request is not authenticated
+role-insufficient = this requires the { $required } role, but { $name } has the { $role } role
+call-reserved-for-nodes = only the other node can make this call
+call-unknown = unknown call { $name }
+
+## Management
+
+volume-delete-has-sessions = { $sessions ->
+    [one] volume { $volume } is in use by { $sessions } session: log the initiators out, or delete it with --force
+   *[other] volume { $volume } is in use by { $sessions } sessions: log the initiators out, or delete it with --force
+}
+volume-delete-set-aside-snapshot = node { $node } holds snapshot { $volume }@{ $snapshot }, which is protected until { $until } and cannot be deleted before then
+volume-delete-set-aside-unknown = node { $node } cannot be queried and may still hold protected snapshots of volume { $volume }, because a forced promotion or a failover discarded part of the volume's history. Bring the node back first, or remove it from the cluster permanently (`gemel cluster remove { $node }`)
+write-stream-empty = the request does not specify a volume to write to
+identities-need-pair = a single node has no administrator identities for remote management: manage it locally, as root
+identity-name-revoked = the identities of { $name } were permanently revoked: choose another name for the new identity
+backup-needs-pair = a single node has no certificate authority or members to back up: copy its configuration and state directory instead
+node-name-unknown = node { $node } does not exist: `gemel node list` shows the nodes
+disk-owner-unknown = node { $node } may have a disk { $disk } but did not report its disks: specify the node with --node
+
+## Cluster shutdown
+
+cluster-stop-call-timed-out = timed out after { $seconds } s
+cluster-stop-redundancy-lost = nothing was shut down, because the state has changed: { $reason }
+cluster-stop-volumes-timed-out = nothing was shut down: { $volumes } could not be stopped in time; check `gemel status`
+cluster-stop-node-lost = nothing was shut down: contact with node { $node } was lost during the shutdown ({ $error }); this node keeps running
+
+## Alert delivery
+
+alert-test-no-recipients = no alert recipients are configured: add one with `gemel alert add mail` or `gemel alert add webhook`
+alert-delivery-failed = cannot deliver alerts to { $name }: { $error }; delivery will be retried
+alert-delivery-restored = alerts are being delivered to { $name } again
+delivery-address-invalid = "{ $address }" is not a valid email address: { $error }
+delivery-mail-invalid = cannot build the email: { $error }
+delivery-mail-server-failed = mail server { $server }: { $reason }
+delivery-webhook-unreachable = { $host }: { $reason }
+delivery-webhook-refused = { $host } returned HTTP status { $status }
+delivery-secret-unreadable = this node cannot decrypt the recipient's URL, password or token: its ca.key must be the same as on the other node; if it is, add the recipient again
+delivery-timed-out = timed out after { $seconds } s
+
+## Disk health
+
+disk-health-failing = disk { $disk } ({ $path }) of node { $node } is failing: { $detail }
+disk-health-recovered = disk { $disk } ({ $path }) of node { $node } is healthy again
+disk-health-many-errors = { $count } unreadable or corrupt blocks in 24 hours
+disk-health-slow = high latency: { $own } ms per operation, compared with { $others } ms on the other disks
+smart-device-inaccessible = cannot access { $path }: { $error }
+smartctl-not-installed = smartctl is missing: install the package smartmontools
+smartctl-not-started = cannot run smartctl: { $error }
+smartctl-timed-out = smartctl timed out after { $seconds } s
+smartctl-output-invalid = cannot parse the output of smartctl: { $error }
+smart-not-supported = the device does not support SMART
+smart-self-assessment-failed = SMART predicts imminent failure
+smart-pending-sectors = { $count ->
+    [one] { $count } unreadable (pending) sector
+   *[other] { $count } unreadable (pending) sectors
+}
+smart-uncorrectable-sectors = { $count ->
+    [one] { $count } uncorrectable sector
+   *[other] { $count } uncorrectable sectors
+}
+smart-reallocated-sectors = { $count ->
+    [one] { $count } reallocated sector
+   *[other] { $count } reallocated sectors
+}
+smart-grown-defects = { $count ->
+    [one] { $count } grown defect
+   *[other] { $count } grown defects
+}
+smart-media-errors = { $count ->
+    [one] { $count } media error
+   *[other] { $count } media errors
+}
+smart-endurance-used = { $percent } % of write endurance used
+smart-temperature = { $degrees } °C
+smart-power-on-hours = { $hours ->
+    [one] { $hours } power-on hour
+   *[other] { $hours } power-on hours
+}
+nvme-spare-low = available spare capacity is low
+nvme-temperature-out-of-range = temperature is out of range
+nvme-reliability-degraded = reliability is degraded
+nvme-read-only = the device has become read-only
+nvme-power-loss-protection-failed = power-loss protection has failed
+nvme-persistent-memory-read-only = persistent memory has become read-only
+
+## Pool usage and recreation
+
+pool-usage-level = the pool of node { $node } is { $percent } % full: { $used } of { $capacity }
+pool-recreation-restart = node { $node } is handing over its volumes and restarting to recreate its pool, whose map is permanently damaged
+recreation-snapshot-only-here = snapshot { $volume }@{ $snapshot } exists only on this node
+recreation-no-other-node = there is no other node
+
+## Power
+
+power-on-battery = node { $node } is on battery
+power-on-battery-detail = node { $node } is on battery ({ $battery })
+power-on-battery-action = find out why its room has no power; when the battery is low, the node hands over its volumes and shuts down, and it restarts automatically when power returns
+power-battery-low = the UPS battery of node { $node } is low
+power-battery-low-detail = the UPS battery of node { $node } is low ({ $battery })
+no-action-battery-low = no action needed: the node hands over its volumes and shuts down, and it restarts automatically when power returns
+power-battery-charge = { $percent } %
+power-battery-runtime = { $time } left
+power-state-unknown = the power state of node { $node } is unknown: { $reason }
+power-state-unknown-action = run `upsc { $ups }` on node { $node } for details, and check its NUT service and the cable to the UPS
+power-ups-reports-no-state = the UPS does not report its state
+power-ups-not-responding = UPS { $ups } is not responding: { $reason }
+power-ups-lost-on-battery = the UPS of node { $node } stopped responding while on battery, so its battery is treated as low: { $reason }
+power-restored = power is restored on node { $node }
+power-restored-in-time = power was restored in time: the shutdown is cancelled
+power-stop-handover = the other room has power: this node is handing over its volumes and shutting down
+power-stop-alone = no other node can take over: this node is shutting down
+power-stop-both = both rooms are on battery: both nodes are shutting down with all volumes in sync
+power-stop-both-failed = cannot shut down both nodes together: { $error }; the shutdown will be retried
+power-stop-delayed = this node cannot shut down yet: { $refusal }; the shutdown will be forced soon
+power-hosts-stopping = running the host shutdown command: { $program }
+power-hosts-command-done = the host shutdown command has completed
+power-hosts-command-failed = the host shutdown command failed with { $status }
+power-hosts-command-not-started = cannot run the host shutdown command: { $error }
+power-hosts-command-timed-out = the host shutdown command timed out after { $seconds } s
+
+## Snapshot commands
+
+snapshot-command-not-started = cannot run { $program }: { $error }
+snapshot-command-exit-status = { $program } failed with { $status }
+snapshot-command-wait-failed = cannot wait for { $program }: { $error }
+snapshot-command-timed-out = { $program } timed out after { $seconds } s and was killed
+pre-snapshot-command-failed = snapshot { $snapshot } of { $volumes } is only crash-consistent, as after a power failure, because the pre-snapshot command failed: { $reason }
+post-snapshot-command-failed = the post-snapshot command for snapshot { $snapshot } of { $volumes } failed: { $reason }. Hosts may still be quiesced: make sure that they resume

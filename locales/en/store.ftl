@@ -1,0 +1,28 @@
+# Errors and events of the log-structured store.
+
+## Recovery
+
+recovery-array-offline = the array went offline during recovery
+recovery-root-unsupported = the root record in the superblock has a format that this release does not support
+recovery-checkpoint-damaged = the checkpoint is damaged and cannot be reconstructed from parity; restore this node from its peer
+recovery-batch-lost = log batch { $number } was acknowledged but is no longer readable; opening the pool would lose writes. Reconnect any missing disk, or restore this node from its peer
+recovery-disks-unreadable = more disks are present but unreadable than parity covers. Nothing was changed: the pool can be opened as soon as they are readable
+recovery-superblocks-stale = the newest superblocks are unreadable: the log is newer than the readable ones, and opening the pool would lose writes. Reconnect any missing disk, or restore this node from its peer
+recovery-map-inconsistent = the block map is inconsistent; restore this node from its peer
+recovery-pool-too-small = the pool is too small
+
+## Lost blocks and rebuilds
+
+store-block-lost = block { $block } of volume { $volume } is unreadable on disk { $slot } and cannot be reconstructed from parity. Only this block is affected. In a pair, it is fetched from the other node. If no node has it, its data is lost and reads of it fail until it is overwritten: restore it from a backup
+store-disk-rebuilt = disk { $slot } is rebuilt: all data is fully redundant again, and the pool tolerates the failure of any one disk
+store-rebuild-damage = { $count } { $count ->
+        [one] block
+       *[other] blocks
+    } in segment { $segment } cannot be rebuilt because of corrupt or unreadable data on another disk, starting with block { $block } of volume { $volume }. All other blocks are intact. In a pair, the affected blocks are fetched from the other node; otherwise, restore them from a backup
+
+## Space and the block map
+
+store-writes-stuck = writes are blocked because the cleaner cannot free space, although the pool is not full. No acknowledged write is lost, and reads continue. If disks have read errors, fix those first: this node cannot reopen its pool without those disks. Otherwise restart this node; if that does not help, move volumes off the pool
+store-map-damaged = part of the pool's block map is unreadable and cannot be reconstructed from parity. The blocks that it describes cannot be read or cleaned, and map compaction cannot get past it. All other data is available, and no wrong data is returned. In a pair, this node recreates its pool automatically once the other node has all data; on a single node, copy the volumes elsewhere
+store-map-lost = the pool is offline: part of its block map is damaged, and the map has no space for new entries. In a pair, the other node has lost no acknowledged write, and this node recreates its pool and resyncs automatically. On a single node, restart it and copy the volumes elsewhere
+store-map-compacting = a snapshot that this node deleted while it ran solo must be recreated. The pool's block map is being fully compacted first, which takes minutes, or up to an hour in a large pool. The volume then resyncs automatically

@@ -1,0 +1,66 @@
+# Erreurs et événements de la couche RAID.
+
+## Erreurs d’entrée-sortie
+
+array-offline = l’ensemble des disques est hors ligne
+array-rows-unreadable = une partie d’une bande est illisible
+
+## Superblocs
+
+superblock-blank = le disque est vierge
+superblock-foreign = le disque contient des données étrangères à gemel
+superblock-too-new = le disque est au format { $found }, mais cette version ne lit que les formats jusqu’à { $max } : mettre à jour gemeld sur ce nœud, ou retirer le disque
+superblock-damaged = le superbloc est endommagé
+
+## Formatage et ouverture d’un pool
+
+array-disk-count-invalid = un pool doit avoir de 1 à { $max } disques, et non { $count }
+array-disk-too-small = le disque { $path } est trop petit : il a { $bytes } octets, et cette taille de segment en exige au moins { $needed }
+array-disk-not-blank = disque { $path } : { $reason } ; pour détruire son contenu, le formater avec --force
+array-no-pool = aucun des disques n’appartient à un pool ({ $disks }) ; les formater d’abord
+array-disk-skipped = { $path } : { $reason }
+array-disk-rejected = disque { $path } : { $reason }
+array-disks-of-two-pools = le disque { $path } appartient au pool { $found }, mais les autres au pool { $expected } ; le retirer de la configuration
+array-disks-missing = il manque { $missing } disques du pool, et la parité n’en couvre que { $tolerated } ; introuvables : { $slots }. Les brancher, puis redémarrer
+array-slot = emplacement { $slot }
+array-disks-outdated = { $count ->
+        [one] le disque { $paths } est une copie ancienne d’un disque du pool
+       *[other] les disques { $paths } sont des copies anciennes de disques du pool
+    }, et la parité ne peut pas le compenser. Rebrancher les disques actuels, puis redémarrer
+array-one-of-two-disks = un seul des deux disques du pool a été trouvé, et il n’indique aucune panne de l’autre : ses données sont peut-être périmées. Brancher l’autre disque, puis redémarrer
+array-not-last-used-pool = les disques contiennent le pool { $found }, mais ce nœud utilisait le pool { $pool }
+array-pool-older-copy = les disques contiennent une copie ancienne du pool de ce nœud
+
+## Raisons d’écarter un disque
+
+array-disk-of-pool = il appartient au pool { $pool }
+array-disk-of-node = il appartient au pool { $pool } du nœud { $node } du cluster { $cluster }
+array-older-copy = c’est une copie ancienne du disque, sans les écritures ultérieures
+array-older-copy-at = { $path } est une copie ancienne du disque, sans les écritures ultérieures
+array-disk-duplicate = c’est une copie de { $other }
+array-disk-shrunk = il est plus petit qu’à son formatage
+array-disk-excluded = il a été exclu du pool, et ses données sont périmées
+array-disk-absent = il était absent à l’ouverture du pool
+array-disk-timed-out = une opération d’entrée-sortie a expiré après { $seconds } s
+
+## Pannes de disques
+
+array-disk-failed = le disque { $slot } ({ $path }) est en panne : { $reason }. Toutes les données sont intactes et disponibles, mais la panne d’un autre disque mettrait ce pool hors ligne. Remplacer le disque
+array-last-disk-failed = le disque { $slot } ({ $path }) est tombé en panne alors qu’il ne restait aucune redondance : { $reason }
+array-went-offline = le pool est passé hors ligne : { $reason }. Aucune écriture acquittée n’est perdue. Rétablir les disques, puis redémarrer ce nœud
+array-disk-slow = le disque { $slot } ({ $path }) ne répond plus depuis { $seconds } s. Les lectures passent par la parité. Le disque sera déclaré en panne s’il continue à ne pas répondre
+array-needed-disk-slow = le disque { $slot } ({ $path }) ne répond plus depuis { $seconds } s. Le pool ne peut pas s’en passer : il reste en service et les entrées-sorties des hôtes l’attendent
+array-file-system-full = le système de fichiers qui contient le disque { $slot } ({ $path }) est plein. Aucune donnée n’est perdue et les lectures continuent ; les écritures sont bloquées, et celles qui demandent de l’espace supplémentaire sont refusées. Libérer de l’espace dans ce système de fichiers : les écritures reprendront automatiquement
+array-writes-unblocked = les écritures sur le disque { $slot } ({ $path }) n’attendent plus d’espace
+
+## Remplacement de disques
+
+array-slot-in-use = le disque { $slot } est en service
+array-rebuild-in-progress = un autre disque est en reconstruction ; attendre qu’elle se termine
+array-replacement-too-small = le disque { $path } est trop petit : il a { $bytes } octets, et le pool en exige { $needed }
+array-replacement-not-blank = disque { $path } : { $reason } ; pour détruire son contenu, utiliser --force
+array-disk-join-failed = le pool est passé hors ligne, ou le disque est tombé en panne pendant son ajout
+array-disk-joined = le disque { $path } a été ajouté à l’emplacement { $slot } du pool. Les nouvelles écritures sont entièrement redondantes, et les données existantes y sont en cours de reconstruction
+array-disk-rejoined = le disque { $path } est de retour à l’emplacement { $slot } du pool. Les écritures qu’il a manquées sont en cours de reconstruction
+array-spare-used = le disque de secours { $path } a remplacé le disque { $slot }, qui est hors service. Si c’était le seul disque de secours, en ajouter un autre
+array-spare-unusable = le disque de secours { $path } ne peut pas remplacer le disque { $slot } : { $error }. Remplacer le disque

@@ -1,0 +1,205 @@
+# Messages of gemel-cluster: names, quorum and the control state.
+
+## Names
+
+name-length-invalid =
+    un nom { $kind ->
+        [cluster] de cluster
+        [node] de nœud
+        [volume] de volume
+        [alert] de destinataire d’alertes
+        [user] d’utilisateur
+        [token] de jeton
+        [host-group] de groupe d’hôtes
+        [room] de salle
+        [initiator] d’initiateur
+       *[other] { $kind }
+    } doit avoir de 1 à { $max } caractères, mais celui-ci en a { $length_bytes }
+name-character-invalid =
+    un nom { $kind ->
+        [cluster] de cluster
+        [node] de nœud
+        [volume] de volume
+        [alert] de destinataire d’alertes
+        [user] d’utilisateur
+        [token] de jeton
+        [host-group] de groupe d’hôtes
+        [room] de salle
+        [initiator] d’initiateur
+       *[other] { $kind }
+    } ne peut contenir que { $allowed ->
+        [dotted] des minuscules de a à z, des chiffres, des tirets et des points
+        [undotted] des minuscules de a à z, des chiffres et des tirets
+        [iscsi] des lettres de a à z, des chiffres, des tirets, des points, des deux-points et des tirets bas
+        [line] du texte sur une seule ligne
+       *[other] { $allowed }
+    }, et non « { $found } »
+name-edge-invalid =
+    un nom { $kind ->
+        [cluster] de cluster
+        [node] de nœud
+        [volume] de volume
+        [alert] de destinataire d’alertes
+        [user] d’utilisateur
+        [token] de jeton
+        [host-group] de groupe d’hôtes
+        [room] de salle
+        [initiator] d’initiateur
+       *[other] { $kind }
+    } doit commencer et finir par une lettre ou un chiffre
+name-not-iscsi = « { $name } » n’est pas un nom iSCSI : utiliser iqn.AAAA-MM.DOMAINE-INVERSÉ[:TEXTE], eui. avec 16 chiffres hexadécimaux, ou naa. avec 16 ou 32
+
+## Quorum and the Raft log
+
+proposal-no-quorum = délai dépassé dans l’attente du quorum : rien n’a été modifié
+proposal-outcome-unknown = le quorum a été perdu pendant la demande, la modification a donc pu être faite ou non : vérifier avant de réessayer
+proposal-too-large = la commande est trop grande pour le journal Raft : rien n’a été modifié
+proposal-member-failed = cette machine ne participe plus au quorum : { $reason }
+raft-entry-unreadable = une entrée du journal Raft est illisible ({ $error }) : utiliser le programme plus récent
+raft-entry-format = elle nécessite le format { $needed }
+raft-log-io-failed = erreur d’E/S sur le journal Raft : { $error }
+raft-log-damaged = l’enregistrement { $sequence } du journal Raft, à l’octet { $offset }, est endommagé bien qu’il ait été écrit sur disque
+raft-log-unrecognized = le fichier n’est pas un journal Raft de gemel
+raft-log-too-new = le journal Raft est en version { $version }, trop récente pour ce programme
+raft-log-foreign = le journal Raft appartient à un autre cluster
+raft-log-inconsistent = le journal Raft est incohérent à l’enregistrement { $sequence }
+raft-log-entries-lost = il manque au journal Raft des entrées que ce membre avait acquittées : il en a { $has } sur { $acknowledged }
+versions-single = la version { $version }
+versions-range = les versions { $oldest } à { $newest }
+
+## Control state
+
+control-state-too-new = l’état du cluster est au format { $format }, trop récent pour cette version : utiliser le programme plus récent
+control-state-inconsistent =
+    l’état du cluster est incohérent : { $flaw ->
+        [no-cluster] il contient des nœuds ou des volumes, mais pas de cluster
+        [duplicate-name] deux volumes ont le même nom
+        [unassigned-number] un volume a un numéro qui n’a jamais été attribué
+        [duplicate-number] un volume a le numéro d’un autre volume
+        [missing-host-group] une liste d’accès nomme un groupe d’hôtes qui n’existe pas
+        [portals] un nœud a des portails non valides
+        [node-description] un nœud a une description non valide
+        [missing-origin] l’origine d’un clone n’existe pas
+        [clone-depth] un clone descend de trop de volumes
+        [origin-name] l’instantané d’origine d’un clone a un nom non valide
+        [volume-size] un volume a une taille non valide
+        [volume-limits] un volume a des limites non valides
+        [retention-window] un volume a une fenêtre de conservation non valide
+        [schedules] un volume a des planifications d’instantanés non valides
+        [primary-not-in-sync] le nœud primaire d’un volume n’est pas synchronisé
+        [missing-node] un volume est sur un nœud qui n’existe pas
+        [local-on-both-nodes] un volume local est sur plusieurs nœuds
+        [epoch-order] les époques d’un volume ne sont pas dans l’ordre
+        [future-epoch] un volume mentionne une époque qui n’a pas commencé
+       *[other] { $flaw }
+    }
+control-state-unreadable = l’état du cluster est illisible
+control-state-hex-invalid = des paires de chiffres hexadécimaux sont attendues
+entry-already-applied = l’entrée { $index } a déjà été appliquée : la dernière entrée appliquée est { $applied_index }
+setting-out-of-range =
+    { $name ->
+        [retention_seconds] la fenêtre de conservation, en secondes,
+        [every_seconds] l’intervalle entre deux instantanés, en secondes,
+        [keep] le nombre d’instantanés à conserver
+       *[other] { $name }
+    } doit être entre { $min } et { $max }
+cluster-limit-reached =
+    la limite de { $limit } { $what ->
+        [nodes] nœuds
+        [rooms] salles
+        [volumes] volumes
+        [volume-numbers] volumes, y compris ceux qui ont été supprimés,
+        [epochs] époques
+        [access-entries] entrées dans la liste d’accès de ce volume
+        [chap-initiators] initiateurs avec des identifiants CHAP
+        [host-groups] groupes d’hôtes
+        [group-initiators] initiateurs dans ce groupe d’hôtes
+        [alerts] destinataires d’alertes
+        [users] utilisateurs
+        [tokens] jetons pour cet utilisateur
+        [revoked-administrators] administrateurs révoqués
+       *[other] { $what }
+    } est atteinte
+
+## Cluster and members
+
+cluster-not-created = il n’y a pas encore de cluster : le créer d’abord
+cluster-exists = le cluster { $name } existe déjà
+cluster-uuid-invalid = l’UUID d’un cluster doit avoir 32 chiffres hexadécimaux
+cluster-upgrade-required = un membre du cluster a une version qui ne prend pas encore cela en charge (l’état du cluster est au format { $present }, et le format { $needed } est requis) : mettre d’abord tous les membres à niveau ; `gemel cluster show` indique leurs versions
+node-not-found = il n’y a pas de nœud { $node } : `gemel node list` affiche tous les nœuds
+node-in-use = le nœud { $node } sert ou stocke le volume { $volume } : déplacer ou supprimer d’abord le volume
+node-description-invalid = description de nœud non valide : elle peut avoir jusqu’à 8 adresses et une salle, de 262 caractères imprimables au plus chacune, et l’empreinte SHA-256 d’un certificat
+node-portals-invalid = portails non valides : un nœud peut en avoir jusqu’à { $limit }, chacun étant une adresse en caractères imprimables avec un port
+member-key-revoked = la clé de cette machine a été révoquée quand la machine a été retirée ou remplacée : supprimer son fichier node.key, puis rejoindre le cluster avec un nouveau jeton
+member-certificate-revoked = son certificat est révoqué : la machine a été retirée du cluster ou remplacée
+member-certificate-mismatch = son certificat ne correspond pas à la machine que le cluster connaît sous ce nom
+
+## Volumes
+
+volume-exists = le volume { $volume } existe déjà : choisir un autre nom
+volume-not-found = il n’y a pas de volume { $volume } : `gemel volume list` affiche tous les volumes
+volume-number-not-found = il n’y a pas de volume numéro { $number }
+volume-number-in-use = le numéro de volume { $number } appartient à un autre volume
+volume-size-invalid = taille de volume non valide ({ $size_bytes } octets) : utiliser un multiple de 4 Kio entre 1 Mio et 64 Tio, par exemple 10G
+sector-size-unsupported = taille de secteur non prise en charge ({ $bytes } octets logiques, { $physical_bytes } physiques) : un secteur a 512 ou 4096 octets
+volume-would-shrink = réduire le volume { $volume } de { $from_bytes } à { $to_bytes } octets détruit les données situées au-delà de la nouvelle taille : réduire d’abord le système de fichiers, puis demander explicitement la réduction
+mirror-needs-two-nodes = un volume en miroir nécessite deux nœuds, mais le cluster en a { $node_count } : ajouter un nœud, ou créer un volume local
+volume-not-mirrored = le volume { $volume } n’est pas en miroir : il est sur un seul nœud
+volume-in-recovery = le volume { $volume } attend que les deux nœuds déclarent leur copie : voir `gemel status`
+volume-import-in-progress = un import dans le volume { $volume } est en cours ou en cours d’annulation : réessayer quand il sera terminé
+volume-has-registrations =
+    le volume { $volume } a { $registration_count } { $registration_count ->
+        [one] enregistrement persistant
+       *[other] enregistrements persistants
+    }, un cluster d’hôtes l’utilise donc : arrêter d’abord ce cluster, ou forcer la suppression
+volume-has-clones = le volume { $volume } a des clones qui dépendent de lui, dont { $clone } : les supprimer d’abord (`gemel volume list` affiche l’origine de chaque clone)
+clone-chain-too-deep = le volume { $volume } descend de { $limit } volumes, le maximum pour une chaîne de clones : le copier à la place (`gemel volume export` et `import`)
+origin-snapshot-name-invalid = un nom d’instantané doit avoir de 1 à 128 lettres, chiffres, « . », « _ », « - » ou « : », et ne doit pas commencer par « - »
+volume-limit-too-low = les limites d’un volume doivent être d’au moins { $min_iops } opérations et { $min_bytes } octets par seconde, sinon les délais des hôtes expireraient ; 0 signifie sans limite
+quota-below-reservation = le quota d’un volume ne doit pas être inférieur à son espace réservé : modifier les deux ensemble
+reservations-stale = les réservations du volume { $volume } sont à la révision { $current }, et non { $expected } : les relire
+reservations-too-large = les réservations occupent { $size_bytes } octets, mais la limite est de { $limit_bytes }
+
+## Epochs
+
+volume-epoch-stale = le volume { $volume } est à l’époque { $current }, et non { $expected } : vérifier son état avant de réessayer
+node-not-in-sync = le nœud { $node } ne peut pas servir le volume { $volume }, car son réplica n’est pas synchronisé
+volume-transition-invalid = volume { $volume } : ce changement de nœud primaire ou de nœuds synchronisés n’est pas permis dans l’état actuel
+volume-sequence-decreased = volume { $volume } : les numéros de séquence ne doivent pas diminuer, mais { $first_sequence } est inférieur à { $previous }
+epoch-reason-forced-primary = forcé par un administrateur ; les écritures absentes du nouveau nœud primaire ont été abandonnées
+epoch-reason-forced-recovery = forcé par un administrateur ; la copie de l’autre nœud a été abandonnée
+epoch-reason-recovered = récupéré depuis le pool du nœud { $node }, qui a la copie complète la plus récente
+
+## Snapshot schedules
+
+schedule-protection-too-long = une planification peut protéger ses instantanés { $max_days } jours au plus, car un instantané protégé ne peut pas être supprimé, même après une erreur ou quand le pool est plein ; `gemel snapshot create --protect-until` protège un seul instantané plus longtemps
+schedule-limit-reached = le volume { $volume } a déjà le maximum de { $limit } planifications d’instantanés : en supprimer d’abord une (`gemel snapshot schedule { $volume } --every TIME --off`)
+schedule-keeps-too-many = les planifications du volume { $volume } conserveraient { $count } instantanés, protégés compris, mais le maximum est de { $limit } : en conserver moins, les prendre moins souvent, ou les protéger moins longtemps
+
+## Access and secrets
+
+host-group-not-found = il n’y a pas de groupe d’hôtes { $group } : `gemel access group list` affiche tous les groupes d’hôtes
+host-group-in-use = le groupe d’hôtes { $group } a accès au volume { $volume } : révoquer d’abord cet accès (`gemel access deny { $volume } group:{ $group }`)
+chap-secret-length-invalid = un secret CHAP doit avoir de 12 à 255 octets, mais l’un de ceux-ci en a { $length_bytes } (l’initiateur de Microsoft en accepte de 12 à 16)
+chap-secret-reused = le secret CHAP mutuel pour { $initiator } sert aussi à authentifier un initiateur : choisir deux secrets différents
+chap-user-invalid = un nom d’utilisateur CHAP doit avoir de 1 à 255 caractères ASCII imprimables, sans espaces
+secrets-stale = un secret a été modifié entre-temps
+secret-unseal-failed = le secret ne peut pas être déchiffré : il n’a pas été chiffré pour cet usage avec la clé de ce cluster
+
+## Alert recipients
+
+alert-channel-mail = courriel à { $to } par { $server }:{ $port }
+alert-recipient-invalid = destinataire d’alertes non valide : un courriel nécessite un serveur, un expéditeur et 1 à 32 destinataires, et un webhook une URL qui commence par http:// ou https:// ; aucun de ces champs ne peut contenir d’espaces ni dépasser 1024 caractères ; l’intervalle de répétition est d’un an au plus
+
+## Users
+
+user-exists = l’utilisateur { $user } existe déjà : `gemel user list` affiche tous les utilisateurs
+user-not-found = il n’y a pas d’utilisateur { $user } : `gemel user list` affiche tous les utilisateurs
+user-role-unknown = « { $role } » n’est pas un rôle : utiliser viewer (observateur), operator (opérateur) ou administrator (administrateur)
+role-name-viewer = observateur
+role-name-operator = opérateur
+role-name-administrator = administrateur
+api-token-exists = cet utilisateur a déjà un jeton { $token } : le supprimer d’abord, ou choisir un autre nom
+password-link-invalid = ce lien n’est plus valable : il a servi, a expiré ou a été remplacé ; un administrateur peut en créer un autre avec `gemel user password NAME --link`
+credential-hash-invalid = identifiant non valide : un mot de passe doit être une empreinte argon2id, et une clé une empreinte SHA-256

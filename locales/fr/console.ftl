@@ -1,0 +1,361 @@
+# The web console.
+
+## Layout
+
+console-skip-to-content = Aller au contenu
+console-navigation = Menu principal
+console-status = État
+console-volumes = Volumes
+console-hosts = Hôtes
+console-disks = Disques
+console-nodes = Nœuds
+console-events = Événements
+console-alerts = Alertes
+console-users = Utilisateurs
+console-sign-out = Se déconnecter
+console-no-response-since = Ce nœud ne répond plus depuis
+
+## Common labels
+
+console-name = Nom
+console-state = État
+console-size = Taille
+console-used = Utilisé
+console-path = Chemin
+console-reason = Motif
+console-node = Nœud
+console-witness = Témoin
+console-volume = Volume
+console-target = Cible
+console-type = Type
+console-role = Rôle
+console-password = Mot de passe
+console-created = Création
+console-yes = oui
+console-no = non
+console-none = Aucun
+console-create = Créer
+console-add = Ajouter
+console-save = Enregistrer
+console-remove = Retirer
+console-remove-title = Retirer…
+console-delete = Supprimer
+console-delete-title = Supprimer…
+
+## Form results
+
+console-done = Opération effectuée.
+console-shown-once = Affiché une seule fois :
+console-type-to-confirm = Pour confirmer, saisir :
+console-confirmation-required = Aucune modification : saisir { $name } pour confirmer.
+console-form-expired = Ce formulaire appartient à une autre session. Revenir en arrière et recharger la page.
+
+## Status page
+
+console-question-safe = Mes données sont-elles en sécurité ?
+console-answer-redundant = Oui, la redondance est complète.
+console-answer-one-node = Oui, mais certaines données sont sur un seul nœud.
+console-answer-pool-degraded = Oui, mais un pool a perdu un disque.
+console-answer-data-offline = Elles sont conservées, mais certaines sont hors ligne.
+console-question-served = Sont-elles servies ?
+console-answer-all-served = Oui, tous les volumes sont en ligne.
+console-answer-no-volumes = Aucun volume pour l’instant.
+console-answer-not-served = Non. Hors ligne :
+console-question-action = Dois-je faire quelque chose ?
+console-answer-no-action = Non.
+console-answer-recovering = Non : le rétablissement est automatique.
+console-answer-action-needed = Oui : voir ci-dessous.
+console-state-unknown = état inconnu
+console-active-alerts = Alertes actives
+console-cause = Cause
+console-what-is-safe = Ce qui est préservé
+console-action = Action
+console-next-failure = Impact de la prochaine panne
+console-activity-of-node = Activité du nœud
+console-last-hour = dernière heure
+console-last-month = 30 derniers jours
+console-iops = IOPS
+console-throughput = Débit (Mio/s)
+console-latency-p99 = Latence p99 (ms)
+console-latency-p50 = Latence p50 (ms)
+console-pool-usage = Occupation du pool (%)
+console-reads = lectures
+console-writes = écritures
+console-no-samples = Pas encore de données
+console-pools = Pools
+console-mirrored = En miroir
+console-progress = Progression
+console-full-date = Saturation prévue
+
+## Volumes
+
+console-create-volume-title = Créer un volume…
+console-size-field = Taille (ex. 512M, 10G, 2T)
+console-sector-size = Taille de secteur (octets)
+console-initial-primary = Nœud primaire initial
+console-least-loaded-node = Automatique (le moins chargé)
+console-local-volume = Volume local (sans miroir, sur ce nœud uniquement)
+console-primary-node = Nœud primaire
+console-last-change = Motif du dernier changement
+console-offline-reason = Motif de l’indisponibilité
+console-resync-progress = Resynchronisation
+console-snapshot-space = Utilisé par les instantanés
+console-clone-origin = Clone de
+console-home-node = Nœud d’attache
+console-sessions = Sessions
+console-portals = Portails
+console-manage-volume = Gérer le volume
+console-move-title = Déplacer…
+console-move = Déplacer
+console-destination-node = Nœud de destination
+console-home-node-title = Définir le nœud d’attache…
+console-fail-back-to = Retour automatique vers
+console-no-failback = Aucun (pas de retour automatique)
+console-limits-title = Limites et quota…
+console-iops-limit = Limite d’IOPS (0 : illimité)
+console-bandwidth-limit = Limite de débit (octets/s, ex. 100M ; 0 : illimité)
+console-quota = Quota, instantanés compris (0 : illimité)
+console-reservation = Espace réservé (0 : aucun)
+console-expand-title = Agrandir…
+console-expand = Agrandir
+console-new-size = Nouvelle taille
+console-shrink-title = Réduire…
+console-shrink = Réduire
+console-shrink-warning = Toutes les données au-delà de la nouvelle taille seront définitivement supprimées sur les deux nœuds.
+console-delete-volume-warning = Les données du volume et tous ses instantanés seront définitivement supprimés sur les deux nœuds.
+console-force-delete = Forcer même si des hôtes sont connectés
+
+## Snapshots, clones and the retention window
+
+console-snapshots = Instantanés
+console-show-older-snapshots = Afficher les instantanés plus anciens ({ $count })
+console-protected-until = Protégé jusqu’au
+console-clones = Clones
+console-only-on-node = uniquement sur le nœud { $node }
+console-create-snapshot-title = Créer un instantané…
+console-snapshot-name = Nom (par défaut : l’heure actuelle)
+console-protect-until = Protéger contre la suppression jusqu’au
+console-crash-consistent = Sans figer les hôtes (ignorer les commandes avant et après l’instantané)
+console-delete-snapshot-warning = L’instantané sera définitivement supprimé. Les données actuelles du volume ne sont pas modifiées.
+console-clone-title = Cloner…
+console-clone = Cloner
+console-clone-name = Nom du nouveau volume
+console-roll-back-title = Restaurer…
+console-roll-back = Restaurer
+console-roll-back-warning = Le volume reviendra immédiatement à cet état, sur les deux nœuds. Son état actuel est conservé dans l’instantané before-rollback-…, ce qui permet d’annuler la restauration.
+console-force-roll-back = Forcer même si des hôtes sont connectés (risque de corrompre leurs systèmes de fichiers)
+console-schedule-title = Ajouter ou modifier une planification…
+console-schedule-interval = Intervalle des instantanés
+console-schedule-keep = Instantanés à conserver
+console-schedule-protection = Durée de protection
+console-schedule-interval-field = Intervalle (ex. 15m, 1h, 1day ; remplace la planification de même intervalle)
+console-schedule-protection-field = Protéger contre la suppression pendant (ex. 7days, 90days au maximum ; facultatif)
+console-schedule-warning = Si cette planification a déjà plus d’instantanés, les plus anciens seront définitivement supprimés. Pour confirmer, saisir :
+console-point-in-time-recovery = Restauration à un instant donné
+console-oldest-recovery-point = Un point de récupération par seconde, depuis le
+console-no-recovery-points = Aucun point de récupération. Seuls les instantanés peuvent être restaurés.
+console-point-in-time = Date et heure (UTC)
+console-clone-time-title = Cloner à partir d’un instant donné…
+console-roll-back-time-title = Restaurer à un instant donné…
+console-retention-title = Définir la fenêtre de rétention…
+console-retention-field = Fenêtre de rétention (ex. 8h, 1day ; 0 : désactivée)
+console-retention-warning = Raccourcir la fenêtre supprime définitivement les points de récupération plus anciens. Pour confirmer, saisir :
+
+## Hosts
+
+console-host-access = Accès des hôtes
+console-initiator = Initiateur
+console-initiators = Initiateurs
+console-all-initiators = Tous les initiateurs
+console-chap-mutual = mutuel
+console-allow-host-title = Autoriser un hôte…
+console-allow = Autoriser
+console-initiator-or-group = Nom d’initiateur (IQN), group:NOM, ou * pour tous
+console-revoke-access-title = Révoquer l’accès…
+console-revoke = Révoquer
+console-revoke-access-warning = L’hôte perdra immédiatement l’accès au volume, même s’il est connecté.
+console-access-help = Pour autoriser un hôte à accéder à un volume, ouvrir la page du volume.
+console-rejected-logins = Si un hôte ne voit pas son volume, consulter les connexions refusées :
+console-on-node = sur le nœud { $node }
+console-host-groups = Groupes d’hôtes
+console-group = Groupe
+console-group-help = Pour autoriser un groupe à accéder à un volume, ajouter group:NOM sur la page du volume.
+console-edit-group-title = Créer un groupe ou ajouter des hôtes…
+console-group-name = Nom du groupe
+console-initiators-to-add = Initiateurs à ajouter (séparés par des virgules)
+console-remove-hosts-title = Retirer des hôtes…
+console-initiators-to-remove = Initiateurs à retirer (séparés par des virgules)
+console-remove-hosts-warning = Ces hôtes perdront immédiatement l’accès aux volumes du groupe, même s’ils sont connectés.
+console-set-chap-title = Définir les identifiants CHAP…
+console-initiator-name = Nom d’initiateur (IQN)
+console-chap-user = Nom d’utilisateur CHAP
+console-chap-secret = Secret CHAP (12 caractères minimum)
+console-mutual-chap-user = Nom d’utilisateur de la cible (CHAP mutuel)
+console-mutual-chap-secret = Secret de la cible (CHAP mutuel)
+console-remove-chap-title = Retirer les identifiants CHAP…
+
+## Disks
+
+console-pool-of-node = Pool du nœud { $node }
+console-pool-space = { $used } utilisés sur { $capacity }, { $provisioned } provisionnés
+console-full-on = saturation prévue le
+console-slot = Emplacement
+console-errors = Erreurs
+console-health = Santé
+console-health-good = bonne
+console-health-failing = défaillante
+console-health-file = fichier
+console-health-unknown = inconnue
+console-encrypted = chiffré
+console-rebuild-progress = { $done } / { $total }, encore { $remaining }
+console-unused-disks = Disques apparemment inutilisés sur ce nœud :
+console-replace-disk-title = Remplacer un disque hors service…
+console-force-replace-disk-title = Remplacer un disque hors service en effaçant le nouveau disque…
+console-replace = Remplacer
+console-old-disk = Emplacement ou chemin de l’ancien disque (par défaut : le disque hors service)
+console-new-disk = Chemin du nouveau disque (/dev/disk/by-id/…)
+console-new-disk-confirmation = le chemin du nouveau disque
+console-erase-disk-warning = Toutes les données du nouveau disque seront définitivement effacées.
+console-add-spare-title = Ajouter un disque de secours…
+console-add-spare = Ajouter le disque de secours
+console-spare-path = Chemin d’un disque vierge
+console-remove-spare = Retirer le disque de secours
+console-fail-disk-title = Mettre hors service…
+console-fail-disk = Mettre hors service
+console-fail-disk-warning = Le pool fonctionnera avec une redondance réduite jusqu’au remplacement de ce disque.
+console-scrub = Vérification :
+console-scrub-never = jamais terminée
+console-scrub-errors = erreurs détectées : { $found }, réparées : { $repaired }, irréparables : { $unrecoverable }
+console-start-scrub = Lancer la vérification
+console-stop-scrub = Arrêter la vérification
+console-rebuild-priority-title = Définir la priorité de reconstruction…
+console-priority = Priorité
+console-priority-low = Basse (privilégier les E/S des hôtes)
+console-priority-normal = Normale
+console-priority-high = Haute (privilégier la reconstruction)
+
+## Nodes
+
+console-reachable = Joignable
+console-voting = Votant
+console-version = Version
+console-enter-maintenance = Passer en mode maintenance
+console-exit-maintenance = Quitter le mode maintenance
+console-maintenance-help = Le mode maintenance déplace les volumes vers l’autre nœud, sans interruption pour les hôtes. Ce nœud peut ensuite être arrêté.
+console-room = Salle :
+console-set-room-title = Définir la salle…
+console-room-field = Salle (ex. Bâtiment B, sous-sol)
+console-stop-service-title = Arrêter le service…
+console-stop = Arrêter
+console-stop-service-warning = Le nœud déplacera ses volumes vers l’autre nœud, puis s’arrêtera. Il ne pourra être redémarré que depuis la machine elle-même.
+console-force-stop = Forcer même si des volumes passent hors ligne
+console-cluster = Cluster
+console-shut-down-cluster-title = Arrêter les deux nœuds…
+console-shut-down = Arrêter
+console-shut-down-cluster-warning = Tous les hôtes perdront l’accès à tous les volumes jusqu’au redémarrage d’un nœud. Arrêter ou déconnecter d’abord les hôtes. Cette console sera également arrêtée.
+console-force-shut-down = Forcer même si les nœuds ne sont pas synchronisés
+
+## Events
+
+console-time = Heure
+console-message = Message
+console-keywords = Mots-clés
+console-minimum-severity = Gravité minimale
+console-search = Rechercher
+console-older-events = Événements plus anciens
+console-node-timed-out = le nœud { $node } ne répond pas
+
+## Alert recipients
+
+console-alert-recipients = Destinataires d’alertes
+console-destination = Destination
+console-last-delivery = Dernier envoi
+console-never-sent = Jamais
+console-send-test = Envoyer une alerte de test
+console-delivered = envoyé
+console-add-email-title = Ajouter un destinataire d’alertes (e-mail)…
+console-add-webhook-title = Ajouter un destinataire d’alertes (webhook)…
+console-smtp-server = Serveur SMTP
+console-port = Port
+console-encryption = Chiffrement
+console-no-encryption = Aucun
+console-smtp-user = Nom d’utilisateur (facultatif)
+console-mail-from = Adresse de l’expéditeur
+console-mail-to = Adresses des destinataires (séparées par des virgules)
+console-webhook-url = URL (https://…)
+console-webhook-token = Jeton Bearer (facultatif)
+console-repeat-hours = Répéter toutes les (heures ; 0 : jamais)
+console-daily-summary = Résumé quotidien à (HH:MM UTC ; facultatif)
+
+## Users
+
+console-roles-help = Les observateurs ont un accès en lecture seule. Les opérateurs peuvent aussi effectuer des modifications non destructives. Les administrateurs ont un accès complet.
+console-add-user-title = Ajouter un utilisateur…
+console-initial-password = Mot de passe (laisser vide pour créer un lien d’invitation)
+console-link-expires = lien valable jusqu’au
+console-change-role-title = Modifier le rôle…
+console-reset-password = Créer un lien de réinitialisation
+console-remove-user-warning = L’utilisateur et tous ses jetons d’API perdront immédiatement l’accès.
+
+## Account
+
+console-your-role = Rôle :
+console-directory-account = Votre compte est géré par l’annuaire (LDAP ou Active Directory). Les jetons d’API sont réservés aux utilisateurs locaux.
+console-current-password = Mot de passe actuel
+console-new-password = Nouveau mot de passe
+console-confirm-password = Confirmer le mot de passe
+console-change-password = Changer le mot de passe
+console-password-changed = Mot de passe modifié.
+console-api-tokens = Jetons d’API
+console-api-tokens-help = Les scripts envoient le jeton dans l’en-tête Authorization: Bearer. Référence de l’API :
+console-expires = Expiration
+console-never-expires = Jamais
+console-create-token-title = Créer un jeton…
+console-token-name = Nom du jeton
+console-token-validity = Durée de validité (ex. 30d ; vide : sans expiration)
+
+## Sign-in
+
+console-sign-in-title = Connexion
+console-sign-in = Se connecter
+console-user-name = Nom d’utilisateur
+console-no-users = Aucun utilisateur pour l’instant. Pour créer le premier, exécuter ceci sur un nœud en tant que root :
+console-import-ca = Pour éviter les avertissements de certificat, importer le certificat de l’autorité du cluster dans le navigateur :
+console-welcome = Bienvenue
+console-choose-password = Choisir un mot de passe d’au moins 10 caractères.
+console-continue = Continuer
+
+## Certificate
+
+console-certificate-unusable = impossible d’utiliser le certificat de la console { $path } : { $reason } ; vérifier console.certificate et console.key dans la configuration
+console-certificate-expires = le certificat de la console { $path } n’est valable que jusqu’au { $end } : remplacer le certificat et sa clé
+
+## Protocol values. The English labels are the values that the command line prints.
+
+console-word-ok = ok
+console-word-in-sync = synchronisé
+console-word-resyncing = en resynchronisation
+console-word-solo = sur un seul nœud
+console-word-offline = hors ligne
+console-word-degraded = dégradé
+console-word-rebuilding = en reconstruction
+console-word-failing = défaillant
+console-word-failed = hors service
+console-word-missing = absent
+console-word-spare = disque de secours
+console-word-up = en marche
+console-word-maintenance = en maintenance
+console-word-down = injoignable
+console-word-unspecified = inconnu
+console-word-unknown = inconnu
+console-word-viewer = observateur
+console-word-operator = opérateur
+console-word-administrator = administrateur
+console-word-info = information
+console-word-warning = avertissement
+console-word-error = erreur
+console-word-manual = manuel
+console-word-schedule = planification
+console-word-resync = resynchronisation
+console-word-node = nœud
+console-word-witness = témoin

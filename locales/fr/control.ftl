@@ -1,0 +1,416 @@
+# Le plan de contrôle : refus des commandes de gestion, leurs événements, et les alertes de l’état.
+
+## General
+
+random-source-failed = impossible d’obtenir des octets aléatoires du système : { $error }
+quorum-ended-before-acceptance = le service de quorum s’est arrêté : voir la cause dans le journal de gemeld
+data-service-not-responding = le service de données du nœud { $node } ne répond pas
+no-action-needed = aucune action nécessaire
+
+## Host access
+
+access-allowed = l’accès au volume { $volume } a été accordé à { $initiator }
+access-allowed-to-all = le volume { $volume } est désormais ouvert à tout initiateur qui peut joindre les portails
+access-removed = { $initiator } n’a plus accès au volume { $volume }
+access-entry-not-found = { $initiator } n’est pas dans la liste d’accès du volume { $volume } : voir `gemel access list { $volume }`
+host-group-changed = le groupe d’hôtes { $group } a été modifié
+host-group-initiators-added = le groupe d’hôtes { $group } a été modifié ; ajouts : { $added }
+host-group-initiators-removed = le groupe d’hôtes { $group } a été modifié ; retraits : { $removed }
+host-group-initiators-replaced = le groupe d’hôtes { $group } a été modifié ; ajouts : { $added } ; retraits : { $removed }
+host-group-removed = le groupe d’hôtes { $group } a été supprimé
+chap-secret-required = un secret CHAP est requis
+chap-secrets-set = les secrets CHAP de { $initiator } ont été définis
+chap-secrets-not-found = { $initiator } n’a pas de secrets CHAP
+chap-secrets-removed = les secrets CHAP de { $initiator } ont été supprimés
+administrator-identities-revoked = toutes les identités de l’administrateur { $name } ont été révoquées
+
+## Secrets
+
+secrets-cannot-encrypt = ce nœud ne peut pas chiffrer les secrets : { $reason }
+secrets-cannot-decrypt = ce nœud ne peut pas déchiffrer les secrets ; il ne peut donc ni accepter de connexions CHAP s’il doit servir seul, ni envoyer d’alertes aux webhooks : { $reason }
+secrets-ca-key-missing = { $path } est absent ou n’est pas la clé de l’autorité de certification de ce cluster ; le copier depuis l’autre nœud, avec le même propriétaire et les mêmes droits
+secrets-encrypted = les URL, mots de passe et jetons des destinataires d’alertes sont désormais chiffrés. Le témoin pouvait lire ceux qui existent : les changer dès que possible
+secrets-encrypted-with-chap = les secrets CHAP ainsi que les URL, mots de passe et jetons des destinataires d’alertes sont désormais chiffrés. Le témoin pouvait lire ceux qui existent : les changer dès que possible
+chap-encrypted-with-other-key = les connexions de { $initiator } sont refusées, car ses secrets CHAP n’ont pas été chiffrés avec la clé de ce cluster : les redéfinir avec `gemel access chap set { $initiator }`
+chap-cannot-decrypt = ce nœud refuse les connexions de { $initiator }, car il ne peut pas déchiffrer ses secrets CHAP : { $reason }
+
+## Users and API tokens
+
+user-role-viewer = observateur
+user-role-operator = opérateur
+user-role-administrator = administrateur
+user-added = l’utilisateur { $user } a été ajouté avec le rôle { $role }
+user-removed = l’utilisateur { $user } a été supprimé
+user-role-changed = l’utilisateur { $user } a désormais le rôle { $role }
+user-password-set = le mot de passe de l’utilisateur { $user } a été défini
+user-password-link-created = un lien de définition du mot de passe a été créé pour l’utilisateur { $user }
+api-token-role-too-high = un jeton de l’utilisateur { $user } ne peut pas avoir le rôle { $role } : le rôle le plus élevé autorisé est { $max }
+api-token-created = le jeton { $name } a été créé pour l’utilisateur { $user } avec le rôle { $role }
+api-token-not-found = l’utilisateur { $user } n’a pas de jeton { $name } : voir `gemel user token list { $user }`
+api-token-removed = le jeton { $name } de l’utilisateur { $user } a été supprimé
+api-token-changes-exceeded = l’utilisateur { $user } a atteint la limite de { $max } modifications de jetons par heure : réessayer plus tard, ou s’adresser à un administrateur
+
+## Alert recipients
+
+alert-recipient-required = un destinataire d’alertes est requis
+alert-recipient-mail-set = le destinataire d’alertes { $name } a été défini : courriel à { $to } via { $server }:{ $port }
+alert-recipient-webhook-set = le destinataire d’alertes { $name } a été défini : { $url }
+alert-recipient-not-found = le destinataire d’alertes { $name } n’existe pas : voir `gemel alert list`
+alert-recipient-removed = le destinataire d’alertes { $name } a été supprimé
+alert-summary-time-invalid = l’heure doit être au format HH:MM, de 00:00 à 23:59
+alert-mail-port-invalid = le port doit être au plus 65535
+alert-mail-credentials-incomplete = indiquer à la fois un nom d’utilisateur et un mot de passe pour le serveur de courriel, ou aucun des deux
+alert-mail-password-needs-tls = un mot de passe ne peut pas être envoyé sur une connexion non chiffrée : utiliser starttls ou tls
+alert-mail-address-invalid = « { $address } » n’est pas une adresse de courriel valide (comme ops@example.org) : { $error }
+alert-channel-required = un destinataire d’alertes doit avoir un seul canal : courriel ou webhook
+
+## Volumes
+
+mirrored-volume-created = le volume en miroir { $volume } ({ $size }) a été créé
+local-volume-created = le volume { $volume } ({ $size }) a été créé
+local-volume-on-wrong-node = un volume local sur le nœud { $node } doit être créé par ce nœud
+local-volume-open-failed = impossible de mettre en ligne le volume { $volume } : { $error }
+volume-deleted = le volume { $volume } ({ $size }) a été supprimé
+volume-resized = le volume { $volume } a été redimensionné de { $from } à { $to }
+resize-outcome-unknown = { $error } ; répéter la commande même si le volume { $volume } affiche alors la nouvelle taille : les hôtes ne la voient qu’ensuite
+volume-served-by-other-node = le volume { $volume } est servi par le nœud { $node }
+volume-temporarily-not-served = le volume { $volume } est actuellement hors ligne : voir `gemel status`
+volume-has-sessions =
+    { $sessions ->
+        [one] le volume { $volume } est utilisé par { $sessions } session : déconnecter d’abord l’initiateur
+       *[other] le volume { $volume } est utilisé par { $sessions } sessions : déconnecter d’abord les initiateurs
+    }
+reservations-epoch-ended = ce nœud ne sert plus le volume, ou le volume a été redémarré
+move-node-not-found = le nœud { $node } n’existe pas : voir `gemel node list`
+move-volume-not-mirrored = le volume { $volume } ne peut pas être déplacé : il n’est pas en miroir et n’existe que sur le nœud { $node }
+move-volume-not-in-sync = le volume { $volume } ne peut pas être déplacé vers le nœud { $node }, car il n’est pas synchronisé : `gemel status` indique l’avancement
+move-timed-out = le déplacement du volume { $volume } vers le nœud { $node } a dépassé le délai : `gemel status` indique quel nœud le sert
+
+## Limits and quotas
+
+volume-limits-set = les limites du volume { $volume } ont été définies : IOPS { $iops }, débit { $bandwidth }, quota { $quota }, espace réservé { $reserved }
+volume-limit-none = sans limite
+quota-or-reservation-too-small = { $bytes } octets, c’est trop peu pour un quota ou une réservation : ajouter une unité, comme 200G, ou indiquer 0 pour aucun
+space-reservation-too-large = le pool du nœud { $node } a { $free } de libre, mais les réservations demanderaient { $needed } : réserver moins, ou libérer d’abord de l’espace
+space-reservation-needs-peer = impossible de vérifier l’espace libre sur l’autre nœud : réessayer quand il sera joignable
+status-quota-usage = le volume { $volume } utilise { $percent } % de son quota de { $quota }
+status-quota-reached = le volume { $volume } a atteint son quota de { $quota } : les écritures qui demandent un nouvel espace échouent, et les hôtes mettent en pause ce qui l’utilise
+action-raise-quota = augmenter le quota (`gemel volume set { $volume } --quota SIZE`), supprimer des instantanés du volume, ou libérer (trim) l’espace inutilisé depuis ses hôtes ; puis relancer les machines virtuelles en pause
+
+## Failover and other decisions
+
+volume-decision = volume { $volume } : { $decision }
+volume-decision-with-reason = volume { $volume } : { $decision } : { $reason }
+decision-opened = en ligne sur le nœud { $node }
+decision-solo = miroir suspendu sur le nœud { $node }
+decision-in-sync = de nouveau synchronisé sur les deux nœuds
+decision-failed-over = basculé vers le nœud { $node }
+decision-moved = déplacé vers le nœud { $node }
+decision-yielded = rôle de primaire cédé au nœud { $node }
+decision-stopped = arrêté proprement, avec les deux réplicas synchronisés
+decision-started = redémarré sur le nœud { $node }
+decision-forced = mis en ligne de force sur le nœud { $node }
+epoch-reason-reopened = le nœud { $node } a rouvert le volume
+cluster-format-raised = tous les membres sont passés au format { $format } de l’état du cluster : les versions plus anciennes ne peuvent plus rejoindre le cluster
+force-on-wrong-node = seul le nœud { $node } peut se forcer à devenir primaire
+force-not-confirmed = le nœud { $node } n’est pas devenu le primaire du volume { $volume } : le témoin doit être joignable, et le nœud { $primary } doit être arrêté ou isolé depuis plusieurs secondes. `gemel cluster show` indique quels membres sont joignables
+
+## Status: volumes that are not redundant
+
+status-volumes = pour { $volumes }, { $problem }
+started-after-planned-stop = le service a repris sur le nœud { $node } après un arrêt planifié, avec les deux réplicas synchronisés
+solo-only-copy = seul le nœud { $primary } a des données à jour
+solo-replica-unreachable = seul le nœud { $primary } a des données à jour ; le nœud { $other } est injoignable
+solo-primary-unreachable = seul le nœud { $primary } a des données à jour ; ce nœud-ci ne peut pas le joindre et ignore s’il sert les hôtes
+solo-resync-not-running = seul le nœud { $primary } a des données à jour, et le nœud { $other } n’est pas en cours de resynchronisation
+solo-mirror-rejected = seul le nœud { $primary } a des données à jour ; la connexion de miroir avec le nœud { $other } a été refusée ({ $reason })
+solo-resyncing = le nœud { $other } est en cours de resynchronisation, { $progress }
+resync-progress-so-far = { $percent } % de { $size }
+resync-progress-with-estimate = { $percent } % de { $size } à { $rate }/s, encore { $left } environ
+no-action-resync = aucune action nécessaire : la resynchronisation se termine automatiquement. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
+no-action-resync-pending = aucune action nécessaire : le nœud { $other } se resynchronise automatiquement. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
+action-start-replica-node = démarrer le nœud { $other } ou réparer le réseau qui y mène ; il se resynchronise ensuite automatiquement. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
+action-repair-pair-network = réparer le réseau entre les nœuds ; le nœud { $other } se resynchronise ensuite automatiquement. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
+action-fix-mirror-mismatch = corriger l’incompatibilité indiquée entre les nœuds ; le nœud { $other } se resynchronise ensuite automatiquement. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
+action-see-replica-alerts = voir les autres alertes concernant le nœud { $other }. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
+action-check-replica-node = vérifier le nœud { $other } : il se resynchronise dès qu’il accepte de nouveau les écritures. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
+action-ask-primary = consulter l’avancement de la resynchronisation sur le nœud { $primary }. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
+
+## Status: volumes that are offline
+
+status-volumes-offline = aucun nœud ne sert { $volumes } : { $problem }
+offline-planned-stop = l’arrêt était planifié, avec les deux réplicas synchronisés
+action-start-after-stop = démarrer un nœud, ou attendre que le nœud en marche reprenne le service
+offline-node-cannot-serve = le nœud { $node } ne peut pas servir les hôtes : { $problem }
+action-fix-and-restart = corriger le problème indiqué par `gemel event list --node { $node }`, puis redémarrer gemeld sur le nœud { $node }
+action-reconnect-lost-disks = reconnecter les disques qui contiennent les écritures manquantes ; `gemel event list --node { $node }` donne les détails
+offline-pool-offline = le pool du nœud { $node } est hors ligne
+action-reconnect-pool-disks = reconnecter les disques du nœud { $node }, puis y redémarrer gemeld
+offline-node-stopping = le nœud { $node } est en cours d’arrêt
+action-await-failover = l’autre nœud prend le relais s’il est synchronisé ; sinon, redémarrer gemeld sur le nœud { $node }
+action-restart-if-hung = si cela dure plus d’une minute, redémarrer gemeld sur le nœud { $node }
+offline-local-node-unreachable = la seule copie est sur le nœud { $node }, qui est injoignable
+action-bring-node-back = remettre en service le nœud { $node }
+offline-no-quorum = ce nœud n’a pas le quorum : il ne joint pas les autres membres, et il en faut deux sur trois pour choisir un primaire
+action-bring-member-back = remettre en service l’autre nœud ou le témoin, ou réparer le réseau qui y mène ; le service reprend ensuite automatiquement
+offline-only-copy-unreachable = seul le nœud { $node } a toutes les écritures acquittées, et il est injoignable
+action-bring-primary-back = remettre en service le nœud { $node } ; le service reprend ensuite automatiquement
+offline-starting = un nœud est sur le point de reprendre le service
+action-wait-for-start = attendre quelques secondes ; si cela persiste, voir `gemel event list --node { $node }`
+offline-awaiting-pool-report = les enregistrements du cluster ont été restaurés, et le nœud { $node } n’a pas encore déclaré le contenu de son pool
+action-start-node-with-disks = démarrer le nœud { $node } avec ses disques
+offline-no-complete-copy = les enregistrements du cluster ont été restaurés, et aucun pool n’a de copie complète
+action-reconnect-volume-disks = reconnecter les disques qui contiennent la copie complète
+action-or-force-primary = { $action }. En dernier recours, seulement si la copie à jour est définitivement perdue : `gemel force primary { $volume } --on { $node }`. Cette commande fait perdre des données : toutes les écritures acquittées qui manquent au nœud { $node } sont définitivement abandonnées
+action-or-force-other-copy = { $action }. En dernier recours, seulement si ces disques sont définitivement perdus : utiliser la copie de l’autre nœud avec `gemel force primary { $volume } --on NODE`. Cette commande peut faire perdre des données : les écritures qui manquent à cette copie sont définitivement abandonnées
+action-or-force-incomplete-copy = { $action }. En dernier recours, seulement si ces disques sont définitivement perdus : utiliser une copie incomplète avec `gemel force primary { $volume } --on NODE`. Cette commande fait perdre des données : tout ce qui manque à cette copie est définitivement abandonné
+
+## Status: the node
+
+status-data-service-hung = le service de données du nœud { $node } ne répond pas : les E/S des hôtes sont bloquées
+status-data-service-hung-with-peer = le service de données du nœud { $node } ne répond pas : les volumes synchronisés basculent vers l’autre nœud
+action-restart-data-service = si cela dure plus d’une minute, redémarrer gemeld sur le nœud { $node } (`systemctl restart gemeld`) ; chercher un disque bloqué dans `journalctl -k` sur ce nœud
+status-state-directory-unwritable = le répertoire d’état du nœud { $node } ({ $path }) n’est pas accessible en écriture : { $reason }
+state-directory-writable-again = le répertoire d’état du nœud { $node } est de nouveau accessible en écriture
+action-repair-system-disk = libérer de l’espace sur le disque système du nœud { $node }, ou réparer ce disque ; le nœud se rétablit ensuite automatiquement
+status-mirror-connection-down = le nœud { $node } n’a pas de connexion de miroir vers le nœud { $peer } ({ $reason })
+action-check-mirror-network = vérifier le réseau et le pare-feu pour cette adresse. Si le nœud { $peer } a une nouvelle adresse, corriger pair.peers sur le nœud { $node } (voir docs/operation.md)
+status-resync-stalled = la resynchronisation du nœud { $node } ne progresse plus depuis { $duration } : { $cause }
+status-rebuild-stalled = la reconstruction sur le nœud { $node } ne progresse plus depuis { $duration } : { $cause }
+stall-peer-slow = le nœud { $node } tarde à répondre
+stall-disk-not-responding = le disque { $path } ne répond pas
+stall-no-space-or-unreadable = le pool manque d’espace, ou d’autres disques sont illisibles
+action-unblock-recovery = corriger la cause (`gemel event list --node { $node }` donne les détails) ; la récupération reprend ensuite automatiquement
+
+## Pool and disks
+
+status-pool-offline = le pool du nœud { $node } est hors ligne : ce nœud ne peut servir aucun volume
+action-restore-pool = chercher pourquoi les disques manquent (`gemel disk list`, `gemel event list --node { $node }`), les reconnecter, puis redémarrer gemeld sur le nœud { $node }
+action-restore-or-recreate-pool = chercher pourquoi les disques manquent (`gemel disk list`, `gemel event list --node { $node }`), les reconnecter, puis redémarrer gemeld sur le nœud { $node }. Seulement s’ils sont définitivement perdus : arrêter gemeld sur ce nœud, les remplacer par des disques vierges, puis le redémarrer ; le nœud recrée alors son pool et se resynchronise depuis l’autre nœud
+status-pool-filling = le pool du nœud { $node } est plein à plus de { $percent } %
+action-free-space-soon = supprimer les volumes ou instantanés inutiles, ou libérer (trim) l’espace inutilisé depuis les hôtes. Une fois le pool plein, les écritures qui demandent un nouvel espace échouent
+status-pool-full = le pool du nœud { $node } est plein : les écritures qui demandent un nouvel espace échouent
+status-pool-full-in-pair = le pool du nœud { $node } est plein : les écritures qui demandent un nouvel espace échouent, y compris sur les volumes en miroir que sert l’autre nœud
+action-free-space-now = supprimer les données inutiles, à commencer par les instantanés, ou libérer (trim) l’espace inutilisé depuis les hôtes ; puis relancer les machines virtuelles en pause
+status-blocks-unrecoverable =
+    { $count ->
+        [one] la dernière vérification du nœud { $node } a trouvé { $count } bloc que la parité ne peut pas reconstituer
+       *[other] la dernière vérification du nœud { $node } a trouvé { $count } blocs que la parité ne peut pas reconstituer
+    }
+action-recover-blocks = `gemel pool scrub status --node { $node }` liste les premiers blocs touchés. Ceux des volumes en miroir sont récupérés sur l’autre nœud ; réécrire les autres ou les restaurer depuis une sauvegarde. Lancer ensuite `gemel pool scrub start --node { $node }`
+status-disk-out = le disque { $disk } du nœud { $node } est hors service : { $reason } ; les nouvelles données restent écrites avec redondance
+status-disk-out-no-redundancy = le disque { $disk } du nœud { $node } est hors service : { $reason } ; une autre panne de disque mettrait le pool hors ligne
+action-replace-disk = vérifier le disque et son câble, ou installer un disque neuf ; puis lancer `gemel disk replace { $disk } PATH`
+status-disk-rebuilding = le disque { $disk } du nœud { $node } est en reconstruction ; d’ici la fin, une autre panne de disque mettrait le pool hors ligne
+status-disk-rebuilding-progress = le disque { $disk } du nœud { $node } est en reconstruction : { $percent } % effectués ; d’ici la fin, une autre panne de disque mettrait le pool hors ligne
+status-disk-rebuilding-estimate = le disque { $disk } du nœud { $node } est en reconstruction : { $percent } % effectués, encore { $left } environ ; d’ici la fin, une autre panne de disque mettrait le pool hors ligne
+no-action-rebuild = aucune action nécessaire : la reconstruction se termine automatiquement
+action-see-stalled-rebuild = voir l’alerte sur la reconstruction bloquée
+status-disk-slow = le disque { $disk } ({ $path }) du nœud { $node } ne répond plus depuis { $duration }
+action-check-slow-disk = vérifier le disque, son câble et son contrôleur (`journalctl -k`) ; remplacer le disque si cela se répète
+status-disk-failing = le disque { $disk } ({ $path }) du nœud { $node } est défaillant : { $detail }
+action-replace-failing-spare = retirer ce disque de secours avec `gemel disk spare remove { $path }`, et en ajouter un autre
+action-fail-disk-to-spare = si tous les autres disques sont sains, lancer `gemel disk fail { $disk }` ; le disque de secours le remplace alors
+action-fail-and-replace-disk = si tous les autres disques sont sains, lancer `gemel disk fail { $disk }`, puis `gemel disk replace { $disk } PATH`
+status-disks-unencrypted = le nœud { $node } a des disques non chiffrés : { $disks }
+action-encrypt-disks = pour les chiffrer, les remplacer un par un : `gemel disk fail DISK`, puis `gemel disk replace DISK PATH`
+disk-failed-on-request = le disque { $disk } a été mis hors service par un administrateur
+disk-retired-reason = écarté parce qu’il était défaillant : { $reason }
+failing-disk-retired = le disque { $disk } ({ $path }) du nœud { $node } est défaillant et a été écarté : { $reason }. Le disque de secours le remplace, et aucune donnée n’a été en danger. Retirer le disque et ajouter un autre disque de secours
+failing-disk-not-retired = le disque { $disk } ({ $path }) du nœud { $node } est défaillant ({ $reason }) et n’a pas pu être écarté : { $error }. Il reste en service
+disk-not-in-pool = le pool n’a pas de disque { $disk } : voir `gemel disk list`
+disk-path-not-absolute = { $path } n’est pas un chemin absolu : il doit commencer par /
+rebuild-priority-invalid = « { $priority } » n’est pas une priorité valide : utiliser low, normal ou high
+scrub-action-invalid = « { $action } » n’est pas une action de vérification valide : utiliser start, stop ou status
+
+## Members and quorum
+
+member-named-node = le nœud { $name }
+member-named-witness = le témoin { $name }
+member-with-room = { $member } ({ $room })
+member-now-reachable = { $member } est joignable
+member-now-unreachable = { $member } est injoignable
+member-now-rejected = { $member } et ce nœud refusent de se connecter l’un à l’autre : { $reason }
+member-link-lost =
+    { $links ->
+        [one] { $member } n’est plus joignable à l’adresse { $addresses } : il reste { $links } liaison
+       *[other] { $member } n’est plus joignable à l’adresse { $addresses } : il reste { $links } liaisons
+    }
+member-link-restored = { $member } est de nouveau joignable à l’adresse { $addresses }
+status-link-lost =
+    { $links ->
+        [one] le nœud { $node } ne joint plus { $member } à l’adresse { $addresses } : il reste { $links } liaison, et sans elle les deux sont déconnectés
+       *[other] le nœud { $node } ne joint plus { $member } à l’adresse { $addresses } : il reste { $links } liaisons
+    }
+action-repair-link = réparer le chemin réseau vers cette adresse (câbles, commutateurs, pare-feu) ; la liaison est ensuite réutilisée automatiquement
+status-member-unreachable = { $member } est injoignable ({ $reason }) ; { $consequence }
+status-member-rejected = { $member } et ce nœud refusent de se connecter l’un à l’autre ({ $reason }) ; { $consequence }
+member-loss-risks-quorum = si un autre membre tombe en panne maintenant, le cluster perd le quorum et aucune modification n’est possible
+member-needed-for-quorum = il est nécessaire pour le quorum
+action-start-member = démarrer { $member } ou réparer le réseau qui y mène
+action-fix-member-mismatch = corriger l’incompatibilité indiquée ; { $member } rattrape ensuite son retard automatiquement
+status-no-quorum = ce nœud n’a pas le quorum : l’état affiché est peut-être périmé, et aucune modification n’est possible
+action-restore-quorum = remettre en service les autres membres, ou réparer le réseau qui y mène (voir `gemel cluster show`)
+status-no-vote = ce nœud ne peut pas voter dans le cluster : { $reason }
+action-replace-stale-log = le répertoire d’état du nœud { $node } est une copie périmée. Sur ce nœud, arrêter gemeld, supprimer { $directory } et démarrer gemeld ; puis lancer `gemel node replace { $node }` sur l’autre nœud
+action-repair-log = si le répertoire d’état est en cause, libérer de l’espace sur son disque ou réparer ce disque ; sinon, consulter le journal de gemeld et le redémarrer
+status-vote-lost = { $member } a perdu son journal et ne peut pas voter
+action-restore-vote = trouver la cause, puis le réadmettre avec `gemel node replace { $name }`
+single-node-has-no-members = un nœud unique n’a pas d’autres membres
+other-member-not-found = { $name } n’est pas l’un des autres membres : voir `gemel cluster show`
+room-member-not-found = il n’y a pas de nœud ni de témoin nommé { $name } : voir `gemel cluster show`
+replace-member-unreachable = { $name } est injoignable ({ $reason }) : le démarrer d’abord
+replace-member-timed-out = { $name } n’a pas été accepté : les deux autres membres doivent être disponibles ; les vérifier avec `gemel cluster show`
+member-replaced = { $name } a été accepté à la place du membre qui a perdu son journal
+remove-member-is-self = le nœud { $name } ne peut pas se retirer lui-même : l’arrêter, et lancer la commande sur le nœud restant
+remove-member-still-reachable = { $name } est encore joignable, et seul un membre définitivement parti peut être retiré : l’arrêter d’abord (`gemel node shutdown`)
+remove-member-needs-others = le retrait de { $name } nécessite les deux autres membres, et l’un d’eux est injoignable : le remettre d’abord en service
+remove-member-would-lose-data = le nœud { $node } ne peut pas être retiré, car il a peut-être la seule copie à jour pour { $volumes } : attendre que l’autre nœud fonctionne en solo (voir `gemel status`). Pour abandonner définitivement ces données, utiliser `gemel force primary` ou `gemel volume delete`
+remove-member-incomplete = le certificat de { $name } a été révoqué, mais ce membre a encore sa voix : vérifier les autres membres avec `gemel cluster show`, puis répéter la commande
+member-removed = { $name } a été retiré du cluster : son certificat est révoqué, et il n’a plus de voix
+join-member-in-service = { $name } est en service : l’arrêter avant de le remplacer par une autre machine
+join-token-issued = un jeton d’adhésion a été créé pour { $name }
+resync-limit-too-low = la limite de resynchronisation doit être d’au moins 1 Mio/s, car un volume n’a pas de seconde copie avant la fin de sa resynchronisation ; indiquer 0 pour aucune limite
+
+## Maintenance and shutdown
+
+maintenance-needs-pair = un nœud unique n’a pas d’autre nœud à qui transférer ses volumes : l’arrêter avec `gemel node shutdown`
+maintenance-not-in-sync = le nœud { $node } ne peut pas passer en maintenance, car il a la seule copie à jour pour { $volumes } : attendre que les deux nœuds soient synchronisés (voir `gemel status`)
+maintenance-handover-incomplete = le nœud { $node } est en maintenance, mais n’a pas encore transféré tous ses volumes et continue d’essayer : `gemel status` indique lesquels restent et pourquoi
+maintenance-entered = le nœud { $node } est en maintenance et ne sert aucun volume en miroir
+maintenance-ended = le nœud { $node } est de nouveau en service
+status-maintenance = le nœud { $node } est en maintenance : il ne sert aucun volume en miroir et peut être arrêté
+status-maintenance-still-serving = le nœud { $node } est en maintenance, mais sert encore des volumes en miroir : ne pas l’arrêter
+action-end-maintenance = une fois le travail terminé, lancer `gemel node maintenance off { $node }`
+shutdown-on-wrong-node = seul le nœud { $node } peut s’arrêter lui-même
+shutdown-not-in-sync = le nœud { $node } a la seule copie à jour pour { $volumes }, et ces données passeraient hors ligne : attendre que les deux nœuds soient synchronisés (voir `gemel status`), ou utiliser --force pour l’arrêter quand même
+shutdown-for-power-failure = le nœud { $node } s’arrête à cause d’une coupure de courant
+shutdown-with-cluster = le nœud { $node } s’arrête, car un administrateur a arrêté le cluster
+shutdown-on-request = le nœud { $node } s’arrête à la demande d’un administrateur
+stop-volumes-on-one-node = seul le nœud { $node } a une copie à jour pour { $volumes }
+cluster-shutdown-needs-pair = il s’agit d’un nœud unique : l’arrêter avec `gemel node shutdown`
+cluster-shutdown-needs-quorum = ce nœud n’a pas le quorum, nécessaire pour arrêter les volumes : remettre en service les autres membres (voir `gemel cluster show`), ou arrêter seulement ce nœud avec `gemel node shutdown`
+cluster-shutdown-node-unreachable = le nœud { $node } est injoignable : le remettre d’abord en service, pour que chaque nœud puisse redémarrer tous les volumes plus tard. Avec --force, les membres joignables s’arrêtent tout de suite, et chaque volume ne pourra être redémarré que par le nœud qui en a la copie à jour
+cluster-shutdown-not-in-sync = { $problem } : attendre que les deux nœuds soient synchronisés (voir `gemel status`), pour que chaque nœud puisse redémarrer tous les volumes plus tard. Avec --force, le cluster s’arrête tout de suite, et seul ce nœud pourra remettre ces données en ligne
+
+## Snapshots, clones and rollback
+
+snapshot-created = l’instantané { $volume }@{ $snapshot } a été créé
+snapshot-deleted = l’instantané { $volume }@{ $snapshot } a été supprimé
+snapshot-name-not-found = le volume { $volume } n’a pas d’instantané { $snapshot } : voir `gemel snapshot list { $volume }`
+snapshot-missing-after-creation = l’instantané { $volume }@{ $snapshot } est introuvable après sa création
+snapshot-name-not-allowed = « { $name } » n’est pas un nom d’instantané valide : utiliser de 1 à 128 lettres, chiffres, « . », « _ », « - » ou « : », sans « - » au début
+volume-snapshot-exists = le volume { $volume } a déjà un instantané nommé { $snapshot } : choisir un autre nom
+volume-snapshot-limit-reached = le volume { $volume } a { $max } instantanés, ce qui est le maximum : en supprimer avec `gemel snapshot delete { $volume }@NAME` ; `gemel snapshot list { $volume }` les liste, du plus ancien au plus récent
+snapshot-outcome-unknown = le volume { $volume } est passé hors ligne sur ce nœud pendant l’opération, qui a pu aboutir ou non : vérifier le résultat avec `gemel snapshot list { $volume }`, et la cause avec `gemel status`
+snapshot-not-quiesced = aucun instantané n’a été pris, car la commande pré-instantané a échoué : { $reason }. Corriger la commande, ou utiliser --crash-consistent pour prendre un instantané sans figer les hôtes
+action-resume-hosts = débloquer les hôtes, puis corriger la commande ; sa prochaine exécution réussie efface cette alerte
+snapshot-larger-than-volume = le volume { $volume } était plus grand quand { $volume }@{ $snapshot } a été pris, et les données au-delà de sa fin actuelle manqueraient : rendre d’abord au volume son ancienne taille
+rollback-volume-has-sessions =
+    { $sessions ->
+        [one] le volume { $volume } est utilisé par { $sessions } session, et une restauration peut corrompre les systèmes de fichiers de l’hôte : déconnecter d’abord l’initiateur, ou utiliser --force pour restaurer quand même
+       *[other] le volume { $volume } est utilisé par { $sessions } sessions, et une restauration peut corrompre les systèmes de fichiers des hôtes : déconnecter d’abord les initiateurs, ou utiliser --force pour restaurer quand même
+    }
+volume-rolled-back = le volume { $volume } a été restauré à l’instantané { $volume }@{ $snapshot } ; son contenu précédent est conservé dans { $volume }@{ $previous }
+volume-rollback-in-progress = le volume { $volume } est en cours de restauration : d’ici la fin, aucun instantané ne peut être pris et l’instantané cible ne peut pas être supprimé. `gemel volume show { $volume }` indique l’avancement
+volume-cloned = le volume { $clone } a été cloné à partir de { $volume }@{ $snapshot }
+clone-source-ambiguous = indiquer soit un instantané, soit un instant comme source du clone, mais pas les deux
+snapshot-clone-pending = un clonage de { $volume }@{ $snapshot } est peut-être encore en cours : `gemel volume list` indiquera s’il a abouti
+snapshot-needed-by-clone = l’instantané { $volume }@{ $snapshot } ne peut pas être supprimé tant que son clone { $clone } existe : supprimer d’abord le volume { $clone }
+snapshot-needed-by-deleted-clone = l’instantané { $volume }@{ $snapshot } ne peut pas être supprimé avant que tous les nœuds aient libéré l’espace de son clone supprimé { $clone } : réessayer plus tard (`gemel status` indique si un nœud est arrêté)
+
+## Group snapshots
+
+group-snapshots-created = les instantanés { $snapshots } ont été créés au même instant
+group-size-invalid = un instantané de groupe doit couvrir de 1 à { $max } volumes
+group-snapshot-exists = l’un de ces volumes a déjà un instantané nommé { $snapshot } : choisir un autre nom
+group-served-by-other-node = ces volumes sont servis par le nœud { $node }
+group-not-served-by-node = le nœud { $node } ne sert aucun de ces volumes
+group-snapshot-timed-out = les nœuds { $node } et { $other } n’ont pas pu prendre ces instantanés au même instant, et aucun n’a été conservé : réessayer, et voir `gemel status` si cela persiste
+group-peer-too-old = le nœud { $node } sert certains de ces volumes, mais sa version ne prend pas en charge les instantanés de groupe entre nœuds : le mettre à niveau, ou déplacer les volumes vers un seul nœud avec `gemel volume move`
+group-peer-failed = le nœud { $node } sert certains de ces volumes et n’a pas pu prendre leurs instantanés : { $error }
+group-peer-stream-ended = il a cessé de répondre
+
+## Protected snapshots
+
+snapshot-still-protected = l’instantané { $volume }@{ $snapshot } est protégé jusqu’au { $until } et ne peut pas être supprimé avant. La protection compte le temps écoulé sur le nœud { $node }, et non l’horloge système : il reste { $left }
+snapshot-protection-unknown = impossible de savoir si un instantané du volume { $volume } est protégé ({ $error }) : utiliser la version de gemeld qui l’a créé
+protection-date-in-past = la date de fin de protection est dans le passé
+protection-date-too-far = un instantané peut être protégé 10 ans au plus. Vérifier la date : d’ici là, ni l’instantané ni son volume ne pourraient être supprimés
+protection-clock-behind = l’horloge système du nœud { $node } avance de { $hours } h sur le temps écoulé mesuré par ce nœud : elle a été avancée, ou la machine était éteinte. Les instantanés protégés sont conservés d’autant plus longtemps que leurs dates ne l’indiquent
+
+## Snapshot schedules
+
+schedule-set = le volume { $volume } a désormais une planification d’instantanés : intervalle de { $interval }, nombre conservé : { $keep }
+schedule-set-with-protection = le volume { $volume } a désormais une planification d’instantanés : intervalle de { $interval }, nombre conservé : { $keep } ; chaque instantané est protégé contre la suppression pendant { $protection }
+schedule-removed = la planification d’instantanés du volume { $volume } à intervalle de { $interval } a été supprimée
+schedules-all-removed = toutes les planifications d’instantanés du volume { $volume } ont été supprimées
+schedule-not-found = le volume { $volume } n’a pas de planification d’instantanés à intervalle de { $interval } : `gemel volume show { $volume }` liste ses planifications
+schedule-request-ambiguous = indiquer soit `schedule` pour définir une planification, soit `every_seconds` pour en supprimer une, mais pas les deux
+scheduled-snapshot-failed = l’instantané planifié du volume { $volume } a échoué : { $reason }
+
+## Retention windows
+
+retention-seconds-required = `seconds` est requis : la durée de la fenêtre de rétention, par exemple 28800 pour 8 heures, ou 0 pour la désactiver
+retention-window-set = la fenêtre de rétention du volume { $volume } a été fixée à { $length }
+retention-window-disabled = la fenêtre de rétention du volume { $volume } a été désactivée ; ses instantanés sont conservés
+retention-window-shortened = l’espace manque : la fenêtre de rétention du volume { $volume } a été raccourcie pour commencer à { $since }, et peut l’être encore. Les instantanés sont conservés, et les écritures continuent. Ajouter de l’espace, ou définir une fenêtre plus courte
+retention-window-closed = ce nœud ou l’autre n’a plus d’espace : les points de récupération du volume { $volume } ont été supprimés pour que les hôtes puissent continuer à écrire. Les instantanés sont conservés. Une nouvelle fenêtre de rétention commence quand l’espace est disponible depuis un moment
+retention-window-reopened = l’espace est de nouveau disponible : une nouvelle fenêtre de rétention a commencé pour le volume { $volume }
+retention-window-stuck = impossible de créer des points de récupération du volume { $volume } : { $reason }
+retention-window-empty = le volume { $volume } n’a pas de fenêtre de rétention, ou elle est vide : `gemel snapshot list { $volume }` liste ses instantanés, et `gemel snapshot window { $volume } 8h` crée une fenêtre
+recovery-time-in-future = { $time } est dans le futur
+recovery-time-before-window = la fenêtre de rétention du volume { $volume } commence à { $since } : indiquer un instant plus récent, ou un instantané (voir `gemel snapshot list { $volume }`)
+recovery-time-during-rollback = le volume { $volume } n’a pas de point de récupération à cet instant, car il était en cours de restauration : indiquer un instant avant { $before }, ou à partir de { $after }
+recovery-time-during-running-rollback = le volume { $volume } n’a pas de point de récupération à cet instant, car il était en cours de restauration : indiquer un instant avant { $before }, ou attendre la fin de la restauration
+recovery-time-ambiguous = une horloge a été reculée, et { $time } correspond donc à deux points de récupération du volume { $volume } : { $first } (avant le changement) et { $second } (après). Indiquer l’un d’eux, avec ses millisecondes ; créer un clone pour vérifier que c’est le bon
+
+## Export and import
+
+read-snapshot-required = le contenu d’un volume ne peut être lu que dans un instantané : en indiquer un
+read-base-snapshot-not-older = l’instantané { $volume }@{ $since } n’est pas plus ancien que { $volume }@{ $snapshot }
+read-digests-options-invalid = `digests` nécessite `ranges_only` et ne peut pas être combiné avec `since`
+read-granularity-invalid = la granularité doit être une puissance de deux, de 4096 à 1048576
+read-range-misaligned = la plage doit commencer et finir à des multiples de la granularité
+stream-volume-not-served = le volume est actuellement hors ligne : voir `gemel status`
+stream-snapshot-deleted = un instantané nécessaire à cette opération a été supprimé : recommencer avec des instantanés qui seront conservés (`gemel snapshot create --protect-until` empêche la suppression)
+import-replacing-volume = un import est en train de remplacer le contenu du volume { $volume }
+import-updating-volume = un import est en train de modifier le contenu du volume { $volume }
+import-piece-invalid = écriture invalide de { $length } octets à la position { $offset } : le volume fait { $size } octets, et l’écriture précédente s’est terminée à { $previous }
+import-incomplete = l’import s’est arrêté avant d’être complet
+import-interrupted-by-failover = l’import a été interrompu par un basculement : le relancer
+import-undo-needs-upgrade = un import ne peut pas être annulé tant que tous les membres ne sont pas à niveau : terminer la mise à niveau, ou utiliser --in-place
+import-undo-needs-space = pour annuler un import échoué, le volume { $volume } a besoin de { $needed } d’espace libre, mais son pool ou son quota n’a que { $free } : libérer de l’espace, ou importer avec --in-place, qui ne peut pas être annulé
+import-undone = l’import dans le volume { $volume } n’a pas abouti : le contenu précédent du volume a été restauré
+snapshot-needed-by-import = un import en cours a besoin de l’instantané { $snapshot }, et le supprime à la fin
+status-import-undo-failed = les hôtes n’ont pas accès au volume { $volume } : un import interrompu ne peut pas être annulé ({ $reason })
+action-unblock-import-undo = corriger la cause ; l’import est ensuite annulé automatiquement
+
+## Recovery of volume records
+
+volume-records-recovered =
+    { $count ->
+        [one] l’enregistrement de { $count } volume a été mis à jour depuis le pool
+       *[other] les enregistrements de { $count } volumes ont été mis à jour depuis le pool
+    }
+status-volumes-found = le pool du nœud { $node } contient { $volumes }, sans enregistrement dans le cluster : le répertoire d’état a été perdu, ou restauré depuis une sauvegarde ancienne
+action-adopt-volumes = lancer `gemel volume adopt --node { $node }`, puis redonner l’accès aux hôtes et supprimer les volumes inutiles
+volume-adopted = le volume { $volume } a été adopté. Aucun hôte n’y a encore accès : lancer `gemel access allow { $volume } IQN`
+adopt-nothing-found = le pool du nœud { $node } n’a aucun volume à adopter : `gemel status` liste les volumes sans enregistrement
+adopt-volume-not-found = le pool du nœud { $node } n’a pas de volume { $volume } à adopter : `gemel status` liste les volumes sans enregistrement
+adopt-options-need-one-volume = un nouveau nom ou une taille ne s’applique qu’à un seul volume : indiquer lequel
+adopt-origin-first = le volume { $volume } est un clone : adopter d’abord son origine, ou tous les volumes à la fois
+adopt-name-taken = le volume { $taken } existe déjà : utiliser `gemel volume adopt { $volume } --as NEW-NAME`
+adopt-copy-incomplete = cette copie du volume { $volume } est incomplète : sa resynchronisation n’a pas abouti
+adopt-size-required = le pool ne connaît pas la taille de { $volume }. Indiquer au moins sa taille d’origine : `gemel volume adopt { $volume } --size 100G --as NAME`
+
+## Effect of the next failure
+
+next-loss-volumes-offline = Des volumes sont hors ligne. Les alertes ci-dessus indiquent quoi faire.
+next-loss-nodes-disconnected = Les nœuds ne se joignent plus ; seul le témoin les joint tous les deux. Si un nœud tombe en panne, les volumes qu’il sert passent hors ligne. Laisser les deux nœuds en marche, et réparer le réseau entre eux.
+next-loss-no-outage = Tous les volumes en miroir sont synchronisés. Le service continue si un nœud ou le témoin tombe en panne.
+next-loss-witness-unreachable = Tous les volumes en miroir sont synchronisés, mais le témoin est injoignable. Si un nœud tombe en panne, le service s’arrête jusqu’au retour de ce nœud ou du témoin.
+next-loss-vote-missing = Tous les volumes en miroir sont synchronisés, mais les trois membres ne peuvent pas tous voter. Si un nœud tombe en panne, le service peut s’arrêter.
+next-loss-single-copy = Des volumes ne sont à jour que sur un nœud. S’il tombe en panne, ils sont hors ligne jusqu’à son retour. Le service continue si l’autre nœud ou le témoin tombe en panne.
+next-loss-single-node = Le nœud { $node } est le seul nœud disponible. S’il tombe en panne, tous les volumes sont hors ligne jusqu’à son retour. Le service continue si le témoin tombe en panne.
+next-loss-single-member = Le nœud { $node } est le seul membre disponible. S’il s’arrête, il ne peut pas reprendre le service avant le retour du nœud { $other } ou du témoin.

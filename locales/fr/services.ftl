@@ -1,0 +1,156 @@
+# Messages des services de contrôle : comptes, audit, administration, alertes et surveillance.
+
+## Comptes
+
+sign-in-credentials-wrong = le nom d’utilisateur ou le mot de passe est incorrect
+passwords-do-not-match = les mots de passe ne correspondent pas
+sign-in-rate-limited = trop de tentatives : attendre { $seconds } s
+user-signed-in = connexion de { $name } à la console depuis { $from }
+ldap-user-signed-in = connexion de { $name } (annuaire) à la console comme { $role } depuis { $from }
+sign-in-failed = échec de la connexion à la console sous le nom « { $name } » depuis { $from }
+ldap-sign-in-failed = échec de la connexion à la console sous le nom « { $name } » depuis { $from } : { $error }
+password-set-by-link = { $name } a défini un mot de passe à l’aide d’un lien, depuis { $from }
+own-password-changed = { $name } a changé de mot de passe
+password-length-invalid = un mot de passe doit comporter de { $min } à { $max } caractères
+password-hashing-failed = impossible d’enregistrer le mot de passe : { $reason }
+
+## Autorisation et audit
+
+audit-caller = { $name } ({ $role }, { $way }, { $origin })
+audit-done = { $caller } : { $act } : effectué
+audit-refused = { $caller } : { $act } : refusé : { $reason }
+audit-refused-repeatedly = { $caller } : { $act } : refusé : { $reason } (trop de refus : les suivants ne sont pas journalisés pendant quelques minutes)
+caller-via-command-line = ligne de commande
+caller-via-console = console
+caller-via-rest-api = API REST
+caller-via-other-node = l’autre nœud
+caller-this-machine = cette machine
+caller-unauthenticated = la requête n’est pas authentifiée
+role-insufficient = cette opération exige le rôle { $required }, mais { $name } a le rôle { $role }
+call-reserved-for-nodes = seul l’autre nœud peut effectuer cet appel
+call-unknown = appel inconnu : { $name }
+
+## Administration
+
+volume-delete-has-sessions = { $sessions ->
+    [one] le volume { $volume } est utilisé par { $sessions } session : déconnecter les initiateurs, ou le supprimer avec --force
+   *[other] le volume { $volume } est utilisé par { $sessions } sessions : déconnecter les initiateurs, ou le supprimer avec --force
+}
+volume-delete-set-aside-snapshot = le nœud { $node } conserve l’instantané { $volume }@{ $snapshot }, qui est protégé jusqu’au { $until } et ne peut pas être supprimé avant
+volume-delete-set-aside-unknown = le nœud { $node } ne peut pas être interrogé et conserve peut-être des instantanés protégés du volume { $volume }, car une promotion forcée ou un basculement a abandonné une partie de l’historique du volume. Rétablir d’abord le nœud, ou le retirer définitivement du cluster (`gemel cluster remove { $node }`)
+write-stream-empty = la requête n’indique pas dans quel volume écrire
+identities-need-pair = un nœud unique n’a pas d’identités d’administrateur pour l’administration à distance : l’administrer localement, en tant que root
+identity-name-revoked = les identités de { $name } ont été révoquées définitivement : choisir un autre nom pour la nouvelle identité
+backup-needs-pair = un nœud unique n’a ni autorité de certification ni membres à sauvegarder : copier plutôt sa configuration et son répertoire d’état
+node-name-unknown = le nœud { $node } n’existe pas : `gemel node list` affiche les nœuds
+disk-owner-unknown = le nœud { $node } a peut-être un disque { $disk }, mais n’a pas fourni la liste de ses disques : préciser le nœud avec --node
+
+## Arrêt du cluster
+
+cluster-stop-call-timed-out = délai de { $seconds } s dépassé
+cluster-stop-redundancy-lost = rien n’a été arrêté, car l’état a changé : { $reason }
+cluster-stop-volumes-timed-out = rien n’a été arrêté : impossible d’arrêter à temps { $volumes } ; consulter `gemel status`
+cluster-stop-node-lost = rien n’a été arrêté : le contact avec le nœud { $node } a été perdu pendant l’arrêt ({ $error }) ; ce nœud reste en service
+
+## Envoi des alertes
+
+alert-test-no-recipients = aucun destinataire d’alertes n’est configuré : en ajouter un avec `gemel alert add mail` ou `gemel alert add webhook`
+alert-delivery-failed = impossible d’envoyer les alertes à { $name } : { $error } ; l’envoi sera retenté
+alert-delivery-restored = les alertes sont de nouveau envoyées à { $name }
+delivery-address-invalid = « { $address } » n’est pas une adresse de courriel valide : { $error }
+delivery-mail-invalid = impossible de composer le courriel : { $error }
+delivery-mail-server-failed = serveur de courriel { $server } : { $reason }
+delivery-webhook-unreachable = { $host } : { $reason }
+delivery-webhook-refused = { $host } a renvoyé le code HTTP { $status }
+delivery-secret-unreadable = ce nœud ne peut pas déchiffrer l’URL, le mot de passe ou le jeton du destinataire : son fichier ca.key doit être identique à celui de l’autre nœud ; si c’est le cas, ajouter de nouveau le destinataire
+delivery-timed-out = délai de { $seconds } s dépassé
+
+## État des disques
+
+disk-health-failing = le disque { $disk } ({ $path }) du nœud { $node } est défaillant : { $detail }
+disk-health-recovered = le disque { $disk } ({ $path }) du nœud { $node } est de nouveau en bon état
+disk-health-many-errors = { $count } blocs illisibles ou corrompus en 24 heures
+disk-health-slow = latence élevée : { $own } ms par opération, contre { $others } ms sur les autres disques
+smart-device-inaccessible = impossible d’accéder à { $path } : { $error }
+smartctl-not-installed = smartctl est absent : installer le paquet smartmontools
+smartctl-not-started = impossible d’exécuter smartctl : { $error }
+smartctl-timed-out = smartctl n’a pas répondu en { $seconds } s
+smartctl-output-invalid = impossible d’analyser la sortie de smartctl : { $error }
+smart-not-supported = le périphérique ne prend pas en charge SMART
+smart-self-assessment-failed = SMART prévoit une panne imminente
+smart-pending-sectors = { $count ->
+    [one] { $count } secteur illisible (en attente de réallocation)
+   *[other] { $count } secteurs illisibles (en attente de réallocation)
+}
+smart-uncorrectable-sectors = { $count ->
+    [one] { $count } secteur non corrigible
+   *[other] { $count } secteurs non corrigibles
+}
+smart-reallocated-sectors = { $count ->
+    [one] { $count } secteur réalloué
+   *[other] { $count } secteurs réalloués
+}
+smart-grown-defects = { $count ->
+    [one] { $count } défaut apparu
+   *[other] { $count } défauts apparus
+}
+smart-media-errors = { $count ->
+    [one] { $count } erreur de support
+   *[other] { $count } erreurs de support
+}
+smart-endurance-used = { $percent } % de l’endurance en écriture consommée
+smart-temperature = { $degrees } °C
+smart-power-on-hours = { $hours ->
+    [one] { $hours } heure de fonctionnement
+   *[other] { $hours } heures de fonctionnement
+}
+nvme-spare-low = la capacité de réserve est faible
+nvme-temperature-out-of-range = la température est hors limites
+nvme-reliability-degraded = la fiabilité est dégradée
+nvme-read-only = le périphérique est passé en lecture seule
+nvme-power-loss-protection-failed = la protection contre les coupures de courant est en panne
+nvme-persistent-memory-read-only = la mémoire persistante est passée en lecture seule
+
+## Occupation et recréation du pool
+
+pool-usage-level = le pool du nœud { $node } est plein à { $percent } % : { $used } sur { $capacity }
+pool-recreation-restart = le nœud { $node } transfère ses volumes et redémarre pour recréer son pool, dont l’index est irréparable
+recreation-snapshot-only-here = l’instantané { $volume }@{ $snapshot } n’existe que sur ce nœud
+recreation-no-other-node = il n’y a pas d’autre nœud
+
+## Alimentation
+
+power-on-battery = le nœud { $node } est sur batterie
+power-on-battery-detail = le nœud { $node } est sur batterie ({ $battery })
+power-on-battery-action = chercher pourquoi sa salle n’est plus alimentée ; quand la batterie est faible, le nœud transfère ses volumes et s’arrête, puis redémarre automatiquement au retour du courant
+power-battery-low = la batterie de l’onduleur du nœud { $node } est faible
+power-battery-low-detail = la batterie de l’onduleur du nœud { $node } est faible ({ $battery })
+no-action-battery-low = aucune action n’est nécessaire : le nœud transfère ses volumes et s’arrête, puis redémarre automatiquement au retour du courant
+power-battery-charge = { $percent } %
+power-battery-runtime = autonomie : { $time }
+power-state-unknown = l’état de l’alimentation du nœud { $node } est inconnu : { $reason }
+power-state-unknown-action = exécuter `upsc { $ups }` sur le nœud { $node } pour en savoir plus, et vérifier son service NUT et le câble de l’onduleur
+power-ups-reports-no-state = l’onduleur n’indique pas son état
+power-ups-not-responding = l’onduleur { $ups } ne répond pas : { $reason }
+power-ups-lost-on-battery = l’onduleur du nœud { $node } a cessé de répondre alors qu’il était sur batterie, celle-ci est donc considérée comme faible : { $reason }
+power-restored = le courant est rétabli sur le nœud { $node }
+power-restored-in-time = le courant a été rétabli à temps : l’arrêt est annulé
+power-stop-handover = l’autre salle est alimentée : ce nœud transfère ses volumes et s’arrête
+power-stop-alone = aucun autre nœud ne peut prendre le relais : ce nœud s’arrête
+power-stop-both = les deux salles sont sur batterie : les deux nœuds s’arrêtent, tous les volumes étant synchronisés
+power-stop-both-failed = impossible d’arrêter les deux nœuds ensemble : { $error } ; l’arrêt sera retenté
+power-stop-delayed = ce nœud ne peut pas encore s’arrêter : { $refusal } ; l’arrêt sera bientôt forcé
+power-hosts-stopping = exécution de la commande d’arrêt des hôtes : { $program }
+power-hosts-command-done = la commande d’arrêt des hôtes est terminée
+power-hosts-command-failed = la commande d’arrêt des hôtes a échoué ({ $status })
+power-hosts-command-not-started = impossible d’exécuter la commande d’arrêt des hôtes : { $error }
+power-hosts-command-timed-out = la commande d’arrêt des hôtes a dépassé le délai de { $seconds } s
+
+## Commandes d’instantané
+
+snapshot-command-not-started = impossible d’exécuter { $program } : { $error }
+snapshot-command-exit-status = { $program } a échoué ({ $status })
+snapshot-command-wait-failed = impossible d’attendre la fin de { $program } : { $error }
+snapshot-command-timed-out = { $program } a dépassé le délai de { $seconds } s et a été interrompu
+pre-snapshot-command-failed = l’instantané { $snapshot } de { $volumes } n’est cohérent que comme après une coupure de courant, car la commande pré-instantané a échoué : { $reason }
+post-snapshot-command-failed = la commande post-instantané a échoué pour l’instantané { $snapshot } de { $volumes } : { $reason }. Des hôtes sont peut-être encore figés : s’assurer qu’ils reprennent leur activité

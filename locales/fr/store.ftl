@@ -1,0 +1,28 @@
+# Erreurs et événements du stockage journalisé.
+
+## Reprise
+
+recovery-array-offline = l’ensemble des disques est passé hors ligne pendant la reprise
+recovery-root-unsupported = l’enregistrement racine du superbloc est dans un format que cette version ne prend pas en charge
+recovery-checkpoint-damaged = le point de reprise est endommagé et ne peut pas être reconstitué par la parité ; restaurer ce nœud depuis l’autre
+recovery-batch-lost = le lot { $number } du journal a été acquitté mais n’est plus lisible ; ouvrir le pool perdrait des écritures. Rebrancher tout disque absent, ou restaurer ce nœud depuis l’autre
+recovery-disks-unreadable = il y a plus de disques présents mais illisibles que la parité n’en couvre. Rien n’a été modifié : le pool pourra être ouvert dès qu’ils seront lisibles
+recovery-superblocks-stale = les superblocs les plus récents sont illisibles : le journal est plus récent que ceux qui restent lisibles, et ouvrir le pool perdrait des écritures. Rebrancher tout disque absent, ou restaurer ce nœud depuis l’autre
+recovery-map-inconsistent = l’index des blocs est incohérent ; restaurer ce nœud depuis l’autre
+recovery-pool-too-small = le pool est trop petit
+
+## Blocs perdus et reconstructions
+
+store-block-lost = le bloc { $block } du volume { $volume } est illisible sur le disque { $slot } et ne peut pas être reconstitué par la parité. Seul ce bloc est touché. Dans une paire, il est récupéré sur l’autre nœud. Si aucun nœud ne l’a, ses données sont perdues et sa lecture échoue jusqu’à ce qu’il soit réécrit : le restaurer depuis une sauvegarde
+store-disk-rebuilt = le disque { $slot } est reconstruit : toutes les données sont de nouveau entièrement redondantes, et le pool tolère la panne d’un disque
+store-rebuild-damage = { $count } { $count ->
+        [one] bloc du segment { $segment } ne peut pas être reconstruit
+       *[other] blocs du segment { $segment } ne peuvent pas être reconstruits
+    } à cause de données corrompues ou illisibles sur un autre disque, à commencer par le bloc { $block } du volume { $volume }. Tous les autres blocs sont intacts. Dans une paire, les blocs touchés sont récupérés sur l’autre nœud ; sinon, les restaurer depuis une sauvegarde
+
+## Espace et index des blocs
+
+store-writes-stuck = les écritures sont bloquées car le nettoyage ne peut pas libérer d’espace, bien que le pool ne soit pas plein. Aucune écriture acquittée n’est perdue, et les lectures continuent. Si des disques ont des erreurs de lecture, les corriger d’abord : ce nœud ne peut pas rouvrir son pool sans ces disques. Sinon, redémarrer ce nœud ; si cela ne suffit pas, déplacer des volumes hors du pool
+store-map-damaged = une partie de l’index des blocs du pool est illisible et ne peut pas être reconstituée par la parité. Les blocs qu’elle décrit ne peuvent être ni lus ni nettoyés, et le compactage de l’index bute sur elle. Toutes les autres données sont disponibles, et aucune donnée erronée n’est renvoyée. Dans une paire, ce nœud recrée son pool automatiquement dès que l’autre nœud a toutes les données ; sur un nœud unique, copier les volumes ailleurs
+store-map-lost = le pool est hors ligne : une partie de son index des blocs est endommagée, et l’index n’a plus d’espace pour de nouvelles entrées. Dans une paire, l’autre nœud n’a perdu aucune écriture acquittée, et ce nœud recrée son pool et se resynchronise automatiquement. Sur un nœud unique, le redémarrer et copier les volumes ailleurs
+store-map-compacting = un instantané que ce nœud a supprimé lorsqu’il fonctionnait seul doit être recréé. L’index des blocs du pool est d’abord entièrement compacté, ce qui prend quelques minutes, et jusqu’à une heure pour un grand pool. Le volume se resynchronise ensuite automatiquement
