@@ -441,6 +441,22 @@ mod tests {
     }
 
     #[test]
+    fn a_write_that_a_removal_interrupted_never_overwrites_a_later_one() {
+        for seed in 0..20 {
+            let medium = SimulatedMedium::new("disk", 1 << 20, seed);
+            let _interrupted = medium.submit_write(0, vec![Page::of(&[1; 4096])]);
+            medium.disappear(false);
+            medium.reappear();
+            let later = medium.submit_write(0, vec![Page::of(&[2; 4096])]);
+            medium.apply_write(&later);
+            medium.complete_write(&later);
+            medium.flush(medium.completion_mark());
+            medium.crash();
+            assert_eq!(medium.peek(0..4096), [2; 4096], "seed {seed}");
+        }
+    }
+
+    #[test]
     fn a_flush_of_one_disk_covers_its_group() {
         let executor = Executor::new(3);
         let world = executor.world("node");

@@ -116,6 +116,8 @@ impl SimulatedMedium {
         drop(state);
         if lose_cache {
             self.tear(500_000);
+        } else {
+            self.end_writes_in_flight();
         }
     }
 
@@ -180,6 +182,12 @@ impl SimulatedMedium {
     /// Simulates a killed process, without a power failure: its handles become invalid, each operation in flight may or
     /// may not take effect, and the cache keeps unflushed data.
     pub fn lose_user(&self) {
+        self.end_writes_in_flight();
+        self.state.borrow_mut().generation += 1;
+    }
+
+    /// Each write in flight reaches the cache now, or never.
+    fn end_writes_in_flight(&self) {
         let state = &mut *self.state.borrow_mut();
         for (number, write) in std::mem::take(&mut state.in_flight) {
             if self.random.coin() {
@@ -190,7 +198,6 @@ impl SimulatedMedium {
         for version in state.cache.values().flatten().filter(|version| version.completed.get().is_none()) {
             version.completed.set(Some(state.completions));
         }
-        state.generation += 1;
     }
 
     /// Returns a signal that is notified whenever a write to `range` becomes visible. Replaces any earlier watch.
