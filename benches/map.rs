@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use gemel::array::{Geometry, Place, SegmentIndex, Slot};
+use gemel::array::{Geometry, Location, SegmentIndex, Slot};
 use gemel::base::checksum::Crc32;
 use gemel::base::codec::Reader;
 use gemel::base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -121,7 +121,7 @@ fn insert(tree: &mut LsmMap<Files>, sequence: &mut u64, address: u64) {
     // Where a log over seven data disks would put it.
     let row = *sequence;
     let place =
-        Place::of_row(SegmentIndex((row / 28_672) as u32), Slot((row % 7) as u8), (row / 7 % 4096) as u32);
+        Location::of_row(SegmentIndex((row / 28_672) as u32), Slot((row % 7) as u8), (row / 7 % 4096) as u32);
     let checksum = Crc32((row as u32).wrapping_mul(0x9e37_79b9));
     let version = Version { epoch: 1, sequence: *sequence };
     let entry = MapEntry { version, value: MapValue::Data { place, checksum } };
@@ -216,8 +216,8 @@ fn status(field: &str) -> u64 {
 struct Nobody;
 
 impl References for Nobody {
-    fn gained(&mut self, _: Place) {}
-    fn lost(&mut self, _: Place) {}
+    fn gained(&mut self, _: Location) {}
+    fn lost(&mut self, _: Location) {}
 }
 
 /// Tables as files.

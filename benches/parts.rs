@@ -5,7 +5,7 @@ use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use gemel::array::superblock::{LogKey, Uuid};
-use gemel::array::{MemberSet, Place, SegmentIndex, parity};
+use gemel::array::{Location, MemberSet, SegmentIndex, parity};
 use gemel::base::checksum::{Crc32, Crc32c};
 use gemel::base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel::disk::encrypted::cipher::{Cipher, DataKey};
@@ -111,8 +111,8 @@ fn codec(criterion: &mut Criterion) {
 struct Nobody;
 
 impl References for Nobody {
-    fn gained(&mut self, _: Place) {}
-    fn lost(&mut self, _: Place) {}
+    fn gained(&mut self, _: Location) {}
+    fn lost(&mut self, _: Location) {}
 }
 
 /// Blocks of a volume of 4 GiB.
@@ -122,7 +122,7 @@ fn map(criterion: &mut Criterion) {
     let volume = VolumeId(1);
     let entry = |sequence: u64| MapEntry {
         version: Version { epoch: 1, sequence },
-        value: MapValue::Data { place: Place::from_bits(sequence), checksum: Crc32(sequence as u32) },
+        value: MapValue::Data { place: Location::from_bits(sequence), checksum: Crc32(sequence as u32) },
     };
     let mut map = MemoryMap::default();
     for address in 0..MAP_BLOCKS {

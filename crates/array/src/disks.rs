@@ -183,7 +183,7 @@ impl Array {
     /// Whether every disk is present and fully rebuilt.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        self.shared.membership.whole() == self.shared.geometry.all_slots()
+        self.shared.membership.fully_rebuilt() == self.shared.geometry.all_slots()
     }
 
     /// The members that can be written, and can be read where they hold the data.
@@ -288,7 +288,7 @@ impl Array {
     /// Fails a disk, and returns once its exclusion is durable. If the array cannot run without the disk, returns
     /// `Offline` and changes nothing.
     pub async fn fail(&self, slot: Slot, reason: &str) -> Result<(), ArrayError> {
-        if !self.can_do_without(slot) {
+        if !self.can_run_without(slot) {
             return Err(ArrayError::Offline);
         }
         self.membership().disk_failed(slot, Cause::Failed, reason.into());
@@ -296,9 +296,9 @@ impl Array {
     }
 
     /// Whether the disk is in use, and all others are present and fully rebuilt.
-    pub(super) fn can_do_without(&self, slot: Slot) -> bool {
+    pub(super) fn can_run_without(&self, slot: Slot) -> bool {
         let others = self.shared.geometry.all_slots().without(slot);
-        let are_whole = others.difference(self.shared.membership.whole()) == MemberSet::EMPTY;
+        let are_whole = others.difference(self.shared.membership.fully_rebuilt()) == MemberSet::EMPTY;
         are_whole && self.live().contains(slot) && self.shared.geometry.disk_count >= 2
     }
 
@@ -339,7 +339,7 @@ impl Array {
 
     /// Writes to one disk if it is in use. An error fails the disk.
     async fn write_column(&self, slot: Slot, offset: u64, pieces: Vec<Bytes>) {
-        let mut starving = None;
+        let mut space_waits = None;
         loop {
             let Some(disk) = self.shared.membership.disk(slot) else { return };
             let bytes: usize = pieces.iter().map(Bytes::len).sum();
@@ -352,7 +352,7 @@ impl Array {
                 {
                     // A full file system is not a disk failure. Once there is space, write the same bytes to the same
                     // rows, which have not been acknowledged.
-                    self.membership().await_space(slot, offset, &mut starving).await;
+                    self.membership().await_space(slot, offset, &mut space_waits).await;
                     if self.is_offline() {
                         return;
                     }
@@ -430,10 +430,10 @@ impl Array {
     /// unreadable everywhere will either recover or be failed. Until then, no data may be declared lost.
     pub async fn is_silent(&self) -> bool {
         let geometry = self.shared.geometry;
-        let gives_something = async |slot| {
+        let is_readable = async |slot| {
             for part in 0..PROBES {
                 let (segment, row) = (geometry.segment_count / PROBES * part, geometry.rows / PROBES * part);
-                if self.membership().gives_block(slot, geometry.offset(SegmentIndex(segment), row)).await {
+                if self.membership().can_read_block(slot, geometry.offset(SegmentIndex(segment), row)).await {
                     return true;
                 }
             }
@@ -442,7 +442,7 @@ impl Array {
         // Do not wait for a hung disk if the others are enough.
         let mut needed = geometry.disk_count - usize::from(geometry.disk_count > 1);
         let mut answers: FuturesUnordered<_> =
-            self.membership().whole().iter().map(gives_something).collect();
+            self.membership().fully_rebuilt().iter().map(is_readable).collect();
         while needed > 0 {
             match answers.next().await {
                 Some(gives) => needed -= usize::from(gives),

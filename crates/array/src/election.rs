@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_is_lost_when_blank_disks_are_in_the_places_of_too_many() {
+    fn a_pool_is_lost_when_blank_disks_replace_too_many_members() {
         const POOL: Uuid = Uuid([7; 16]);
         let executor = Executor::new(1);
         let disk = |name: &str, size_bytes: u64| -> Rc<dyn Disk> {

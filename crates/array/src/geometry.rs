@@ -5,7 +5,7 @@ use gemel_base::units::BLOCK_SIZE;
 /// Maximum number of disks in an array.
 pub const MAX_DISKS: usize = 24;
 
-/// Exclusive limit on the rows of a segment: a [`Place`] has 24 bits for the sector within a column.
+/// Exclusive limit on the rows of a segment: a [`Location`] has 24 bits for the sector within a column.
 pub const MAX_ROWS: u32 = 1 << 21;
 
 /// Position of a disk in its array: a column of every segment. Independent of paths and their order.
@@ -217,9 +217,9 @@ impl Geometry {
 /// The location of a block on the array: segment, column, and 512-byte sector within the column. Packed into 64 bits
 /// for the map: 32 bits of segment, 8 of slot, 24 of sector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Place(u64);
+pub struct Location(u64);
 
-impl Place {
+impl Location {
     /// The location of a row's block on one disk.
     #[must_use]
     pub fn of_row(segment: SegmentIndex, slot: Slot, row: u32) -> Self {
@@ -286,14 +286,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_pack_and_unpack() {
-        let place = Place::of_row(SegmentIndex(7_000_000), Slot(23), 4095);
+    fn locations_pack_and_unpack() {
+        let place = Location::of_row(SegmentIndex(7_000_000), Slot(23), 4095);
         assert_eq!((place.segment(), place.slot(), place.row()), (SegmentIndex(7_000_000), Slot(23), 4095));
-        assert_eq!(Place::from_bits(place.bits()), place);
+        assert_eq!(Location::from_bits(place.bits()), place);
     }
 
     #[test]
-    fn every_member_holds_each_role_once_a_turn() {
+    fn parity_rotates_over_all_members() {
         let members = MemberSet::first(5).without(Slot(2));
         let mut parity = MemberSet::EMPTY;
         for rotation in 0..4 {

@@ -27,7 +27,7 @@ pub use disks::{Array, ArrayError, DiskState, DiskStatus};
 pub use election::{
     FormatOptions, OpenError, OpenReport, find_lost, is_complete, pool_of, refuse_unless_blank,
 };
-pub use geometry::{Geometry, MemberSet, Place, SegmentIndex, Slot};
+pub use geometry::{Geometry, Location, MemberSet, SegmentIndex, Slot};
 pub use replacement::ReplaceError;
 
 gemel_message::catalog!("array");

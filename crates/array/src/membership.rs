@@ -26,7 +26,7 @@ use super::geometry::{MemberSet, Slot};
 use super::superblock::{
     Cause, DiskRecord, Exclusion, PoolRecord, RebuildRecord, Superblock, Uuid, copy_offset,
 };
-use super::watch::Watch;
+use super::watch::IoTracker;
 
 /// The membership state, shared by the array's operations.
 pub(super) struct Membership {
@@ -40,9 +40,9 @@ pub(super) struct Membership {
     runtime: RuntimeHandle,
     events: EventSink,
     /// Per slot: the number of writes that wait for space in the disk's file system.
-    starving: Vec<Cell<u32>>,
+    space_waits: Vec<Cell<u32>>,
     /// Per slot.
-    watches: Vec<Watch>,
+    watches: Vec<IoTracker>,
 }
 
 /// A disk that was found, and the position of its superblock.
@@ -93,14 +93,14 @@ impl Membership {
             }
         }
         // A missing disk may hold a generation that the others never saw. That number must not be reused.
-        let attempted = record.generation + if failing == MemberSet::EMPTY { 0 } else { GENERATIONS_UNHEARD };
+        let attempted = record.generation + if failing == MemberSet::EMPTY { 0 } else { UNSEEN_GENERATIONS };
         let confirmed = record.confirmed_generation;
         let state = RefCell::new(State { record, attempted, failing, confirmed, reasons });
         let (committing, offline, changed) = Default::default();
-        let starving = vec![Cell::new(0); slots];
-        let watches = (0..slots).map(|_| Watch::default()).collect();
+        let space_waits = vec![Cell::new(0); slots];
+        let watches = (0..slots).map(|_| IoTracker::default()).collect();
         let disks = RefCell::new(disks);
-        Self { disks, state, committing, offline, changed, runtime, events, starving, watches }
+        Self { disks, state, committing, offline, changed, runtime, events, space_waits, watches }
     }
 
     /// Members that can be read and written now.
@@ -110,7 +110,7 @@ impl Membership {
     }
 
     /// Members that are usable and fully rebuilt.
-    pub(super) fn whole(&self) -> MemberSet {
+    pub(super) fn fully_rebuilt(&self) -> MemberSet {
         self.live().difference(self.state.borrow().record.rebuilding())
     }
 
@@ -169,7 +169,7 @@ impl Membership {
     }
 
     /// The I/O tracker of the disk in `slot`.
-    pub(super) fn watch(&self, slot: Slot) -> &Watch {
+    pub(super) fn watch(&self, slot: Slot) -> &IoTracker {
         &self.watches[slot.index()]
     }
 
@@ -198,7 +198,7 @@ impl Membership {
 
     /// Whether the block at `offset` can be read from the disk in `slot`, whatever its contents. Fails the disk if it
     /// was removed or truncated.
-    pub(super) async fn gives_block(&self, slot: Slot, offset: u64) -> bool {
+    pub(super) async fn can_read_block(&self, slot: Slot, offset: u64) -> bool {
         let Some(disk) = self.disk(slot) else { return false };
         let reading = disk.read(offset, AlignedBuf::zeroed(BLOCK_SIZE));
         match self.watched(slot, Operation::Read, reading).await {
@@ -212,18 +212,18 @@ impl Membership {
     }
 
     /// Waits before retrying a write that failed because the file system of the disk in `slot` is full. The write
-    /// counts as blocked for as long as `starving` lives.
+    /// counts as blocked for as long as `space_waits` lives.
     pub(super) async fn await_space<'a>(
         &'a self,
         slot: Slot,
         offset: u64,
-        starving: &mut Option<Starving<'a>>,
+        space_waits: &mut Option<SpaceWait<'a>>,
     ) {
         // Linux also reports no space for a disk that was pulled out. Such a disk fails this read too.
-        self.gives_block(slot, offset).await;
+        self.can_read_block(slot, offset).await;
         if self.live().contains(slot) {
-            starving.get_or_insert_with(|| self.starve(slot));
-            self.runtime.sleep(STARVED_RETRY).await;
+            space_waits.get_or_insert_with(|| self.begin_space_wait(slot));
+            self.runtime.sleep(NO_SPACE_RETRY).await;
         }
     }
 
@@ -345,12 +345,12 @@ impl Membership {
 
     /// Whether writes are blocked because the file system that holds a disk is full.
     pub(super) fn is_starved(&self) -> bool {
-        self.starving.iter().any(|waiting| waiting.get() > 0)
+        self.space_waits.iter().any(|waiting| waiting.get() > 0)
     }
 
     /// Counts a write to the disk in `slot` as waiting for space, until the returned guard is dropped.
-    fn starve(&self, slot: Slot) -> Starving<'_> {
-        let waiting = &self.starving[slot.index()];
+    fn begin_space_wait(&self, slot: Slot) -> SpaceWait<'_> {
+        let waiting = &self.space_waits[slot.index()];
         waiting.set(waiting.get() + 1);
         if waiting.get() == 1 {
             (self.events)(Event {
@@ -359,7 +359,7 @@ impl Membership {
                 message: message!("array-file-system-full", slot = slot.0, path = self.path(slot)).into(),
             });
         }
-        Starving { membership: self, slot }
+        SpaceWait { membership: self, slot }
     }
 
     pub(super) fn events(&self) -> &EventSink {
@@ -465,12 +465,12 @@ impl Membership {
             newest if mutant::is(Mutant::SuperblockOverNewest) => newest,
             newest => 1 - newest,
         };
-        let mut starving = None;
+        let mut space_waits = None;
         loop {
             let writing = member.disk.write(copy_offset(copy), vec![bytes.clone()]);
             match self.watched(slot, Operation::Write, writing).await {
                 Some(Err(error)) if error.kind == DiskErrorKind::NoSpace && !self.is_offline() => {
-                    self.await_space(slot, copy_offset(copy), &mut starving).await;
+                    self.await_space(slot, copy_offset(copy), &mut space_waits).await;
                 }
                 Some(written) => break written?,
                 None => return Ok(false),
@@ -488,14 +488,14 @@ impl Membership {
 }
 
 /// A write that waits for space in a file system.
-pub(super) struct Starving<'a> {
+pub(super) struct SpaceWait<'a> {
     membership: &'a Membership,
     slot: Slot,
 }
 
-impl Drop for Starving<'_> {
+impl Drop for SpaceWait<'_> {
     fn drop(&mut self) {
-        let waiting = &self.membership.starving[self.slot.index()];
+        let waiting = &self.membership.space_waits[self.slot.index()];
         waiting.set(waiting.get() - 1);
         if waiting.get() == 0 {
             let path = self.membership.path(self.slot);
@@ -529,6 +529,6 @@ impl PoolRecord {
 }
 
 /// More generations than a commit can attempt: each failed attempt costs a disk.
-const GENERATIONS_UNHEARD: u64 = 64;
+const UNSEEN_GENERATIONS: u64 = 64;
 /// Interval between retries of a write to a full file system.
-const STARVED_RETRY: Duration = Duration::from_millis(500);
+const NO_SPACE_RETRY: Duration = Duration::from_millis(500);

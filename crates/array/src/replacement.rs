@@ -134,7 +134,7 @@ impl Array {
         prepare(&disk, slot, uuid, membership.record()).await?;
         let path = disk.properties().path.clone();
         self.join(slot, OpenDisk::new(disk, 0), (uuid, 0)).await?;
-        membership.tell(Severity::Info, "disk-joined", message!("array-disk-joined", path, slot = slot.0));
+        membership.emit(Severity::Info, "disk-joined", message!("array-disk-joined", path, slot = slot.0));
         Ok(())
     }
 
@@ -169,7 +169,7 @@ impl Array {
         let path = disk.properties().path.clone();
         self.join(slot, OpenDisk::new(disk, copy), (uuid, has_through_batch(&found.record.root))).await?;
         let message = message!("array-disk-rejoined", path, slot = slot.0);
-        self.membership().tell(Severity::Info, "disk-joined", message);
+        self.membership().emit(Severity::Info, "disk-joined", message);
         Ok(true)
     }
 
@@ -229,7 +229,7 @@ impl Array {
         else {
             return Err(ArrayError::Offline);
         };
-        if !self.can_do_without(slot) {
+        if !self.can_run_without(slot) {
             return Err(ArrayError::Offline);
         }
         let has = (0..self.geometry().segment_count).map(|segment| has(SegmentIndex(segment))).collect();
@@ -253,7 +253,7 @@ impl Array {
     ) -> Result<AlignedBuf, ArrayError> {
         let disk = self.replacement().predecessor(slot, segment).ok_or(ArrayError::Unreadable)?;
         let buffer = self.buffers().get(length);
-        match select(disk.read(offset, buffer), self.runtime().sleep(PATIENCE)).await {
+        match select(disk.read(offset, buffer), self.runtime().sleep(RETIRED_READ_TIMEOUT)).await {
             Either::Left((Ok(buffer), _)) => Ok(buffer),
             Either::Left((Err(error), _)) if matches!(error.kind, DiskErrorKind::Io(_)) => {
                 Err(ArrayError::Unreadable)
@@ -408,12 +408,12 @@ impl Array {
         let Some(spare) = spare else { return false };
         let path = spare.disk.properties().path.clone();
         match self.replace(slot, spare.disk, spare.uuid, spare.overwrite_foreign).await {
-            Ok(()) => self.membership().tell(
+            Ok(()) => self.membership().emit(
                 Severity::Warning,
                 "spare-used",
                 message!("array-spare-used", path, slot = slot.0),
             ),
-            Err(error) => self.membership().tell(
+            Err(error) => self.membership().emit(
                 Severity::Warning,
                 "spare-unusable",
                 message!("array-spare-unusable", path, slot = slot.0, error),
@@ -437,13 +437,13 @@ impl Array {
 }
 
 impl Membership {
-    pub(super) fn tell(&self, severity: Severity, kind: &'static str, message: Message) {
+    pub(super) fn emit(&self, severity: Severity, kind: &'static str, message: Message) {
         (self.events())(Event { severity, kind, message: message.into() });
     }
 }
 
 /// Timeout for a read from a retired disk.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RETIRED_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Writes a superblock of generation 0 to a disk that is about to join. It identifies the disk's pool but never wins an
 /// election. Any previous superblock is erased.

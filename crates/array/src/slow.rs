@@ -60,15 +60,16 @@ impl Array {
         let now = self.runtime().now();
         let watches = self.live().iter().map(|slot| self.membership().watch(slot));
         let awaited = watches.filter(|watch| watch.is_writing() || !watch.is_lagging.get());
-        awaited.map(|watch| watch.silence(now)).max().unwrap_or_default()
+        awaited.map(|watch| watch.unresponsive_for(now)).max().unwrap_or_default()
     }
 
     /// The disks that have been unresponsive for several seconds, and for how long.
     #[must_use]
     pub fn stalled_disks(&self) -> Vec<(Slot, Duration)> {
         let now = self.runtime().now();
-        let silences = self.live().iter().map(|slot| (slot, self.membership().watch(slot).silence(now)));
-        silences.filter(|(_, silence)| *silence >= REPORTED_SILENCE).collect()
+        let silences =
+            self.live().iter().map(|slot| (slot, self.membership().watch(slot).unresponsive_for(now)));
+        silences.filter(|(_, silence)| *silence >= STALL_REPORT_DELAY).collect()
     }
 
     /// Checks for lagging and stalled disks. Call it several times a second.
@@ -90,7 +91,7 @@ impl Array {
         let wait = |slot| self.membership().watch(slot).longest_wait(now);
         let own = wait(slot);
         own >= LAG
-            && self.can_do_without(slot)
+            && self.can_run_without(slot)
             && self.live().without(slot).iter().all(|other| wait(other) < own / 2)
     }
 
@@ -98,27 +99,27 @@ impl Array {
     fn check_stall(&self, slot: Slot) {
         let now = self.runtime().now();
         let watch = |slot: Slot| self.membership().watch(slot);
-        let silence = watch(slot).silence(now);
-        if silence < REPORTED_SILENCE {
+        let silence = watch(slot).unresponsive_for(now);
+        if silence < STALL_REPORT_DELAY {
             watch(slot).is_stall_reported.set(false);
-            if watch(slot).longest_wait(now) >= REPORTED_SILENCE {
+            if watch(slot).longest_wait(now) >= STALL_REPORT_DELAY {
                 // If the disk completes this read first, it has a stuck operation. Otherwise it has a long queue.
                 self.probe(slot);
             }
             return;
         }
         let others = || self.live().without(slot).iter();
-        if others().next().is_some() && !others().any(|other| watch(other).works(now, REPORTED_SILENCE)) {
+        if others().next().is_some() && !others().any(|other| watch(other).works(now, STALL_REPORT_DELAY)) {
             return others().filter(|other| watch(*other).is_idle()).for_each(|other| self.probe(other));
         }
-        let is_needed = !self.can_do_without(slot);
+        let is_needed = !self.can_run_without(slot);
         if !watch(slot).is_stall_reported.replace(true) {
             let (path, seconds) = (self.membership().path(slot), silence.as_secs());
             let message = match is_needed {
                 true => message!("array-needed-disk-slow", slot = slot.0, path, seconds),
                 false => message!("array-disk-slow", slot = slot.0, path, seconds),
             };
-            self.membership().tell(Severity::Warning, "disk-slow", message);
+            self.membership().emit(Severity::Warning, "disk-slow", message);
         }
         // While only reads are outstanding, no host waits for the disk.
         let limit = self.stall_limit() * if watch(slot).is_writing() { 1 } else { READ_STALL_FACTOR };
@@ -141,6 +142,6 @@ impl Array {
 /// Minimum wait before a disk can count as lagging.
 const LAG: Duration = Duration::from_millis(250);
 /// How long a disk must be unresponsive before it is reported.
-const REPORTED_SILENCE: Duration = Duration::from_secs(5);
+const STALL_REPORT_DELAY: Duration = Duration::from_secs(5);
 /// Multiplies the stall limit while no write waits for the disk.
 const READ_STALL_FACTOR: u32 = 3;

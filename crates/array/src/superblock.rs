@@ -227,7 +227,7 @@ impl Superblock {
             return Err(SuperblockError::Foreign);
         }
         let mut unsigned = bytes.to_vec();
-        unsigned[CHECKSUM_AT..CHECKSUM_AT + 4].fill(0);
+        unsigned[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].fill(0);
         let mut reader = Reader::new(&bytes[MAGIC.len()..]);
         let version = reader.u32().map_err(damaged)?;
         let checksum = reader.u32().map_err(damaged)?;
@@ -380,9 +380,9 @@ fn read_text(reader: &mut Reader<'_>) -> Result<String, CutShort> {
 
 /// Computes and stores the checksum of a copy.
 pub(super) fn sign(bytes: &mut [u8]) {
-    bytes[CHECKSUM_AT..CHECKSUM_AT + 4].fill(0);
+    bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].fill(0);
     let checksum = Crc32::of(bytes).0.to_le_bytes();
-    bytes[CHECKSUM_AT..CHECKSUM_AT + 4].copy_from_slice(&checksum);
+    bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&checksum);
 }
 
 fn damaged(_: CutShort) -> SuperblockError {
@@ -390,7 +390,7 @@ fn damaged(_: CutShort) -> SuperblockError {
 }
 
 const MAGIC: &[u8; 8] = b"gemelSB\n";
-const CHECKSUM_AT: usize = 12;
+const CHECKSUM_OFFSET: usize = 12;
 const _: () = assert!(
     MAGIC.len()
         + 4

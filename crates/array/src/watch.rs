@@ -14,7 +14,7 @@ use gemel_disk::Operation;
 
 /// The I/O state of the disk in a slot.
 #[derive(Default)]
-pub(super) struct Watch {
+pub(super) struct IoTracker {
     /// The start times of outstanding operations, by sequence number. `None` for a discard, which is advisory and may
     /// be slow.
     outstanding: RefCell<BTreeMap<u64, Option<Instant>>>,
@@ -42,13 +42,13 @@ pub(super) struct Watch {
 /// Marks an operation as outstanding until it is dropped. An abandoned operation therefore does not count against the
 /// disk.
 pub(super) struct Outstanding<'a> {
-    watch: &'a Watch,
+    watch: &'a IoTracker,
     number: u64,
     began: Instant,
     is_writing: bool,
 }
 
-impl Watch {
+impl IoTracker {
     pub(super) fn begin(&self, operation: Operation, now: Instant) -> Outstanding<'_> {
         if self.is_idle() {
             self.progress.set(now);
@@ -73,12 +73,12 @@ impl Watch {
     }
 
     /// How long the disk has been unresponsive.
-    pub(super) fn silence(&self, now: Instant) -> Duration {
+    pub(super) fn unresponsive_for(&self, now: Instant) -> Duration {
         if self.is_idle() {
             return Duration::ZERO;
         }
         let overtaken = self.oldest().map_or(Duration::ZERO, |oldest| self.newest_done.get().since(oldest));
-        overtaken.saturating_sub(SLOW).max(now.since(self.progress.get()))
+        overtaken.saturating_sub(MAX_HEALTHY_DELAY).max(now.since(self.progress.get()))
     }
 
     /// How long the oldest operation has been outstanding.
@@ -88,7 +88,7 @@ impl Watch {
 
     /// Whether the disk made progress within `limit`, and has no operation that has been stuck for longer.
     pub(super) fn works(&self, now: Instant, limit: Duration) -> bool {
-        now.since(self.progress.get()) < limit && self.silence(now) < limit
+        now.since(self.progress.get()) < limit && self.unresponsive_for(now) < limit
     }
 
     /// Resets the counters, so that a new disk does not inherit the errors of the previous one in its slot.
@@ -123,7 +123,7 @@ impl Drop for Outstanding<'_> {
 }
 
 /// How long a healthy disk may take for one operation while it completes others, such as the flush of a full cache.
-const SLOW: Duration = Duration::from_secs(9);
+const MAX_HEALTHY_DELAY: Duration = Duration::from_secs(9);
 
 #[cfg(test)]
 mod tests {
@@ -137,18 +137,21 @@ mod tests {
 
     #[test]
     fn a_write_that_hangs_shows_although_reads_are_answered() {
-        let watch = Watch::default();
+        let watch = IoTracker::default();
         let _hangs = watch.begin(Operation::Write, at(10));
         for second in 10..30 {
             watch.begin(Operation::Read, at(second)).end(at(second));
-            assert_eq!(watch.silence(at(second)), Duration::from_secs(second - 10).saturating_sub(SLOW));
+            assert_eq!(
+                watch.unresponsive_for(at(second)),
+                Duration::from_secs(second - 10).saturating_sub(MAX_HEALTHY_DELAY)
+            );
             assert_eq!(watch.works(at(second), LIMIT), second < 25);
         }
     }
 
     #[test]
     fn a_slow_disk_with_a_long_queue_works() {
-        let watch = Watch::default();
+        let watch = IoTracker::default();
         let mut queue = std::collections::VecDeque::new();
         for second in 10..60 {
             queue.push_back(watch.begin(Operation::Write, at(second)));
@@ -158,19 +161,22 @@ mod tests {
                 assert!(watch.works(at(second), LIMIT));
             }
         }
-        assert_eq!(watch.silence(at(70)), Duration::from_secs(11), "it has stopped");
+        assert_eq!(watch.unresponsive_for(at(70)), Duration::from_secs(11), "it has stopped");
     }
 
     #[test]
-    fn what_is_not_awaited_any_more_and_discards_blame_nobody() {
-        let watch = Watch::default();
+    fn abandoned_operations_and_discards_are_not_stalls() {
+        let watch = IoTracker::default();
         drop(watch.begin(Operation::Read, at(10)));
-        assert_eq!((watch.is_idle(), watch.silence(at(30))), (true, Duration::ZERO));
+        assert_eq!((watch.is_idle(), watch.unresponsive_for(at(30))), (true, Duration::ZERO));
         let _discard = watch.begin(Operation::Discard, at(30));
         watch.begin(Operation::Write, at(40)).end(at(40));
-        assert_eq!((watch.silence(at(40)), watch.longest_wait(at(40))), (Duration::ZERO, Duration::ZERO));
         assert_eq!(
-            (watch.is_idle(), watch.silence(at(90))),
+            (watch.unresponsive_for(at(40)), watch.longest_wait(at(40))),
+            (Duration::ZERO, Duration::ZERO)
+        );
+        assert_eq!(
+            (watch.is_idle(), watch.unresponsive_for(at(90))),
             (true, Duration::ZERO),
             "nothing else is asked of it"
         );

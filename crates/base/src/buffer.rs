@@ -85,15 +85,15 @@ pub fn is_block_aligned(data: &[u8]) -> bool {
 pub struct BufferPool {
     // A lock because a buffer may be dropped on another thread (a mirror stream holds a slice of it). It is never
     // contended on the data path.
-    shelves: Arc<Mutex<Shelves>>,
+    free_lists: Arc<Mutex<FreeLists>>,
 }
 
 impl BufferPool {
     /// A pool that keeps at most `keep_bytes` of released memory.
     #[must_use]
     pub fn new(keep_bytes: usize) -> Self {
-        let shelves = Shelves { classes: Default::default(), kept_bytes: 0, keep_bytes };
-        Self { shelves: Arc::new(Mutex::new(shelves)) }
+        let free_lists = FreeLists { classes: Default::default(), kept_bytes: 0, keep_bytes };
+        Self { free_lists: Arc::new(Mutex::new(free_lists)) }
     }
 
     /// A buffer of `length` bytes. Its contents are unspecified (zeros, or its previous contents), so the caller must
@@ -101,13 +101,13 @@ impl BufferPool {
     #[must_use]
     pub fn get(&self, length: usize) -> AlignedBuf {
         let capacity = capacity_for(length);
-        let kept = lock(&self.shelves).take(capacity);
+        let kept = lock(&self.free_lists).take(capacity);
         let region = match kept {
             Some(mut region) => {
-                region.home = Some(self.shelves.clone());
+                region.home = Some(self.free_lists.clone());
                 region
             }
-            None => Region::allocate(capacity, Some(self.shelves.clone())),
+            None => Region::allocate(capacity, Some(self.free_lists.clone())),
         };
         AlignedBuf { region, length }
     }
@@ -123,18 +123,18 @@ impl BufferPool {
 
 impl std::fmt::Debug for BufferPool {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "BufferPool({} bytes kept)", lock(&self.shelves).kept_bytes)
+        write!(f, "BufferPool({} bytes kept)", lock(&self.free_lists).kept_bytes)
     }
 }
 
 /// Free lists by size class: class `n` holds regions of `BLOCK_SIZE << n` bytes.
-struct Shelves {
+struct FreeLists {
     classes: [Vec<Region>; CLASSES],
     kept_bytes: usize,
     keep_bytes: usize,
 }
 
-impl Shelves {
+impl FreeLists {
     fn take(&mut self, capacity: usize) -> Option<Region> {
         let region = self.classes.get_mut(class_of(capacity))?.pop()?;
         self.kept_bytes -= capacity;
@@ -147,7 +147,7 @@ struct Region {
     address: NonNull<u8>,
     capacity: usize,
     /// The pool that the memory returns to when it is released; `None` while it is on a free list.
-    home: Option<Arc<Mutex<Shelves>>>,
+    home: Option<Arc<Mutex<FreeLists>>>,
 }
 
 // SAFETY: a region is plain memory owned through one handle; nothing in it is tied to a thread.
@@ -156,7 +156,7 @@ unsafe impl Send for Region {}
 unsafe impl Sync for Region {}
 
 impl Region {
-    fn allocate(capacity: usize, home: Option<Arc<Mutex<Shelves>>>) -> Self {
+    fn allocate(capacity: usize, home: Option<Arc<Mutex<FreeLists>>>) -> Self {
         let layout = layout_of(capacity);
         // SAFETY: the layout's size is at least BLOCK_SIZE, never zero.
         let raw = unsafe { alloc(layout) };
@@ -170,12 +170,12 @@ impl Region {
 impl Drop for Region {
     fn drop(&mut self) {
         if let Some(home) = self.home.take() {
-            let mut shelves = lock(&home);
-            let fits = shelves.kept_bytes + self.capacity <= shelves.keep_bytes;
+            let mut free_lists = lock(&home);
+            let fits = free_lists.kept_bytes + self.capacity <= free_lists.keep_bytes;
             if fits && class_of(self.capacity) < CLASSES {
-                shelves.kept_bytes += self.capacity;
+                free_lists.kept_bytes += self.capacity;
                 let region = Self { address: self.address, capacity: self.capacity, home: None };
-                shelves.classes[class_of(self.capacity)].push(region);
+                free_lists.classes[class_of(self.capacity)].push(region);
                 return;
             }
         }
@@ -203,9 +203,9 @@ fn layout_of(capacity: usize) -> Layout {
     }
 }
 
-fn lock(shelves: &Mutex<Shelves>) -> std::sync::MutexGuard<'_, Shelves> {
+fn lock(free_lists: &Mutex<FreeLists>) -> std::sync::MutexGuard<'_, FreeLists> {
     // The free lists are consistent between any two statements, so a poisoned lock is safe to use.
-    shelves.lock().unwrap_or_else(PoisonError::into_inner)
+    free_lists.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -241,7 +241,7 @@ mod tests {
         let pool = BufferPool::new(8192);
         let held: Vec<_> = (0..4).map(|_| pool.get(4096)).collect();
         drop(held);
-        assert_eq!(lock(&pool.shelves).kept_bytes, 8192);
+        assert_eq!(lock(&pool.free_lists).kept_bytes, 8192);
     }
 
     #[test]

@@ -32,9 +32,9 @@ impl Crc32 {
         let mut bytes = [0u8; IDENTITY_BYTES];
         bytes[0..4].copy_from_slice(&identity.volume.0.to_le_bytes());
         bytes[4..8].copy_from_slice(&identity.version.epoch.to_le_bytes());
-        bytes[ADDRESS_AT..16].copy_from_slice(&identity.address.0.to_le_bytes());
+        bytes[ADDRESS_OFFSET..16].copy_from_slice(&identity.address.0.to_le_bytes());
         bytes[16..24].copy_from_slice(&identity.version.sequence.to_le_bytes());
-        let shares = bytes.iter().zip(&*IDENTITY_SHARES).map(|(byte, shares)| shares[usize::from(*byte)]);
+        let shares = bytes.iter().zip(&*IDENTITY_TABLES).map(|(byte, shares)| shares[usize::from(*byte)]);
         Self(shares.fold(self.0, |sum, share| sum ^ share))
     }
 }
@@ -55,18 +55,18 @@ impl Binder {
             Some((last, share)) if last == near => share,
             _ => self.last.insert((near, Crc32(0).bind(&near))).1,
         };
-        Crc32(checksum.0 ^ share.0 ^ IDENTITY_SHARES[ADDRESS_AT][usize::from(identity.address.0 as u8)])
+        Crc32(checksum.0 ^ share.0 ^ IDENTITY_TABLES[ADDRESS_OFFSET][usize::from(identity.address.0 as u8)])
     }
 }
 
 const IDENTITY_BYTES: usize = 24;
 /// Offset of the address in an encoded identity.
-const ADDRESS_AT: usize = 8;
+const ADDRESS_OFFSET: usize = 8;
 
 /// The contribution of each value of each byte to the checksum of an identity. The first byte's entries include the
 /// checksum of all zeros. A CRC is affine, so the lookups are independent of each other. `crc32fast` processes so short
 /// an input serially, which takes several times as long.
-static IDENTITY_SHARES: LazyLock<[[u32; 256]; IDENTITY_BYTES]> = LazyLock::new(|| {
+static IDENTITY_TABLES: LazyLock<[[u32; 256]; IDENTITY_BYTES]> = LazyLock::new(|| {
     let of = |position: usize, value: usize| {
         let mut bytes = [0; IDENTITY_BYTES];
         bytes[position] = value as u8;
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_bound_as_each_by_itself() {
+    fn the_binder_matches_binding_each_block() {
         let mut binder = Binder::default();
         for address in 0..2000 {
             let identity = BlockIdentity {

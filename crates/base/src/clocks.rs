@@ -1,7 +1,7 @@
 //! Timekeeping on a node whose wall clock may be wrong, or may be set by anyone with access to it.
 //!
 //! Guarantees: [`SteadyTime`] never advances faster than real time, so setting the clock forward cannot end a retention
-//! period early. For the same reason, [`CertainPast`] never overestimates an age. The caller reads the clocks and
+//! period early. For the same reason, [`ExpiryCutoff`] never overestimates an age. The caller reads the clocks and
 //! persists the steady time across restarts.
 
 /// The clocks of a node, in milliseconds.
@@ -46,13 +46,13 @@ impl SteadyTime {
 /// Computes the cutoff before which data has certainly expired. Create a new one on taking over responsibility for that
 /// data.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct CertainPast {
+pub struct ExpiryCutoff {
     /// How far the steady clock lags the wall clock, and since when.
     behind_ms: u64,
     behind_since_ms: Option<u64>,
 }
 
-impl CertainPast {
+impl ExpiryCutoff {
     /// The time before which everything is older than `kept_ms`. After the wall clock has jumped ahead of the steady
     /// clock, existing data is younger than the wall clock says. The steady clock is then used until `kept_ms` has
     /// certainly elapsed.

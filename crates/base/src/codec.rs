@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_put_is_read_and_nothing_more() {
+    fn fields_round_trip_and_truncation_is_an_error() {
         let mut bytes = Vec::new();
         bytes.put_u8(1);
         bytes.put_u16(2);

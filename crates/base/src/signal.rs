@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_up_leaves_nothing_behind() {
+    fn a_dropped_waiter_leaves_no_waker() {
         let signal = Signal::default();
         let mut staying = signal.wait();
         assert!((&mut staying).now_or_never().is_none());

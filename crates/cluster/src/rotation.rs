@@ -9,7 +9,7 @@
 
 use super::mutant::{self, Mutant};
 use super::state::schedule::{SnapshotSchedule, SnapshotSchedules};
-use gemel_base::clocks::{CertainPast, Clocks};
+use gemel_base::clocks::{Clocks, ExpiryCutoff};
 use gemel_base::units::Version;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
@@ -36,7 +36,7 @@ pub fn due(schedules: &SnapshotSchedules, taken: &[Taken], now_unix_ms: u64) -> 
 pub fn superfluous<'a>(
     schedules: &SnapshotSchedules,
     taken: &'a [Taken],
-    (past, clocks): (&mut CertainPast, Clocks),
+    (past, clocks): (&mut ExpiryCutoff, Clocks),
     time_for: impl Fn(&SnapshotRecord) -> u64,
 ) -> Vec<&'a Taken> {
     let dated = taken.iter().zip(taken_before(taken, clocks.unix_ms));
@@ -133,7 +133,7 @@ mod tests {
     fn going(
         schedules: &SnapshotSchedules,
         taken: &[Taken],
-        past: &mut CertainPast,
+        past: &mut ExpiryCutoff,
         clocks: Clocks,
     ) -> Vec<u64> {
         let superfluous = superfluous(schedules, taken, (past, clocks), |_| clocks.steady_ms);
@@ -157,7 +157,7 @@ mod tests {
         listed.push(taken(25, 1, now, None));
         assert!(due(&both, &listed, now + HOUR - 1).is_empty());
         let go = |schedules: &SnapshotSchedules| {
-            going(schedules, &listed, &mut CertainPast::default(), right(now))
+            going(schedules, &listed, &mut ExpiryCutoff::default(), right(now))
         };
         assert_eq!(go(&both), (1..=21).collect::<Vec<_>>());
         // Neither a removed schedule nor a new one deletes anything.
@@ -169,13 +169,13 @@ mod tests {
         let kept = schedules(&[(1, 2, 0)]);
         let mut listed = hourly(5);
         listed[1].1.protected_until_unix_ms = Some(BEGIN + 50 * HOUR);
-        let at = |hour| going(&kept, &listed, &mut CertainPast::default(), right(BEGIN + hour * HOUR));
+        let at = |hour| going(&kept, &listed, &mut ExpiryCutoff::default(), right(BEGIN + hour * HOUR));
         assert_eq!((at(5), at(49), at(50)), (vec![1, 3], vec![1, 3], vec![1, 2, 3]));
         // A clock that was a year behind dated this one. By that date its protection is over, but it has not lasted
         // long enough.
         let wrong_ms = BEGIN - 365 * 24 * HOUR;
         listed[1] = taken(2, 1, wrong_ms, Some(wrong_ms + 6 * HOUR));
-        let at = |hour| going(&kept, &listed, &mut CertainPast::default(), right(BEGIN + hour * HOUR));
+        let at = |hour| going(&kept, &listed, &mut ExpiryCutoff::default(), right(BEGIN + hour * HOUR));
         assert_eq!((at(8), at(9)), (vec![1, 3], vec![1, 2, 3]));
     }
 
@@ -188,9 +188,9 @@ mod tests {
         let protected = |sequence, taken_ms| taken(sequence, 1, taken_ms, Some(taken_ms + week * HOUR));
         let mut listed: Vec<Taken> = (1..=5).map(|hour| protected(hour, BEGIN + hour * HOUR)).collect();
         listed[2] = protected(3, BEGIN + years);
-        let at = |hour| going(&kept, &listed, &mut CertainPast::default(), right(BEGIN + hour * HOUR));
+        let at = |hour| going(&kept, &listed, &mut ExpiryCutoff::default(), right(BEGIN + hour * HOUR));
         assert_eq!((at(week + 1), at(week + 3), at(week + 4)), (vec![1], vec![1, 2], vec![1, 2, 3]));
-        let mut past = CertainPast::default();
+        let mut past = ExpiryCutoff::default();
         let mut at = |hour| {
             let now = right(BEGIN + hour * HOUR);
             going(&kept, &listed, &mut past, Clocks { steady_ms: now.unix_ms - years, ..now })
@@ -203,7 +203,7 @@ mod tests {
         let mut listed = hourly(30);
         listed.iter_mut().for_each(|(_, record)| record.kind = SnapshotKind::Schedule { every_seconds: 0 });
         let go = |all: &[(u64, u32, u64)]| {
-            going(&schedules(all), &listed, &mut CertainPast::default(), right(BEGIN + 30 * HOUR))
+            going(&schedules(all), &listed, &mut ExpiryCutoff::default(), right(BEGIN + 30 * HOUR))
         };
         assert_eq!(go(&[(1, 24, 0)]), [1, 2, 3, 4, 5, 6], "the one that the volume has had");
         assert!(go(&[(1, 24, 0), (24, 7, 0)]).is_empty(), "none is a week old");
@@ -215,7 +215,7 @@ mod tests {
     fn a_clock_that_jumps_has_none_go_early() {
         let kept = schedules(&[(1, 24, 0)]);
         let mut listed = hourly(24);
-        let (mut past, noon) = (CertainPast::default(), BEGIN + 24 * HOUR);
+        let (mut past, noon) = (ExpiryCutoff::default(), BEGIN + 24 * HOUR);
         let year = 365 * 24 * HOUR;
         for minute in 1..60 {
             let steady_ms = noon + minute * 60_000;

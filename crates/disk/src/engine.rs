@@ -268,7 +268,7 @@ mod tests {
     use crate::{OpenOptions, open};
 
     #[test]
-    fn only_threads_of_ours_have_a_caller_sleep_while_a_flush_is_on_its_way() {
+    fn only_the_thread_engine_makes_the_caller_sleep_during_a_flush() {
         for preference in [EnginePreference::Uring, EnginePreference::Threads] {
             let started =
                 Engine::start(preference).inspect_err(|error| gemel_test_support::skip(&error.to_string()));

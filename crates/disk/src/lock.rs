@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use gemel_message::message;
 
-/// Locks `file` exclusively, waiting at most `patience` for another holder to release it.
+/// Locks `file` exclusively, waiting at most `timeout` for another holder to release it.
 ///
 /// # Errors
 /// [`LockError`].
-pub(super) fn lock(file: &File, patience: Duration) -> Result<(), LockError> {
+pub(super) fn lock(file: &File, timeout: Duration) -> Result<(), LockError> {
     let attempt = || loop {
         // SAFETY: no memory is passed, and the descriptor is open.
         if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
@@ -29,22 +29,22 @@ pub(super) fn lock(file: &File, patience: Duration) -> Result<(), LockError> {
             return Err(error);
         }
     };
-    while_busy(libc::EWOULDBLOCK, patience, attempt).map_err(|error| match error.raw_os_error() {
+    while_busy(libc::EWOULDBLOCK, timeout, attempt).map_err(|error| match error.raw_os_error() {
         Some(libc::EWOULDBLOCK) => LockError::Held { holder: holder_of(file) },
         _ => LockError::System(error),
     })
 }
 
-/// Retries `attempt` for about `patience` while it fails with `busy`. Returns its last result.
+/// Retries `attempt` for about `timeout` while it fails with `busy`. Returns its last result.
 pub(super) fn while_busy<T>(
     busy: i32,
-    patience: Duration,
+    timeout: Duration,
     mut attempt: impl FnMut() -> std::io::Result<T>,
 ) -> std::io::Result<T> {
     let mut waited = Duration::ZERO;
     loop {
         match attempt() {
-            Err(error) if error.raw_os_error() == Some(busy) && waited < patience => {
+            Err(error) if error.raw_os_error() == Some(busy) && waited < timeout => {
                 std::thread::sleep(RETRY_INTERVAL);
                 waited += RETRY_INTERVAL;
             }

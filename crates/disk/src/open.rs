@@ -211,10 +211,10 @@ impl Kind {
 
 /// Opens the disk for direct I/O, waiting for a killed process to release a device. Falls back to buffered I/O for a
 /// file whose file system does not support direct I/O. Also returns whether I/O is direct.
-fn open_file(path: &Path, kind: Kind, patience: Duration) -> Result<(File, bool), OpenRefusal> {
+fn open_file(path: &Path, kind: Kind, timeout: Duration) -> Result<(File, bool), OpenRefusal> {
     let claim = if kind == Kind::BlockDevice { device::OPEN_FLAGS } else { 0 };
     let open = |flags| File::options().read(true).write(true).custom_flags(flags).open(path);
-    match while_busy(libc::EBUSY, patience, || open(libc::O_DIRECT | claim)) {
+    match while_busy(libc::EBUSY, timeout, || open(libc::O_DIRECT | claim)) {
         Ok(file) => Ok((file, true)),
         Err(error) => match error.raw_os_error() {
             Some(libc::EINVAL) if kind == Kind::File => Ok((open(0).map_err(system("opening"))?, false)),

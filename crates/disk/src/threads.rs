@@ -191,7 +191,7 @@ impl Jobs {
 impl Shared {
     fn work(&self, event: &OwnedFd) {
         while let Some(mut job) = self.next_job() {
-            job.outcome = carry_out(&job.file, &mut job.work);
+            job.outcome = execute(&job.file, &mut job.work);
             lock(&self.jobs).end(job.file.descriptor());
             let mut finished = lock(&self.finished);
             let first = finished.is_empty();
@@ -220,7 +220,7 @@ impl Shared {
     }
 }
 
-fn carry_out(file: &OpenFile, work: &mut Work) -> Result<(), super::DiskErrorKind> {
+fn execute(file: &OpenFile, work: &mut Work) -> Result<(), super::DiskErrorKind> {
     let mut segments = Vec::new();
     loop {
         let position = work.position();

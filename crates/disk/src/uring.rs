@@ -45,19 +45,19 @@ impl UringEngine {
     pub fn start() -> std::io::Result<Rc<Self>> {
         let ring = build_ring()?;
         // An empty registered file table. It needs locked memory; without it, plain descriptors are used.
-        let has_table = ring.submitter().register_files(&[-1; FILE_PLACES as usize]).is_ok();
-        let free_places = if has_table { (0..FILE_PLACES).rev().collect() } else { Vec::new() };
+        let has_table = ring.submitter().register_files(&[-1; FILE_TABLE_SIZE as usize]).is_ok();
+        let free_indexes = if has_table { (0..FILE_TABLE_SIZE).rev().collect() } else { Vec::new() };
         // The default, four per processor, still applies if this fails.
         let _ = ring.submitter().register_iowq_max_workers(&mut [WORKERS, 0]);
         let descriptor = ring.as_raw_fd();
         let inner = Inner {
-            most_in_kernel: ring.params().cq_entries() as usize,
+            max_in_kernel: ring.params().cq_entries() as usize,
             ring,
             slots: Slab::new(),
             backlog: VecDeque::new(),
             in_kernel: 0,
             blocking: 0,
-            free_places,
+            free_indexes,
             helper: None,
             completions: Vec::new(),
         };
@@ -102,12 +102,16 @@ impl UringEngine {
 
     pub(super) fn channel(self: &Rc<Self>, file: Arc<OpenFile>) -> Box<dyn Channel> {
         let inner = &mut *self.inner.borrow_mut();
-        let place = inner.free_places.pop().filter(|&place| {
-            let registered = inner.ring.submitter().register_files_update(place, &[file.descriptor()]);
+        let file_index = inner.free_indexes.pop().filter(|&file_index| {
+            let registered = inner.ring.submitter().register_files_update(file_index, &[file.descriptor()]);
             registered.is_ok_and(|count| count == 1)
         });
-        let file =
-            Rc::new(RegisteredFile { file, place, engine: Rc::downgrade(self), share: RefCell::default() });
+        let file = Rc::new(RegisteredFile {
+            file,
+            file_index,
+            engine: Rc::downgrade(self),
+            share: RefCell::default(),
+        });
         Box::new(UringChannel { engine: self.clone(), file })
     }
 
@@ -168,7 +172,7 @@ impl Channel for UringChannel {
 struct RegisteredFile {
     file: Arc<OpenFile>,
     /// Its index in the table; `None` if the table is full or missing.
-    place: Option<u32>,
+    file_index: Option<u32>,
     engine: Weak<UringEngine>,
     share: RefCell<Share>,
 }
@@ -204,11 +208,11 @@ impl Share {
 impl Drop for RegisteredFile {
     fn drop(&mut self) {
         // If the engine is being dropped, so is the table.
-        let (Some(place), Some(engine)) = (self.place, self.engine.upgrade()) else { return };
+        let (Some(file_index), Some(engine)) = (self.file_index, self.engine.upgrade()) else { return };
         let inner = &mut *engine.inner.borrow_mut();
         // An index that cannot be cleared is not reused.
-        if inner.ring.submitter().register_files_update(place, &[-1]).is_ok() {
-            inner.free_places.push(place);
+        if inner.ring.submitter().register_files_update(file_index, &[-1]).is_ok() {
+            inner.free_indexes.push(file_index);
         }
     }
 }
@@ -227,8 +231,8 @@ impl Slot {
     /// The submission queue entry for the rest of the operation.
     fn entry(&mut self) -> squeue::Entry {
         let file = &self.file;
-        let (descriptor, flags) = match file.place {
-            Some(place) => (types::Fd(place.cast_signed()), squeue::Flags::FIXED_FILE),
+        let (descriptor, flags) = match file.file_index {
+            Some(file_index) => (types::Fd(file_index.cast_signed()), squeue::Flags::FIXED_FILE),
             None => (types::Fd(file.file.descriptor()), squeue::Flags::empty()),
         };
         let work = self.work.as_mut().expect("the helper does not have a queued operation");
@@ -276,10 +280,10 @@ struct Inner {
     backlog: VecDeque<usize>,
     /// Entries in the kernel or in the submission queue.
     in_kernel: usize,
-    most_in_kernel: usize,
+    max_in_kernel: usize,
     /// Started operations that run on a worker thread.
     blocking: usize,
-    free_places: Vec<u32>,
+    free_indexes: Vec<u32>,
     /// Started when it is first needed.
     helper: Option<Helper>,
     /// Scratch space for `reap`, kept to avoid allocation.
@@ -357,7 +361,7 @@ impl Inner {
 
     /// Moves operations from the backlog to the submission queue until it is full.
     fn fill(&mut self) {
-        while self.in_kernel < self.most_in_kernel && !self.ring.submission().is_full() {
+        while self.in_kernel < self.max_in_kernel && !self.ring.submission().is_full() {
             let Some(number) = self.backlog.pop_front() else { return };
             let entry = match &self.helper {
                 Some(helper) if number == HELPER => {
@@ -464,7 +468,7 @@ const SUBMISSION_ENTRIES: u32 = 256;
 const COMPLETION_ENTRIES: u32 = 4096;
 
 /// Size of the registered file table.
-const FILE_PLACES: u32 = 64;
+const FILE_TABLE_SIZE: u32 = 64;
 
 /// Maximum operations of one disk in the kernel. Each may block a kernel worker.
 const MAX_RUNNING_PER_DISK: u32 = 256;

@@ -13,7 +13,7 @@ use gemel_base::units::BLOCK_SIZE;
 use gemel_disk::Disk;
 use gemel_disk::encrypted::cipher::{Cipher, DataKey};
 use gemel_disk::encrypted::record::{DATA_START, PoolKey, RECORD_BYTES, RECORD_OFFSETS, Record};
-use gemel_disk::encrypted::{EncryptedDisk, Fresh, read_record};
+use gemel_disk::encrypted::{EncryptedDisk, InitialKey, read_record};
 use gemel_testkit::disk::SimulatedDisk;
 use gemel_testkit::executor::World;
 use gemel_testkit::medium::SimulatedMedium;
@@ -43,7 +43,7 @@ impl PoolUnderTest {
         // then.
         let mut key = DataKey::default();
         key[..8].copy_from_slice(&self.endings.next().to_le_bytes());
-        let fresh = Fresh { generation: 1, key, nonce: [0; 12], was_blank: true };
+        let fresh = InitialKey { generation: 1, key, nonce: [0; 12], was_blank: true };
         Rc::new(EncryptedDisk::fresh(disk, &pool_key(), &fresh, buffers))
     }
 

@@ -43,7 +43,7 @@ use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_disk::Disk;
 use gemel_store::segments::SegmentState;
-use gemel_store::{PoolError, Quiet, RecoveryError, Store, StoreOptions};
+use gemel_store::{IdleThreshold, PoolError, RecoveryError, Store, StoreOptions};
 use gemel_store_api::{BlockStore, StoreError};
 use gemel_testkit::executor::{Executor, World};
 use gemel_testkit::medium::{MediumCopy, SimulatedMedium};
@@ -280,7 +280,7 @@ impl PoolUnderTest {
         let buffers = BufferPool::new(1 << 20);
         let (array, found) = Array::open(disks, world.clone(), buffers, sink.clone()).await?;
         let discard = self.plan.discards;
-        let quiet = Quiet { look: Duration::from_millis(2), looks: 2, most_blocks: 40 };
+        let quiet = IdleThreshold { look: Duration::from_millis(2), looks: 2, most_blocks: 40 };
         let defragment = self.plan.defragments.then_some(quiet);
         let mut options =
             StoreOptions { checkpoint_log_bytes: 2 << 20, discard, defragment, ..StoreOptions::default() };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use gemel_array::{Place, SegmentIndex};
+use gemel_array::{Location, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, BlockIdentity, VolumeId};
 
@@ -53,7 +53,7 @@ impl Store {
         let moved =
             || (statistics.moved_blocks.get(), log.borrow().durable, statistics.cleaned_segments.get());
         let moved_before = moved();
-        let (mut live, mut places, mut lost) = (BTreeMap::new(), Places::default(), 0);
+        let (mut live, mut places, mut lost) = (BTreeMap::new(), SeenLocations::default(), 0);
         let mut next = Some((VolumeId(0), 0));
         while let Some(from) = next {
             let part = match self.shared().contents.borrow().tree() {
@@ -76,7 +76,7 @@ impl Store {
                     lost += 1;
                     continue;
                 }
-                let Some(place) = map.place_of(&entry) else {
+                let Some(place) = map.location_of(&entry) else {
                     return Err(format!("{volume:?} {address:?} is in a past generation of its segment"));
                 };
                 let may_lie_there = places.take(&contents, (volume, address), &entry, place);
@@ -121,12 +121,12 @@ impl Store {
 
 /// The data at each location, according to the entries seen so far.
 #[derive(Default)]
-struct Places {
-    data: HashMap<Place, Crc32>,
+struct SeenLocations {
+    data: HashMap<Location, Crc32>,
     entries: u64,
 }
 
-impl Places {
+impl SeenLocations {
     /// Records an entry's location, and returns whether it is valid: blocks that share a location must have the same
     /// data, and the segment must list shared ranges.
     fn take(
@@ -134,7 +134,7 @@ impl Places {
         contents: &Contents,
         (volume, address): (VolumeId, BlockAddress),
         entry: &MapEntry,
-        place: Place,
+        place: Location,
     ) -> bool {
         let MapValue::Data { checksum, .. } = entry.value else { return true };
         let plain = checksum.bind(&BlockIdentity { volume, address, version: entry.version });
@@ -147,7 +147,7 @@ impl Places {
 
 fn audit_map(contents: &Contents, map: &MemoryMap) -> Result<(), String> {
     let mut live: BTreeMap<SegmentIndex, u32> = BTreeMap::new();
-    let mut places = Places::default();
+    let mut places = SeenLocations::default();
     for (volume, address, entry, place) in map.data_entries() {
         if !places.take(contents, (volume, address), &entry, place) {
             return Err(format!("{place:?} of {volume:?} {address:?} is used twice"));

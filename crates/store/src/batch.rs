@@ -13,7 +13,7 @@
 
 use gemel_array::geometry::{MAX_ROWS, StripeLayout};
 use gemel_array::superblock::{FORMAT_VERSION, LEAST_FORMAT, LogKey, Uuid};
-use gemel_array::{Geometry, MemberSet, Place, SegmentIndex};
+use gemel_array::{Geometry, Location, MemberSet, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, Version, VolumeId};
@@ -311,11 +311,11 @@ impl BatchHeader {
             return Err(HeaderError::NotAHeader);
         }
         let stored: [u8; 4] =
-            bytes[CHECKSUM_AT..CHECKSUM_AT + 4].try_into().map_err(|_| HeaderError::NotAHeader)?;
+            bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].try_into().map_err(|_| HeaderError::NotAHeader)?;
         let mut hasher = crc32fast::Hasher::new();
-        hasher.update(&bytes[..CHECKSUM_AT]);
+        hasher.update(&bytes[..CHECKSUM_OFFSET]);
         hasher.update(&[0; 4]);
-        hasher.update(&bytes[CHECKSUM_AT + 4..]);
+        hasher.update(&bytes[CHECKSUM_OFFSET + 4..]);
         let checksum = Crc32(hasher.finalize());
         if checksum.0 != u32::from_le_bytes(stored) {
             return Err(HeaderError::NotAHeader);
@@ -383,12 +383,12 @@ impl BatchHeader {
 
     /// The location of block `index` of the stripe, counting the header blocks first.
     #[must_use]
-    pub fn block_place(&self, index: usize) -> Place {
+    pub fn block_place(&self, index: usize) -> Location {
         block_place(self.layout(), self.place.segment, self.first_row, self.height, index)
     }
 
     /// Every entry with the location of its payload, if it has one.
-    pub fn entries_with_places(&self) -> impl Iterator<Item = (&Entry, Option<Place>)> {
+    pub fn entries_with_places(&self) -> impl Iterator<Item = (&Entry, Option<Location>)> {
         let mut position = self.header_blocks();
         self.entries.iter().map(move |entry| {
             let place = entry.has_payload().then(|| self.block_place(position));
@@ -424,16 +424,16 @@ pub fn block_place(
     first_row: u32,
     height: u32,
     index: usize,
-) -> Place {
+) -> Location {
     let slot = layout.data_slot(index / height as usize);
-    Place::of_row(segment, slot, first_row + (index % height as usize) as u32)
+    Location::of_row(segment, slot, first_row + (index % height as usize) as u32)
 }
 
 /// Computes and stores the checksum of the header blocks.
 pub(super) fn sign(bytes: &mut [u8]) -> Crc32 {
-    bytes[CHECKSUM_AT..CHECKSUM_AT + 4].fill(0);
+    bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].fill(0);
     let checksum = Crc32::of(bytes);
-    bytes[CHECKSUM_AT..CHECKSUM_AT + 4].copy_from_slice(&checksum.0.to_le_bytes());
+    bytes[CHECKSUM_OFFSET..CHECKSUM_OFFSET + 4].copy_from_slice(&checksum.0.to_le_bytes());
     checksum
 }
 
@@ -549,7 +549,7 @@ pub(super) const MAX_ADDRESS: u64 = 1 << 48;
 
 const LOG_MAGIC: &[u8; 8] = b"gemelLG1";
 const CHECKPOINT_MAGIC: &[u8; 8] = b"gemelCP1";
-const CHECKSUM_AT: usize = 8;
+const CHECKSUM_OFFSET: usize = 8;
 const FIXED_BYTES: usize = 192;
 const ENTRY_BYTES: usize = 64;
 /// The block is stored as the host wrote it.
@@ -642,7 +642,7 @@ mod tests {
         assert_eq!(header.height, 1);
         let layout = header.layout();
         let places: Vec<_> = header.entries_with_places().map(|(_, place)| place).collect();
-        let place = |column| Place::of_row(SegmentIndex(3), layout.data_slot(column), 12);
+        let place = |column| Location::of_row(SegmentIndex(3), layout.data_slot(column), 12);
         assert_eq!(places, [Some(place(1)), None, Some(place(2))]);
     }
 

@@ -122,7 +122,7 @@ async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
             None => return Ok(()),
         };
         let Some(turn) = flushing.await? else { return Ok(()) };
-        shared.contents.borrow_mut().apply_turn(&turn);
+        shared.contents.borrow_mut().apply_merge_step(&turn);
     }
 }
 
@@ -215,7 +215,7 @@ fn make_available(shared: &Shared, segments: &[SegmentIndex]) {
 /// Discards segments one by one. Each becomes available only when its discard is complete, because a late discard would
 /// destroy new data. After a timeout, the remaining segments become available without being discarded.
 async fn discard(shared: Rc<Shared>, segments: Vec<SegmentIndex>) {
-    let mut patience = shared.runtime.sleep(DISCARD_PATIENCE);
+    let mut patience = shared.runtime.sleep(DISCARD_TIMEOUT);
     let done = |segments: &[SegmentIndex]| {
         make_available(&shared, segments);
         shared.discarding.set(shared.discarding.get() - segments.len());
@@ -237,7 +237,7 @@ async fn discard(shared: Rc<Shared>, segments: Vec<SegmentIndex>) {
 }
 
 /// Time limit for the discards after one checkpoint.
-const DISCARD_PATIENCE: Duration = Duration::from_secs(10);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Splits the byte stream of a checkpoint into batches.
 struct CheckpointWriter {

@@ -20,7 +20,7 @@ use super::map::{Map, MemoryMap, StoreMap, TreeMap, View};
 use super::segments::{Segment, SegmentState, SegmentTable};
 use super::shared::{Contents, VolumeState};
 use super::sharing::SharedRange;
-use super::tables::{PoolTables, TAG_TABLE_PLACE};
+use super::tables::{PoolTables, TAG_TABLE_LOCATION};
 use gemel_store_api::MAX_SNAPSHOT_RECORD_BYTES;
 
 /// Maximum size of a segment's entry in the stream.
@@ -209,7 +209,7 @@ impl Decoder {
             Ok(TAG_TREE) if self.version >= STREAM_VERSION => {
                 self.map.load(&mut reader, self.version, &self.geometry)
             }
-            Ok(TAG_TABLE_PLACE) if self.version >= STREAM_VERSION => self.read_table_place(&mut reader),
+            Ok(TAG_TABLE_LOCATION) if self.version >= STREAM_VERSION => self.read_table_location(&mut reader),
             Ok(TAG_SHARER) => self.read_sharer(&mut reader),
             Ok(TAG_END) => {
                 self.ended = true;
@@ -255,7 +255,7 @@ impl Decoder {
         Ok(true)
     }
 
-    fn read_table_place(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
+    fn read_table_location(&mut self, reader: &mut Reader<'_>) -> Result<bool, CutShort> {
         let (Some(segments), Some(map)) = (&mut self.segments, self.map.tree()) else { return Ok(false) };
         map.tables().load(reader, segments, &self.geometry)
     }

@@ -6,7 +6,7 @@
 //! silently returns other data. Moves are sorted by address, which makes adjacent blocks contiguous again.
 //!
 //! A read error on a disk that is present does not yet mean loss. The segment is deferred and retried some seconds
-//! later, and again for as long as the disks are completely unreadable ([`PutOff`]).
+//! later, and again for as long as the disks are completely unreadable ([`DeferredSegments`]).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use futures::future::{Either, join, join_all, select};
 
 use gemel_array::geometry::data_columns;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{MemberSet, Place, SegmentIndex};
+use gemel_array::{Location, MemberSet, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, Severity};
 use gemel_base::runtime::Instant;
@@ -33,7 +33,7 @@ use super::log::{CLEANING, FOREGROUND, Item, MAX_BATCH_BLOCKS, Pending, Tracker}
 use super::map::lsm::TreeOptions;
 use super::map::{Map, MapEntry, MapValue, TreeMap};
 use super::pacing;
-use super::read::Held;
+use super::read::SegmentPin;
 use super::rebuild::note_damaged;
 use super::segments::{Segment, SegmentState, SegmentTable};
 use super::shared::{CLEANER_SEGMENTS, Contents, Shared, add};
@@ -80,8 +80,8 @@ async fn rest(shared: &Shared) {
         let segments = &shared.contents.borrow().segments;
         (segments.free_count(), segments.count())
     };
-    let pause = Duration::from_millis((total / SEGMENTS_A_MILLISECOND) as u64);
-    if !pause.is_zero() && free < least_free(shared) + shared.segments_for_order.get() {
+    let pause = Duration::from_millis((total / SEGMENTS_PER_PAUSE_MS) as u64);
+    if !pause.is_zero() && free < min_free_segments(shared) + shared.defragment_target.get() {
         shared.runtime.sleep(pause).await;
     }
 }
@@ -99,10 +99,10 @@ fn report_if_stuck(shared: &Shared, head: usize) {
     let is_read = |(_, segment): (_, &Segment)| segment.is_empty() && segment.readers > 0;
     let comes_free = shared.contents.borrow().segments.iter().any(is_read) || shared.discarding.get() > 0;
     let serves = !shared.stopped.get() && !shared.array.is_offline();
-    let may_be_read = shared.healing.put_off.is_any_new(shared.runtime.now());
+    let may_be_read = shared.healing.deferred.is_any_new(shared.runtime.now());
     let is_stuck = waits && !has_room(shared, head) && !comes_free && !may_be_read && serves;
     if is_stuck && shared.merges.has_failed.get() {
-        compaction::give_up(shared);
+        compaction::stop_pool(shared);
         return;
     }
     if is_stuck && !shared.reported_stuck.replace(true) {
@@ -143,7 +143,7 @@ fn is_checkpoint_due(shared: &Shared) -> bool {
         // Copies fill a memtable with very little log, and each checkpoint lists all segments, which takes megabytes in
         // a large pool.
         let list_bytes = (contents.segments.count() * checkpoint::SEGMENT_BYTES) as u64;
-        let is_worth_it = shared.log_bytes.get() >= LOG_FOR_A_LIST * list_bytes;
+        let is_worth_it = shared.log_bytes.get() >= LOG_TO_TABLE_RATIO * list_bytes;
         let memtables = if is_worth_it { 1 } else { TreeOptions::PRESSING_MEMTABLES };
         map.tree().memtables() >= memtables || (is_short && map.tree().retired_tables() > 0)
     };
@@ -160,8 +160,8 @@ fn next_task(shared: &Shared) -> Option<(Task, Option<u64>)> {
     let retired = contents.tree().map_or(0, |map| map.tree().retired_tables());
     let total = contents.segments.count();
     let free = contents.segments.free_count();
-    let needed = least_free(shared);
-    let wanted = needed + shared.segments_for_order.get();
+    let needed = min_free_segments(shared);
+    let wanted = needed + shared.defragment_target.get();
     if free >= wanted {
         return on_one_disk(shared, &contents).map(|segment| (Task::Clean(vec![segment]), None));
     }
@@ -173,7 +173,7 @@ fn next_task(shared: &Shared) -> Option<(Task, Option<u64>)> {
         |(index, segment): &(SegmentIndex, &Segment)| empty(segment) && !shared.sharing.is_pinned(*index);
     let cleaned = contents.segments.iter().filter(is_free).count();
     let releasable = cleaned + retired;
-    let is_behind = free + cleaned < keep_free + pacing::segments_in_hand(total);
+    let is_behind = free + cleaned < keep_free + pacing::reserve_segments(total);
     // A checkpoint frees the empty segments but writes the whole map. It must free enough to be worthwhile, unless
     // nothing else is left to do. crates/store-sim/tests/store/amplification.rs shows what these thresholds cost.
     let worthwhile = (total / 32).max(2 * shared.checkpoint_segments());
@@ -185,7 +185,7 @@ fn next_task(shared: &Shared) -> Option<(Task, Option<u64>)> {
     // If only defragmentation needs the space, clean only cheap segments. Otherwise the whole pool would be moved
     // repeatedly.
     let (least_gain, least_releasable) = match free >= needed {
-        true => (GAIN_FOR_ORDER, wanted - free),
+        true => (MIN_DEFRAGMENT_GAIN, wanted - free),
         false => (LEAST_GAIN, 1),
     };
     let Some((victims, gain)) = choose_victims(&contents.segments, durable, shared, least_gain) else {
@@ -211,14 +211,14 @@ fn on_one_disk(shared: &Shared, contents: &Contents) -> Option<SegmentIndex> {
     let (durable, now) = (shared.log.borrow().durable, shared.runtime.now());
     let may_move = |(index, segment): &(SegmentIndex, &Segment)| {
         let is_settled = segment.state == SegmentState::Sealed && segment.last_batch <= durable;
-        let is_put_off = shared.healing.put_off.has((*index, segment.generation), now);
-        is_settled && !segment.is_unknown && !is_put_off && !shared.sharing.is_pinned(*index)
+        let is_deferred = shared.healing.deferred.has((*index, segment.generation), now);
+        is_settled && !segment.is_unknown && !is_deferred && !shared.sharing.is_pinned(*index)
     };
     found.find(may_move).map(|(index, _)| index)
 }
 
 /// Cleaning starts when fewer segments than this are free.
-pub(super) fn least_free(shared: &Shared) -> usize {
+pub(super) fn min_free_segments(shared: &Shared) -> usize {
     shared.keep_free()[FOREGROUND] + CLEANER_SEGMENTS + shared.contents.borrow().segments.count() / 64
 }
 
@@ -252,8 +252,8 @@ fn choose_victims(
         .filter(|(_, segment)| !segment.is_empty() && !segment.is_unknown)
         .map(|(index, segment)| (cost(segment), index, u64::from(segment.live_blocks)));
     let candidates = least(candidates, VICTIM_SEGMENTS, |(_, index, _)| {
-        let is_put_off = shared.healing.put_off.has((*index, segments.get(*index).generation), now);
-        !is_put_off && !shared.sharing.is_pinned(*index)
+        let is_deferred = shared.healing.deferred.has((*index, segments.get(*index).generation), now);
+        !is_deferred && !shared.sharing.is_pinned(*index)
     });
     let (mut victims, mut live_sum) = (Vec::new(), 0);
     for (_, segment, live) in candidates {
@@ -294,30 +294,30 @@ fn least<T: Ord>(items: impl Iterator<Item = T>, count: usize, is_fit: impl Fn(&
 /// Moves the live blocks of `victims`. Returns whether anything changed.
 pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bool {
     shared.sharing.begin_cleaning(&victims);
-    let _under_way = UnderWay::begin(shared, &victims);
+    let _under_way = CleaningGuard::begin(shared, &victims);
     // An empty victim may be freed and reused in the meantime. Its generation tells the new use from this one.
     let mut uses: Vec<(SegmentIndex, u64)> = {
         let contents = shared.contents.borrow();
         victims.iter().map(|victim| (*victim, contents.segments.get(*victim).generation)).collect()
     };
     // Pin the victims: the data read and the map lookups must refer to the same generation, however slow the disks are.
-    let held: Vec<Held> = victims.iter().map(|victim| Held::segment(shared, *victim)).collect();
-    let (mut moves, mut put_off): (Vec<Item>, Vec<SegmentIndex>) = Default::default();
+    let held: Vec<SegmentPin> = victims.iter().map(|victim| SegmentPin::segment(shared, *victim)).collect();
+    let (mut moves, mut deferred): (Vec<Item>, Vec<SegmentIndex>) = Default::default();
     add(&shared.statistics.read_segments, uses.len() as u64);
     let mut detached = 0;
     for (segment, generation) in &uses {
         detach(shared, &mut moves[detached..]).await;
         detached = moves.len();
         match collect(shared, *segment).await {
-            Ok(found) if found.may_be_more && puts_off(shared, (*segment, *generation)).await => {
-                put_off.push(*segment);
+            Ok(found) if found.may_be_more && should_defer(shared, (*segment, *generation)).await => {
+                deferred.push(*segment);
             }
             Ok(found) => {
-                shared.healing.put_off.forget(*segment);
+                shared.healing.deferred.forget(*segment);
                 moves.extend(found.moves);
             }
             Err(StoreError::Offline) => return false,
-            Err(_) if puts_off(shared, (*segment, *generation)).await => put_off.push(*segment),
+            Err(_) if should_defer(shared, (*segment, *generation)).await => deferred.push(*segment),
             // Part of the map is unreadable, so the blocks that it describes stay where they are.
             Err(_) => {
                 shared.contents.borrow_mut().segments.get_mut(*segment).is_unknown = true;
@@ -326,7 +326,7 @@ pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bo
         }
     }
     drop(held);
-    uses.retain(|(segment, _)| !put_off.contains(segment));
+    uses.retain(|(segment, _)| !deferred.contains(segment));
     if uses.is_empty() {
         return true;
     }
@@ -363,7 +363,7 @@ pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<SegmentIndex>) -> bo
 /// Copies the payloads of moves. As slices, they would keep the whole segment image in memory while the next one is
 /// read.
 async fn detach(shared: &Shared, moves: &mut [Item]) {
-    for some in moves.chunks_mut(BLOCKS_A_TURN) {
+    for some in moves.chunks_mut(BLOCKS_PER_SLICE) {
         for payload in some.iter_mut().filter_map(|item| item.payload.as_mut()) {
             *payload = shared.array.buffers().copy_of(payload).freeze();
         }
@@ -372,16 +372,16 @@ async fn detach(shared: &Shared, moves: &mut [Item]) {
 }
 
 /// Marks segments as being cleaned until it is dropped.
-struct UnderWay<'a>(&'a Shared);
+struct CleaningGuard<'a>(&'a Shared);
 
-impl<'a> UnderWay<'a> {
+impl<'a> CleaningGuard<'a> {
     fn begin(shared: &'a Shared, segments: &[SegmentIndex]) -> Self {
         *shared.healing.cleaned.borrow_mut() = segments.to_vec();
         Self(shared)
     }
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for CleaningGuard<'_> {
     fn drop(&mut self) {
         self.0.healing.cleaned.borrow_mut().clear();
     }
@@ -411,9 +411,9 @@ async fn until_moved(shared: &Rc<Shared>, mut done: oneshot::Receiver<Result<(),
 
 /// Decides whether to defer a segment that has unrecoverable read errors on a disk that is present. If so, schedules
 /// the retry.
-async fn puts_off(shared: &Shared, (segment, generation): (SegmentIndex, u64)) -> bool {
+async fn should_defer(shared: &Shared, (segment, generation): (SegmentIndex, u64)) -> bool {
     let is_silent = shared.array.is_silent().await;
-    let found = shared.healing.put_off.note((segment, generation), is_silent, shared.runtime.now());
+    let found = shared.healing.deferred.note((segment, generation), is_silent, shared.runtime.now());
     let Some(pause) = found else { return false };
     let (progress, pause) = (shared.progress.clone(), shared.runtime.sleep(pause));
     shared.runtime.spawn(Box::pin(async move {
@@ -446,8 +446,9 @@ async fn collect(shared: &Rc<Shared>, segment: SegmentIndex) -> Result<Collected
     let batches = image.batches(&memberships, accept);
     let mut moves = Vec::new();
     let entries = batches.iter().flat_map(BatchHeader::entries_with_places);
-    let blocks: Vec<(&Entry, Place)> = entries.filter_map(|(entry, place)| Some((entry, place?))).collect();
-    for some in blocks.chunks(BLOCKS_A_TURN) {
+    let blocks: Vec<(&Entry, Location)> =
+        entries.filter_map(|(entry, place)| Some((entry, place?))).collect();
+    for some in blocks.chunks(BLOCKS_PER_SLICE) {
         let lookups = some.iter().map(|(entry, place)| live_at(shared, entry, *place));
         for ((entry, _), live) in some.iter().zip(join_all(lookups).await) {
             let Some((live, is_older)) = live? else { continue };
@@ -470,7 +471,7 @@ async fn collect(shared: &Rc<Shared>, segment: SegmentIndex) -> Result<Collected
     if !is_all {
         // A header is unrecoverable, but the map still knows the contents of the segment.
         let inside = shared.contents.borrow().map.entries_in(segment);
-        let inside = beside_checkpoints(shared, inside).await?.into_iter();
+        let inside = with_checkpoints(shared, inside).await?.into_iter();
         moves =
             inside.map(|(volume, address, live)| move_of(&image, members, volume, address, live)).collect();
     }
@@ -480,7 +481,7 @@ async fn collect(shared: &Rc<Shared>, segment: SegmentIndex) -> Result<Collected
 
 /// Runs `work`, which may take many minutes, and meanwhile writes any checkpoints that become due. No other task writes
 /// them, and writes would block.
-async fn beside_checkpoints<T>(shared: &Rc<Shared>, work: impl Future<Output = T>) -> T {
+async fn with_checkpoints<T>(shared: &Rc<Shared>, work: impl Future<Output = T>) -> T {
     let is_done = Cell::new(false);
     let working = async {
         let done = work.await;
@@ -503,7 +504,7 @@ async fn beside_checkpoints<T>(shared: &Rc<Shared>, work: impl Future<Output = T
 async fn live_at(
     shared: &Shared,
     entry: &Entry,
-    place: Place,
+    place: Location,
 ) -> Result<Option<(MapEntry, bool)>, StoreError> {
     let (volume, address, version) = (entry.volume, entry.address, entry.version);
     let lookup = shared.contents.borrow().map.look_up_version(volume, address, version);
@@ -543,12 +544,12 @@ fn move_of(
 
 /// Segments whose cleaning is deferred because of read errors.
 #[derive(Default)]
-pub(super) struct PutOff {
-    segments: RefCell<BTreeMap<SegmentIndex, Tries>>,
+pub(super) struct DeferredSegments {
+    segments: RefCell<BTreeMap<SegmentIndex, Attempts>>,
 }
 
 #[derive(Clone, Copy)]
-struct Tries {
+struct Attempts {
     generation: u64,
     /// Failed attempts during which the disks were otherwise readable.
     count: u32,
@@ -556,13 +557,13 @@ struct Tries {
     last: Instant,
 }
 
-impl Tries {
+impl Attempts {
     fn pause(&self) -> Duration {
         self.last.since(self.first).clamp(LEAST_PAUSE, LONGEST_PAUSE)
     }
 }
 
-impl PutOff {
+impl DeferredSegments {
     /// Records a failed read of a segment generation. Returns how long to defer it; `None` if the failure is permanent.
     fn note(
         &self,
@@ -572,9 +573,9 @@ impl PutOff {
     ) -> Option<Duration> {
         let mut segments = self.segments.borrow_mut();
         let known = segments.get(&segment).filter(|tries| tries.generation == generation);
-        let tries = known.copied().unwrap_or(Tries { generation, count: 0, first: now, last: now });
+        let tries = known.copied().unwrap_or(Attempts { generation, count: 0, first: now, last: now });
         let count = if is_silent { 0 } else { tries.count + 1 };
-        let tries = Tries { count, last: now, ..tries };
+        let tries = Attempts { count, last: now, ..tries };
         segments.insert(segment, tries);
         (count < MOST_TRIES).then(|| tries.pause())
     }
@@ -602,24 +603,24 @@ const LEAST_PAUSE: Duration = Duration::from_secs(5);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 /// A full memtable justifies writing the segment table once the log has grown by this multiple of the table's size.
-const LOG_FOR_A_LIST: u64 = 16;
+const LOG_TO_TABLE_RATIO: u64 = 16;
 /// Minimum gain from cleaning, in percent of a segment.
 const LEAST_GAIN: u64 = 2;
 /// Minimum gain if only defragmentation needs the space.
-const GAIN_FOR_ORDER: u64 = 50;
+const MIN_DEFRAGMENT_GAIN: u64 = 50;
 /// Maximum number of segments cleaned together.
 const VICTIM_SEGMENTS: usize = 6;
 /// Blocks looked up or copied before yielding to other tasks.
-const BLOCKS_A_TURN: usize = 64;
+const BLOCKS_PER_SLICE: usize = 64;
 /// The cleaner pauses one millisecond per this many segments, about thirty times as long as scanning them takes.
-const SEGMENTS_A_MILLISECOND: usize = 2048;
+const SEGMENTS_PER_PAUSE_MS: usize = 2048;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_least_are_the_first_of_all_in_order() {
+    fn least_returns_the_smallest_items_in_order() {
         for length in [0, 1, 5, 6, 7, 1000] {
             let (items, is_fit) = ((0..length).map(|n| (n * 37 % 11, n)), |(_, n): &(u64, u64)| *n != 11);
             let mut all: Vec<(u64, u64)> = items.clone().filter(is_fit).collect();

@@ -44,7 +44,7 @@ pub(super) struct Merges {
     merged_for_late: RefCell<BTreeMap<VolumeId, u64>>,
     is_merging_for_late: Cell<bool>,
     /// That compaction was reported as an event, and has not succeeded since.
-    was_late_told: Cell<bool>,
+    was_late_reported: Cell<bool>,
 }
 
 /// Starts the task if the map is on disk.
@@ -91,9 +91,9 @@ impl Shared {
     fn is_full_merge_due(&self, contents: &Contents) -> bool {
         let now = self.runtime.now();
         let is_long_ago =
-            || self.merges.began_early.get().is_none_or(|began| now.since(began) >= BETWEEN_EARLY_MERGES);
+            || self.merges.began_early.get().is_none_or(|began| now.since(began) >= EARLY_MERGE_INTERVAL);
         let is_short = || contents.used_blocks() * 4 > self.usable_blocks() * 3;
-        let most_unmapped = self.usable_blocks() / UNMAPPED_PART;
+        let most_unmapped = self.usable_blocks() / UNMAPPED_DIVISOR;
         let has_given_up = contents.tree().is_some_and(|map| map.tree().has_given_up(most_unmapped));
         has_given_up && self.may_merge_all() && is_long_ago() && is_short()
     }
@@ -107,11 +107,11 @@ async fn run(shared: Rc<Shared>) {
             return;
         }
         let began = shared.runtime.now();
-        let turned = turn(&shared).await;
+        let turned = step(&shared).await;
         let has_failed = matches!(turned, Err(StoreError::Medium { .. }));
         if !has_failed {
             failing_since = None;
-        } else if began.since(*failing_since.get_or_insert(began)) < PASSING {
+        } else if began.since(*failing_since.get_or_insert(began)) < TRANSIENT_ERROR_LIMIT {
             // The read error may be transient.
             shared.runtime.sleep(RETRY).await;
             continue;
@@ -132,7 +132,7 @@ async fn run(shared: Rc<Shared>) {
             Err(error) => {
                 report(&shared, &error);
                 if shared.is_map_behind() && error != StoreError::Offline {
-                    give_up(&shared);
+                    stop_pool(&shared);
                     return;
                 }
                 shared.progress.notify();
@@ -154,7 +154,7 @@ fn report(shared: &Shared, error: &StoreError) {
 }
 
 /// Stops the pool. Writes would wait forever for compaction, so it is better that the other node serves.
-pub(super) fn give_up(shared: &Shared) {
+pub(super) fn stop_pool(shared: &Shared) {
     (shared.events)(Event {
         severity: Severity::Critical,
         kind: "pool-map-lost",
@@ -165,7 +165,7 @@ pub(super) fn give_up(shared: &Shared) {
 }
 
 /// Runs one compaction step, which writes one SSTable. Returns false if there is nothing to do or no space.
-async fn turn(shared: &Rc<Shared>) -> Result<bool, StoreError> {
+async fn step(shared: &Rc<Shared>) -> Result<bool, StoreError> {
     if !shared.has_room_to_merge() {
         return Ok(false);
     }
@@ -178,7 +178,7 @@ async fn turn(shared: &Rc<Shared>) -> Result<bool, StoreError> {
         map.tree().merge(may_forget)
     };
     let Some(turn) = merging.await? else { return Ok(false) };
-    shared.contents.borrow_mut().apply_turn(&turn);
+    shared.contents.borrow_mut().apply_merge_step(&turn);
     Ok(true)
 }
 
@@ -249,7 +249,7 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
     if shared.merges.is_merging_for_late.replace(true) {
         return false;
     }
-    if !shared.merges.was_late_told.replace(true) {
+    if !shared.merges.was_late_reported.replace(true) {
         (shared.events)(Event {
             severity: Severity::Info,
             kind: "map-merging",
@@ -260,7 +260,7 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
     shared.runtime.spawn(Box::pin(async move {
         if merge_all(&merging).await.is_ok() {
             *merging.merges.merged_for_late.borrow_mut() = changes;
-            merging.merges.was_late_told.set(false);
+            merging.merges.was_late_reported.set(false);
         }
         merging.merges.is_merging_for_late.set(false);
     }));
@@ -268,10 +268,10 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
 }
 
 /// Minimum interval between full compactions while no write is refused.
-const BETWEEN_EARLY_MERGES: Duration = Duration::from_secs(3600);
+const EARLY_MERGE_INTERVAL: Duration = Duration::from_secs(3600);
 /// Unmapped blocks justify a full compaction when they exceed the pool's capacity divided by this.
-const UNMAPPED_PART: u64 = 64;
+const UNMAPPED_DIVISOR: u64 = 64;
 const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 /// Read errors in the map that last this long count as permanent.
-const PASSING: Duration = Duration::from_secs(30);
+const TRANSIENT_ERROR_LIMIT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);

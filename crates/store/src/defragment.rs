@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use gemel_array::Place;
+use gemel_array::Location;
 use gemel_array::geometry::data_columns;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::checksum::Crc32;
@@ -19,7 +19,7 @@ use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::batch::{Content, Entry};
-use super::cleaner::least_free;
+use super::cleaner::min_free_segments;
 use super::log::{CLEANING, FOREGROUND, Item, MAX_BATCH_BLOCKS, Pending, Tracker};
 use super::map::{Lineage, Map, MapEntry, MapValue};
 use super::read::read;
@@ -28,7 +28,7 @@ use gemel_store_api::StoreError;
 
 /// The thresholds at which hosts count as idle.
 #[derive(Clone, Copy, Debug)]
-pub struct Quiet {
+pub struct IdleThreshold {
     /// The sampling interval.
     pub look: Duration,
     /// The number of consecutive idle samples required.
@@ -37,7 +37,7 @@ pub struct Quiet {
     pub most_blocks: u64,
 }
 
-impl Default for Quiet {
+impl Default for IdleThreshold {
     /// Ten seconds with at most 4 MiB written in each.
     fn default() -> Self {
         Self { look: Duration::from_secs(1), looks: 10, most_blocks: 1024 }
@@ -47,25 +47,25 @@ impl Default for Quiet {
 /// Starts the task.
 pub(super) fn start(shared: &Rc<Shared>) {
     let Some(quiet) = shared.options.defragment else { return };
-    let watch = Watch { shared: Rc::downgrade(shared), quiet, written: 0, quiet_looks: 0 };
-    shared.runtime.spawn(Box::pin(run(watch, shared.runtime.clone())));
+    let sampler = WriteSampler { shared: Rc::downgrade(shared), quiet, written: 0, quiet_looks: 0 };
+    shared.runtime.spawn(Box::pin(run(sampler, shared.runtime.clone())));
 }
 
-async fn run(mut watch: Watch, runtime: RuntimeHandle) {
-    let mut order = Order::default();
+async fn run(mut sampler: WriteSampler, runtime: RuntimeHandle) {
+    let mut order = Progress::default();
     loop {
         // Hold no reference to the store while sleeping, or its disks would stay open after it is closed.
-        runtime.sleep(watch.quiet.look).await;
-        let Some(shared) = watch.shared.upgrade().filter(|shared| !shared.stopped.get()) else { return };
-        let is_due = watch.look(&shared) && order.is_doubtful(&shared, watch.written);
+        runtime.sleep(sampler.quiet.look).await;
+        let Some(shared) = sampler.shared.upgrade().filter(|shared| !shared.stopped.get()) else { return };
+        let is_due = sampler.look(&shared) && order.needs_pass(&shared, sampler.written);
         // Once the log has wrapped around, the cleaner frees only as much as is requested.
-        shared.segments_for_order.set(if is_due { window_segments(&shared) } else { 0 });
+        shared.defragment_target.set(if is_due { window_segments(&shared) } else { 0 });
         if is_due && !has_room(&shared) {
             shared.progress.notify();
         } else if is_due {
             // After a read error, do not retry until new data has been written.
-            if pass(&shared, &watch, &mut order).await != Ok(false) {
-                order.written = Some(watch.written);
+            if pass(&shared, &sampler, &mut order).await != Ok(false) {
+                order.written = Some(sampler.written);
             }
         }
     }
@@ -73,7 +73,7 @@ async fn run(mut watch: Watch, runtime: RuntimeHandle) {
 
 /// The progress of defragmentation.
 #[derive(Default)]
-struct Order {
+struct Progress {
     /// The count of written blocks at the last complete pass.
     written: Option<u64>,
     /// Per volume: the version through which it has been examined.
@@ -82,23 +82,23 @@ struct Order {
     stopped_at: BTreeMap<VolumeId, (BlockAddress, Version)>,
 }
 
-impl Order {
+impl Progress {
     /// Whether enough has been written to justify another pass, which reads the whole map.
-    fn is_doubtful(&self, shared: &Shared, written: u64) -> bool {
-        let little = shared.contents.borrow().used_blocks() / LITTLE_PART;
+    fn needs_pass(&self, shared: &Shared, written: u64) -> bool {
+        let little = shared.contents.borrow().used_blocks() / NEW_DATA_DIVISOR;
         self.written.is_none_or(|then| written - then > little)
     }
 }
 
 /// Samples the hosts' write rate.
-struct Watch {
+struct WriteSampler {
     shared: Weak<Shared>,
-    quiet: Quiet,
+    quiet: IdleThreshold,
     written: u64,
     quiet_looks: u32,
 }
 
-impl Watch {
+impl WriteSampler {
     /// Takes a sample, and returns whether hosts are idle.
     fn look(&mut self, shared: &Shared) -> bool {
         let written = shared.statistics.written_blocks.get();
@@ -114,7 +114,7 @@ impl Watch {
 }
 
 /// Examines the new data of all volumes. Returns whether the pass completed.
-async fn pass(shared: &Rc<Shared>, watch: &Watch, order: &mut Order) -> Result<bool, StoreError> {
+async fn pass(shared: &Rc<Shared>, sampler: &WriteSampler, order: &mut Progress) -> Result<bool, StoreError> {
     let volumes: BTreeMap<VolumeId, Version> = {
         let contents = shared.contents.borrow();
         contents.volumes.iter().map(|(volume, state)| (*volume, state.newest)).collect()
@@ -126,7 +126,7 @@ async fn pass(shared: &Rc<Shared>, watch: &Watch, order: &mut Order) -> Result<b
         let (first, through) = order.stopped_at.get(&volume).copied().unwrap_or((BlockAddress(0), newest));
         let mut next = Some(first).filter(|_| since != through);
         while let Some(at) = next {
-            if watch.is_over(shared) || !has_room(shared) {
+            if sampler.is_over(shared) || !has_room(shared) {
                 order.stopped_at.insert(volume, (at, through));
                 return Ok(false);
             }
@@ -141,10 +141,10 @@ async fn pass(shared: &Rc<Shared>, watch: &Watch, order: &mut Order) -> Result<b
             let window = BlockAddress(changed.address.0 / WINDOW_BLOCKS * WINDOW_BLOCKS);
             let began = shared.runtime.now();
             next = Some(window.offset(WINDOW_BLOCKS));
-            match put_together(shared, volume, window).await? {
+            match defragment_window(shared, volume, window).await? {
                 Outcome::Moved => shared.runtime.sleep(shared.runtime.now().since(began)).await,
-                Outcome::AsItWas => shared.runtime.give_way().await,
-                Outcome::NoRoom => {
+                Outcome::Unchanged => shared.runtime.give_way().await,
+                Outcome::NoSpace => {
                     order.stopped_at.insert(volume, (window, through));
                     return Ok(false);
                 }
@@ -158,7 +158,7 @@ async fn pass(shared: &Rc<Shared>, watch: &Watch, order: &mut Order) -> Result<b
 
 /// Whether enough segments are free for host writes, even after moving a window.
 fn has_room(shared: &Shared) -> bool {
-    shared.contents.borrow().segments.free_count() >= least_free(shared) + window_segments(shared)
+    shared.contents.borrow().segments.free_count() >= min_free_segments(shared) + window_segments(shared)
 }
 
 /// Segments that the blocks of a window fill.
@@ -174,9 +174,9 @@ fn runs_when_moved(blocks: usize, rows: usize, columns: usize) -> usize {
 }
 
 /// Reserves free segments against host writes while a window is moved.
-struct Room<'a>(&'a Shared);
+struct SegmentReservation<'a>(&'a Shared);
 
-impl<'a> Room<'a> {
+impl<'a> SegmentReservation<'a> {
     fn keep(shared: &'a Shared) -> Option<Self> {
         // Allows for headers, a partly filled last segment, and the next segment.
         let window = window_segments(shared);
@@ -186,29 +186,29 @@ impl<'a> Room<'a> {
             return Some(Self(shared));
         }
         (free >= shared.keep_free()[FOREGROUND] + needed).then(|| {
-            shared.kept_for_order.set(needed);
+            shared.defragment_reserve.set(needed);
             Self(shared)
         })
     }
 }
 
-impl Drop for Room<'_> {
+impl Drop for SegmentReservation<'_> {
     fn drop(&mut self) {
-        self.0.kept_for_order.set(0);
+        self.0.defragment_reserve.set(0);
         self.0.work.notify();
     }
 }
 
 /// The result of processing a window.
 enum Outcome {
-    AsItWas,
+    Unchanged,
     Moved,
     /// Hosts used up the free space in the meantime.
-    NoRoom,
+    NoSpace,
 }
 
 /// Makes the blocks of a window contiguous if they are scattered.
-async fn put_together(
+async fn defragment_window(
     shared: &Rc<Shared>,
     volume: VolumeId,
     from: BlockAddress,
@@ -225,18 +225,19 @@ async fn put_together(
     };
     lookup.await?;
     let entries = entries.take();
-    let is_next =
-        |place: Place, next: Place| next == Place::of_row(place.segment(), place.slot(), place.row() + 1);
+    let is_next = |place: Location, next: Location| {
+        next == Location::of_row(place.segment(), place.slot(), place.row() + 1)
+    };
     let breaks = entries.windows(2).filter(|pair| !is_next(pair[0].2, pair[1].2)).count();
     let (rows, columns) = (shared.array.geometry().rows, data_columns(shared.members_for_writing()));
     let at_best = runs_when_moved(entries.len(), rows as usize, columns);
-    if breaks * SHORT_RUN_BLOCKS < entries.len() || breaks < CLEARLY_BETTER * at_best {
-        return Ok(Outcome::AsItWas);
+    if breaks * SHORT_RUN_BLOCKS < entries.len() || breaks < MIN_IMPROVEMENT * at_best {
+        return Ok(Outcome::Unchanged);
     }
     let pieces = match read(shared, volume, None, from, WINDOW_BLOCKS).await {
         Ok(pieces) => pieces,
         // A window with an unreadable block stays where it is.
-        Err(StoreError::Medium { .. }) => return Ok(Outcome::AsItWas),
+        Err(StoreError::Medium { .. }) => return Ok(Outcome::Unchanged),
         Err(error) => return Err(error),
     };
     let blocks: Vec<_> = pieces
@@ -253,7 +254,7 @@ async fn put_together(
         }
     }
     if items.is_empty() {
-        return Ok(Outcome::AsItWas);
+        return Ok(Outcome::Unchanged);
     }
     // Once the store has stopped, nothing that is enqueued is ever written.
     if shared.stopped.get() {
@@ -261,7 +262,7 @@ async fn put_together(
     }
     // Without a reservation, hosts could take the segments that these moves need. The moves would then take the
     // cleaner's reserve, and no segment could be freed again.
-    let Some(_room) = Room::keep(shared) else { return Ok(Outcome::NoRoom) };
+    let Some(_room) = SegmentReservation::keep(shared) else { return Ok(Outcome::NoSpace) };
     add(&shared.statistics.moved_blocks, items.len() as u64);
     let (tracker, done) = Tracker::new();
     shared.log.borrow_mut().enqueue(CLEANING, Pending { items: items.into(), tracker });
@@ -277,9 +278,9 @@ const WINDOW_BLOCKS: u64 = 1024;
 /// Blocks are scattered if their average run is shorter than this.
 const SHORT_RUN_BLOCKS: usize = 16;
 /// Blocks are moved only if that reduces the number of runs by this factor.
-const CLEARLY_BETTER: usize = 4;
+const MIN_IMPROVEMENT: usize = 4;
 /// Another pass requires more new blocks than the pool's used blocks divided by this.
-const LITTLE_PART: u64 = 1024;
+const NEW_DATA_DIVISOR: u64 = 1024;
 
 #[cfg(test)]
 mod tests {

@@ -13,7 +13,7 @@ use super::map::{Map, MemoryMap, SavePosition, StoreMap};
 use super::root::Root;
 use super::segments::SegmentTable;
 use super::shared::Contents;
-use gemel_array::{Geometry, Place};
+use gemel_array::{Geometry, Location};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 
@@ -66,7 +66,7 @@ pub fn checkpoint(data: &[u8]) {
     }
     let Some(mut found) = at_once else { return };
     assert!(references(&found.map).iter().all(|place| place.is_within(&GEOMETRY)));
-    found.give_up_unshown();
+    found.release_unshown();
     if found.segments.recount(references(&found.map).into_iter()).is_none() {
         assert_counts(&found);
     }
@@ -104,7 +104,7 @@ fn header(data: &[u8], repair: bool) -> Option<(BatchHeader, Crc32)> {
 }
 
 /// The column and row of a location within its stripe.
-fn position(header: &BatchHeader, place: Place) -> (usize, u32) {
+fn position(header: &BatchHeader, place: Location) -> (usize, u32) {
     let layout = header.layout();
     let column = (0..layout.data_columns()).find(|column| layout.data_slot(*column) == place.slot());
     assert!((header.first_row..header.first_row + header.height).contains(&place.row()));
@@ -143,7 +143,7 @@ fn encode(contents: &mut Contents, is_packed: bool) -> Vec<u8> {
     bytes
 }
 
-fn references(map: &StoreMap) -> Vec<Place> {
+fn references(map: &StoreMap) -> Vec<Location> {
     map.memory().into_iter().flat_map(MemoryMap::places).collect()
 }
 

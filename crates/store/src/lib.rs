@@ -41,7 +41,7 @@ mod tables;
 mod views;
 mod writer;
 
-pub use defragment::Quiet;
+pub use defragment::IdleThreshold;
 pub use pool::{PoolError, PoolUsage, Store};
 pub use rebuild::RebuildProgress;
 pub use recovery::{RecoveryError, RecoveryReport};

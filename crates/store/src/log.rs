@@ -16,7 +16,7 @@ use futures::channel::oneshot;
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{LEAST_FORMAT, LogKey, Uuid};
-use gemel_array::{MemberSet, Place, SegmentIndex};
+use gemel_array::{Location, MemberSet, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
 
@@ -25,7 +25,7 @@ use super::batch::{
 };
 use super::root::{HeadPosition, LogPosition};
 use super::segments::{SegmentState, SegmentTable};
-use super::sharing::Found;
+use super::sharing::PinnedBlocks;
 use gemel_store_api::StoreError;
 
 /// The head that foreground writes go to.
@@ -50,7 +50,7 @@ pub(super) struct Log {
     /// The highest number of a batch that holds an acknowledged record.
     acknowledged: u64,
     /// The last foreground batch.
-    last_of_hosts: u64,
+    last_foreground: u64,
     heads: [Head; HEADS],
     queues: [VecDeque<Pending>; HEADS],
     pub(super) in_flight: VecDeque<InFlight>,
@@ -92,7 +92,7 @@ pub(super) struct Tracker {
     /// Parts that are queued or in flight.
     parts: Cell<usize>,
     /// Pins the locations of shared blocks against reuse until the append has settled.
-    shared: RefCell<Vec<Rc<Found>>>,
+    shared: RefCell<Vec<Rc<PinnedBlocks>>>,
     done: RefCell<Option<oneshot::Sender<Result<(), StoreError>>>>,
 }
 
@@ -105,7 +105,7 @@ impl Tracker {
     }
 
     /// Keeps `shared` pinned until the append has settled.
-    pub(super) fn hold(&self, shared: Vec<Rc<Found>>) {
+    pub(super) fn hold(&self, shared: Vec<Rc<PinnedBlocks>>) {
         *self.shared.borrow_mut() = shared;
     }
 
@@ -138,7 +138,7 @@ pub(super) struct InFlight {
 /// A log record that takes effect when its batch is durable.
 pub(super) struct Settling {
     pub(super) entry: Entry,
-    pub(super) place: Option<Place>,
+    pub(super) place: Option<Location>,
     /// The payload of a metadata record. Data payloads are no longer needed.
     pub(super) payload: Option<Bytes>,
     pub(super) new_blocks: u32,
@@ -163,7 +163,7 @@ impl Batch {
 }
 
 /// The pool's resources and limits for building a batch.
-pub(super) struct Supply<'a> {
+pub(super) struct BatchResources<'a> {
     pub(super) segments: &'a mut SegmentTable,
     pub(super) rows: u32,
     /// The disks for newly opened segments.
@@ -196,7 +196,7 @@ impl Log {
             durable: position.last_number,
             proven: position.last_number,
             acknowledged: 0,
-            last_of_hosts: 0,
+            last_foreground: 0,
             heads: [head(&position.heads[0]), head(&position.heads[1])],
             queues: Default::default(),
             in_flight: VecDeque::new(),
@@ -296,19 +296,19 @@ impl Log {
 
     /// Builds the next batch of `head` from its queue. If the queue is empty, builds an empty batch, which only proves
     /// that earlier ones were acknowledged. `None` if no segment is available.
-    pub(super) fn build(&mut self, head: usize, supply: &mut Supply<'_>) -> Option<Batch> {
+    pub(super) fn build(&mut self, head: usize, supply: &mut BatchResources<'_>) -> Option<Batch> {
         let (open, rows) = self.room(head, supply)?;
         let columns = data_columns(open.members);
-        let is_beside_hosts = head == CLEANING && self.next_number <= self.last_of_hosts + LATELY_BATCHES;
+        let is_beside_hosts = head == CLEANING && self.next_number <= self.last_foreground + RECENT_BATCHES;
         let rows =
-            if is_beside_hosts { rows.min(BESIDE_HOSTS_BLOCKS.div_ceil(columns) as u32) } else { rows };
-        let mut load = Load::default();
+            if is_beside_hosts { rows.min(CONCURRENT_MOVE_BLOCKS.div_ceil(columns) as u32) } else { rows };
+        let mut load = BatchContents::default();
         load.take(&mut self.queues[head], rows as usize, columns, |_| true);
         if head == FOREGROUND && !load.items.is_empty() {
             let rows = height(load.items.len(), load.payloads, columns);
-            load.take(&mut self.queues[CLEANING], rows, columns, lies_alone);
+            load.take(&mut self.queues[CLEANING], rows, columns, is_isolated_move);
         }
-        let Load { items, trackers, .. } = load;
+        let BatchContents { items, trackers, .. } = load;
         let (entries, payloads, new_blocks) = split_items(items);
         let records = record_payloads(&entries, &payloads);
         let format = entries.iter().map(|entry| entry.content.format()).max().unwrap_or(LEAST_FORMAT);
@@ -337,7 +337,7 @@ impl Log {
         let items = place_items(header, new_blocks, records);
         self.in_flight.push_back(InFlight { number, written: false, items, trackers, head });
         if head == FOREGROUND {
-            self.last_of_hosts = number;
+            self.last_foreground = number;
         }
         self.next_number += 1;
         self.previous = checksum;
@@ -350,7 +350,7 @@ impl Log {
 
     /// The segment that `head` writes to next, and the rows available for a batch. If the current segment is full or
     /// includes a failed disk, seals it and opens the next.
-    fn room(&mut self, head: usize, supply: &mut Supply<'_>) -> Option<(OpenSegment, u32)> {
+    fn room(&mut self, head: usize, supply: &mut BatchResources<'_>) -> Option<(OpenSegment, u32)> {
         loop {
             self.name_next(head, supply);
             let next_is_named = self.heads[head].next.is_some();
@@ -382,7 +382,7 @@ impl Log {
     }
 
     /// Allocates the next segment of `head` if it has none yet.
-    fn name_next(&mut self, head: usize, supply: &mut Supply<'_>) {
+    fn name_next(&mut self, head: usize, supply: &mut BatchResources<'_>) {
         if self.heads[head].next.is_none() && supply.segments.free_count() > supply.keep_free[head] {
             self.heads[head].next = supply.segments.take(SegmentState::Open, supply.members);
             self.heads[head].next_is_recorded = false;
@@ -400,14 +400,14 @@ impl Log {
 
 /// The contents of a batch that is being built.
 #[derive(Default)]
-struct Load {
+struct BatchContents {
     items: Vec<Item>,
     /// How many of them have a payload.
     payloads: usize,
     trackers: Vec<Rc<Tracker>>,
 }
 
-impl Load {
+impl BatchContents {
     /// Takes queued records while the batch fits in `rows` rows, and while `may_go` accepts the remaining records of
     /// the first append.
     fn take(
@@ -445,7 +445,7 @@ impl Load {
 
 /// Whether the first move is neither the last one nor followed by the adjacent block. Adjacent blocks must stay
 /// together.
-fn lies_alone(moves: &VecDeque<Item>) -> bool {
+fn is_isolated_move(moves: &VecDeque<Item>) -> bool {
     let name = |index: usize| moves.get(index).map(|item| (item.entry.volume, item.entry.address));
     matches!((name(0), name(1)), (Some((volume, address)), Some(next)) if next != (volume, address.offset(1)))
 }
@@ -510,9 +510,9 @@ struct ZeroBlock([u8; BLOCK_SIZE]);
 const OVERLAP_BLOCKS: usize = 64;
 /// Maximum blocks, including the header, in a batch of moves while hosts write. Batches settle in order, so host
 /// batches wait behind it.
-const BESIDE_HOSTS_BLOCKS: usize = 96;
+const CONCURRENT_MOVE_BLOCKS: usize = 96;
 /// Hosts count as writing if one of this many latest batches was a foreground batch.
-const LATELY_BATCHES: u64 = 4;
+const RECENT_BATCHES: u64 = 4;
 
 #[cfg(test)]
 mod tests {
@@ -531,13 +531,13 @@ mod tests {
     }
 
     #[test]
-    fn moves_fill_a_row_but_for_neighbours_and_the_last_one() {
+    fn moves_fill_a_row_except_adjacent_ones_and_the_last() {
         for (moves, taken) in
             [(&[10, 20, 30, 40, 50][..], 3), (&[10, 20, 21, 40], 1), (&[10, 20], 1), (&[10], 0)]
         {
-            let (mut load, (mut moves, mut done)) = (Load::default(), waiting(moves));
+            let (mut load, (mut moves, mut done)) = (BatchContents::default(), waiting(moves));
             load.take(&mut waiting(&[1]).0, 100, 5, |_| true);
-            load.take(&mut moves, height(1, 1, 5), 5, lies_alone);
+            load.take(&mut moves, height(1, 1, 5), 5, is_isolated_move);
             assert_eq!(load.items.len(), 1 + taken);
             load.trackers.iter().for_each(|tracker| tracker.part_settled());
             assert_eq!(done.try_recv(), Ok(None), "the others are still to be moved");
@@ -547,8 +547,8 @@ mod tests {
     /// A rebuild sends an empty append to make the cleaner's head leave its segment.
     #[test]
     fn an_empty_append_waits_for_a_batch_of_its_own_head() {
-        let (mut load, (mut moves, _done)) = (Load::default(), waiting(&[]));
-        load.take(&mut moves, 100, 5, lies_alone);
+        let (mut load, (mut moves, _done)) = (BatchContents::default(), waiting(&[]));
+        load.take(&mut moves, 100, 5, is_isolated_move);
         assert_eq!((moves.len(), load.trackers.len()), (1, 0));
         load.take(&mut moves, 100, 5, |_| true);
         assert_eq!((moves.len(), load.trackers.len()), (0, 1));

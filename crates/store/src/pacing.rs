@@ -3,7 +3,7 @@
 //! Cleaned segments are freed by a checkpoint, which costs the same for one segment as for a thousand: it writes the
 //! whole in-memory map, or an SSTable and the segment table. If hosts took every free segment, fewer and fewer would be
 //! cleaned between checkpoints, until checkpoints dominated all writes. Some segments are therefore kept in reserve
-//! ([`segments_in_hand`]). While the reserve is short, hosts may write only part of what each round of cleaning gains.
+//! ([`reserve_segments`]). While the reserve is short, hosts may write only part of what each round of cleaning gains.
 //!
 //! Guarantees: hosts are throttled only during a cleaning round or its checkpoint, and by each for at most
 //! [`LONGEST_HOLD`].
@@ -40,7 +40,7 @@ impl Pacing {
 }
 
 /// For a pool of `segments` segments, how many should be free or cleaned beyond the level at which hosts must stop.
-pub(super) fn segments_in_hand(segments: usize) -> usize {
+pub(super) fn reserve_segments(segments: usize) -> usize {
     1 + segments / 128
 }
 

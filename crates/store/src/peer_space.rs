@@ -6,7 +6,7 @@
 //!
 //! A report may predate the latest writes. Subtracting everything allocated here since the report before it gives a
 //! lower bound on the peer's free space. An append that fits the reported figure but not that bound waits for newer
-//! reports ([`Store::know_peer_room`]), so no write is refused on an outdated figure. Without a report, the peer's pool
+//! reports ([`Store::await_peer_space`]), so no write is refused on an outdated figure. Without a report, the peer's pool
 //! imposes no limit.
 
 use std::cell::{Cell, RefCell};
@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::future::select;
 
 use super::Store;
-use super::space::Takes;
+use super::space::SpaceVerdict;
 use gemel_base::runtime::Instant;
 use gemel_base::signal::Signal;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
@@ -26,13 +26,13 @@ use gemel_store_api::space::Room;
 /// The known state of the peer's pool.
 #[derive(Default)]
 pub(super) struct PeerSpace {
-    told: Cell<Option<Room>>,
+    last_report: Cell<Option<Room>>,
     /// Blocks allocated here for mirrored volumes: since the last report, and between the two last reports.
     taken: [Cell<u64>; 2],
     /// The volumes that are in sync on both nodes.
     volumes: RefCell<BTreeSet<VolumeId>>,
     /// Notified when a report arrives.
-    news: Signal,
+    report_arrived: Signal,
     /// When a full compaction was last requested for the peer's benefit.
     merged_at: Cell<Option<Instant>>,
 }
@@ -41,9 +41,9 @@ impl Store {
     /// Records the peer's report of its free space; `None` while it sends no reports.
     pub fn set_peer_room(&self, room: Option<Room>) {
         let peer = &self.shared().space.peer;
-        peer.told.set(room);
+        peer.last_report.set(room);
         peer.taken[1].set(peer.taken[0].take());
-        peer.news.notify();
+        peer.report_arrived.notify();
     }
 
     /// Sets whether the peer's replica of a volume is in sync and receives its writes.
@@ -66,7 +66,7 @@ impl Store {
             free_bytes: shared.free_blocks(&contents) * BLOCK_SIZE as u64,
         };
         let (now, merged_at) = (shared.runtime.now(), &shared.space.peer.merged_at);
-        if room.is_nearly_full() && merged_at.get().is_none_or(|at| now.since(at) >= BETWEEN_MERGES) {
+        if room.is_nearly_full() && merged_at.get().is_none_or(|at| now.since(at) >= MERGE_INTERVAL) {
             // The peer refuses host writes based on this figure, which may still include overwritten blocks.
             merged_at.set(Some(now));
             shared.want_full_merge(&contents);
@@ -76,31 +76,31 @@ impl Store {
 
     /// Waits, for a bounded time, while only newer reports can tell whether the peer has space for these writes. An
     /// append that follows without yielding sees the same state.
-    pub(super) async fn know_peer_room(&self, volume: VolumeId, writes: &[BlockWrite]) {
+    pub(super) async fn await_peer_space(&self, volume: VolumeId, writes: &[BlockWrite]) {
         let shared = self.shared();
         let began = shared.runtime.now();
         while shared.space.peer.is_known(volume)
-            && self.takes_new(volume, writes) == Takes::Unknown
-            && shared.runtime.now().since(began) < LONGEST_DOUBT
+            && self.takes_new(volume, writes) == SpaceVerdict::Unknown
+            && shared.runtime.now().since(began) < MAX_REPORT_WAIT
         {
-            let news = shared.space.peer.news.wait();
-            select(news, shared.runtime.sleep(LONGEST_SILENCE)).await;
+            let report_arrived = shared.space.peer.report_arrived.wait();
+            select(report_arrived, shared.runtime.sleep(REPORT_POLL_INTERVAL)).await;
         }
     }
 
     /// Whether there is enough space for those of the writes that allocate.
-    fn takes_new(&self, volume: VolumeId, writes: &[BlockWrite]) -> Takes {
+    fn takes_new(&self, volume: VolumeId, writes: &[BlockWrite]) -> SpaceVerdict {
         let new: u64 =
             self.unknown_space(volume, writes).iter().map(|blocks| blocks.end - blocks.start).sum();
         let shared = self.shared();
-        if new == 0 { Takes::Yes } else { shared.answer(&shared.contents.borrow(), volume, new) }
+        if new == 0 { SpaceVerdict::Yes } else { shared.answer(&shared.contents.borrow(), volume, new) }
     }
 }
 
 impl PeerSpace {
     /// The peer's last report, if it applies to `volume`.
     pub(super) fn room_for(&self, volume: VolumeId) -> Option<Room> {
-        self.told.get().filter(|_| self.volumes.borrow().contains(&volume))
+        self.last_report.get().filter(|_| self.volumes.borrow().contains(&volume))
     }
 
     fn is_known(&self, volume: VolumeId) -> bool {
@@ -123,8 +123,8 @@ impl PeerSpace {
 }
 
 /// Minimum interval between full compactions for the peer's benefit.
-const BETWEEN_MERGES: Duration = Duration::from_secs(600);
+const MERGE_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum time that an append waits for reports. Several arrive in that time.
-const LONGEST_DOUBT: Duration = Duration::from_secs(2);
+const MAX_REPORT_WAIT: Duration = Duration::from_secs(2);
 /// After this long without a report, the check is repeated anyway.
-const LONGEST_SILENCE: Duration = Duration::from_secs(1);
+const REPORT_POLL_INTERVAL: Duration = Duration::from_secs(1);

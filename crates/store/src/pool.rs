@@ -26,10 +26,10 @@ use super::log::{FOREGROUND, Item, Log, Pending, Tracker};
 use super::map::Map;
 use super::map::lsm::TreeUsage;
 use super::recovery::{self, RecoveryError, RecoveryReport};
-use super::root::{LogPosition, MAX_JOINTS};
+use super::root::{LogPosition, MAX_RECOVERY_BOUNDARIES};
 use super::segments::{Segment, SegmentState, SegmentTable};
 use super::shared::{Shared, Statistics, StoreOptions, VolumeState, add};
-use super::sharing::{self, Found, Sharing};
+use super::sharing::{self, PinnedBlocks, Sharing};
 use super::{checkpoint, cleaner, compaction, rebuild, writer};
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, Prepared, SharedBlocks, StoreError,
@@ -88,7 +88,7 @@ impl Store {
         let (report, mut root) = (recovered.report, recovered.root);
         let log =
             Log::new((array.pool(), array.log_key()), &recovered.position, &recovered.contents.segments);
-        let must_checkpoint = root.joints.len() >= MAX_JOINTS;
+        let must_checkpoint = root.joints.len() >= MAX_RECOVERY_BOUNDARIES;
         let replayed_blocks = root.replay.map_or(0, |start| {
             blocks_between(&recovered.contents.segments, &array.geometry(), &start, &recovered.position)
         });
@@ -119,8 +119,8 @@ impl Store {
             stopped: Cell::new(false),
             stalled: Default::default(),
             reported_stuck: Cell::new(false),
-            segments_for_order: Cell::new(0),
-            kept_for_order: Cell::new(0),
+            defragment_target: Cell::new(0),
+            defragment_reserve: Cell::new(0),
             pacing: Default::default(),
             is_narrow: Cell::new(false),
             last_checkpoint: Cell::new(checkpoint_segments),
@@ -144,7 +144,7 @@ impl Store {
             shared.array.commit(root.encode()).await.map_err(|_| RecoveryError::Offline)?;
         }
         let (noting, given_up) = (shared.clone(), recovered.given_up);
-        shared.runtime.spawn(Box::pin(async move { rebuild::note_given_up(&noting, &given_up).await }));
+        shared.runtime.spawn(Box::pin(async move { rebuild::note_lost_blocks(&noting, &given_up).await }));
         writer::start(&shared);
         cleaner::start(&shared);
         compaction::start(&shared);
@@ -322,7 +322,7 @@ impl Store {
     fn submit_holding(
         &self,
         items: Vec<Item>,
-        shared: Vec<Rc<Found>>,
+        shared: Vec<Rc<PinnedBlocks>>,
     ) -> impl Future<Output = Result<(), StoreError>> + use<> {
         let (tracker, done) = Tracker::new();
         tracker.hold(shared);
@@ -349,7 +349,7 @@ impl Store {
     /// Looks up which blocks are already allocated, if that may decide whether there is enough space.
     async fn learn_space(&self, volume: VolumeId, writes: &[BlockWrite]) {
         // Loading one region may evict another.
-        for _ in 0..LEARNED_AT_MOST {
+        for _ in 0..MAX_SPACE_LOOKUPS {
             let unknown = self.unknown_space(volume, writes);
             if unknown.is_empty() {
                 return;
@@ -400,7 +400,7 @@ impl Store {
         volume: VolumeId,
         version: Version,
         writes: Vec<BlockWrite>,
-    ) -> Result<(Vec<Item>, Vec<Rc<Found>>), StoreError> {
+    ) -> Result<(Vec<Item>, Vec<Rc<PinnedBlocks>>), StoreError> {
         let mut contents = self.shared.contents.borrow_mut();
         let contents = &mut *contents;
         if let [BlockWrite::SnapshotDropped { snapshot }] = writes[..]
@@ -447,7 +447,7 @@ impl Store {
                 BlockWrite::Shared { address, blocks } => {
                     let found = self.shared.sharing.found(&blocks);
                     let found = found.ok_or(StoreError::NotShared(blocks.source))?;
-                    for (entry, payload) in found.statements(volume, address, version) {
+                    for (entry, payload) in found.log_entries(volume, address, version) {
                         let mut of_entry = 0;
                         if let Content::Shared { blocks, .. } = entry.content {
                             let blocks = entry.address.0..entry.address.0 + u64::from(blocks);
@@ -518,7 +518,7 @@ impl BlockStore for Store {
             _ => Prepared::NOTHING,
         };
         // This comes last, because other appends draw on the same free space.
-        self.know_peer_room(volume, writes).await;
+        self.await_peer_space(volume, writes).await;
         prepared
     }
 
@@ -595,4 +595,4 @@ pub(super) fn aligned(shared: &Shared, data: Bytes) -> Bytes {
 /// The recovery cost of one record, as an equivalent in log bytes.
 const RECORD_COST_BYTES: u64 = 64 << 10;
 /// Maximum rounds of lookups to find out which blocks of an append are allocated.
-const LEARNED_AT_MOST: usize = 3;
+const MAX_SPACE_LOOKUPS: usize = 3;

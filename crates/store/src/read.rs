@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, MemberSet, Place, SegmentIndex};
+use gemel_array::{Array, Location, MemberSet, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -30,7 +30,7 @@ pub(super) async fn read(
     }
     let runs = plan(shared, volume, at, address, count).await?;
     // Pin the segments right after the lookup, without yielding, so that none is reused during the read.
-    let held: Vec<Held> = runs.iter().filter_map(|run| Held::of(shared, run)).collect();
+    let held: Vec<SegmentPin> = runs.iter().filter_map(|run| SegmentPin::of(shared, run)).collect();
     add(&shared.statistics.read_blocks, count);
     let pieces = match runs.as_slice() {
         [run] => vec![read_run(shared, volume, run).await],
@@ -124,10 +124,10 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
     Ok(blocks)
 }
 
-fn report_lost(shared: &Shared, volume: VolumeId, address: BlockAddress, place: Place) -> StoreError {
+fn report_lost(shared: &Shared, volume: VolumeId, address: BlockAddress, place: Location) -> StoreError {
     add(&shared.statistics.lost_blocks, 1);
     let lost = shared.statistics.lost_blocks.get();
-    if lost > LOST_TOLD_SINGLY && !lost.is_power_of_two() {
+    if lost > MAX_LOST_BLOCK_EVENTS && !lost.is_power_of_two() {
         return StoreError::Medium { volume, address };
     }
     (shared.events)(Event {
@@ -144,7 +144,7 @@ fn report_lost(shared: &Shared, volume: VolumeId, address: BlockAddress, place: 
 pub(super) async fn read_verified(
     array: &Array,
     members: MemberSet,
-    place: Place,
+    place: Location,
     checksum: Crc32,
 ) -> Option<Bytes> {
     let (segment, slot, row) = (place.segment(), place.slot(), place.row());
@@ -171,12 +171,12 @@ pub(super) async fn read_verified(
 }
 
 /// Pins a segment, so that it is not reused while it is read.
-pub(super) struct Held {
+pub(super) struct SegmentPin {
     shared: Rc<Shared>,
     segment: SegmentIndex,
 }
 
-impl Held {
+impl SegmentPin {
     fn of(shared: &Rc<Shared>, run: &Run) -> Option<Self> {
         let Source::Rows { place, .. } = run.source else { return None };
         (!mutant::is(Mutant::ReleaseUnderReaders)).then(|| Self::segment(shared, place.segment()))
@@ -189,7 +189,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for SegmentPin {
     fn drop(&mut self) {
         let mut contents = self.shared.contents.borrow_mut();
         let info = contents.segments.get_mut(self.segment);
@@ -201,4 +201,4 @@ impl Drop for Held {
 }
 
 /// This many lost blocks are reported individually. After that, only each doubling of the count is reported.
-const LOST_TOLD_SINGLY: u64 = 16;
+const MAX_LOST_BLOCK_EVENTS: u64 = 16;

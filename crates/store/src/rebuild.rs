@@ -41,7 +41,7 @@ use gemel_store_api::pool::RebuildPriority;
 
 use super::batch::{BatchHeader, Content, Entry, HEADS};
 use super::checkpoint;
-use super::cleaner::PutOff;
+use super::cleaner::DeferredSegments;
 use super::image::SegmentImage;
 use super::log::{Pending, Tracker};
 use super::map::{Map, MapEntry, MapValue};
@@ -67,20 +67,20 @@ pub struct RebuildProgress {
 
 /// The state of the rebuild, and the blocks that are known to be damaged.
 #[derive(Default)]
-pub(super) struct Healing {
+pub(super) struct RepairState {
     priority: Cell<RebuildPriority>,
     run: Cell<Option<Run>>,
     /// Blocks found to be unrecoverable from parity, to be fetched from the peer.
     pub(super) damaged: RefCell<BTreeSet<(VolumeId, BlockAddress)>>,
     /// Segments that the cleaner has deferred.
-    pub(super) put_off: PutOff,
+    pub(super) deferred: DeferredSegments,
     /// Segments that the cleaner is cleaning.
     pub(super) cleaned: RefCell<Vec<SegmentIndex>>,
     /// The cleaner has verified that no segment of a multi-disk pool is on a single disk.
     pub(super) is_none_on_one_disk: Cell<bool>,
 }
 
-impl Healing {
+impl RepairState {
     /// Whether the cleaner is moving a segment's live blocks, and so may mark unreadable ones as lost.
     pub(super) fn is_cleaned(&self, segment: SegmentIndex) -> bool {
         self.cleaned.borrow().contains(&segment)
@@ -546,7 +546,7 @@ pub(super) async fn is_live(
     volume: VolumeId,
     address: BlockAddress,
     version: Version,
-    place: gemel_array::Place,
+    place: gemel_array::Location,
 ) -> bool {
     let lookup = shared.contents.borrow().map.look_up_version(volume, address, version);
     let live = lookup.await.ok().flatten();
@@ -565,7 +565,7 @@ pub(super) fn note_damaged(shared: &Shared, blocks: impl IntoIterator<Item = (Vo
 
 /// Queues the blocks that the log marks as lost and that have not been restored. A crash may have occurred before they
 /// were fetched from the peer.
-pub(super) async fn note_given_up(shared: &Shared, entries: &[Entry]) {
+pub(super) async fn note_lost_blocks(shared: &Shared, entries: &[Entry]) {
     for entry in entries.iter().filter(|entry| entry.content == Content::Lost) {
         let lookup = shared.contents.borrow().map.look_up_version(entry.volume, entry.address, entry.version);
         if matches!(lookup.await, Ok(Some(MapEntry { value: MapValue::Lost, .. }))) {

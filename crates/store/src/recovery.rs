@@ -96,7 +96,7 @@ pub(super) struct Recovered {
 
 /// Recovers the contents of the pool on `array`. Nothing of the new incarnation is durable yet.
 pub(super) async fn recover(array: &Array, options: &StoreOptions) -> Result<Recovered, RecoveryError> {
-    let mut recovered = recover_as_it_is(array, options).await?;
+    let mut recovered = recover_contents(array, options).await?;
     let contents = &mut recovered.contents;
     if keeps_tree(array, options) {
         contents.grow_tree(PoolTables::new(array.clone()), tree_options(array, options));
@@ -124,7 +124,7 @@ fn tree_options(array: &Array, options: &StoreOptions) -> TreeOptions {
     TreeOptions { table_blocks, ..options.tree.clone() }
 }
 
-async fn recover_as_it_is(array: &Array, options: &StoreOptions) -> Result<Recovered, RecoveryError> {
+async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recovered, RecoveryError> {
     let within = |root: &Root| root.is_within(&array.geometry());
     let root = Root::decode(&array.root()).filter(within).ok_or(RecoveryError::Root)?;
     let mut contents = match &root.checkpoint {
@@ -136,7 +136,7 @@ async fn recover_as_it_is(array: &Array, options: &StoreOptions) -> Result<Recov
                     checkpoint::load(array, reference, &tables, &tree_options(array, options)).await;
                 match loading {
                     Ok(contents) => break contents,
-                    Err(LoadError::Damaged { .. }) => refuse_silence(array).await?,
+                    Err(LoadError::Damaged { .. }) => check_disks_readable(array).await?,
                     Err(LoadError::Offline) => return Err(RecoveryError::Offline),
                 }
                 rereads += 1;
@@ -154,7 +154,7 @@ async fn recover_as_it_is(array: &Array, options: &StoreOptions) -> Result<Recov
     let mut walk = Walk::new(array, start, &root.joints);
     walk.observe_heads(&mut contents.segments, &start);
     walk.follow(&mut contents.segments).await?;
-    let (kept, report) = walk.keep_whole().await?;
+    let (kept, report) = walk.keep_complete_batches().await?;
     walk.images.clear();
     let mut given_up = Vec::new();
     for header in walk.headers.drain(..).take(kept) {
@@ -196,7 +196,7 @@ fn finish(contents: &mut Contents, position: &LogPosition) -> Result<(), Recover
     if !mutant::is(Mutant::DiscardedBatchCounts) {
         contents.segments.end_at(position.last_number);
     }
-    contents.give_up_unshown();
+    contents.release_unshown();
     match &contents.map {
         StoreMap::Tree(_) => contents.segments.end_replay(),
         StoreMap::Memory(map) => {
@@ -270,7 +270,7 @@ impl<'a> Walk<'a> {
                 self.positions[behind] = *joint;
             }
             let Some((header, checksum)) = self.next_header().await? else {
-                if self.may_see_more().await? {
+                if self.should_reread().await? {
                     continue;
                 }
                 break;
@@ -327,13 +327,13 @@ impl<'a> Walk<'a> {
     }
 
     /// Whether to search for the next header again, because the segments that may hold it had read errors.
-    async fn may_see_more(&mut self) -> Result<bool, RecoveryError> {
+    async fn should_reread(&mut self) -> Result<bool, RecoveryError> {
         let image_count = self.images.len();
         self.images.retain(|(_, image)| !image.is_partial());
         if self.images.len() == image_count {
             return Ok(false);
         }
-        refuse_silence(self.array).await?;
+        check_disks_readable(self.array).await?;
         self.rereads += 1;
         Ok(self.rereads <= MOST_REREADS)
     }
@@ -363,7 +363,7 @@ impl<'a> Walk<'a> {
             };
             let tops = segments.iter().filter(|(_, info)| may_be(info));
             let tops = tops.map(|(segment, _)| first_header(self.array, segment));
-            let mut tops = stream::iter(tops).buffered(TOPS_AT_A_TIME);
+            let mut tops = stream::iter(tops).buffered(CONCURRENT_HEADER_READS);
             while let Some(first) = tops.next().await {
                 named.extend(first.map_err(offline)?.filter(is_beyond).map(|header| header.place));
             }
@@ -404,15 +404,15 @@ impl<'a> Walk<'a> {
 
     /// Decides how many batches of the chain to keep: all proven ones, and the complete ones that follow. Repairs them
     /// where necessary.
-    async fn keep_whole(&mut self) -> Result<(usize, RecoveryReport), RecoveryError> {
+    async fn keep_complete_batches(&mut self) -> Result<(usize, RecoveryReport), RecoveryError> {
         let mut report = RecoveryReport::default();
         let mut kept = self.headers.iter().take_while(|header| header.number <= self.proven).count();
         for index in self.damaged.iter().filter(|index| **index < kept) {
             // Blocks that cannot be reconstructed are reported when they are read.
-            make_whole(self.array, &self.headers[*index]).await?;
+            repair_batch(self.array, &self.headers[*index]).await?;
         }
         while let Some(header) = self.headers.get(kept) {
-            if !is_made_whole(self.array, header).await? && !mutant::is(Mutant::ReplayPastBrokenBatch) {
+            if !try_repair_batch(self.array, header).await? && !mutant::is(Mutant::ReplayPastBrokenBatch) {
                 break;
             }
             report.kept_unproven += 1;
@@ -459,11 +459,11 @@ fn advance(position: &LogPosition, header: &BatchHeader, checksum: Crc32) -> Log
 
 /// Whether every block of the batch can be verified or reconstructed. If so, the batch is repaired to full redundancy,
 /// and the caller flushes.
-async fn is_made_whole(array: &Array, header: &BatchHeader) -> Result<bool, RecoveryError> {
+async fn try_repair_batch(array: &Array, header: &BatchHeader) -> Result<bool, RecoveryError> {
     for _ in 0..=MOST_REREADS {
-        match make_whole(array, header).await? {
+        match repair_batch(array, header).await? {
             Some(is_whole) => return Ok(is_whole),
-            None => refuse_silence(array).await?,
+            None => check_disks_readable(array).await?,
         }
     }
     Ok(false)
@@ -471,7 +471,7 @@ async fn is_made_whole(array: &Array, header: &BatchHeader) -> Result<bool, Reco
 
 /// Rewrites the missing or corrupt parts of a batch if all its blocks can be verified or reconstructed, and returns
 /// whether they can. Returns `None` if they cannot, but a disk that is present had a read error.
-async fn make_whole(array: &Array, header: &BatchHeader) -> Result<Option<bool>, RecoveryError> {
+async fn repair_batch(array: &Array, header: &BatchHeader) -> Result<Option<bool>, RecoveryError> {
     let (segment, row, height) = (header.place.segment, header.first_row, header.height);
     let read = |slot| async move { (slot, array.read_rows(segment, slot, row, height).await.ok()) };
     let raw: Vec<(Slot, Option<AlignedBuf>)> = join_all(header.members.iter().map(read)).await;
@@ -489,7 +489,7 @@ async fn make_whole(array: &Array, header: &BatchHeader) -> Result<Option<bool>,
         }
         Some(sum)
     };
-    let Some(columns) = whole_columns(header, block, rebuilt) else {
+    let Some(columns) = verified_columns(header, block, rebuilt) else {
         let is_given = |(slot, found): &(Slot, Option<_>)| found.is_some() || !array.live().contains(*slot);
         return Ok(raw.iter().all(is_given).then_some(false));
     };
@@ -503,7 +503,7 @@ async fn make_whole(array: &Array, header: &BatchHeader) -> Result<Option<bool>,
 }
 
 /// The data columns, verified block by block; `None` if a block is unrecoverable.
-fn whole_columns<'b>(
+fn verified_columns<'b>(
     header: &BatchHeader,
     block: impl Fn(Slot, usize) -> Option<&'b [u8]>,
     rebuilt: impl Fn(Slot, usize) -> Option<Vec<u8>>,
@@ -561,7 +561,7 @@ async fn apply(array: &Array, contents: &mut Contents, header: &BatchHeader) -> 
             let lost = RecoveryError::AcknowledgedBatchLost { number: header.number };
             payload = super::read::read_verified(array, header.members, place, checksum).await;
             if payload.is_none() {
-                refuse_silence(array).await?;
+                check_disks_readable(array).await?;
                 payload = super::read::read_verified(array, header.members, place, checksum).await;
             }
             // Without its record, only the copy's blocks are lost, and the peer may repair them. Everything else stays
@@ -585,7 +585,7 @@ async fn apply(array: &Array, contents: &mut Contents, header: &BatchHeader) -> 
 }
 
 /// Fails if the disks are completely unreadable. Call it before treating unreadable data as lost.
-async fn refuse_silence(array: &Array) -> Result<(), RecoveryError> {
+async fn check_disks_readable(array: &Array) -> Result<(), RecoveryError> {
     match array.is_silent().await {
         _ if array.is_offline() => Err(RecoveryError::Offline),
         true => Err(RecoveryError::Silent),
@@ -600,4 +600,4 @@ fn offline(_: ArrayError) -> RecoveryError {
 /// Maximum retries after a read error on otherwise readable disks.
 const MOST_REREADS: u32 = 3;
 /// The number of segments whose first headers are read concurrently.
-const TOPS_AT_A_TIME: usize = 32;
+const CONCURRENT_HEADER_READS: usize = 32;

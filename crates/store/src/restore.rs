@@ -22,7 +22,7 @@ use gemel_store_api::StoreError;
 
 impl Store {
     /// Implements [`SnapshotStore::restore`](gemel_store_api::SnapshotStore::restore).
-    pub(super) async fn put_back(
+    pub(super) async fn restore_block(
         &self,
         volume: VolumeId,
         at: Version,

@@ -15,7 +15,7 @@ pub struct Root {
     /// Where replay begins; `None` before the pool was first opened.
     pub replay: Option<LogPosition>,
     /// The boundaries of the recoveries since the checkpoint, oldest first.
-    pub joints: Vec<Joint>,
+    pub joints: Vec<RecoveryBoundary>,
 }
 
 /// Where a checkpoint begins.
@@ -64,10 +64,10 @@ pub struct HeadPosition {
 
 /// A recovery boundary: the position at which a recovery continued the chain. Anything that the earlier incarnation
 /// wrote after it was discarded and never reappears.
-pub type Joint = LogPosition;
+pub type RecoveryBoundary = LogPosition;
 
 /// Maximum number of recovery boundaries. Beyond it, a recovery must write a checkpoint.
-pub const MAX_JOINTS: usize = 16;
+pub const MAX_RECOVERY_BOUNDARIES: usize = 16;
 
 impl Root {
     /// Encodes the root.
@@ -117,7 +117,7 @@ impl Root {
             root.replay = Some(read_position(reader)?);
         }
         let joints = usize::from(reader.u16()?);
-        if joints > MAX_JOINTS {
+        if joints > MAX_RECOVERY_BOUNDARIES {
             return Ok(None);
         }
         for _ in 0..joints {
@@ -153,7 +153,8 @@ fn read_position(reader: &mut Reader<'_>) -> Result<LogPosition, CutShort> {
 const VERSION: u32 = 1;
 const POSITION_BYTES: usize = 8 + 8 + 4 + HEADS * 28;
 const _: () = assert!(
-    4 + 1 + 28 + 1 + POSITION_BYTES * (MAX_JOINTS + 1) + 2 <= gemel_array::superblock::MAX_ROOT_BYTES
+    4 + 1 + 28 + 1 + POSITION_BYTES * (MAX_RECOVERY_BOUNDARIES + 1) + 2
+        <= gemel_array::superblock::MAX_ROOT_BYTES
 );
 
 #[cfg(test)]
@@ -167,8 +168,11 @@ mod tests {
         let heads = [HeadPosition { current: at(1, 5), row: 7, next: at(2, 6) }, HeadPosition::default()];
         let position = LogPosition { incarnation: 3, last_number: 99, last_checksum: Crc32(1), heads };
         let checkpoint = CheckpointReference { identity: 4, first: at(9, 8).unwrap(), batches: 12 };
-        let root =
-            Root { checkpoint: Some(checkpoint), replay: Some(position), joints: vec![position; MAX_JOINTS] };
+        let root = Root {
+            checkpoint: Some(checkpoint),
+            replay: Some(position),
+            joints: vec![position; MAX_RECOVERY_BOUNDARIES],
+        };
         assert_eq!(Root::decode(&root.encode()), Some(root.clone()));
         assert_eq!(Root::decode(&[]), Some(Root::default()));
         assert_eq!(Root::decode(&root.encode()[..40]), None);

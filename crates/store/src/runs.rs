@@ -1,6 +1,6 @@
 //! Coalesces the results of a map lookup into runs that each take one operation, for reads and copies.
 
-use gemel_array::Place;
+use gemel_array::Location;
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 
@@ -18,7 +18,7 @@ pub(super) enum Source {
     Lost,
     /// Consecutive rows of one column, and the blocks' own checksums.
     Rows {
-        place: Place,
+        place: Location,
         checksums: Vec<Crc32>,
     },
 }
@@ -78,7 +78,7 @@ impl Runs {
 
     /// Extends the last run with the blocks that continue it, and starts new runs for the rest.
     #[inline]
-    fn push_rows(&mut self, block: BlockAddress, place: Place, all: &[Crc32]) {
+    fn push_rows(&mut self, block: BlockAddress, place: Location, all: &[Crc32]) {
         let mut done = 0;
         if let Some(Run { count, source: Source::Rows { place: first, checksums }, .. }) = self.all.last_mut()
             && place == first.down(*count)
@@ -111,7 +111,7 @@ mod tests {
         for (sequence, row, count) in [(5, 0, 200), (9, 200, 600), (7, 900, 4)] {
             let extent = MapExtent {
                 version: Version { epoch: 1, sequence },
-                place: Place::of_row(SegmentIndex(1), Slot(2), row),
+                place: Location::of_row(SegmentIndex(1), Slot(2), row),
                 checksums: (0..count).map(Crc32).collect(),
             };
             whole.push_extent(next, volume, extent.clone());

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use gemel_array::geometry::StripeLayout;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{MemberSet, Place, SegmentIndex, Slot, parity};
+use gemel_array::{Location, MemberSet, SegmentIndex, Slot, parity};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, VolumeId};
@@ -22,8 +22,8 @@ use super::image::SegmentImage;
 use super::map::lsm::{TableId, is_intact};
 use super::map::{Map, MapValue};
 use super::pool::Store;
-use super::read::{Held, read_verified};
-use super::rebuild::{is_live, note_damaged, note_given_up};
+use super::read::{SegmentPin, read_verified};
+use super::rebuild::{is_live, note_damaged, note_lost_blocks};
 use super::segments::{Segment, SegmentState};
 use super::shared::{Shared, add};
 use super::sharing;
@@ -72,7 +72,7 @@ impl Store {
 }
 
 /// The state of one block of a row.
-enum Found {
+enum BlockState {
     Good(Bytes),
     Wrong,
     /// Its disk is missing or not yet rebuilt. This is not an error.
@@ -118,12 +118,12 @@ pub(super) async fn scrub_segment(
     for header in image.batches(&memberships, accept) {
         (last_batch, rows) = (header.number, rows + header.height);
         live_blocks += Batch::new(shared, &image, &header).scrub(&mut report, &mut lost).await;
-        note_given_up(shared, &header.entries).await;
-        if rows / ROWS_A_TURN > header.first_row / ROWS_A_TURN {
+        note_lost_blocks(shared, &header.entries).await;
+        if rows / ROWS_PER_SLICE > header.first_row / ROWS_PER_SLICE {
             shared.runtime.give_way().await;
         }
     }
-    for (volume, address, entry) in told(sharing::live_in(shared, index).await, &mut report)? {
+    for (volume, address, entry) in tolerate_map_damage(sharing::live_in(shared, index).await, &mut report)? {
         live_blocks += 1;
         if matches!(entry.value, MapValue::Data { place, .. } if lost.contains(&place)) {
             report.unrecoverable.push((volume, address));
@@ -138,7 +138,7 @@ pub(super) async fn scrub_segment(
     };
     if !is_checkpoint && is_missing {
         // Release the lock: scanning a large map takes longer than writes can go without a checkpoint.
-        let _held = Held::segment(shared, index);
+        let _held = SegmentPin::segment(shared, index);
         drop(no_release);
         scrub_by_map(shared, &image, index, &info, &mut report).await?;
     }
@@ -147,7 +147,10 @@ pub(super) async fn scrub_segment(
 
 /// The result of a map query. If part of the map is unrecoverable, counts one more error and returns nothing, so that
 /// the segment is not retried forever.
-fn told<T>(answer: Result<Vec<T>, StoreError>, report: &mut ScrubReport) -> Result<Vec<T>, StoreError> {
+fn tolerate_map_damage<T>(
+    answer: Result<Vec<T>, StoreError>,
+    report: &mut ScrubReport,
+) -> Result<Vec<T>, StoreError> {
     if matches!(answer, Err(StoreError::Medium { .. })) {
         report.found += 1;
         return Ok(Vec::new());
@@ -210,7 +213,7 @@ async fn scrub_by_map(
         last_batch != info.last_batch || shared.log.borrow().durable < last_batch
     };
     let inside = shared.contents.borrow().map.entries_in(index);
-    for (volume, address, live) in told(inside.await, report)? {
+    for (volume, address, live) in tolerate_map_damage(inside.await, report)? {
         let MapValue::Data { place, checksum } = live.value else { continue };
         let identity = gemel_base::units::BlockIdentity { volume, address, version: live.version };
         let plain = checksum.bind(&identity);
@@ -234,7 +237,7 @@ async fn scrub_by_map(
     Ok(())
 }
 
-async fn repair(shared: &Shared, report: &mut ScrubReport, place: Place, block: Bytes) {
+async fn repair(shared: &Shared, report: &mut ScrubReport, place: Location, block: Bytes) {
     report.found += 1;
     if shared.array.live().contains(place.slot()) {
         shared.array.note_read_error(place.slot());
@@ -265,7 +268,7 @@ impl<'a> Batch<'a> {
 
     /// Scrubs the batch, and adds unrecoverable locations to `lost`. With an in-memory map, returns how many of the
     /// header's blocks are live.
-    async fn scrub(&self, report: &mut ScrubReport, lost: &mut Vec<Place>) -> u32 {
+    async fn scrub(&self, report: &mut ScrubReport, lost: &mut Vec<Location>) -> u32 {
         let (layout, segment) = (self.header.layout(), self.header.place.segment);
         let rows = Rows { shared: self.shared, image: self.image, segment, layout };
         let height = self.header.height as usize;
@@ -306,19 +309,19 @@ impl Rows<'_> {
         row: u32,
         is_right: impl Fn(usize, &Bytes) -> bool,
         report: &mut ScrubReport,
-        lost: &mut Vec<Place>,
+        lost: &mut Vec<Location>,
     ) {
         let layout = self.layout;
-        let at = |slot: Slot| Place::of_row(self.segment, slot, row);
+        let at = |slot: Slot| Location::of_row(self.segment, slot, row);
         let columns = layout.data_columns();
-        let found: Vec<Found> = (0..columns)
+        let found: Vec<BlockState> = (0..columns)
             .map(|column| self.find(at(layout.data_slot(column)), |block| is_right(column, block)))
             .collect();
         report.checked_blocks += columns as u64;
         let bad: Vec<usize> =
-            (0..columns).filter(|column| !matches!(found[*column], Found::Good(_))).collect();
+            (0..columns).filter(|column| !matches!(found[*column], BlockState::Good(_))).collect();
         let good = found.iter().filter_map(|found| match found {
-            Found::Good(block) => Some(block),
+            BlockState::Good(block) => Some(block),
             _ => None,
         });
         let mut sum = AlignedBuf::zeroed(BLOCK_SIZE);
@@ -327,7 +330,7 @@ impl Rows<'_> {
             ([], None) => {}
             ([], Some(slot)) => {
                 report.checked_blocks += 1;
-                if matches!(self.find(at(slot), |block| *block == sum[..]), Found::Wrong) {
+                if matches!(self.find(at(slot), |block| *block == sum[..]), BlockState::Wrong) {
                     repair(self.shared, report, at(slot), sum.freeze()).await;
                 }
             }
@@ -341,7 +344,7 @@ impl Rows<'_> {
                 let is_right = parity.is_some()
                     && (is_right(*column, &sum) || mutant::is(Mutant::ScrubRepairsFromGarbage));
                 match (is_right, &found[*column]) {
-                    (true, Found::Wrong) => repair(self.shared, report, place, sum).await,
+                    (true, BlockState::Wrong) => repair(self.shared, report, place, sum).await,
                     (true, _) => {}
                     (false, _) => {
                         report.found += 1;
@@ -356,17 +359,17 @@ impl Rows<'_> {
         }
     }
 
-    fn find(&self, place: Place, is_right: impl Fn(&Bytes) -> bool) -> Found {
+    fn find(&self, place: Location, is_right: impl Fn(&Bytes) -> bool) -> BlockState {
         let array = &self.shared.array;
         match self.image.raw(place.slot(), place.row(), 1) {
-            Some(block) if is_right(&block) => Found::Good(block),
-            None if array.lacks_column(place.slot(), place.segment()) => Found::Absent,
+            Some(block) if is_right(&block) => BlockState::Good(block),
+            None if array.lacks_column(place.slot(), place.segment()) => BlockState::Absent,
             // A corrupt block on a retired disk is not copied to its replacement.
-            _ if array.has_predecessor(place.slot(), place.segment()) => Found::Absent,
-            _ => Found::Wrong,
+            _ if array.has_predecessor(place.slot(), place.segment()) => BlockState::Absent,
+            _ => BlockState::Wrong,
         }
     }
 }
 
 /// Rows scrubbed before yielding to host I/O.
-const ROWS_A_TURN: u32 = 128;
+const ROWS_PER_SLICE: u32 = 128;

@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 
-use gemel_array::{Geometry, MemberSet, Place, SegmentIndex};
+use gemel_array::{Geometry, Location, MemberSet, SegmentIndex};
 
 use super::batch::SegmentUse;
-use super::map::{References, SegmentUses};
+use super::map::{References, SegmentGenerations};
 use super::sharing::{SharedRange, Sharers};
 
 /// What a segment is used for.
@@ -77,7 +77,7 @@ pub struct SegmentTable {
     /// Whether live blocks are counted. Off during replay, when the map may reference segments that replay has not
     /// reached yet.
     counting: bool,
-    uses: SegmentUses,
+    uses: SegmentGenerations,
     /// The number of segments that hold SSTables.
     tables: usize,
     sharers: Sharers,
@@ -89,7 +89,7 @@ impl SegmentTable {
     pub fn new(geometry: &Geometry) -> Self {
         let segments = vec![Segment::FREE; geometry.segment_count as usize];
         let free = (0..geometry.segment_count).map(SegmentIndex).collect();
-        let uses = SegmentUses::default();
+        let uses = SegmentGenerations::default();
         let sharers = Sharers::default();
         Self { segments, free, next_generation: 1, counting: true, uses, tables: 0, sharers }
     }
@@ -98,7 +98,7 @@ impl SegmentTable {
     /// [`SegmentTable::recount`].
     #[must_use]
     pub fn restore(segments: Vec<Segment>, next_generation: u64) -> Self {
-        let uses = SegmentUses::default();
+        let uses = SegmentGenerations::default();
         let in_use = |(_, segment): &(u32, &Segment)| segment.state != SegmentState::Free;
         for (index, segment) in (0u32..).zip(&segments).filter(in_use) {
             uses.set(SegmentIndex(index), segment.generation);
@@ -120,13 +120,13 @@ impl SegmentTable {
     }
 
     /// Records that no block of `range` is stored in `segment` any more.
-    pub(super) fn share_no_more(&mut self, segment: SegmentIndex, range: &SharedRange) {
+    pub(super) fn unshare(&mut self, segment: SegmentIndex, range: &SharedRange) {
         self.sharers.remove(segment, range);
     }
 
     /// A live view of each segment's current generation.
     #[must_use]
-    pub(super) fn uses(&self) -> SegmentUses {
+    pub(super) fn uses(&self) -> SegmentGenerations {
         self.uses.clone()
     }
 
@@ -143,7 +143,7 @@ impl SegmentTable {
     /// Ends replay: counts all references, builds the free list, and maintains both from now on. Returns a referenced
     /// location whose segment is not in use, if there is one; the map is then corrupt.
     #[must_use]
-    pub fn recount(&mut self, references: impl Iterator<Item = Place>) -> Option<Place> {
+    pub fn recount(&mut self, references: impl Iterator<Item = Location>) -> Option<Location> {
         self.counting = true;
         self.segments.iter_mut().for_each(|segment| segment.live_blocks = 0);
         for place in references {
@@ -270,17 +270,17 @@ impl SegmentTable {
 }
 
 impl References for SegmentTable {
-    fn gained(&mut self, place: Place) {
+    fn gained(&mut self, place: Location) {
         self.gained_rows(place, 1);
     }
 
-    fn gained_rows(&mut self, first: Place, rows: u32) {
+    fn gained_rows(&mut self, first: Location, rows: u32) {
         if self.counting {
             self.get_mut(first.segment()).live_blocks += rows;
         }
     }
 
-    fn lost(&mut self, place: Place) {
+    fn lost(&mut self, place: Location) {
         if self.counting {
             let info = self.get_mut(place.segment());
             assert!(info.live_blocks > 0, "segment {:?} released more than it holds", place.segment());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, Geometry, MemberSet, Place, SegmentIndex, Slot};
+use gemel_array::{Array, Geometry, Location, MemberSet, SegmentIndex, Slot};
 use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
@@ -18,15 +18,15 @@ use gemel_store_api::pool::DEFAULT_MAP_MEMORY_BYTES;
 use super::batch::{Content, Entry, HEADS};
 use super::checkpoint::SHARER_BYTES;
 use super::compaction::Merges;
-use super::defragment::Quiet;
+use super::defragment::IdleThreshold;
 use super::log::{CLEANING, FOREGROUND, Log};
-use super::map::lsm::{TreeOptions, Turn};
-use super::map::{Covered, Map, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View};
+use super::map::lsm::{MergeStep, TreeOptions};
+use super::map::{HoleContext, Map, MapEntry, MapExtent, MapValue, MemoryMap, StoreMap, TreeMap, View};
 use super::root::Root;
 use super::segments::SegmentTable;
 use super::sharing::{self, SharedRange, Sharing};
 use super::snapshots::Snapshots;
-use super::tables::{PoolTables, TABLE_PLACE_BYTES};
+use super::tables::{PoolTables, TABLE_LOCATION_BYTES};
 
 /// The tunable settings of a store.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ pub struct StoreOptions {
     /// Whether to discard freed segments.
     pub discard: bool,
     /// When hosts count as idle enough for defragmentation; `None` disables it.
-    pub defragment: Option<Quiet>,
+    pub defragment: Option<IdleThreshold>,
     /// The version through which holes may be purged, for volumes without a call to [`super::Store::keep_holes_after`].
     /// Use the greatest version if no peer resyncs from this store, and the least if one may.
     pub forget_holes_through: Version,
@@ -113,9 +113,9 @@ pub(super) struct Shared {
     /// Whether stuck writes have been reported.
     pub(super) reported_stuck: Cell<bool>,
     /// Segments that the cleaner should free for defragmentation, beyond those that writes need.
-    pub(super) segments_for_order: Cell<usize>,
+    pub(super) defragment_target: Cell<usize>,
     /// Additional segments that hosts must leave free while defragmentation moves are in flight.
-    pub(super) kept_for_order: Cell<usize>,
+    pub(super) defragment_reserve: Cell<usize>,
     pub(super) pacing: super::pacing::Pacing,
     /// A disk has failed, and new segments are striped across the remaining disks only.
     pub(super) is_narrow: Cell<bool>,
@@ -130,7 +130,7 @@ pub(super) struct Shared {
     pub(super) statistics: Statistics,
     /// Copies that share blocks instead of moving data.
     pub(super) sharing: Sharing,
-    pub(super) healing: super::rebuild::Healing,
+    pub(super) healing: super::rebuild::RepairState,
     /// The volumes' quotas and reservations.
     pub(super) space: super::space::SpaceRules,
 }
@@ -225,7 +225,7 @@ impl Contents {
     pub(super) fn grow_tree(&mut self, tables: PoolTables, options: TreeOptions) {
         let StoreMap::Memory(map) = &self.map else { return };
         // Use large memtables: each SSTable takes whole segments, however little of them it fills.
-        let most = options.table_blocks as usize * ROWS_A_BLOCK;
+        let most = options.table_blocks as usize * ROWS_PER_BLOCK;
         let mut tree = TreeMap::new(tables, options, self.segments.uses());
         for (volume, state) in &self.volumes {
             tree.set_snapshots(*volume, state.snapshots.versions());
@@ -243,9 +243,9 @@ impl Contents {
     }
 
     /// Updates the live counts for the locations that a flush or merge released.
-    pub(super) fn apply_turn(&mut self, turn: &Turn) {
+    pub(super) fn apply_merge_step(&mut self, turn: &MergeStep) {
         if let StoreMap::Tree(tree) = &self.map {
-            tree.apply_turn(turn, &mut self.segments);
+            tree.apply_merge_step(turn, &mut self.segments);
         }
     }
 
@@ -255,7 +255,7 @@ impl Contents {
     pub(super) fn apply(
         &mut self,
         entry: &Entry,
-        place: Option<Place>,
+        place: Option<Location>,
         payload: Option<&Bytes>,
     ) -> Option<Entry> {
         let volume = entry.volume;
@@ -327,7 +327,7 @@ impl Contents {
         next.is_some_and(|next| next.volume == entry.volume && drops(next)) && self.drop_unswept(entry)
     }
 
-    /// The variant for replay, which ends with [`Self::give_up_unshown`]. An in-memory map is scanned once at that
+    /// The variant for replay, which ends with [`Self::release_unshown`]. An in-memory map is scanned once at that
     /// point, instead of once per record.
     pub(super) fn drop_in_replay(&mut self, entry: &Entry, next: Option<&Entry>) -> bool {
         match self.map {
@@ -377,7 +377,7 @@ impl Contents {
 
     /// Releases the versions that no snapshot shows, once all snapshots are known. A checkpoint may hold older versions
     /// whose snapshots were deleted while it was written.
-    pub(super) fn give_up_unshown(&mut self) {
+    pub(super) fn release_unshown(&mut self) {
         for (volume, state) in &mut self.volumes {
             state.is_unswept = false;
             let mut rest = Some(BlockAddress(0));
@@ -422,7 +422,7 @@ impl Contents {
         }
     }
 
-    fn apply_block(&mut self, entry: &Entry, place: Option<Place>) -> Option<Entry> {
+    fn apply_block(&mut self, entry: &Entry, place: Option<Location>) -> Option<Entry> {
         let (volume, address, version) = (entry.volume, entry.address, entry.version);
         let ancestors = match entry.content {
             Content::Hole { .. } => self.ancestors(volume),
@@ -446,7 +446,7 @@ impl Contents {
             (Content::Lost, _) => map.apply_move(volume, address, at(MapValue::Lost), segments),
             (Content::Unreadable, _) => map.apply(volume, address, at(MapValue::Lost), snapshots, segments),
             (Content::Hole { count }, _) => {
-                let covered = Covered { snapshots, ancestors: &ancestors };
+                let covered = HoleContext { snapshots, ancestors: &ancestors };
                 let (address, count) = map.apply_hole(volume, address, count, version, covered, segments)?;
                 return Some(Entry { address, content: Content::Hole { count }, ..entry.clone() });
             }
@@ -501,7 +501,7 @@ impl Shared {
         keep[FOREGROUND] = self.segments_to_grow(bytes, members, fewer) + tables + CLEANER_SEGMENTS;
         // The cleaner must make progress even if that budget is not available, as in a pool that was full when its map
         // was converted to a tree.
-        keep[CLEANING] = checkpoint + tables.min(TABLES_MEANWHILE);
+        keep[CLEANING] = checkpoint + tables.min(MIN_TABLE_RESERVE);
         keep
     }
 
@@ -516,8 +516,8 @@ impl Shared {
     /// Whether there is space for the SSTable that a compaction step writes.
     pub(super) fn has_room_to_merge(&self) -> bool {
         let contents = self.contents.borrow();
-        let taken = contents.segments.table_count() + SEGMENTS_A_TURN;
-        contents.segments.free_count() >= SEGMENTS_A_TURN && taken <= self.table_segments()
+        let taken = contents.segments.table_count() + SEGMENTS_PER_STEP;
+        contents.segments.free_count() >= SEGMENTS_PER_STEP && taken <= self.table_segments()
     }
 
     /// Whether a hole of this version can be purged: replay from the newest durable checkpoint reaches no older version
@@ -557,7 +557,7 @@ impl Shared {
         let saved = |volume: &VolumeState| volume.record.len() as u64 + 64 + volume.snapshots.saved_bytes();
         let volumes: u64 = contents.volumes.values().map(saved).sum();
         let bytes = map + table + volumes + (1 << 16);
-        let tables = contents.segments.table_count() * TABLE_PLACE_BYTES;
+        let tables = contents.segments.table_count() * TABLE_LOCATION_BYTES;
         bytes + (tables + contents.segments.sharers().len() * SHARER_BYTES) as u64
     }
 
@@ -660,10 +660,10 @@ const TREE_SEGMENTS: u32 = 48;
 /// run is merged.
 const TREE_SHARE: u32 = 64;
 /// The minimum that the cleaner leaves for SSTables: the segments for one checkpoint's flush and one compaction step.
-const TABLES_MEANWHILE: usize = 8;
+const MIN_TABLE_RESERVE: usize = 8;
 /// A typical lower bound on the rows in an SSTable block.
-const ROWS_A_BLOCK: usize = 256;
+const ROWS_PER_BLOCK: usize = 256;
 /// Maximum segments that one compaction step takes.
-const SEGMENTS_A_TURN: usize = 2;
+const SEGMENTS_PER_STEP: usize = 2;
 /// Writes stall when the number of level 0 runs reaches this multiple of the number that is merged together.
 const MOST_BEHIND: usize = 2;

@@ -30,7 +30,7 @@ use super::runs::{Run, Runs, Source};
 use super::shared::Shared;
 use gemel_array::geometry::MAX_ROWS;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Place, SegmentIndex};
+use gemel_array::{Location, SegmentIndex};
 use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::codec::{Reader, Writer};
 use gemel_base::signal::Signal;
@@ -90,7 +90,7 @@ impl Sharers {
 
 /// The copies in flight.
 pub(super) struct Sharing {
-    found: RefCell<Vec<Weak<Found>>>,
+    found: RefCell<Vec<Weak<PinnedBlocks>>>,
     pins: Rc<Pins>,
     /// Whether dead ranges are being pruned.
     is_sweeping: Cell<bool>,
@@ -136,20 +136,20 @@ impl Sharing {
     }
 
     /// The locations that were looked up for an append, if they are still pinned.
-    pub(super) fn found(&self, blocks: &SharedBlocks) -> Option<Rc<Found>> {
+    pub(super) fn found(&self, blocks: &SharedBlocks) -> Option<Rc<PinnedBlocks>> {
         self.found.borrow().iter().filter_map(Weak::upgrade).find(|found| found.blocks == *blocks)
     }
 }
 
 /// The locations of blocks that are to be shared. Their segments are pinned until this is dropped.
-pub(super) struct Found {
+pub(super) struct PinnedBlocks {
     pub(super) blocks: SharedBlocks,
     runs: Vec<Run>,
     segments: BTreeSet<SegmentIndex>,
     pins: Rc<Pins>,
 }
 
-impl Drop for Found {
+impl Drop for PinnedBlocks {
     fn drop(&mut self) {
         let mut pinned = self.pins.pinned.borrow_mut();
         for segment in &self.segments {
@@ -164,7 +164,7 @@ impl Drop for Found {
 }
 
 /// The result of a lookup in the source.
-struct Look {
+struct SourceLookup {
     runs: Vec<Run>,
     segments: BTreeSet<SegmentIndex>,
     digest: Crc32,
@@ -178,7 +178,7 @@ async fn look(
     source: VolumeId,
     from: BlockAddress,
     count: u64,
-) -> Result<Option<Look>, StoreError> {
+) -> Result<Option<SourceLookup>, StoreError> {
     let lookup = {
         let contents = shared.contents.borrow();
         let state = contents.volumes.get(&source).filter(|state| !state.is_dropping);
@@ -196,19 +196,19 @@ async fn look(
         Source::Zeros | Source::Lost => None,
     };
     let segments = runs.iter().filter_map(segment).collect();
-    Ok((!is_damaged).then(|| Look { digest: digest(&runs), runs, segments, newest }))
+    Ok((!is_damaged).then(|| SourceLookup { digest: digest(&runs), runs, segments, newest }))
 }
 
 /// Looks up blocks, and waits until their segments may be pinned. Returns `None` immediately if `is_wanted` rejects
 /// them.
-async fn look_in_turn(
+async fn look_up_when_pinnable(
     shared: &Rc<Shared>,
     source: VolumeId,
     from: BlockAddress,
     count: u64,
-    is_wanted: impl Fn(&Look) -> bool,
-) -> Result<Option<Look>, StoreError> {
-    let most = most_pinned(shared);
+    is_wanted: impl Fn(&SourceLookup) -> bool,
+) -> Result<Option<SourceLookup>, StoreError> {
+    let most = max_pinned(shared);
     loop {
         let found = look(shared, source, from, count).await?;
         let Some(found) = found.filter(&is_wanted) else { return Ok(None) };
@@ -225,7 +225,7 @@ async fn look_in_turn(
 
 /// Maximum number of pinned segments. A lookup that needs more must be the only one. The proof that cleaning always
 /// gains something (`super::shared`) relies on this limit.
-fn most_pinned(shared: &Shared) -> usize {
+fn max_pinned(shared: &Shared) -> usize {
     (shared.contents.borrow().segments.count() / 16).max(3)
 }
 
@@ -248,13 +248,13 @@ fn digest(runs: &[Run]) -> Crc32 {
 }
 
 /// Pins the result of a lookup. Call it right after the lookup, without yielding.
-fn pin(shared: &Shared, look: Look, blocks: SharedBlocks) -> Rc<Found> {
+fn pin(shared: &Shared, look: SourceLookup, blocks: SharedBlocks) -> Rc<PinnedBlocks> {
     let (pins, segments) = (&shared.sharing.pins, look.segments);
     for segment in &segments {
         *pins.pinned.borrow_mut().entry(*segment).or_default() += 1;
         pins.cleaned.borrow_mut().remove(segment);
     }
-    let found = Rc::new(Found { blocks, runs: look.runs, segments, pins: pins.clone() });
+    let found = Rc::new(PinnedBlocks { blocks, runs: look.runs, segments, pins: pins.clone() });
     let mut all = shared.sharing.found.borrow_mut();
     all.retain(|found| found.strong_count() > 0);
     all.push(Rc::downgrade(&found));
@@ -268,7 +268,7 @@ pub(super) async fn find(
     source: VolumeId,
     from: BlockAddress,
     count: u64,
-) -> Result<Option<Rc<Found>>, StoreError> {
+) -> Result<Option<Rc<PinnedBlocks>>, StoreError> {
     // This comes before the limit check: a sweep is needed most when there are too many ranges.
     sweep_if_many(shared);
     if count == 0
@@ -277,14 +277,14 @@ pub(super) async fn find(
     {
         return Ok(None);
     }
-    let most = most_pinned(shared).min(2 + (count / LEAST_IN_SEGMENT) as usize);
-    let lies_together = |look: &Look| look.segments.len() <= most;
-    let look = look_in_turn(shared, source, from, count, lies_together).await?;
+    let most = max_pinned(shared).min(2 + (count / LEAST_IN_SEGMENT) as usize);
+    let lies_together = |look: &SourceLookup| look.segments.len() <= most;
+    let look = look_up_when_pinnable(shared, source, from, count, lies_together).await?;
     let Some(look) = look else { return Ok(None) };
     let through = shared.contents.borrow().volumes.get(&source).map_or(look.newest, |state| state.newest);
     let blocks = SharedBlocks { source, from, count, through, digest: look.digest };
     let found = pin(shared, look, blocks);
-    Ok(have_room(shared, &found.segments).await?.then_some(found))
+    Ok(can_add_ranges(shared, &found.segments).await?.then_some(found))
 }
 
 impl Store {
@@ -297,20 +297,21 @@ impl Store {
 
     /// Looks up and pins the blocks that another store found ([`find`]), if they are identical here.
     pub(super) async fn find_again(&self, blocks: &SharedBlocks) -> Prepared {
-        let is_same = |look: &Look| look.digest == blocks.digest && look.newest <= blocks.through;
+        let is_same = |look: &SourceLookup| look.digest == blocks.digest && look.newest <= blocks.through;
         for is_again in [false, true] {
             // Earlier writes may not have settled.
             if is_again && self.flush().await.is_err() {
                 break;
             }
-            let look = look_in_turn(self.shared(), blocks.source, blocks.from, blocks.count, is_same).await;
+            let look =
+                look_up_when_pinnable(self.shared(), blocks.source, blocks.from, blocks.count, is_same).await;
             if let Ok(Some(look)) = look {
                 let found = pin(self.shared(), look, *blocks);
                 // The primary has already decided to share. Here, exceeding the limit only triggers pruning of dead
                 // ranges.
                 let many = |segment: &SegmentIndex| {
                     let contents = self.shared().contents.borrow();
-                    contents.segments.sharers().of(*segment).count() >= most_in_segment(self.shared())
+                    contents.segments.sharers().of(*segment).count() >= max_ranges_per_segment(self.shared())
                 };
                 sweep(self.shared(), found.segments.iter().copied().filter(many).collect());
                 sweep_if_many(self.shared());
@@ -321,9 +322,9 @@ impl Store {
     }
 }
 
-impl Found {
+impl PinnedBlocks {
     /// The log entries, with their records, that map these blocks into another volume.
-    pub(super) fn statements(
+    pub(super) fn log_entries(
         &self,
         volume: VolumeId,
         address: BlockAddress,
@@ -360,7 +361,7 @@ struct Record {
 }
 
 impl Record {
-    fn put(&mut self, mut place: Place, mut checksums: &[Crc32], all: &mut Vec<(Entry, Option<Bytes>)>) {
+    fn put(&mut self, mut place: Location, mut checksums: &[Crc32], all: &mut Vec<(Entry, Option<Bytes>)>) {
         let mut binder = Binder::default();
         while !checksums.is_empty() {
             let room = BLOCK_SIZE.saturating_sub(self.bytes.len() + RUN_HEAD_BYTES) / 4;
@@ -400,13 +401,13 @@ impl Record {
 pub(super) fn extents(record: &[u8], blocks: u16, version: Version) -> Option<Vec<MapExtent>> {
     let (mut reader, mut all) = (Reader::new(record), Vec::new());
     while reader.remaining() > 0 {
-        let (place, count) = (Place::from_bits(reader.u64().ok()?), reader.u16().ok()?);
+        let (place, count) = (Location::from_bits(reader.u64().ok()?), reader.u16().ok()?);
         if count == 0 || place.row() + u32::from(count) > MAX_ROWS {
             return None;
         }
         let (checksums, _) = reader.bytes(4 * usize::from(count)).ok()?.as_chunks();
         let checksums = checksums.iter().map(|bytes| Crc32(u32::from_le_bytes(*bytes))).collect();
-        let place = Place::of_row(place.segment(), place.slot(), place.row());
+        let place = Location::of_row(place.segment(), place.slot(), place.row());
         all.push(MapExtent { version, place, checksums });
     }
     (all.iter().map(MapExtent::blocks).sum::<u64>() == u64::from(blocks)).then_some(all)
@@ -478,12 +479,12 @@ async fn is_live(shared: &Shared, segment: SegmentIndex, range: SharedRange) -> 
 
 /// Whether more ranges may share blocks in these segments. Each range slows down cleaning and scrubbing, so their
 /// number is limited. Dead ranges are pruned first.
-async fn have_room(shared: &Shared, segments: &BTreeSet<SegmentIndex>) -> Result<bool, StoreError> {
-    let (most, mut has_room) = (most_in_segment(shared), true);
+async fn can_add_ranges(shared: &Shared, segments: &BTreeSet<SegmentIndex>) -> Result<bool, StoreError> {
+    let (most, mut has_room) = (max_ranges_per_segment(shared), true);
     for segment in segments {
         let count = || shared.contents.borrow().segments.sharers().of(*segment).count();
         if count() >= most {
-            forget_dead(shared, *segment).await?;
+            prune_dead_ranges(shared, *segment).await?;
             has_room = has_room && count() < most;
         }
     }
@@ -491,11 +492,11 @@ async fn have_room(shared: &Shared, segments: &BTreeSet<SegmentIndex>) -> Result
 }
 
 /// Prunes the ranges that have no live block in a segment.
-async fn forget_dead(shared: &Shared, segment: SegmentIndex) -> Result<(), StoreError> {
+async fn prune_dead_ranges(shared: &Shared, segment: SegmentIndex) -> Result<(), StoreError> {
     let all: Vec<SharedRange> = shared.contents.borrow().segments.sharers().of(segment).collect();
     for range in all {
         if !is_live(shared, segment, range).await? {
-            shared.contents.borrow_mut().segments.share_no_more(segment, &range);
+            shared.contents.borrow_mut().segments.unshare(segment, &range);
         }
     }
     Ok(())
@@ -510,7 +511,7 @@ fn sweep(shared: &Rc<Shared>, segments: BTreeSet<SegmentIndex>) {
     shared.runtime.spawn(Box::pin(async move {
         for segment in segments {
             // A range that cannot be looked up stays listed.
-            if swept.stopped.get() || forget_dead(&swept, segment).await == Err(StoreError::Offline) {
+            if swept.stopped.get() || prune_dead_ranges(&swept, segment).await == Err(StoreError::Offline) {
                 break;
             }
         }
@@ -531,7 +532,7 @@ fn sweep_if_many(shared: &Rc<Shared>) {
 }
 
 /// Maximum ranges per segment. It grows with the segment size.
-fn most_in_segment(shared: &Shared) -> usize {
+fn max_ranges_per_segment(shared: &Shared) -> usize {
     let geometry = shared.array.geometry();
     MOST_IN_SEGMENT.max(geometry.data_blocks(geometry.all_slots()) as usize / 48)
 }
@@ -551,8 +552,8 @@ mod tests {
     use gemel_array::Slot;
 
     #[test]
-    fn statements_say_where_each_block_lies() {
-        let place = |segment, row| Place::of_row(SegmentIndex(segment), Slot(1), row);
+    fn shared_entries_record_each_blocks_location() {
+        let place = |segment, row| Location::of_row(SegmentIndex(segment), Slot(1), row);
         let checksums = |count: u32| (0..count).map(Crc32).collect::<Vec<_>>();
         let run = |count, source| Run { first: BlockAddress(0), count, source };
         let rows = |place, count| run(count, Source::Rows { place, checksums: checksums(count) });
@@ -565,9 +566,9 @@ mod tests {
             digest: Crc32(0),
         };
         let pins = Sharing::new(Signal::default()).pins;
-        let found = Found { blocks, runs, segments: BTreeSet::new(), pins };
+        let found = PinnedBlocks { blocks, runs, segments: BTreeSet::new(), pins };
         let version = Version { epoch: 1, sequence: 7 };
-        let statements = found.statements(VolumeId(2), BlockAddress(100), version);
+        let statements = found.log_entries(VolumeId(2), BlockAddress(100), version);
         let mut next = 100;
         let mut said = Vec::new();
         for (entry, payload) in &statements {

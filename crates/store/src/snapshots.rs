@@ -7,7 +7,7 @@ use bytes::Bytes;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 
 use super::Store;
-use super::space::Takes;
+use super::space::SpaceVerdict;
 use gemel_array::mutant::{self, Mutant};
 use gemel_store_api::{
     MAX_MOMENTS, MAX_SNAPSHOTS, SnapshotEntry, SnapshotSummary, kept_since, moment_of, rollback_of,
@@ -26,7 +26,8 @@ impl Store {
     #[must_use]
     pub fn has_room(&self, volume: VolumeId, bytes: u64) -> bool {
         let shared = self.shared();
-        shared.answer(&shared.contents.borrow(), volume, bytes.div_ceil(BLOCK_SIZE as u64)) != Takes::No
+        shared.answer(&shared.contents.borrow(), volume, bytes.div_ceil(BLOCK_SIZE as u64))
+            != SpaceVerdict::No
     }
 }
 

@@ -21,7 +21,7 @@ use gemel_store_api::space::{Room, Rooms, SpaceRule};
 
 /// Whether a volume may allocate new space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Takes {
+pub(super) enum SpaceVerdict {
     Yes,
     No,
     /// It depends on newer reports from the peer.
@@ -125,14 +125,14 @@ impl Rule {
 impl Shared {
     /// Whether a volume may certainly allocate `blocks` new blocks.
     pub(super) fn takes(&self, contents: &Contents, volume: VolumeId, blocks: u64) -> bool {
-        self.answer(contents, volume, blocks) == Takes::Yes
+        self.answer(contents, volume, blocks) == SpaceVerdict::Yes
     }
 
     /// Whether a volume may allocate `blocks` new blocks.
-    pub(super) fn answer(&self, contents: &Contents, volume: VolumeId, blocks: u64) -> Takes {
+    pub(super) fn answer(&self, contents: &Contents, volume: VolumeId, blocks: u64) -> SpaceVerdict {
         let free = self.free_blocks(contents);
         if blocks > free || self.array.is_starved() {
-            return Takes::No;
+            return SpaceVerdict::No;
         }
         let lets = |free: u64| {
             let is_allowed = || !self.space.are_any() || self.space.let_take(contents, volume, blocks, free);
@@ -142,11 +142,11 @@ impl Shared {
         let at_peer = self.space.peer.free_blocks(volume).filter(|_| self.space.is_bound(volume));
         let (least, most) = at_peer.unwrap_or((free, free));
         if lets(free.min(least)) {
-            Takes::Yes
+            SpaceVerdict::Yes
         } else if most > least && lets(free.min(most)) {
-            Takes::Unknown
+            SpaceVerdict::Unknown
         } else {
-            Takes::No
+            SpaceVerdict::No
         }
     }
 

@@ -15,7 +15,7 @@ use futures::future::OptionFuture;
 
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Array, Geometry, MemberSet, Place, SegmentIndex};
+use gemel_array::{Array, Geometry, Location, MemberSet, SegmentIndex};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::BLOCK_SIZE;
@@ -36,7 +36,7 @@ struct Inner {
     /// The pool that segments are allocated from, once it is open.
     shared: RefCell<Weak<Shared>>,
     whole: RefCell<BTreeMap<TableId, Layout>>,
-    begun: RefCell<BTreeMap<TableId, Begun>>,
+    begun: RefCell<BTreeMap<TableId, PartialTable>>,
     /// Tables that the map no longer needs, but that the newest durable checkpoint may list.
     retired: RefCell<Vec<TableId>>,
 }
@@ -45,19 +45,19 @@ struct Inner {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Layout {
     blocks: u32,
-    parts: Vec<Part>,
+    parts: Vec<TableSegment>,
 }
 
 /// A segment of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Part {
+struct TableSegment {
     at: SegmentUse,
     members: MemberSet,
 }
 
 /// A table that is being written: its layout so far, and the blocks that have no location yet.
 #[derive(Default)]
-struct Begun {
+struct PartialTable {
     layout: Layout,
     pending: Vec<Bytes>,
 }
@@ -80,7 +80,7 @@ impl TableStripe {
     }
 }
 
-impl Part {
+impl TableSegment {
     fn columns(&self) -> u32 {
         data_columns(self.members) as u32
     }
@@ -117,7 +117,7 @@ impl Part {
 
 impl Layout {
     /// The parts, each with the number of its first block and its block count.
-    fn shares(&self, geometry: &Geometry) -> impl Iterator<Item = (Part, u32, u32)> {
+    fn shares(&self, geometry: &Geometry) -> impl Iterator<Item = (TableSegment, u32, u32)> {
         let mut first = 0;
         self.parts.iter().map(move |part| {
             let blocks = part.capacity(geometry).min(self.blocks - first);
@@ -127,7 +127,7 @@ impl Layout {
     }
 
     /// The location of a block, and the disks of its stripe.
-    fn place_of(&self, block: u32, geometry: &Geometry) -> Option<(Place, MemberSet)> {
+    fn location_of(&self, block: u32, geometry: &Geometry) -> Option<(Location, MemberSet)> {
         let mut shares = self.shares(geometry);
         let (part, first, blocks) =
             shares.find(|(_, first, blocks)| (*first..first + blocks).contains(&block))?;
@@ -136,7 +136,7 @@ impl Layout {
         let offset = block - stripe.first_block;
         let slot = stripe.layout.data_slot((offset / stripe.height) as usize);
         let row = stripe.first_row + offset % stripe.height;
-        Some((Place::of_row(part.at.segment, slot, row), part.members))
+        Some((Location::of_row(part.at.segment, slot, row), part.members))
     }
 }
 
@@ -156,7 +156,7 @@ impl PoolTables {
     pub(super) fn save(&self, tables: &[TableId], bytes: &mut Vec<u8>) {
         let whole = self.0.whole.borrow();
         for (table, layout) in tables.iter().filter_map(|table| Some((table, whole.get(table)?))) {
-            bytes.put_u8(TAG_TABLE_PLACE);
+            bytes.put_u8(TAG_TABLE_LOCATION);
             bytes.put_u8(FORMAT);
             bytes.put_u64(table.0);
             bytes.put_u32(layout.blocks);
@@ -186,10 +186,10 @@ impl PoolTables {
             let Some(at) = at.filter(|at| at.is_within(geometry) && members != MemberSet::EMPTY) else {
                 return Ok(false);
             };
-            parts.push(Part { at, members });
+            parts.push(TableSegment { at, members });
         }
         let room: u64 = parts.iter().map(|part| u64::from(part.capacity(geometry))).sum();
-        let is_used = |part: &Part| segments.get(part.at.segment).state != SegmentState::Free;
+        let is_used = |part: &TableSegment| segments.get(part.at.segment).state != SegmentState::Free;
         if u64::from(blocks) > room || parts.iter().any(is_used) {
             return Ok(false);
         }
@@ -270,11 +270,12 @@ impl PoolTables {
     ) -> Result<Option<(TableStripe, SegmentIndex, Vec<Bytes>)>, StoreError> {
         let geometry = self.0.array.geometry();
         let mut begun = self.0.begun.borrow_mut();
-        let Begun { layout, pending } = begun.entry(table).or_default();
+        let PartialTable { layout, pending } = begun.entry(table).or_default();
         if pending.is_empty() {
             return Ok(None);
         }
-        let capacity = |parts: &[Part]| parts.iter().map(|part| part.capacity(&geometry)).sum::<u32>();
+        let capacity =
+            |parts: &[TableSegment]| parts.iter().map(|part| part.capacity(&geometry)).sum::<u32>();
         if capacity(&layout.parts) == layout.blocks {
             layout.parts.push(self.take_segment()?);
         }
@@ -293,30 +294,31 @@ impl PoolTables {
         Ok(Some((stripe, segment, pending.drain(..taken as usize).collect())))
     }
 
-    fn take_segment(&self) -> Result<Part, StoreError> {
+    fn take_segment(&self) -> Result<TableSegment, StoreError> {
         let shared = self.0.shared.borrow().upgrade().ok_or(StoreError::Offline)?;
         if shared.array.is_offline() {
             return Err(StoreError::Offline); // there may be no disks left to stripe across
         }
         let members = shared.members_for_writing();
         let taken = shared.contents.borrow_mut().segments.take(SegmentState::Table, members);
-        Ok(Part { at: taken.ok_or(StoreError::OutOfSpace)?, members })
+        Ok(TableSegment { at: taken.ok_or(StoreError::OutOfSpace)?, members })
     }
 
     /// Reads blocks of a complete table, and repairs corrupt ones from parity if possible.
     async fn read_blocks(&self, table: TableId, blocks: Range<u32>) -> Result<Bytes, StoreError> {
         let (array, geometry) = (&self.0.array, self.0.array.geometry());
-        let places: Vec<(Place, MemberSet)> = {
+        let places: Vec<(Location, MemberSet)> = {
             let whole = self.0.whole.borrow();
             let layout = whole.get(&table).ok_or(StoreError::Offline)?;
-            blocks.clone().filter_map(|block| layout.place_of(block, &geometry)).collect()
+            blocks.clone().filter_map(|block| layout.location_of(block, &geometry)).collect()
         };
         let mut data = AlignedBuf::zeroed(blocks.len() * BLOCK_SIZE);
         let mut done = 0;
         while let Some((place, members)) = places.get(done) {
             let (segment, slot, row) = (place.segment(), place.slot(), place.row());
-            let follows =
-                |(n, (next, _)): &(u32, &(Place, MemberSet))| *next == Place::of_row(segment, slot, row + n);
+            let follows = |(n, (next, _)): &(u32, &(Location, MemberSet))| {
+                *next == Location::of_row(segment, slot, row + n)
+            };
             let count = (0u32..).zip(&places[done..]).take_while(follows).count();
             let target = &mut data[done * BLOCK_SIZE..(done + count) * BLOCK_SIZE];
             let are_good = |rows: &[u8]| {
@@ -344,7 +346,7 @@ impl PoolTables {
     /// Reconstructs an unreadable or corrupt block from parity and writes it back; `None` if the result is corrupt too.
     async fn repaired(
         &self,
-        (place, members): (Place, MemberSet),
+        (place, members): (Location, MemberSet),
         is_good: impl Fn(&[u8]) -> bool,
     ) -> Option<Bytes> {
         let (array, segment, slot, row) = (&self.0.array, place.segment(), place.slot(), place.row());
@@ -419,9 +421,9 @@ impl TableStorage for PoolTables {
 }
 
 /// Maximum checkpoint bytes per segment of a table.
-pub(super) const TABLE_PLACE_BYTES: usize = 52;
+pub(super) const TABLE_LOCATION_BYTES: usize = 52;
 /// First byte of a record.
-pub(super) const TAG_TABLE_PLACE: u8 = 8;
+pub(super) const TAG_TABLE_LOCATION: u8 = 8;
 const FORMAT: u8 = 1;
 /// Approximate number of blocks in a stripe.
 const STRIPE_BLOCKS: u32 = 128;

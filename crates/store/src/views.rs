@@ -94,7 +94,7 @@ impl SnapshotStore for Store {
         address: BlockAddress,
         data: Bytes,
     ) -> Result<bool, StoreError> {
-        self.put_back(volume, at, address, data).await
+        self.restore_block(volume, at, address, data).await
     }
 
     fn takes_late_snapshots(&self, volume: VolumeId) -> bool {
@@ -183,7 +183,7 @@ impl Store {
         while offset < count {
             steps += 1;
             // Yield regularly: lookups in an in-memory map never wait, and runs may be single blocks.
-            if steps.is_multiple_of(RUNS_IN_A_TURN) {
+            if steps.is_multiple_of(RUNS_PER_SLICE) {
                 self.shared().runtime.give_way().await;
             }
             let block = address.offset(offset);
@@ -252,4 +252,4 @@ impl Contents {
 }
 
 /// Runs looked up before yielding to other tasks.
-const RUNS_IN_A_TURN: u32 = 256;
+const RUNS_PER_SLICE: u32 = 256;

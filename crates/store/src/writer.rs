@@ -12,7 +12,7 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_base::runtime::yield_now;
 
 use super::batch::{Content, HEADS};
-use super::log::{Batch, CLEANING, FOREGROUND, Supply};
+use super::log::{Batch, BatchResources, CLEANING, FOREGROUND};
 use super::shared::{Shared, add};
 use gemel_store_api::StoreError;
 
@@ -89,10 +89,10 @@ fn build(shared: &Rc<Shared>, head: usize) -> bool {
         return false;
     }
     let (members, mut keep_free) = (shared.members_for_writing(), shared.keep_free());
-    keep_free[FOREGROUND] += shared.kept_for_order.get();
+    keep_free[FOREGROUND] += shared.defragment_reserve.get();
     let batch = {
         let mut contents = shared.contents.borrow_mut();
-        let mut supply = Supply {
+        let mut supply = BatchResources {
             segments: &mut contents.segments,
             rows: shared.array.geometry().rows,
             members,

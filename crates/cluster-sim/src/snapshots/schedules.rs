@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::{Cluster, NAMES, micros};
-use gemel_base::clocks::{CertainPast, Clocks, SteadyTime};
+use gemel_base::clocks::{Clocks, ExpiryCutoff, SteadyTime};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
 use gemel_cluster::rotation::{self, Taken};
@@ -24,7 +24,7 @@ pub(super) struct Schedules {
     /// Each node's steady clock, and the incarnation that read it.
     steady: [Cell<Option<(u64, SteadyTime)>>; 2],
     /// By volume: the service period, and what the serving node knows for certain about elapsed time.
-    pasts: RefCell<BTreeMap<VolumeId, (u64, CertainPast)>>,
+    pasts: RefCell<BTreeMap<VolumeId, (u64, ExpiryCutoff)>>,
     /// By snapshot name: the true time at which it was taken, and its schedule.
     taken: RefCell<BTreeMap<String, (u64, SnapshotSchedule)>>,
 }
@@ -71,7 +71,7 @@ impl Cluster {
             let mut pasts = self.snapshots.schedules.pasts.borrow_mut();
             let (of, past) = pasts.entry(volume).or_default();
             if *of != turn {
-                (*of, *past) = (turn, CertainPast::default());
+                (*of, *past) = (turn, ExpiryCutoff::default());
             }
             let time_for = |record: &SnapshotRecord| steady.since(record.taken_unix_ms);
             rotation::superfluous(&schedules, &taken, (past, clocks), time_for).into_iter().cloned().collect()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Control, Refusal, now_ms};
-use gemel_base::clocks::{CertainPast, Clocks};
+use gemel_base::clocks::{Clocks, ExpiryCutoff};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_cluster::rotation::{self, Taken};
@@ -24,7 +24,7 @@ struct Followed {
     schedules: SnapshotSchedules,
     /// When the next work is due, in milliseconds since 1970.
     next_ms: u64,
-    past: CertainPast,
+    past: ExpiryCutoff,
     /// The last reported reason why a snapshot could not be taken.
     failure: Option<String>,
 }

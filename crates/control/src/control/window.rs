@@ -4,7 +4,7 @@
 //! their data; the number of recovery points is bounded; and setting the clock forward does not age them. Left to
 //! others: carrying out the decisions ([`super::retention`]).
 
-use gemel_base::clocks::{CertainPast, Clocks};
+use gemel_base::clocks::{Clocks, ExpiryCutoff};
 use gemel_store_api::MAX_MOMENTS;
 use gemel_volume::Surplus;
 
@@ -47,7 +47,7 @@ pub(super) struct Progress {
     /// Since when taking a recovery point has been failing, and whether that has been reported.
     failing_ms: Option<u64>,
     is_failure_told: bool,
-    past: CertainPast,
+    past: ExpiryCutoff,
     /// Since when the other node has been out of sync.
     alone_ms: Option<u64>,
     /// The number of consecutive checks at which the other node was resyncing.

@@ -37,7 +37,7 @@ use gemel_node::config::Config;
 use gemel_node::disks::DiskChange;
 use gemel_node::engine::{DiskReport, DiskState as ReportedState, PoolReport, RebuildReport};
 use gemel_node::event_log::EventReporter;
-use gemel_store::{Quiet, Store, StoreOptions};
+use gemel_store::{IdleThreshold, Store, StoreOptions};
 use gemel_store_api::space::{Room, Rooms, SpaceRule};
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, Reach, SharedBlocks,
@@ -138,7 +138,7 @@ impl DiskPool {
             let message = message!("pool-disks-not-encrypted", disks = unencrypted);
             events.log_warning("disk-not-encrypted", message, &[]);
         }
-        let defragment = config.defragment.then(Quiet::default);
+        let defragment = config.defragment.then(IdleThreshold::default);
         let mut options = StoreOptions { discard: config.discard, defragment, ..StoreOptions::default() }
             .with_map_memory(config.map_memory.0);
         if has_peer {

@@ -21,8 +21,8 @@ use gemel_array::superblock::Uuid;
 use gemel_array::{OpenError, pool_of, refuse_unless_blank};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::units::BLOCK_SIZE;
-use gemel_disk::encrypted::record::{Found, KeyName, Record, RecordError};
-use gemel_disk::encrypted::{EncryptedDisk, Fresh, read_record};
+use gemel_disk::encrypted::record::{KeyName, Record, RecordError, StoredRecord};
+use gemel_disk::encrypted::{EncryptedDisk, InitialKey, read_record};
 use gemel_disk::open::OpenRefusal;
 use gemel_disk::{Disk, DiskError, Engine, OpenOptions};
 use gemel_message::{Message, ToMessage, message};
@@ -140,16 +140,18 @@ impl Encryption {
         }
         let (generation, was_blank) = match found {
             // Its existing contents are encrypted too.
-            Ok(Found { record, .. }) if former_pool.is_some() => (record.generation + 1, record.was_blank),
+            Ok(StoredRecord { record, .. }) if former_pool.is_some() => {
+                (record.generation + 1, record.was_blank)
+            }
             found => (found.map_or(1, |found| found.record.generation + 1), looks_blank(&disk).await),
         };
-        let mut fresh = Fresh { generation, key: Zeroizing::default(), nonce: nonce()?, was_blank };
+        let mut fresh = InitialKey { generation, key: Zeroizing::default(), nonce: nonce()?, was_blank };
         getrandom::fill(&mut *fresh.key).map_err(Refusal::Random)?;
         Ok(self.known(EncryptedDisk::fresh(disk, &key, &fresh, self.buffers.clone())))
     }
 
     /// The pool that a disk belonged to, if that can be read.
-    async fn pool_on(&self, disk: &Rc<dyn Disk>, found: &Result<Found, RecordError>) -> Option<Uuid> {
+    async fn pool_on(&self, disk: &Rc<dyn Disk>, found: &Result<StoredRecord, RecordError>) -> Option<Uuid> {
         match found {
             Ok(found) => {
                 let unlocked: Rc<dyn Disk> = Rc::new(self.unlocked(disk.clone(), found)?);
@@ -235,7 +237,7 @@ impl Encryption {
         }
     }
 
-    fn unlocked(&self, disk: Rc<dyn Disk>, found: &Found) -> Option<EncryptedDisk> {
+    fn unlocked(&self, disk: Rc<dyn Disk>, found: &StoredRecord) -> Option<EncryptedDisk> {
         let key = self.keys.borrow().as_ref()?.open(&found.record)?;
         Some(EncryptedDisk::existing(disk, found.clone(), key, self.buffers.clone()))
     }

@@ -13,7 +13,9 @@ use clap::Subcommand;
 use super::PoolKeys;
 use crate::data;
 use crate::data::disk_book::DiskBook;
-use gemel_disk::encrypted::record::{Found, KeyName, RECORD_BYTES, RECORD_OFFSETS, Record, RecordError};
+use gemel_disk::encrypted::record::{
+    KeyName, RECORD_BYTES, RECORD_OFFSETS, Record, RecordError, StoredRecord,
+};
 use gemel_node::config::Config;
 use gemel_node::state_directory::StateDirectory;
 
@@ -84,8 +86,8 @@ fn forget(config: &Config, path: &Path) -> Result<String, Failure> {
         })?;
         match record {
             Err(RecordError::None) => {}
-            Ok(Found { record, is_in_both: true }) if record.key == present => {}
-            Ok(Found { record, .. }) => return Err(still_needed(&disk, &record, present).into()),
+            Ok(StoredRecord { record, is_in_both: true }) if record.key == present => {}
+            Ok(StoredRecord { record, .. }) => return Err(still_needed(&disk, &record, present).into()),
             Err(error) => return Err(format!("disk {}: {error}", disk.display()).into()),
         }
     }
@@ -148,13 +150,13 @@ fn disks(config: &Config) -> Result<Vec<PathBuf>, String> {
 }
 
 /// Reads the encryption header of a disk that may be in use.
-pub(crate) fn record_at(disk: &Path) -> io::Result<Result<Found, RecordError>> {
+pub(crate) fn record_at(disk: &Path) -> io::Result<Result<StoredRecord, RecordError>> {
     let file = File::open(disk)?;
     let mut copies = [[0; RECORD_BYTES]; 2];
     for (copy, offset) in copies.iter_mut().zip(RECORD_OFFSETS) {
         file.read_exact_at(copy, offset)?;
     }
-    Ok(Found::among(&copies.each_ref().map(|copy| &copy[..])))
+    Ok(StoredRecord::among(&copies.each_ref().map(|copy| &copy[..])))
 }
 
 #[cfg(test)]

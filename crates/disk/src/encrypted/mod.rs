@@ -27,7 +27,7 @@ use cipher::{Cipher, DataKey};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::units::BLOCK_SIZE;
 use record::{
-    DATA_START, Found, KeyName, PoolKey, RECORD_BYTES, RECORD_OFFSETS, Record, RecordError, WrapNonce,
+    DATA_START, KeyName, PoolKey, RECORD_BYTES, RECORD_OFFSETS, Record, RecordError, StoredRecord, WrapNonce,
 };
 
 /// An encrypted disk.
@@ -36,7 +36,7 @@ pub struct EncryptedDisk {
     properties: DiskProperties,
     cipher: Rc<Cipher>,
     key: DataKey,
-    found: Rc<RefCell<Found>>,
+    found: Rc<RefCell<StoredRecord>>,
     is_recorded: Rc<Cell<bool>>,
     /// The write of the first record, once a data write has triggered it.
     recording: RefCell<Option<Recording>>,
@@ -48,7 +48,7 @@ pub struct EncryptedDisk {
 type Recording = Shared<LocalBoxFuture<'static, Result<(), DiskError>>>;
 
 /// The parameters of a newly encrypted disk.
-pub struct Fresh {
+pub struct InitialKey {
     /// The generation of its first record: greater than that of any record on the disk.
     pub generation: u64,
     /// Its data key.
@@ -63,7 +63,7 @@ pub struct Fresh {
 ///
 /// # Errors
 /// If one copy is unreadable and no other copy contains a record.
-pub async fn read_record(disk: &Rc<dyn Disk>) -> Result<Result<Found, RecordError>, DiskError> {
+pub async fn read_record(disk: &Rc<dyn Disk>) -> Result<Result<StoredRecord, RecordError>, DiskError> {
     let (mut copies, mut unreadable) = (Vec::new(), None);
     for offset in offsets_on(disk) {
         match disk.read(offset, AlignedBuf::zeroed(RECORD_BYTES)).await {
@@ -72,7 +72,7 @@ pub async fn read_record(disk: &Rc<dyn Disk>) -> Result<Result<Found, RecordErro
         }
     }
     let copies: Vec<&[u8]> = copies.iter().map(|copy| &copy[..]).collect();
-    match (Found::among(&copies), unreadable) {
+    match (StoredRecord::among(&copies), unreadable) {
         (Err(RecordError::None), Some(error)) => Err(error),
         (found, _) => Ok(found),
     }
@@ -100,18 +100,24 @@ fn offsets_on(disk: &Rc<dyn Disk>) -> impl Iterator<Item = u64> + use<> {
 impl EncryptedDisk {
     /// Opens a disk that has a record. `data` is the key unwrapped from that record.
     #[must_use]
-    pub fn existing(disk: Rc<dyn Disk>, found: Found, data: DataKey, buffers: BufferPool) -> Self {
+    pub fn existing(disk: Rc<dyn Disk>, found: StoredRecord, data: DataKey, buffers: BufferPool) -> Self {
         Self::new(disk, found, data, true, buffers)
     }
 
     /// A disk that gets its record on the first write.
     #[must_use]
-    pub fn fresh(disk: Rc<dyn Disk>, pool: &PoolKey, fresh: &Fresh, buffers: BufferPool) -> Self {
+    pub fn fresh(disk: Rc<dyn Disk>, pool: &PoolKey, fresh: &InitialKey, buffers: BufferPool) -> Self {
         let record = Record::wrap(fresh.generation, pool, &fresh.key, fresh.nonce, fresh.was_blank);
-        Self::new(disk, Found { record, is_in_both: true }, fresh.key.clone(), false, buffers)
+        Self::new(disk, StoredRecord { record, is_in_both: true }, fresh.key.clone(), false, buffers)
     }
 
-    fn new(disk: Rc<dyn Disk>, found: Found, key: DataKey, is_recorded: bool, buffers: BufferPool) -> Self {
+    fn new(
+        disk: Rc<dyn Disk>,
+        found: StoredRecord,
+        key: DataKey,
+        is_recorded: bool,
+        buffers: BufferPool,
+    ) -> Self {
         let mut properties = disk.properties().clone();
         properties.size_bytes = properties.size_bytes.saturating_sub(DATA_START);
         properties.is_encrypted = true;
@@ -160,7 +166,7 @@ impl EncryptedDisk {
             if is_recorded {
                 write_record(disk, record.clone()).await?;
             }
-            found.replace(Found { record, is_in_both: true });
+            found.replace(StoredRecord { record, is_in_both: true });
             Ok(())
         };
         let change = change.boxed_local().shared();
@@ -171,7 +177,7 @@ impl EncryptedDisk {
     /// The error of a failed record update, if that error may have affected other writes.
     fn failure(&self) -> Option<DiskError> {
         let change = self.change.borrow();
-        change.as_ref()?.peek()?.clone().err().filter(is_failure)
+        change.as_ref()?.peek()?.clone().err().filter(may_have_lost_writes)
     }
 
     /// Completes when the disk has its record.
@@ -191,7 +197,7 @@ impl EncryptedDisk {
         recording.get_or_insert_with(begin).clone()
     }
 
-    fn concealed(&self, offset: u64, data: &[Bytes]) -> Vec<Bytes> {
+    fn encrypt_pieces(&self, offset: u64, data: &[Bytes]) -> Vec<Bytes> {
         let mut buffer = self.buffers.get(data.iter().map(Bytes::len).sum());
         let mut rest = &mut buffer[..];
         for piece in data {
@@ -208,14 +214,16 @@ impl EncryptedDisk {
 async fn settled(change: Rc<RefCell<Option<Recording>>>) -> Result<(), DiskError> {
     let under_way = change.borrow().clone();
     match under_way {
-        Some(change) => change.await.or_else(|error| if is_failure(&error) { Err(error) } else { Ok(()) }),
+        Some(change) => {
+            change.await.or_else(|error| if may_have_lost_writes(&error) { Err(error) } else { Ok(()) })
+        }
         None => Ok(()),
     }
 }
 
 /// Whether an error means that other unflushed writes may have been lost. A failed write of one copy of the record
 /// affects nothing else.
-fn is_failure(error: &DiskError) -> bool {
+fn may_have_lost_writes(error: &DiskError) -> bool {
     error.operation == Operation::Flush && error.kind != DiskErrorKind::NoSpace
 }
 
@@ -250,7 +258,7 @@ impl Disk for EncryptedDisk {
         if let Some(error) = self.failure() {
             return Box::pin(async { Err(error) });
         }
-        let data = self.concealed(offset, &data);
+        let data = self.encrypt_pieces(offset, &data);
         if self.is_recorded.get() {
             return self.disk.write(offset + DATA_START, data);
         }

@@ -222,7 +222,7 @@ impl Record {
 
 /// The record of a disk, and whether it is redundant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct StoredRecord {
     /// The newest record.
     pub record: Record,
     /// Whether both copies hold this record. If not, losing one copy leaves no record, or one wrapped with a previous
@@ -230,7 +230,7 @@ pub struct Found {
     pub is_in_both: bool,
 }
 
-impl Found {
+impl StoredRecord {
     /// Evaluates the copies that could be read.
     ///
     /// # Errors
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_of_before_is_read_and_does_not_say_that_the_disk_was_blank() {
+    fn a_record_without_the_blank_flag_decodes_as_not_blank() {
         let (pool, data) = (PoolKey::new([1; 32]), DataKey::new([2; 32]));
         let record = Record::wrap(3, &pool, &data, [4; NONCE_LEN], true);
         let mut bytes = record.encode()[..SECTOR_BYTES - CHECKSUM_BYTES].to_vec();
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_record_is_refused_with_the_reason() {
+    fn invalid_records_are_rejected_with_the_reason() {
         let record = Record::wrap(1, &PoolKey::new([1; 32]), &DataKey::new([2; 32]), [0; NONCE_LEN], true);
         let good = record.encode();
         assert_eq!(Record::decode(&[0; RECORD_BYTES]), Err(RecordError::None));
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_tells_keys_apart_and_stays() {
+    fn key_names_are_distinct_and_stable() {
         assert_eq!(PoolKey::new([1; 32]).name(), PoolKey::new([1; 32]).name());
         assert_ne!(PoolKey::new([1; 32]).name(), PoolKey::new([2; 32]).name());
         assert!(!format!("{:?}", PoolKey::new([0xab; 32])).contains("abababab"));

@@ -221,7 +221,7 @@ fn a_write_may_have_more_pieces_than_a_system_call() {
 }
 
 #[test]
-fn a_dropped_future_does_not_take_its_operation_back() {
+fn dropping_a_future_does_not_cancel_its_operation() {
     for rig in Rig::all() {
         for block in 0..200 {
             drop(rig.disk().write(block * BLOCK, vec![filled(1, block)]));
@@ -253,7 +253,7 @@ fn a_discard_touches_only_its_range() {
 }
 
 #[test]
-fn what_is_not_whole_blocks_inside_the_disk_is_the_callers_bug() {
+fn unaligned_or_out_of_range_operations_panic() {
     for rig in Rig::all() {
         let disk = rig.disk();
         let panics = |operation: &dyn Fn()| catch_unwind(AssertUnwindSafe(operation)).is_err();

@@ -50,7 +50,7 @@ impl Rig {
     }
 
     fn fresh(&self) -> EncryptedDisk {
-        let fresh = Fresh { generation: 1, key: DataKey::new([3; 32]), nonce: NONCE, was_blank: true };
+        let fresh = InitialKey { generation: 1, key: DataKey::new([3; 32]), nonce: NONCE, was_blank: true };
         EncryptedDisk::fresh(self.raw(), &old_key(), &fresh, BufferPool::new(1 << 20))
     }
 
@@ -101,7 +101,7 @@ fn what_was_written_is_read_and_is_nowhere_on_the_medium() {
 }
 
 #[test]
-fn a_disk_that_is_only_looked_at_is_left_as_it_was() {
+fn a_disk_that_is_only_read_is_unchanged() {
     let rig = Rig::new(2);
     let disk = rig.fresh();
     assert_eq!(rig.read(&disk, 0), [0; BLOCK_SIZE]);
@@ -111,7 +111,7 @@ fn a_disk_that_is_only_looked_at_is_left_as_it_was() {
 }
 
 #[test]
-fn a_block_that_was_moved_or_changed_says_nothing() {
+fn a_moved_or_modified_block_decrypts_to_noise() {
     let rig = Rig::new(3);
     let disk = rig.fresh();
     rig.write(&disk, 0, 7);
@@ -155,7 +155,7 @@ fn an_acknowledged_first_write_survives_and_a_cut_before_leaves_no_half_record()
 }
 
 #[test]
-fn a_change_of_keys_that_is_cut_off_leaves_a_record_of_one_of_them() {
+fn an_interrupted_key_change_leaves_the_old_or_the_new_record() {
     let mut found = [0; 2];
     for seed in 0..200 {
         let mut rig = Rig::new(seed);
@@ -212,7 +212,7 @@ fn a_record_that_cannot_be_written_fails_the_write() {
 }
 
 #[test]
-fn a_change_of_keys_that_fails_is_the_failure_of_what_is_written_next() {
+fn a_failed_key_change_flush_fails_later_writes() {
     let io = DiskErrorKind::Io(libc::EIO);
     let rig = Rig::new(7);
     let disk = rig.fresh();
@@ -235,7 +235,7 @@ fn a_change_of_keys_that_fails_is_the_failure_of_what_is_written_next() {
 }
 
 #[test]
-fn a_flush_beside_one_that_fails_for_a_change_of_keys_fails_too() {
+fn a_flush_concurrent_with_a_failed_key_change_fails_too() {
     let rig = Rig::new(9);
     let disk = Rc::new(rig.fresh());
     rig.write(&disk, 0, 9);

@@ -44,7 +44,7 @@ fn on_a_known_file_system(path: &Path) -> bool {
 }
 
 #[test]
-fn the_engine_that_runs_says_what_it_is() {
+fn an_engine_displays_its_name() {
     assert_eq!(Engine::start(EnginePreference::Threads).unwrap().to_string(), "threads");
     let automatic = Engine::start(EnginePreference::Automatic).unwrap().to_string();
     let uring = Engine::start(EnginePreference::Uring).map(|engine| engine.to_string());
@@ -111,7 +111,7 @@ fn what_is_not_a_disk_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_file_is_made_once_whole_or_not_at_all() {
+fn a_file_is_created_completely_or_not_at_all() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("disk");
     let available = available_bytes(directory.path()).unwrap();
@@ -158,7 +158,7 @@ fn only_fully_written_files_share_their_flushes() {
 }
 
 #[test]
-fn reads_behind_the_end_of_a_truncated_file_are_short() {
+fn reads_past_the_end_of_a_truncated_file_are_short() {
     let directory = tempfile::tempdir().unwrap();
     for engine in engines() {
         let path = directory.path().join("disk");

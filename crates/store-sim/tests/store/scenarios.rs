@@ -17,7 +17,7 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_disk::{Disk, DiskErrorKind, Operation};
 use gemel_store::batch::{BatchHeader, BatchKind};
 use gemel_store::segments::SegmentState;
-use gemel_store::{PoolError, Quiet, Store, StoreOptions};
+use gemel_store::{IdleThreshold, PoolError, Store, StoreOptions};
 use gemel_store_api::pool::RebuildPriority;
 use gemel_store_api::space::SpaceRule;
 use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
@@ -1180,7 +1180,8 @@ impl Rig {
             let (array, _) =
                 Array::open(disks, world.clone(), BufferPool::new(1 << 20), sink.clone()).await?;
             // The options that nodes use.
-            let options = StoreOptions { defragment: Some(Quiet::default()), ..StoreOptions::default() };
+            let options =
+                StoreOptions { defragment: Some(IdleThreshold::default()), ..StoreOptions::default() };
             Ok(Store::open(array, world, options, sink).await?.0)
         }
     }

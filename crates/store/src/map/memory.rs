@@ -6,7 +6,7 @@ use std::future::{Future, ready};
 use std::ops::Range;
 
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Geometry, Place, SegmentIndex};
+use gemel_array::{Geometry, Location, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -14,7 +14,7 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use super::older::{OlderEntries, is_kept};
 use super::record::{self, PAGE_BLOCKS};
 use super::{
-    Covered, Lineage, Map, MapEntry, MapExtent, MapValue, References, SavePosition, Uncounted, View,
+    HoleContext, Lineage, Map, MapEntry, MapExtent, MapValue, References, SavePosition, Uncounted, View,
 };
 use gemel_store_api::{ChangedRun, Changes, StoreError};
 
@@ -67,7 +67,7 @@ impl Slot {
             ABSENT => return None,
             HOLE => MapValue::Hole,
             LOST => MapValue::Lost,
-            bits => MapValue::Data { place: Place::from_bits(bits), checksum: Crc32(self.checksum) },
+            bits => MapValue::Data { place: Location::from_bits(bits), checksum: Crc32(self.checksum) },
         };
         Some(MapEntry { version: Version { epoch: self.epoch, sequence: self.sequence }, value })
     }
@@ -110,8 +110,8 @@ impl MemoryMap {
         }
     }
 
-    fn neighbours(&self) -> Neighbours<'_> {
-        Neighbours { map: self, last: None }
+    fn neighbours(&self) -> PageCursor<'_> {
+        PageCursor { map: self, last: None }
     }
 
     /// Records a hole for each of `blocks` for which the volume has no entry but an ancestor shows data. Does a bounded
@@ -120,12 +120,12 @@ impl MemoryMap {
         let pages = |volume| {
             let (first, last) = (blocks.start / PAGE_BLOCKS as u64, (blocks.end - 1) / PAGE_BLOCKS as u64);
             let pages = self.pages.range((volume, first)..=(volume, last)).map(|((_, number), _)| *number);
-            pages.take(PAGES_A_TURN + 1)
+            pages.take(PAGES_PER_STEP + 1)
         };
         let behind = ancestors.iter().flat_map(|view| pages(view.volume));
         let all: BTreeSet<u64> = pages(volume).chain(behind).collect();
-        let stop = all.iter().nth(PAGES_A_TURN).map_or(blocks.end, |page| page * PAGE_BLOCKS as u64);
-        for page in all.into_iter().take(PAGES_A_TURN) {
+        let stop = all.iter().nth(PAGES_PER_STEP).map_or(blocks.end, |page| page * PAGE_BLOCKS as u64);
+        for page in all.into_iter().take(PAGES_PER_STEP) {
             let base = page * PAGE_BLOCKS as u64;
             for address in base.max(blocks.start)..(base + PAGE_BLOCKS as u64).min(blocks.end) {
                 let block = BlockAddress(address);
@@ -144,7 +144,7 @@ impl MemoryMap {
     }
 
     /// Every entry that holds data: the newest in address order, then the older ones.
-    pub(crate) fn data_entries(&self) -> impl Iterator<Item = (VolumeId, BlockAddress, MapEntry, Place)> {
+    pub(crate) fn data_entries(&self) -> impl Iterator<Item = (VolumeId, BlockAddress, MapEntry, Location)> {
         let all = self.newest_entries().chain(self.older.iter());
         all.filter_map(|(volume, address, entry)| Some((volume, address, entry, entry.value.place()?)))
     }
@@ -159,7 +159,7 @@ impl MemoryMap {
     }
 
     /// Every location that the map references, once each.
-    pub(crate) fn places(&self) -> impl Iterator<Item = Place> {
+    pub(crate) fn places(&self) -> impl Iterator<Item = Location> {
         self.data_entries().map(|(_, _, _, place)| place)
     }
 
@@ -225,12 +225,12 @@ impl MemoryMap {
 }
 
 /// Caches the last page, so that most lookups of consecutive blocks need no search.
-struct Neighbours<'a> {
+struct PageCursor<'a> {
     map: &'a MemoryMap,
     last: Option<(PageKey, Option<&'a Page>)>,
 }
 
-impl Neighbours<'_> {
+impl PageCursor<'_> {
     fn get(&mut self, volume: VolumeId, address: BlockAddress) -> Option<MapEntry> {
         let (key, index) = locate(volume, address);
         let page = match self.last {
@@ -256,7 +256,7 @@ impl Neighbours<'_> {
 }
 
 /// Whether overwriting this entry frees its space, because no snapshot keeps it. `newest` is the newest snapshot.
-fn gives_space(entry: Option<MapEntry>, newest: Option<Version>) -> bool {
+fn frees_space(entry: Option<MapEntry>, newest: Option<Version>) -> bool {
     let is_kept = |entry: &MapEntry| newest.is_some_and(|newest| entry.version <= newest);
     let is_kept = |entry: &MapEntry| is_kept(entry) && !mutant::is(Mutant::OlderVersionNotReserved);
     entry.is_some_and(|entry| entry.value.is_mapped() && !is_kept(&entry))
@@ -308,7 +308,7 @@ impl Map for MemoryMap {
     }
 
     fn has_space(&self, volume: VolumeId, address: BlockAddress, newest: Option<Version>) -> bool {
-        gives_space(self.get(volume, address), newest)
+        frees_space(self.get(volume, address), newest)
     }
 
     fn have_space(
@@ -320,7 +320,7 @@ impl Map for MemoryMap {
     ) {
         let mut neighbours = self.neighbours();
         let blocks = blocks.map(BlockAddress);
-        blocks.for_each(|block| found(block, gives_space(neighbours.get(volume, block), newest)));
+        blocks.for_each(|block| found(block, frees_space(neighbours.get(volume, block), newest)));
     }
 
     fn set_snapshots(&mut self, _: VolumeId, _: &[Version]) {}
@@ -402,14 +402,14 @@ impl Map for MemoryMap {
         }
     }
 
-    /// Processes at most [`PAGES_A_TURN`] pages.
+    /// Processes at most [`PAGES_PER_STEP`] pages.
     fn apply_hole(
         &mut self,
         volume: VolumeId,
         address: BlockAddress,
         count: u64,
         version: Version,
-        covered: Covered<'_>,
+        covered: HoleContext<'_>,
         references: &mut impl References,
     ) -> Option<(BlockAddress, u64)> {
         if count == 0 {
@@ -427,7 +427,7 @@ impl Map for MemoryMap {
         let (mut unmapped, mut rest) = (0, None);
         for (turn, (key, page)) in self.pages.range_mut(first_page..=last_page).enumerate() {
             let base = key.1 * PAGE_BLOCKS as u64;
-            if turn == PAGES_A_TURN {
+            if turn == PAGES_PER_STEP {
                 rest = Some((BlockAddress(base), all - base));
                 break;
             }
@@ -455,7 +455,7 @@ impl Map for MemoryMap {
         rest.or((end < all).then(|| (BlockAddress(end), all - end)))
     }
 
-    /// Processes about [`OLDER_A_TURN`] entries.
+    /// Processes about [`OLDER_PER_STEP`] entries.
     fn drop_snapshot(
         &mut self,
         volume: VolumeId,
@@ -468,17 +468,17 @@ impl Map for MemoryMap {
             let (key, index) = locate(volume, address);
             Some(self.pages.get(&key)?[index].unpack()?.version)
         };
-        self.older.sweep((volume, from), (snapshots, dropped), OLDER_A_TURN, newest, references)
+        self.older.sweep((volume, from), (snapshots, dropped), OLDER_PER_STEP, newest, references)
     }
 
-    /// Removes at most [`OLDER_A_TURN`] older entries, or [`PAGES_A_TURN`] pages.
+    /// Removes at most [`OLDER_PER_STEP`] older entries, or [`PAGES_PER_STEP`] pages.
     fn drop_volume(&mut self, volume: VolumeId, references: &mut impl References) -> bool {
-        if self.older.drop_volume(volume, OLDER_A_TURN, references) {
+        if self.older.drop_volume(volume, OLDER_PER_STEP, references) {
             return true;
         }
         let pages = self.pages.range((volume, 0)..=(volume, u64::MAX));
-        let keys: Vec<PageKey> = pages.take(PAGES_A_TURN).map(|(key, _)| *key).collect();
-        let is_last = keys.len() < PAGES_A_TURN;
+        let keys: Vec<PageKey> = pages.take(PAGES_PER_STEP).map(|(key, _)| *key).collect();
+        let is_last = keys.len() < PAGES_PER_STEP;
         let mut mapped = 0;
         for page in keys.iter().filter_map(|key| self.pages.remove(key)) {
             for entry in page.iter().filter_map(Slot::unpack) {
@@ -521,7 +521,7 @@ impl Map for MemoryMap {
         ready(Ok(inside.map(|(volume, address, entry, _)| (volume, address, entry)).collect()))
     }
 
-    /// Scans at most [`PAGES_A_TURN`] pages, and looks up [`HISTORY_A_TURN`] older entries plus those of the last page.
+    /// Scans at most [`PAGES_PER_STEP`] pages, and looks up [`HISTORY_PER_STEP`] older entries plus those of the last page.
     fn changed_since(
         &self,
         volume: VolumeId,
@@ -534,7 +534,7 @@ impl Map for MemoryMap {
         let (first, _) = locate(volume, from);
         let mut looked_up = 0;
         let mut pages = self.pages.range(first..=(volume, u64::MAX));
-        for ((_, number), page) in pages.by_ref().take(PAGES_A_TURN) {
+        for ((_, number), page) in pages.by_ref().take(PAGES_PER_STEP) {
             let base = number * PAGE_BLOCKS as u64;
             for (address, slot) in (base..).zip(page.iter()).filter(|(address, _)| *address >= from.0) {
                 let Some(newest) = slot.unpack() else { continue };
@@ -551,7 +551,7 @@ impl Map for MemoryMap {
                     return ready(Ok(changes));
                 }
             }
-            if looked_up >= HISTORY_A_TURN {
+            if looked_up >= HISTORY_PER_STEP {
                 break;
             }
         }
@@ -559,7 +559,7 @@ impl Map for MemoryMap {
         ready(Ok(changes))
     }
 
-    /// Scans [`HISTORY_A_TURN`] older entries, plus those of the last block.
+    /// Scans [`HISTORY_PER_STEP`] older entries, plus those of the last block.
     fn history_since(
         &self,
         volume: VolumeId,
@@ -571,7 +571,7 @@ impl Map for MemoryMap {
         let (mut neighbours, mut older) =
             (self.neighbours(), self.older.range(volume, from, count).peekable());
         let (mut block, end) = (from, from.offset(count));
-        while block < end && looked_at < HISTORY_A_TURN {
+        while block < end && looked_at < HISTORY_PER_STEP {
             let before = std::iter::from_fn(|| older.next_if(|(address, _)| *address == block));
             let before = before.map(|(_, entry)| entry).inspect(|_| looked_at += 1);
             let entries = before.chain(neighbours.get(volume, block));
@@ -621,11 +621,11 @@ fn locate(volume: VolumeId, address: BlockAddress) -> (PageKey, usize) {
 }
 
 /// Maximum pages that one call processes, so that other tasks on the thread can run.
-const PAGES_A_TURN: usize = 256;
+const PAGES_PER_STEP: usize = 256;
 /// Older entries that one call scans, besides those of the last block.
-const OLDER_A_TURN: usize = PAGES_A_TURN * PAGE_BLOCKS;
+const OLDER_PER_STEP: usize = PAGES_PER_STEP * PAGE_BLOCKS;
 /// Older entries that one call looks up individually or returns.
-const HISTORY_A_TURN: usize = 4096;
+const HISTORY_PER_STEP: usize = 4096;
 
 const ABSENT: u64 = u64::MAX;
 const HOLE: u64 = u64::MAX - 1;

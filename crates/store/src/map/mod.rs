@@ -28,14 +28,14 @@ pub(super) mod record;
 use std::future::Future;
 use std::ops::Range;
 
-use gemel_array::{Geometry, Place, SegmentIndex};
+use gemel_array::{Geometry, Location, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
 use gemel_store_api::{ChangedRun, Changes, StoreError};
 pub use memory::MemoryMap;
-pub(super) use pool_map::{SegmentUses, StoreMap, TreeMap};
+pub(super) use pool_map::{SegmentGenerations, StoreMap, TreeMap};
 
 /// The map's entry for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub enum MapValue {
     /// and origins ([`record`]), which this release neither writes nor reads.
     Data {
         /// Its location.
-        place: Place,
+        place: Location,
         /// Checksum bound to the block's identity.
         checksum: Crc32,
     },
@@ -79,7 +79,7 @@ impl MapValue {
         }
     }
 
-    fn place(&self) -> Option<Place> {
+    fn place(&self) -> Option<Location> {
         match self {
             Self::Data { place, .. } => Some(*place),
             Self::Hole | Self::Lost => None,
@@ -88,16 +88,16 @@ impl MapValue {
 
     /// The fields stored in checkpoints and tables: kind, location and checksum. The last two are zero if there is no
     /// data.
-    fn parts(&self) -> (u8, Place, Crc32) {
+    fn parts(&self) -> (u8, Location, Crc32) {
         match *self {
             Self::Data { place, checksum } => (KIND_DATA, place, checksum),
-            Self::Hole => (KIND_HOLE, Place::from_bits(0), Crc32(0)),
-            Self::Lost => (KIND_LOST, Place::from_bits(0), Crc32(0)),
+            Self::Hole => (KIND_HOLE, Location::from_bits(0), Crc32(0)),
+            Self::Lost => (KIND_LOST, Location::from_bits(0), Crc32(0)),
         }
     }
 
     /// The value for these fields; `None` for an unknown kind.
-    fn of_parts(kind: u8, place: Place, checksum: Crc32) -> Option<Self> {
+    fn of_parts(kind: u8, place: Location, checksum: Crc32) -> Option<Self> {
         match kind {
             KIND_DATA => Some(Self::Data { place, checksum }),
             KIND_HOLE => Some(Self::Hole),
@@ -117,7 +117,7 @@ pub struct MapExtent {
     /// The version of all its blocks.
     pub version: Version,
     /// The location of the first block.
-    pub place: Place,
+    pub place: Location,
     /// One for each block, bound to its identity.
     pub checksums: Vec<Crc32>,
 }
@@ -145,21 +145,21 @@ impl MapExtent {
 /// Receives changes to the map's references, in order to maintain live block counts.
 pub trait References {
     /// The map now references this location.
-    fn gained(&mut self, place: Place);
+    fn gained(&mut self, place: Location);
     /// The map now references `rows` consecutive rows of a column, starting at `first`.
-    fn gained_rows(&mut self, first: Place, rows: u32) {
+    fn gained_rows(&mut self, first: Location, rows: u32) {
         (0..rows).for_each(|row| self.gained(first.down(row)));
     }
     /// The map no longer references this location.
-    fn lost(&mut self, place: Place);
+    fn lost(&mut self, place: Location);
 }
 
 /// Ignores references, because they are counted elsewhere or once at the end.
 struct Uncounted;
 
 impl References for Uncounted {
-    fn gained(&mut self, _: Place) {}
-    fn lost(&mut self, _: Place) {}
+    fn gained(&mut self, _: Location) {}
+    fn lost(&mut self, _: Location) {}
 }
 
 /// A volume at one version.
@@ -199,7 +199,7 @@ impl Lineage {
 
 /// The snapshots and ancestors that a hole must take into account.
 #[derive(Clone, Copy, Debug)]
-pub struct Covered<'a> {
+pub struct HoleContext<'a> {
     /// The snapshots of the volume, ascending.
     pub snapshots: &'a [Version],
     /// The ancestor views of the volume, nearest first.
@@ -299,7 +299,7 @@ pub trait Map {
         address: BlockAddress,
         count: u64,
         version: Version,
-        covered: Covered<'_>,
+        covered: HoleContext<'_>,
         references: &mut impl References,
     ) -> Option<(BlockAddress, u64)>;
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included};
 
-use gemel_array::Place;
+use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 
@@ -229,7 +229,7 @@ impl OlderEntries {
     fn remove(&mut self, key: Key, references: &mut impl References) {
         let Some(value) = self.entries.remove(&key) else { return };
         self.count(key.0, 0, u64::from(value.is_mapped()));
-        value.place().into_iter().for_each(|place: Place| references.lost(place));
+        value.place().into_iter().for_each(|place: Location| references.lost(place));
     }
 
     fn count(&mut self, volume: VolumeId, more: u64, less: u64) {

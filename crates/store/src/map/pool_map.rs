@@ -12,15 +12,15 @@ use std::rc::Rc;
 use foldhash::HashMap;
 use futures::future::Either;
 
-use super::lsm::{DataEntries, LsmMap, Shown, TreeOptions, Turn};
+use super::lsm::{DataEntries, LsmMap, MergeStep, TreeOptions, VisibleBlock};
 use super::{
-    Covered, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition, Uncounted,
+    HoleContext, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition, Uncounted,
 };
 use crate::runs::Runs;
 use crate::segments::SegmentTable;
 use crate::tables::PoolTables;
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::{Geometry, Place, SegmentIndex};
+use gemel_array::{Geometry, Location, SegmentIndex};
 use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{ChangedRun, Changes, StoreError};
@@ -34,22 +34,22 @@ pub(crate) enum StoreMap {
 /// The tree of a pool.
 pub(crate) struct TreeMap {
     tree: LsmMap<PoolTables>,
-    uses: SegmentUses,
+    uses: SegmentGenerations,
 }
 
 /// Maps each segment to its current generation, and back.
 #[derive(Clone, Default)]
-pub(crate) struct SegmentUses(Rc<RefCell<Uses>>);
+pub(crate) struct SegmentGenerations(Rc<RefCell<Generations>>);
 
 #[derive(Default)]
-struct Uses {
+struct Generations {
     generations: Vec<u64>,
     segments: HashMap<u32, SegmentIndex>,
     /// The last result, cached because adjacent blocks are usually in the same segment.
     last: Cell<Option<(u32, SegmentIndex)>>,
 }
 
-impl SegmentUses {
+impl SegmentGenerations {
     /// Sets a segment's generation, which ends the previous one.
     pub(crate) fn set(&self, segment: SegmentIndex, generation: u64) {
         let uses = &mut *self.0.borrow_mut();
@@ -72,7 +72,7 @@ impl SegmentUses {
     }
 
     /// Translates a physical location to the tree's form, using the segment's current generation.
-    fn named(&self, place: Place) -> Place {
+    fn named(&self, place: Location) -> Location {
         if mutant::is(Mutant::PlacesByNumber) {
             return place;
         }
@@ -82,7 +82,7 @@ impl SegmentUses {
 
     /// Translates a location from the tree's form; `None` if that generation has ended.
     #[inline]
-    fn found(&self, place: Place) -> Option<Place> {
+    fn found(&self, place: Location) -> Option<Location> {
         if mutant::is(Mutant::PlacesByNumber) {
             return Some(place);
         }
@@ -120,27 +120,27 @@ fn short(generation: u64) -> u32 {
 }
 
 /// Translates the tree's references to physical locations, and ignores those in past generations.
-struct Named<'a, R> {
+struct TranslatedReferences<'a, R> {
     references: &'a mut R,
-    uses: &'a SegmentUses,
+    uses: &'a SegmentGenerations,
 }
 
-impl<R: References> References for Named<'_, R> {
-    fn gained(&mut self, place: Place) {
+impl<R: References> References for TranslatedReferences<'_, R> {
+    fn gained(&mut self, place: Location) {
         self.gained_rows(place, 1);
     }
 
-    fn gained_rows(&mut self, first: Place, rows: u32) {
+    fn gained_rows(&mut self, first: Location, rows: u32) {
         self.uses.found(first).into_iter().for_each(|first| self.references.gained_rows(first, rows));
     }
 
-    fn lost(&mut self, place: Place) {
+    fn lost(&mut self, place: Location) {
         self.uses.found(place).into_iter().for_each(|place| self.references.lost(place));
     }
 }
 
 impl TreeMap {
-    pub(crate) fn new(tables: PoolTables, options: TreeOptions, uses: SegmentUses) -> Self {
+    pub(crate) fn new(tables: PoolTables, options: TreeOptions, uses: SegmentGenerations) -> Self {
         Self { tree: LsmMap::new(tables, options), uses }
     }
 
@@ -162,13 +162,13 @@ impl TreeMap {
     }
 
     /// The physical location of an entry of the tree; `None` if its generation has ended or the block is lost.
-    pub(crate) fn place_of(&self, entry: &MapEntry) -> Option<Place> {
+    pub(crate) fn location_of(&self, entry: &MapEntry) -> Option<Location> {
         self.uses.find_entry(*entry).value.place()
     }
 
     /// Updates the live counts for the locations that a flush or merge released.
-    pub(crate) fn apply_turn(&self, turn: &Turn, segments: &mut SegmentTable) {
-        let mut named = Named { references: segments, uses: &self.uses };
+    pub(crate) fn apply_merge_step(&self, turn: &MergeStep, segments: &mut SegmentTable) {
+        let mut named = TranslatedReferences { references: segments, uses: &self.uses };
         if mutant::is(Mutant::LostPlacesNotTold) {
             return;
         }
@@ -176,7 +176,7 @@ impl TreeMap {
     }
 
     /// The locations that only memtables reference, as a first location and a row count. Replay counts them again.
-    pub(crate) fn places_in_memory(&self) -> impl Iterator<Item = (Place, u32)> {
+    pub(crate) fn places_in_memory(&self) -> impl Iterator<Item = (Location, u32)> {
         self.tree
             .places_in_memory()
             .into_iter()
@@ -243,15 +243,17 @@ impl StoreMap {
         Either::Right(async move {
             for (block, shown) in (address.0..).map(BlockAddress).zip(looking.await?) {
                 match shown {
-                    Shown::Nothing => runs.push(block, None),
-                    Shown::Entry(volume, entry) => runs.push(block, Some((volume, uses.find_entry(entry)))),
-                    Shown::Extent(volume, extent) => match uses.found(extent.place) {
+                    VisibleBlock::Nothing => runs.push(block, None),
+                    VisibleBlock::Entry(volume, entry) => {
+                        runs.push(block, Some((volume, uses.find_entry(entry))))
+                    }
+                    VisibleBlock::Extent(volume, extent) => match uses.found(extent.place) {
                         Some(place) => runs.push_extent(block, volume, MapExtent { place, ..*extent }),
                         None => (0..).zip(extent.entries()).for_each(|(offset, entry)| {
                             runs.push(block.offset(offset), Some((volume, uses.find_entry(entry))));
                         }),
                     },
-                    Shown::InExtent => {}
+                    VisibleBlock::InExtent => {}
                 }
             }
             Ok(runs)
@@ -357,7 +359,7 @@ impl Map for StoreMap {
             Self::Memory(map) => map.apply(volume, address, entry, snapshots, references),
             Self::Tree(TreeMap { tree, uses }) => {
                 let entry = uses.name_entry(entry);
-                tree.apply(volume, address, entry, snapshots, &mut Named { references, uses });
+                tree.apply(volume, address, entry, snapshots, &mut TranslatedReferences { references, uses });
             }
         }
     }
@@ -374,7 +376,13 @@ impl Map for StoreMap {
             Self::Memory(map) => map.apply_extent(volume, address, extent, snapshots, references),
             Self::Tree(TreeMap { tree, uses }) => {
                 let extent = MapExtent { place: uses.named(extent.place), ..extent };
-                tree.apply_extent(volume, address, extent, snapshots, &mut Named { references, uses });
+                tree.apply_extent(
+                    volume,
+                    address,
+                    extent,
+                    snapshots,
+                    &mut TranslatedReferences { references, uses },
+                );
             }
         }
     }
@@ -390,7 +398,7 @@ impl Map for StoreMap {
             Self::Memory(map) => map.apply_move(volume, address, entry, references),
             Self::Tree(TreeMap { tree, uses }) => {
                 let entry = uses.name_entry(entry);
-                tree.apply_move(volume, address, entry, &mut Named { references, uses });
+                tree.apply_move(volume, address, entry, &mut TranslatedReferences { references, uses });
             }
         }
     }
@@ -401,14 +409,19 @@ impl Map for StoreMap {
         address: BlockAddress,
         count: u64,
         version: Version,
-        covered: Covered<'_>,
+        covered: HoleContext<'_>,
         references: &mut impl References,
     ) -> Option<(BlockAddress, u64)> {
         match self {
             Self::Memory(map) => map.apply_hole(volume, address, count, version, covered, references),
-            Self::Tree(TreeMap { tree, uses }) => {
-                tree.apply_hole(volume, address, count, version, covered, &mut Named { references, uses })
-            }
+            Self::Tree(TreeMap { tree, uses }) => tree.apply_hole(
+                volume,
+                address,
+                count,
+                version,
+                covered,
+                &mut TranslatedReferences { references, uses },
+            ),
         }
     }
 
@@ -422,16 +435,22 @@ impl Map for StoreMap {
     ) -> Option<BlockAddress> {
         match self {
             Self::Memory(map) => map.drop_snapshot(volume, dropped, from, snapshots, references),
-            Self::Tree(TreeMap { tree, uses }) => {
-                tree.drop_snapshot(volume, dropped, from, snapshots, &mut Named { references, uses })
-            }
+            Self::Tree(TreeMap { tree, uses }) => tree.drop_snapshot(
+                volume,
+                dropped,
+                from,
+                snapshots,
+                &mut TranslatedReferences { references, uses },
+            ),
         }
     }
 
     fn drop_volume(&mut self, volume: VolumeId, references: &mut impl References) -> bool {
         match self {
             Self::Memory(map) => map.drop_volume(volume, references),
-            Self::Tree(TreeMap { tree, uses }) => tree.drop_volume(volume, &mut Named { references, uses }),
+            Self::Tree(TreeMap { tree, uses }) => {
+                tree.drop_volume(volume, &mut TranslatedReferences { references, uses })
+            }
         }
     }
 

@@ -9,7 +9,7 @@
 //! SSTable blocks. An entry then takes about 12 bytes instead of 29. Only releases that write packed records can read
 //! them.
 
-use gemel_array::{Geometry, Place, SegmentIndex, Slot};
+use gemel_array::{Geometry, Location, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -154,7 +154,7 @@ fn unpack(reader: &mut Reader<'_>, count: u32, geometry: &Geometry) -> Result<Op
 fn entry_of(fields: Fields, geometry: &Geometry) -> Option<(u8, MapEntry)> {
     let [index, kind, epoch, sequence, segment, slot, row, checksum] = fields;
     let row = u32::try_from(row).ok().filter(|row| *row < geometry.rows)?;
-    let place = Place::of_row(SegmentIndex(segment.try_into().ok()?), Slot(slot.try_into().ok()?), row);
+    let place = Location::of_row(SegmentIndex(segment.try_into().ok()?), Slot(slot.try_into().ok()?), row);
     let version = Version { epoch: epoch.try_into().ok()?, sequence };
     let data = (place, Crc32(checksum.try_into().ok()?));
     checked(index.try_into().ok()?, version, kind.try_into().ok()?, data, geometry)
@@ -165,7 +165,7 @@ fn checked(
     index: u8,
     version: Version,
     kind: u8,
-    (place, checksum): (Place, Crc32),
+    (place, checksum): (Location, Crc32),
     geometry: &Geometry,
 ) -> Option<(u8, MapEntry)> {
     let value = MapValue::of_parts(kind, place, checksum)?;
@@ -219,7 +219,7 @@ fn decode_entry(
     let plain = [ENCODING_PLAIN, stored_sectors(kind), ORIGIN_OWN];
     let form = if format == 1 { plain } else { reader.array()? };
     let version = Version { epoch: reader.u32()?, sequence: reader.u64()? };
-    let (checksum, place) = (Crc32(reader.u32()?), Place::from_bits(reader.u64()?));
+    let (checksum, place) = (Crc32(reader.u32()?), Location::from_bits(reader.u64()?));
     Ok(checked(index, version, kind, (place, checksum), geometry).filter(|_| form == plain))
 }
 
@@ -231,7 +231,7 @@ mod tests {
     const GEOMETRY: Geometry = Geometry { disk_count: 4, rows: 256, segment_count: 32 };
 
     fn entries() -> Vec<(usize, MapEntry)> {
-        let place = Place::of_row(SegmentIndex(3), Slot(1), 7);
+        let place = Location::of_row(SegmentIndex(3), Slot(1), 7);
         let version = Version { epoch: 2, sequence: 9 };
         let values =
             [MapValue::Data { place, checksum: Crc32(5) }, MapValue::Hole, MapValue::Lost].into_iter();
@@ -266,7 +266,7 @@ mod tests {
         for seed in 0..200 {
             let random = Random::new(seed);
             let entry = |index: usize| {
-                let place = Place::of_row(
+                let place = Location::of_row(
                     SegmentIndex(random.below(32) as u32),
                     Slot(random.below(4) as u8),
                     random.below(256) as u32,
@@ -300,7 +300,7 @@ mod tests {
         let random = Random::new(1);
         let entry = |index| {
             let place =
-                Place::of_row(SegmentIndex(random.below(32) as u32), Slot(1), random.below(256) as u32);
+                Location::of_row(SegmentIndex(random.below(32) as u32), Slot(1), random.below(256) as u32);
             let value = MapValue::Data { place, checksum: Crc32(random.next() as u32) };
             (index, MapEntry { version: Version { epoch: 7, sequence: random.below(1 << 26) }, value })
         };

@@ -28,7 +28,7 @@ const ROWS: u64 = 32;
 const EIO: Effect = Effect::Fail(DiskErrorKind::Io(libc::EIO));
 
 #[test]
-pub(crate) fn what_one_disk_of_two_took_is_rebuilt_on_the_other() {
+pub(crate) fn degraded_writes_to_one_of_two_disks_are_rebuilt() {
     let mut pool = Pool::new(2, ROWS, 60, StoreOptions::default());
     write_while_degraded(&pool);
     replace(&mut pool, 0);
@@ -86,7 +86,7 @@ fn a_pool_that_is_being_overwritten_loses_a_disk_and_goes_on() {
     }
     fail(&pool, 0);
     pool.overwrite(VOLUME, SCATTERED / 4);
-    assert!(!pool.was_told("pool-stuck"));
+    assert!(!pool.was_reported("pool-stuck"));
     let segments = pool.store.segments();
     let mut checkpoint = segments.iter().filter(|(_, segment)| segment.state == SegmentState::Checkpoint);
     assert!(checkpoint.all(|(_, segment)| !segment.members.contains(Slot(0))), "it is redundant again");
@@ -94,7 +94,7 @@ fn a_pool_that_is_being_overwritten_loses_a_disk_and_goes_on() {
 }
 
 #[test]
-fn a_restart_needs_nothing_of_which_a_lost_disk_had_a_part() {
+fn recovery_does_not_depend_on_degraded_segments() {
     for (disks, is_replaced) in [(4_usize, false), (4, true), (2, true)] {
         for damaged in 1..disks {
             let mut pool = Pool::new(disks as u64, ROWS, 60, StoreOptions::default());
@@ -118,7 +118,7 @@ fn a_restart_needs_nothing_of_which_a_lost_disk_had_a_part() {
 }
 
 #[test]
-fn what_is_wrong_on_another_disk_is_repaired_before_a_retired_one_is_let_go() {
+fn corruption_is_repaired_before_a_retired_disk_is_released() {
     for rotten in 1..4 {
         let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
         pool.write(VOLUME, 0..200).unwrap();
@@ -159,7 +159,7 @@ pub(crate) fn what_a_scrub_has_repaired_stays_so_when_the_power_fails() {
 }
 
 #[test]
-fn a_pool_whose_disks_give_nothing_for_a_while_is_opened_whole_or_not_at_all() {
+fn a_temporarily_unreadable_pool_opens_completely_or_not_at_all() {
     for has_checkpoint in [false, true] {
         let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
         pool.write(VOLUME, 0..150).unwrap();
@@ -201,7 +201,7 @@ fn read_errors_that_pass_while_a_pool_is_opened_cost_nothing() {
 }
 
 #[test]
-fn what_a_disk_does_not_give_for_a_while_is_not_cleaned_away() {
+fn transient_read_errors_lose_nothing_during_cleaning() {
     let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
     pool.write(VOLUME, 0..1200).unwrap();
     fail(&pool, 0);
@@ -237,7 +237,7 @@ fn a_disk_may_leave_while_what_another_one_lacked_is_cleaned() {
 }
 
 #[test]
-pub(crate) fn what_is_wrong_on_a_disk_is_right_again_where_it_is_moved() {
+pub(crate) fn the_cleaner_repairs_the_corrupt_blocks_that_it_moves() {
     for rotten in 0..4 {
         let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
         pool.write(VOLUME, 0..200).unwrap();
@@ -251,7 +251,7 @@ pub(crate) fn what_is_wrong_on_a_disk_is_right_again_where_it_is_moved() {
 }
 
 #[test]
-fn what_no_disk_gives_any_more_is_told_when_its_segment_is_cleaned() {
+fn the_cleaner_reports_unrecoverable_blocks() {
     let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
     pool.write(VOLUME, 0..1200).unwrap();
     fail(&pool, 0);
@@ -274,7 +274,7 @@ fn what_no_disk_gives_any_more_is_told_when_its_segment_is_cleaned() {
 }
 
 #[test]
-fn what_the_cleaner_gave_up_is_told_again_after_a_crash_until_it_is_back() {
+fn lost_blocks_are_reported_after_a_crash_until_restored() {
     for options in [StoreOptions::default(), options_with_tree()] {
         let mut pool = Pool::new(4, ROWS, 200, options);
         pool.write(VOLUME, 0..600).unwrap();
@@ -308,7 +308,7 @@ fn overwrite_most(pool: &Pool) {
 
 /// While the cleaner reads a segment, its blocks are overwritten, so it could be freed and reused.
 #[test]
-fn a_disk_that_takes_long_does_not_have_the_cleaner_give_up_what_is_new() {
+fn a_slow_disk_does_not_make_the_cleaner_lose_new_data() {
     let pool = Pool::new(4, ROWS, 60, StoreOptions::default());
     pool.media[1].inject(Fault::always(Operation::Read, Effect::Stall(Duration::from_secs(1))));
     for turn in 0..400_u64 {
@@ -329,7 +329,7 @@ fn a_disk_that_takes_long_does_not_have_the_cleaner_give_up_what_is_new() {
 }
 
 #[test]
-fn what_a_disk_does_not_give_for_a_while_is_not_missing_on_a_rebuilt_one() {
+fn transient_read_errors_lose_nothing_during_a_rebuild() {
     for errors in [10, 50, 5000] {
         let mut pool = Pool::new(4, ROWS, 60, StoreOptions::default());
         pool.write(VOLUME, 0..200).unwrap();
@@ -387,7 +387,7 @@ fn a_scrub_goes_on_where_the_map_can_not_be_read() {
 }
 
 #[test]
-fn a_map_that_merges_can_not_go_on_over_is_damaged_for_good() {
+fn a_map_that_blocks_compaction_is_permanently_damaged() {
     let mut options = options_with_tree();
     (options.tree.cache_bytes, options.tree.index_bytes) = (0, 0);
     let pool = Pool::new(4, ROWS, 200, options);
@@ -414,7 +414,7 @@ fn a_map_that_merges_can_not_go_on_over_is_damaged_for_good() {
         pool.within(Duration::from_secs(120), pool.store.merge_map()).is_some_and(|merged| merged.is_err())
     );
     assert_eq!(pool.store.map_damage(), Some(MapDamage::StopsMerges));
-    assert!(pool.was_told("map-damaged"));
+    assert!(pool.was_reported("map-damaged"));
 }
 
 #[test]
@@ -492,7 +492,7 @@ fn lost_at(pool: &Pool, at: Version, was: &[Bytes]) -> Vec<usize> {
 }
 
 #[test]
-fn what_a_snapshot_shows_is_put_back_where_it_was() {
+fn lost_snapshot_data_is_restored() {
     for options in [StoreOptions::default(), options_with_tree()] {
         let (mut pool, at, was) = with_lost_history(options);
         let lost = lost_at(&pool, at, &was);
@@ -525,7 +525,7 @@ fn what_a_snapshot_shows_is_put_back_where_it_was() {
 
 /// The cleaner reads the segment before or during the restore, and marks unreadable blocks as lost.
 #[test]
-pub(crate) fn what_is_put_back_while_its_segment_is_cleaned_stays() {
+pub(crate) fn a_block_restored_during_cleaning_survives() {
     for moment in 0..30 {
         let options = if moment % 3 == 0 { options_with_tree() } else { StoreOptions::default() };
         let (pool, at, was) = with_lost_history(options);

@@ -63,7 +63,7 @@ fn a_scrub_of_the_segment_that_is_being_filled_does_not_go_through_the_map() {
 }
 
 #[test]
-fn checkpoints_go_on_while_the_map_is_gone_through_for_a_lost_header() {
+fn checkpoints_continue_during_a_map_scan_for_a_lost_header() {
     for is_cleaned in [false, true] {
         let pool = with_cold_map();
         let (shared, segment) = (pool.store.shared_handle(), pool.full_segments()[0]);
@@ -75,7 +75,7 @@ fn checkpoints_go_on_while_the_map_is_gone_through_for_a_lost_header() {
         if is_cleaned {
             // So that the cleaner's own task takes it.
             shared.contents.borrow_mut().segments.get_mut(segment).live_blocks = 1;
-            shared.segments_for_order.set(200);
+            shared.defragment_target.set(200);
             shared.progress.notify();
         } else {
             let store = pool.store.clone();
@@ -99,7 +99,7 @@ fn an_index_that_many_miss_at_once_is_read_once() {
 }
 
 #[test]
-fn a_long_read_takes_of_the_map_what_it_is_about() {
+fn a_long_read_loads_only_its_part_of_the_map() {
     let mut pool = with_cold_map();
     let read = bytes_read_by(&mut pool, |pool| {
         pool.block_on(pool.store.read(VOLUME, BlockAddress(700), 256)).unwrap();
@@ -132,11 +132,11 @@ fn tall_segments_are_scrubbed_cleaned_and_replayed_around_what_can_not_be_read()
 fn writes_go_on_in_a_pool_of_so_many_segments_that_its_cleaner_rests() {
     let pool = Pool::new(3, 16, 2100, StoreOptions::default());
     // As when defragmentation wants space, but no segment is worth cleaning for it.
-    pool.store.shared().segments_for_order.set(2000);
+    pool.store.shared().defragment_target.set(2000);
     pool.write(VOLUME, 0..SCATTERED).unwrap();
     pool.overwrite(VOLUME, SCATTERED);
     pool.wait(Duration::from_secs(1));
-    assert!(pool.store.statistics().cleaned_segments.get() > 0 && !pool.was_told("pool-stuck"));
+    assert!(pool.store.statistics().cleaned_segments.get() > 0 && !pool.was_reported("pool-stuck"));
 }
 
 #[test]

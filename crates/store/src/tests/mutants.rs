@@ -20,15 +20,13 @@ fn find(mutant: Mutant) -> Option<Found> {
         Mutant::OrderTakesAllRoom => {
             space::hosts_that_resume_during_defragmentation_leave_it_the_room_that_it_needs
         }
-        Mutant::AllPinned => space::copies_on_their_way_leave_the_cleaner_enough,
+        Mutant::AllPinned => space::copies_in_flight_leave_the_cleaner_enough_victims,
         Mutant::SharedWhileCleaned => space::what_is_copied_while_its_segment_is_cleaned_stays,
-        Mutant::SharedPlacesNotPinned => {
-            space::what_is_copied_stays_though_it_is_overwritten_before_the_copy_is
-        }
-        Mutant::MoveUnverified => healing::what_is_wrong_on_a_disk_is_right_again_where_it_is_moved,
-        Mutant::LateSnapshotUnprepared => space::a_snapshot_that_comes_late_shows_what_stays,
-        Mutant::WrittenOverOneDisk => healing::what_one_disk_of_two_took_is_rebuilt_on_the_other,
-        Mutant::RestoredGivenUp => healing::what_is_put_back_while_its_segment_is_cleaned_stays,
+        Mutant::SharedPlacesNotPinned => space::a_copy_survives_an_overwrite_of_its_source,
+        Mutant::MoveUnverified => healing::the_cleaner_repairs_the_corrupt_blocks_that_it_moves,
+        Mutant::LateSnapshotUnprepared => space::a_late_snapshot_shows_only_retained_data,
+        Mutant::WrittenOverOneDisk => healing::degraded_writes_to_one_of_two_disks_are_rebuilt,
+        Mutant::RestoredGivenUp => healing::a_block_restored_during_cleaning_survives,
         Mutant::RebuildSkipsOpenSegment => healing::what_the_log_is_writing_to_is_rebuilt_too,
         Mutant::ScrubNotFlushed => healing::what_a_scrub_has_repaired_stays_so_when_the_power_fails,
         Mutant::HoleForgottenUnderMemtable => {
@@ -36,7 +34,7 @@ fn find(mutant: Mutant) -> Option<Found> {
         }
         Mutant::TableNotRebuilt => healing::tables_of_the_map_are_rebuilt_too,
         Mutant::SnapshotsBeforeMapInCheckpoint | Mutant::HoleForgottenUnderLateWrite => {
-            return find_by_seed(mutant, |seed| versions::run(seed, &mut versions::Met::default()));
+            return find_by_seed(mutant, |seed| versions::run(seed, &mut versions::Coverage::default()));
         }
         _ => return find_by_seed(mutant, |seed| _ = histories::run(seed)),
     };

@@ -13,7 +13,7 @@ const BOTH: VolumeId = VolumeId(1);
 const LOCAL: VolumeId = VolumeId(2);
 
 #[test]
-fn what_is_on_both_takes_no_more_than_the_other_pool_has_room_for() {
+fn mirrored_volumes_are_limited_by_the_peers_free_space() {
     let pool = serving();
     pool.write(BOTH, 0..64).unwrap();
     report(&pool, 256);
@@ -42,7 +42,7 @@ fn what_is_on_both_takes_no_more_than_the_other_pool_has_room_for() {
 }
 
 #[test]
-fn nobody_is_refused_by_an_old_report() {
+fn an_outdated_report_refuses_no_write() {
     let pool = serving();
     report(&pool, 256);
     pool.write(BOTH, 0..200).unwrap();

@@ -11,10 +11,10 @@ use futures::future::{Either, join, join_all, select};
 
 use crate::batch::BatchHeader;
 use crate::map::lsm::TreeOptions;
-use crate::read::Held;
+use crate::read::SegmentPin;
 use crate::segments::{Segment, SegmentState};
 use crate::sharing;
-use crate::{PoolError, Quiet, Store, StoreOptions, cleaner, compaction};
+use crate::{IdleThreshold, PoolError, Store, StoreOptions, cleaner, compaction};
 use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Array, FormatOptions, MemberSet, SegmentIndex};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
@@ -92,7 +92,7 @@ fn a_full_pool_with_its_map_on_disk_gets_back_what_dropped_snapshots_kept() {
 }
 
 #[test]
-fn a_full_pool_with_its_map_on_disk_gets_back_what_one_large_unmap_gave_up() {
+fn a_full_pool_with_its_map_on_disk_reclaims_a_large_unmap() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     let capacity = pool.capacity_blocks();
     pool.fill(VOLUME, 0);
@@ -104,7 +104,7 @@ fn a_full_pool_with_its_map_on_disk_gets_back_what_one_large_unmap_gave_up() {
 }
 
 #[test]
-fn what_hosts_unmap_comes_back_before_a_write_is_refused() {
+fn unmapped_space_is_reclaimed_before_a_write_is_refused() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     let capacity = pool.capacity_blocks();
     pool.fill(VOLUME, 0);
@@ -122,7 +122,7 @@ fn what_hosts_unmap_comes_back_before_a_write_is_refused() {
 }
 
 #[test]
-fn what_was_unmapped_comes_back_though_there_was_no_room_for_a_checkpoint() {
+fn unmapped_space_is_reclaimed_after_a_failed_checkpoint() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     let capacity = pool.capacity_blocks();
     pool.fill(VOLUME, 0);
@@ -208,7 +208,7 @@ fn the_end_of_the_last_read_in_an_emptied_segment_is_noticed() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     pool.write(VOLUME, 0..1024).unwrap();
     let (shared, full) = (pool.store.shared_handle(), pool.full_segments());
-    let read = Held::segment(shared, full[0]);
+    let read = SegmentPin::segment(shared, full[0]);
     assert!(pool.block_on(cleaner::clean(shared, full)));
     let noticed = shared.progress.wait();
     drop(read);
@@ -231,15 +231,19 @@ fn a_pool_in_which_moves_lack_room_too_says_that_it_is_stuck() {
     let writes = (4096..4352).map(|address| block(address, version)).collect();
     let waiting = pool.store.append(VOLUME, version, writes);
     assert_eq!(pool.within(Duration::from_secs(1), waiting), None);
-    assert!(pool.was_told("pool-stuck"));
+    assert!(pool.was_reported("pool-stuck"));
     taken.iter().for_each(|taken| shared.contents.borrow_mut().segments.release(taken.segment));
     assert_eq!(pool.write(VOLUME, 0..4096), Ok(()));
 }
 
 #[test]
-fn a_second_look_at_many_disks_moves_nothing() {
-    let pool =
-        Pool::new(18, 256, 48, StoreOptions { defragment: Some(Quiet::default()), ..Default::default() });
+fn a_second_defragmentation_pass_on_many_disks_moves_nothing() {
+    let pool = Pool::new(
+        18,
+        256,
+        48,
+        StoreOptions { defragment: Some(IdleThreshold::default()), ..Default::default() },
+    );
     let moved = || pool.store.statistics().moved_blocks.get();
     pool.write(VOLUME, 0..4096).unwrap();
     pool.wait(Duration::from_secs(60));
@@ -257,9 +261,13 @@ fn a_second_look_at_many_disks_moves_nothing() {
 }
 
 #[test]
-fn a_pool_whose_log_has_gone_round_is_put_in_order_too() {
-    let pool =
-        Pool::new(4, 64, 400, StoreOptions { defragment: Some(Quiet::default()), ..Default::default() });
+fn a_pool_whose_log_has_wrapped_is_defragmented() {
+    let pool = Pool::new(
+        4,
+        64,
+        400,
+        StoreOptions { defragment: Some(IdleThreshold::default()), ..Default::default() },
+    );
     let blocks = pool.capacity_blocks() * 6 / 10;
     pool.write(VOLUME, 0..blocks).unwrap();
     // Each round overwrites a different half, so segments have to be cleaned.
@@ -282,7 +290,7 @@ fn a_pool_whose_log_has_gone_round_is_put_in_order_too() {
 #[test]
 pub(crate) fn hosts_that_resume_during_defragmentation_leave_it_the_room_that_it_needs() {
     for (disks, segments) in [(3, 250), (4, 200)] {
-        let options = StoreOptions { defragment: Some(Quiet::default()), ..Default::default() };
+        let options = StoreOptions { defragment: Some(IdleThreshold::default()), ..Default::default() };
         let pool = Pool::new(disks, 16, segments, options);
         let blocks = pool.capacity_blocks() * 70 / 100;
         pool.write(VOLUME, (0..blocks).map(|n| n * 7919 % blocks)).unwrap();
@@ -306,7 +314,7 @@ pub(crate) fn hosts_that_resume_during_defragmentation_leave_it_the_room_that_it
 }
 
 #[test]
-pub(crate) fn copies_on_their_way_leave_the_cleaner_enough() {
+pub(crate) fn copies_in_flight_leave_the_cleaner_enough_victims() {
     let pool = &Pool::new(4, 32, 100, StoreOptions::default());
     let count = pool.capacity_blocks() * 9 / 10 / 64;
     pool.write(VOLUME, 0..count * 64).unwrap();
@@ -350,7 +358,7 @@ pub(crate) fn what_is_copied_while_its_segment_is_cleaned_stays() {
 }
 
 #[test]
-pub(crate) fn what_is_copied_stays_though_it_is_overwritten_before_the_copy_is() {
+pub(crate) fn a_copy_survives_an_overwrite_of_its_source() {
     let pool = Pool::new(4, 32, 200, options_with_tree());
     pool.write(VOLUME, 0..256).unwrap();
     let found = pool.block_on(pool.store.share(VOLUME, BlockAddress(0), 64)).unwrap().unwrap();
@@ -360,7 +368,7 @@ pub(crate) fn what_is_copied_stays_though_it_is_overwritten_before_the_copy_is()
 }
 
 #[test]
-pub(crate) fn a_snapshot_that_comes_late_shows_what_stays() {
+pub(crate) fn a_late_snapshot_shows_only_retained_data() {
     let mut options = options_with_tree();
     options.tree.tier_runs = 1000; // no merge starts automatically
     let pool = &Pool::new(4, 32, 200, options);
@@ -431,7 +439,7 @@ fn a_copy_whose_record_is_lost_keeps_nothing_else_from_being_read() {
     let found = pool.block_on(sharing::find(pool.store.shared_handle(), VOLUME, BlockAddress(0), 64));
     let found = found.unwrap().unwrap();
     let version = pool.next_version();
-    let (_, record) = found.statements(OTHER, BlockAddress(0), version).remove(0);
+    let (_, record) = found.log_entries(OTHER, BlockAddress(0), version).remove(0);
     let copy = vec![BlockWrite::Shared { address: BlockAddress(0), blocks: found.blocks }];
     pool.block_on(pool.store.append(OTHER, version, copy)).unwrap();
     drop(found);
@@ -606,7 +614,7 @@ impl Pool {
     }
 
     /// Whether an event of this kind was reported.
-    pub(super) fn was_told(&self, kind: &str) -> bool {
+    pub(super) fn was_reported(&self, kind: &str) -> bool {
         self.events.borrow().iter().any(|event| event.kind == kind)
     }
 

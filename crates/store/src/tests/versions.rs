@@ -14,7 +14,7 @@ use crate::checkpoint_codec::{Decoder, encode_end, encode_table, encode_volumes}
 use crate::map::{Lineage, Map, MapEntry, MapValue, SavePosition, View};
 use crate::segments::{SegmentState, SegmentTable};
 use crate::shared::Contents;
-use gemel_array::{Geometry, MemberSet, Place, SegmentIndex, Slot};
+use gemel_array::{Geometry, Location, MemberSet, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::is_shown;
@@ -27,14 +27,14 @@ const FIRST: u64 = 61;
 const BLOCKS: u64 = 6;
 
 #[test]
-fn views_show_what_was_whatever_happens() {
-    let mut met = Met::default();
+fn views_match_the_model_in_random_histories() {
+    let mut met = Coverage::default();
     (0..400).for_each(|seed| run(seed, &mut met));
     assert!(met.held > 1000 && met.late > 1000 && met.replayed > 100 && met.holes_forgotten > 100, "{met:?}");
 }
 
 /// One history.
-pub(crate) fn run(seed: u64, met: &mut Met) {
+pub(crate) fn run(seed: u64, met: &mut Coverage) {
     let mut history = History::new(Random::new(seed));
     history.drops_together = seed.is_multiple_of(2);
     (0..300).for_each(|_| history.step(met));
@@ -43,7 +43,7 @@ pub(crate) fn run(seed: u64, met: &mut Met) {
 
 /// Counters that prove that rare cases were reached.
 #[derive(Debug, Default)]
-pub(crate) struct Met {
+pub(crate) struct Coverage {
     held: u64,
     late: u64,
     replayed: u64,
@@ -55,13 +55,13 @@ struct History {
     random: Random,
     contents: Contents,
     /// The log records since the last complete checkpoint, with their locations.
-    log: Vec<(Entry, Option<Place>)>,
+    log: Vec<(Entry, Option<Location>)>,
     durable: Vec<u8>,
     checkpoint: Option<Checkpoint>,
     sequence: u64,
     places: u32,
     /// By block and version: the location of the data, or a hole.
-    written: BTreeMap<(u64, Version), Option<Place>>,
+    written: BTreeMap<(u64, Version), Option<Location>>,
     snapshots: BTreeSet<Version>,
     /// Snapshots are dropped several at a time, too.
     drops_together: bool,
@@ -98,7 +98,7 @@ impl History {
         history
     }
 
-    fn step(&mut self, met: &mut Met) {
+    fn step(&mut self, met: &mut Coverage) {
         let address = FIRST + self.random.below(BLOCKS);
         match self.random.below(100) {
             0..30 => self.write(address),
@@ -138,10 +138,10 @@ impl History {
         at(self.sequence)
     }
 
-    fn new_place(&mut self) -> Place {
+    fn new_place(&mut self) -> Location {
         self.places += 1;
         let (segment, rest) = (self.places / 1024 % 64, self.places % 1024);
-        Place::of_row(SegmentIndex(segment), Slot((rest / 256) as u8), rest % 256)
+        Location::of_row(SegmentIndex(segment), Slot((rest / 256) as u8), rest % 256)
     }
 
     fn write(&mut self, address: u64) {
@@ -182,7 +182,7 @@ impl History {
     }
 
     /// Writes a late version that a snapshot shows, where no newer hole has been purged.
-    fn write_late(&mut self, address: u64, met: &mut Met) {
+    fn write_late(&mut self, address: u64, met: &mut Coverage) {
         let all: Vec<_> = self.snapshots.iter().copied().collect();
         if all.is_empty() {
             return;
@@ -222,7 +222,7 @@ impl History {
         self.state(entry.version, Content::Moved { checksum: Crc32(1) }, address.0, Some(place));
     }
 
-    fn state(&mut self, version: Version, content: Content, address: u64, place: Option<Place>) {
+    fn state(&mut self, version: Version, content: Content, address: u64, place: Option<Location>) {
         let entry = Entry { volume: VOLUME, address: BlockAddress(address), version, content };
         apply(&mut self.contents, &entry, place);
         self.log.push((entry, place));
@@ -239,7 +239,7 @@ impl History {
         self.checkpoint = Some(Checkpoint { bytes, next, log_position: self.log.len(), passed });
     }
 
-    fn go_on_with_checkpoint(&mut self, met: &mut Met) {
+    fn go_on_with_checkpoint(&mut self, met: &mut Coverage) {
         match &mut self.checkpoint {
             None => self.begin_checkpoint(),
             Some(checkpoint) => match checkpoint.next {
@@ -271,7 +271,7 @@ impl History {
     }
 
     /// Restores the state from the last complete checkpoint and the log after it.
-    fn crash(&mut self, met: &mut Met) {
+    fn crash(&mut self, met: &mut Coverage) {
         self.checkpoint = None;
         let mut decoder = Decoder::new(GEOMETRY, None);
         decoder.feed(&self.durable).unwrap();
@@ -298,7 +298,7 @@ impl History {
         let (mut mapped, mut held, mut places) = (0, 0, BTreeSet::new());
         for address in FIRST..FIRST + BLOCKS {
             let all = self.written.range((address, at(0))..=(address, Version::GREATEST));
-            let all: Vec<(Version, Option<Place>)> = all.map(|((_, v), place)| (*v, *place)).collect();
+            let all: Vec<(Version, Option<Location>)> = all.map(|((_, v), place)| (*v, *place)).collect();
             for view in snapshots.iter().copied().chain([Version::GREATEST]) {
                 let expected = all.iter().rfind(|(version, _)| *version <= view);
                 let expected = expected.and_then(|(version, place)| Some((*version, (*place)?)));
@@ -321,7 +321,7 @@ impl History {
         }
         let map = &self.contents.map;
         assert_eq!((map.mapped_blocks(VOLUME), map.held_blocks(VOLUME)), (mapped, held));
-        assert_eq!(map.memory().unwrap().places().map(Place::bits).collect::<BTreeSet<_>>(), places);
+        assert_eq!(map.memory().unwrap().places().map(Location::bits).collect::<BTreeSet<_>>(), places);
         let live: u64 = self.contents.segments.iter().map(|(_, info)| u64::from(info.live_blocks)).sum();
         assert_eq!(live, mapped + held);
     }
@@ -336,7 +336,7 @@ fn blank() -> Contents {
     Contents::blank(segments)
 }
 
-fn apply(contents: &mut Contents, entry: &Entry, place: Option<Place>) {
+fn apply(contents: &mut Contents, entry: &Entry, place: Option<Location>) {
     let mut rest = Some(entry.clone());
     while let Some(entry) = rest {
         rest = contents.apply(&entry, place, Some(&Bytes::new()));
@@ -350,7 +350,7 @@ fn in_use(mut contents: Contents) -> Contents {
         contents.segments.observe(segment_use, MemberSet::first(4), 1);
         assert_eq!(contents.segments.get(SegmentIndex(segment)).state, SegmentState::Sealed);
     }
-    contents.give_up_unshown();
+    contents.release_unshown();
     assert_eq!(contents.segments.recount(contents.map.memory().unwrap().places()), None);
     contents
 }
@@ -363,7 +363,7 @@ fn look_up(contents: &Contents, view: Version, address: u64) -> Option<MapEntry>
     shown.map(|(_, entry)| entry)
 }
 
-fn data_of(entry: MapEntry) -> Option<(Version, Place)> {
+fn data_of(entry: MapEntry) -> Option<(Version, Location)> {
     match entry.value {
         MapValue::Data { place, .. } => Some((entry.version, place)),
         _ => None,

@@ -18,14 +18,14 @@
 
 use std::ops::Range;
 
-use gemel_array::Place;
+use gemel_array::Location;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 
 use super::super::MapValue;
 use super::super::bits::{self, BitWriter, Column};
-use super::statement::{Row, Statement};
+use super::record::{LogRecord, Row};
 use super::storage::TableId;
 
 /// The checksum of a block's bytes after the first four.
@@ -54,15 +54,15 @@ type Fields = [u64; COLUMNS];
 
 #[inline(always)]
 fn fields_of(row: &Row) -> Fields {
-    let statement = &row.statement;
-    let (kind, place, checksum) = statement.value.parts();
+    let record = &row.record;
+    let (kind, place, checksum) = record.value.parts();
     let place = place.bits();
-    let flags = u64::from(statement.is_move) << 2 | u64::from(statement.counts) << 3;
+    let flags = u64::from(record.is_move) << 2 | u64::from(record.counts) << 3;
     [
         row.start,
         row.end - row.start - 1,
-        u64::from(statement.version.epoch),
-        statement.version.sequence,
+        u64::from(record.version.epoch),
+        record.version.sequence,
         0,
         u64::from(kind) | flags,
         place >> 32,
@@ -76,15 +76,15 @@ fn fields_of(row: &Row) -> Fields {
 #[inline(always)]
 fn row_of(volume: VolumeId, fields: &Fields) -> Option<Row> {
     let [start, length, epoch, sequence, _, kind, segment, slot, sectors, sector, checksum] = *fields;
-    let place = Place::from_bits(segment << 32 | slot << 24 | (sectors * SECTORS + sector));
+    let place = Location::from_bits(segment << 32 | slot << 24 | (sectors * SECTORS + sector));
     let value = MapValue::of_parts(kind as u8 & 3, place, Crc32(checksum as u32))?;
-    let statement = Statement {
+    let record = LogRecord {
         version: Version { epoch: epoch as u32, sequence },
         value,
         is_move: kind & 4 != 0,
         counts: kind & 8 != 0,
     };
-    Some(Row { volume, start, end: start.checked_add(length)?.checked_add(1)?, order: 0, statement })
+    Some(Row { volume, start, end: start.checked_add(length)?.checked_add(1)?, order: 0, record })
 }
 
 /// Collects the rows of a block.
@@ -122,9 +122,9 @@ impl BlockBuilder {
     #[inline(always)]
     fn widen(&mut self, row: &Row) -> bool {
         let fields = fields_of(row);
-        match row.statement.place() {
+        match row.record.place() {
             Some(_) => self.widen_first::<COLUMNS>(&fields),
-            None => self.widen_first::<FIRST_OF_PLACE>(&fields),
+            None => self.widen_first::<FIRST_LOCATION_COLUMN>(&fields),
         }
     }
 
@@ -193,12 +193,12 @@ impl BlockBuilder {
         columns.iter().for_each(|column| column.put_head(&mut bytes));
         let mut writer = BitWriter::default();
         let all: Vec<(Fields, bool)> =
-            rows.iter().map(|row| (fields_of(row), row.statement.place().is_some())).collect();
+            rows.iter().map(|row| (fields_of(row), row.record.place().is_some())).collect();
         for (column, Column { base, width }) in
             columns.into_iter().enumerate().filter(|(_, column)| column.width > 0)
         {
             for (fields, has_place) in &all {
-                let is_there = *has_place || column < FIRST_OF_PLACE;
+                let is_there = *has_place || column < FIRST_LOCATION_COLUMN;
                 writer.put(if is_there { fields[column] - base } else { 0 }, width);
             }
         }
@@ -240,7 +240,11 @@ pub(super) fn is_sound(bytes: &[u8]) -> bool {
 
 /// Calls `found` for each row that overlaps `addresses`, in order, without unpacking the others. `None` if the block is
 /// invalid.
-pub(super) fn rows_about(bytes: &[u8], addresses: &Range<u64>, mut found: impl FnMut(Row)) -> Option<()> {
+pub(super) fn rows_overlapping(
+    bytes: &[u8],
+    addresses: &Range<u64>,
+    mut found: impl FnMut(Row),
+) -> Option<()> {
     let packed = Packed::new(bytes)?;
     let are_single = packed.columns[LENGTH] == Column::default();
     let first = packed.rows_before(addresses.start)?;
@@ -339,7 +343,7 @@ const START: usize = 0;
 const LENGTH: usize = 1;
 const KIND: usize = 5;
 /// This and the following columns hold locations and checksums.
-const FIRST_OF_PLACE: usize = 6;
+const FIRST_LOCATION_COLUMN: usize = 6;
 const FIXED_BYTES: usize = 12;
 const ROWS_AT_A_TIME: usize = 16;
 /// A limit is needed because identical rows take no space.
@@ -356,15 +360,15 @@ mod tests {
             0 => MapValue::Hole,
             1 => MapValue::Lost,
             _ => MapValue::Data {
-                place: Place::from_bits(random.next() >> random.below(40)),
+                place: Location::from_bits(random.next() >> random.below(40)),
                 checksum: Crc32(random.next() as u32),
             },
         };
         let end = start + if value == MapValue::Hole { 1 + random.below(1 << 30) } else { 1 };
         let version = Version { epoch: random.below(3) as u32, sequence: random.next() >> random.below(60) };
         let (is_move, counts) = (random.coin(), random.coin());
-        let statement = Statement { version, value, is_move, counts };
-        Row { volume: VolumeId(7), start, end, order: 0, statement }
+        let record = LogRecord { version, value, is_move, counts };
+        Row { volume: VolumeId(7), start, end, order: 0, record }
     }
 
     #[test]
@@ -391,7 +395,7 @@ mod tests {
                 let about = |row: &&Row| row.start < addresses.end && addresses.start < row.end;
                 let about: Vec<Row> = expected.iter().filter(about).copied().collect();
                 let mut found = Vec::new();
-                rows_about(&bytes, &addresses, |row| found.push(row)).unwrap();
+                rows_overlapping(&bytes, &addresses, |row| found.push(row)).unwrap();
                 assert_eq!(found, about, "seed {seed}, {addresses:?}");
             }
             assert!(is_sound(&bytes));
@@ -400,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bytes_are_too_strange() {
+    fn arbitrary_bytes_do_not_panic() {
         let random = Random::new(5);
         for _ in 0..2000 {
             let mut bytes: Vec<u8> = (0..BLOCK_SIZE).map(|_| random.next() as u8).collect();
@@ -408,7 +412,7 @@ mod tests {
             bytes[5] = 0;
             bytes.iter_mut().skip(12).take(60).for_each(|byte| *byte %= 70);
             assert_eq!(is_sound(&bytes), decode(&bytes).is_some());
-            let _ = rows_about(&bytes, &(random.next()..u64::MAX), drop);
+            let _ = rows_overlapping(&bytes, &(random.next()..u64::MAX), drop);
         }
     }
 }

@@ -9,7 +9,7 @@ use foldhash::HashMap;
 
 use super::block;
 use super::index::Index;
-use super::statement::Row;
+use super::record::Row;
 use super::storage::{TableId, TableStorage};
 use super::sweep::{Blocks, Missing};
 use super::table::{self, Table};

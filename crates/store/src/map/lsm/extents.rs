@@ -7,21 +7,21 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::super::MapExtent;
-use super::statement::{Key, Row, Statement};
-use gemel_array::Place;
+use super::record::{Key, LogRecord, Row};
+use gemel_array::Location;
 use gemel_base::units::VolumeId;
 
 /// The extents of one memtable.
 #[derive(Default)]
 pub(super) struct Extents {
     /// By the key of their last blocks.
-    all: BTreeMap<Key, Held>,
+    all: BTreeMap<Key, StoredExtent>,
     blocks: usize,
 }
 
-struct Held {
+struct StoredExtent {
     extent: MapExtent,
-    /// As in [`Row`], and in [`Statement`].
+    /// As in [`Row`], and in [`LogRecord`].
     order: u32,
     counts: bool,
 }
@@ -34,40 +34,40 @@ impl Extents {
 
     /// Their memory use, as an upper bound in rows.
     pub(super) fn weight(&self) -> usize {
-        ROWS_AN_EXTENT * self.all.len() + self.blocks / BLOCKS_A_ROW
+        ROWS_PER_EXTENT * self.all.len() + self.blocks / BLOCKS_PER_ROW
     }
 
     /// Whether these blocks are enough to justify an extent, and overlap no existing one.
-    pub(super) fn has_place_for(&self, volume: VolumeId, blocks: &Range<u64>) -> bool {
+    pub(super) fn can_insert(&self, volume: VolumeId, blocks: &Range<u64>) -> bool {
         let is_behind = |row: Row| row.key() >= (volume, blocks.end);
-        blocks.end - blocks.start > ROWS_AN_EXTENT as u64
+        blocks.end - blocks.start > ROWS_PER_EXTENT as u64
             && self.from((volume, blocks.start)).next().is_none_or(is_behind)
     }
 
     /// Inserts an extent that starts at this key. It must not overlap another.
     pub(super) fn insert(&mut self, (volume, first): Key, extent: MapExtent, order: u32, counts: bool) {
         self.blocks += extent.checksums.len();
-        self.all.insert((volume, first + extent.blocks() - 1), Held { extent, order, counts });
+        self.all.insert((volume, first + extent.blocks() - 1), StoredExtent { extent, order, counts });
     }
 
     /// The location and block count of each extent.
-    pub(super) fn places(&self) -> impl Iterator<Item = (Place, u32)> {
+    pub(super) fn places(&self) -> impl Iterator<Item = (Location, u32)> {
         self.all.values().map(|held| (held.extent.place, held.extent.checksums.len() as u32))
     }
 
     /// One row per block, starting at a key.
     pub(super) fn from(&self, from: Key) -> impl Iterator<Item = Row> {
-        self.all.range(from..).flat_map(move |(&(volume, last), Held { extent, order, counts })| {
+        self.all.range(from..).flat_map(move |(&(volume, last), StoredExtent { extent, order, counts })| {
             let first = last + 1 - extent.blocks();
             ((volume, first).max(from).1..last + 1).map(move |start| {
-                let statement = Statement { counts: *counts, ..Statement::of(extent.entry(start - first)) };
-                Row { volume, start, end: start + 1, order: *order, statement }
+                let record = LogRecord { counts: *counts, ..LogRecord::of(extent.entry(start - first)) };
+                Row { volume, start, end: start + 1, order: *order, record }
             })
         })
     }
 }
 
 /// The memory of an extent besides its checksums, in rows.
-const ROWS_AN_EXTENT: usize = 2;
+const ROWS_PER_EXTENT: usize = 2;
 /// Blocks that weigh as much as one row. This is fewer than would fit, because it also bounds the rows of a flush.
-const BLOCKS_A_ROW: usize = 16;
+const BLOCKS_PER_ROW: usize = 16;

@@ -12,7 +12,7 @@ use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::VolumeId;
 
 use super::super::bits::{self, BitWriter};
-use super::statement::{Key, Row};
+use super::record::{Key, Row};
 
 /// Finds the data blocks of a table that have rows for a volume's block.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -317,7 +317,7 @@ const NO_KEY: Key = (VolumeId(0), 0);
 
 #[cfg(test)]
 mod tests {
-    use super::super::statement::Statement;
+    use super::super::record::LogRecord;
     use super::*;
     use crate::map::MapValue;
     use gemel_base::units::Version;
@@ -325,8 +325,8 @@ mod tests {
 
     fn row(volume: u32, start: u64) -> Row {
         let version = Version::default();
-        let statement = Statement { version, value: MapValue::Lost, is_move: false, counts: false };
-        Row { volume: VolumeId(volume), start, end: start + 1, order: 0, statement }
+        let record = LogRecord { version, value: MapValue::Lost, is_move: false, counts: false };
+        Row { volume: VolumeId(volume), start, end: start + 1, order: 0, record }
     }
 
     #[test]

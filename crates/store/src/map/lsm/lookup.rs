@@ -2,7 +2,7 @@
 //!
 //! An attempt never waits. The attempt that succeeds therefore returns the state at the instant it completes, whatever
 //! was applied, flushed or merged during the reads. Only runs that have the block are read, and none that is older than
-//! needed ([`super::gathering`]).
+//! needed ([`super::collector`]).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,8 +13,8 @@ use futures::future::join_all;
 
 use super::super::{Lineage, MapEntry, MapExtent, View};
 use super::cache::{Cache, Pins, Unreadable};
-use super::gathering::{Gathering, Wanted};
-use super::statement::{Key, Resolved, Row, Statement, resolve, shown_at};
+use super::collector::{Collector, Wanted};
+use super::record::{Key, LogRecord, Resolved, Row, resolve, shown_at};
 use super::storage::{TableId, TableStorage};
 use super::sweep::{Blocks, Group, Missing, Source, Sweep};
 use super::table::Table;
@@ -36,7 +36,7 @@ pub(super) struct Tree<S> {
 type Candidates = (Vec<(VolumeId, u64, Version)>, Option<Key>);
 
 /// The result of a lookup for one block, with the volume that owns the entry.
-pub(crate) enum Shown {
+pub(crate) enum VisibleBlock {
     Nothing,
     Entry(VolumeId, MapEntry),
     /// An extent that covers this block and the following ones.
@@ -44,7 +44,7 @@ pub(crate) enum Shown {
     InExtent,
 }
 
-impl Shown {
+impl VisibleBlock {
     fn is_nothing(&self) -> bool {
         matches!(self, Self::Nothing)
     }
@@ -94,7 +94,7 @@ impl<S: TableStorage> Tree<S> {
         lineage: &Lineage,
         address: BlockAddress,
         count: u64,
-    ) -> Result<(Vec<Shown>, Option<StoreError>), StoreError> {
+    ) -> Result<(Vec<VisibleBlock>, Option<StoreError>), StoreError> {
         let blocks = address.0..address.0 + count;
         self.attempt(|state, attempt| match attempt.shown(state, lineage, blocks.clone()) {
             Err(Stop::Failed(_)) => attempt.shown_until_error(state, lineage, blocks.clone()),
@@ -114,14 +114,14 @@ impl<S: TableStorage> Tree<S> {
         let (all, error) = self.show(lineage, address, count).await?;
         for (block, shown) in (address.0..).map(BlockAddress).zip(all) {
             match shown {
-                Shown::Nothing => found(block, None),
-                Shown::Entry(volume, entry) => found(block, Some((volume, entry))),
-                Shown::Extent(volume, extent) => {
+                VisibleBlock::Nothing => found(block, None),
+                VisibleBlock::Entry(volume, entry) => found(block, Some((volume, entry))),
+                VisibleBlock::Extent(volume, extent) => {
                     for (offset, entry) in (0..).zip(extent.entries()) {
                         found(block.offset(offset), Some((volume, entry)));
                     }
                 }
-                Shown::InExtent => {}
+                VisibleBlock::InExtent => {}
             }
         }
         error.map_or(Ok(()), Err)
@@ -135,7 +135,7 @@ impl<S: TableStorage> Tree<S> {
     ) -> Result<Option<MapEntry>, StoreError> {
         self.attempt(|state, attempt| {
             let kept = attempt.entries(state, (volume, address), version)?;
-            Ok(kept.iter().find(|kept| kept.version == version).map(Statement::entry))
+            Ok(kept.iter().find(|kept| kept.version == version).map(LogRecord::entry))
         })
         .await
     }
@@ -197,7 +197,7 @@ impl<S: TableStorage> Tree<S> {
         self.attempt(|state, attempt| {
             let (mut history, mut looked_at) = (Vec::new(), 0);
             let (mut block, end) = (from, from.saturating_add(count));
-            while block < end && looked_at < ROWS_A_CALL {
+            while block < end && looked_at < ROWS_PER_CALL {
                 let some = block..end.min(block.saturating_add(HISTORIES_AT_A_TIME));
                 block = some.end;
                 attempt.gather(state, volume, some, Wanted::From(Version::default()), |address, kept| {
@@ -282,10 +282,13 @@ impl<S: TableStorage> Attempt<'_, S> {
     }
 
     /// For each block, the entry from the first view that has one.
-    fn shown(&self, state: &State, lineage: &Lineage, blocks: Range<u64>) -> Result<Vec<Shown>, Stop> {
-        let mut all: Vec<Shown> = blocks.clone().map(|_| Shown::Nothing).collect();
+    fn shown(&self, state: &State, lineage: &Lineage, blocks: Range<u64>) -> Result<Vec<VisibleBlock>, Stop> {
+        let mut all: Vec<VisibleBlock> = blocks.clone().map(|_| VisibleBlock::Nothing).collect();
         for View { volume, at } in lineage.views() {
-            let unknown = all.iter().position(Shown::is_nothing).zip(all.iter().rposition(Shown::is_nothing));
+            let unknown = all
+                .iter()
+                .position(VisibleBlock::is_nothing)
+                .zip(all.iter().rposition(VisibleBlock::is_nothing));
             let Some((first, last)) = unknown else { break };
             let unknown = blocks.start + first as u64..blocks.start + last as u64 + 1;
             let extents = self.gather(state, volume, unknown, Wanted::ShownAt(at), |address, kept| {
@@ -295,9 +298,9 @@ impl<S: TableStorage> Attempt<'_, S> {
             })?;
             for (address, extent) in extents {
                 let here = &mut all[(address - blocks.start) as usize..][..extent.checksums.len()];
-                if here.iter().all(Shown::is_nothing) {
-                    here.fill_with(|| Shown::InExtent);
-                    here[0] = Shown::Extent(volume, Box::new(extent));
+                if here.iter().all(VisibleBlock::is_nothing) {
+                    here.fill_with(|| VisibleBlock::InExtent);
+                    here[0] = VisibleBlock::Extent(volume, Box::new(extent));
                 } else {
                     here.iter_mut()
                         .zip(extent.entries())
@@ -315,7 +318,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         state: &State,
         lineage: &Lineage,
         blocks: Range<u64>,
-    ) -> Result<(Vec<Shown>, Option<StoreError>), Stop> {
+    ) -> Result<(Vec<VisibleBlock>, Option<StoreError>), Stop> {
         let mut all = Vec::new();
         for block in blocks {
             match self.shown(state, lineage, block..block + 1) {
@@ -327,38 +330,38 @@ impl<S: TableStorage> Attempt<'_, S> {
     }
 
     /// The entries of a block from a version on.
-    fn entries(&self, state: &State, (volume, address): Key, from: Version) -> Result<Vec<Statement>, Stop> {
+    fn entries(&self, state: &State, (volume, address): Key, from: Version) -> Result<Vec<LogRecord>, Stop> {
         let mut entries = Vec::new();
         self.gather(state, volume, address..address + 1, Wanted::From(from), |_, kept| entries.extend(kept))?;
         Ok(entries)
     }
 
-    /// Calls `found` with the wanted entries of each block that has any, as [`Gathering::resolve`] does.
+    /// Calls `found` with the wanted entries of each block that has any, as [`Collector::resolve`] does.
     fn gather(
         &self,
         state: &State,
         volume: VolumeId,
         blocks: Range<u64>,
         wanted: Wanted,
-        found: impl FnMut(u64, &[Statement]),
+        found: impl FnMut(u64, &[LogRecord]),
     ) -> Result<Vec<(u64, MapExtent)>, Stop> {
         let Some(volume_state) = state.volumes.get(&volume) else { return Ok(Vec::new()) };
-        let (mut gathering, mut missing) = (Gathering::new(blocks.clone(), wanted), Vec::new());
+        let (mut collector, mut missing) = (Collector::new(blocks.clone(), wanted), Vec::new());
         for memtable in state.memtables() {
-            memtable.rows_about(volume, &blocks, |row| gathering.take(&row, &blocks));
-            gathering.next_source();
+            memtable.rows_overlapping(volume, &blocks, |row| collector.take(&row, &blocks));
+            collector.next_source();
         }
         for run in state.runs.iter().rev() {
             let (tables, here) = run.tables_of(volume, &blocks);
             for table in tables {
                 let Some(summary) = table.meta.summary(volume) else { continue };
-                let open = gathering.open_to(summary.greatest);
+                let open = collector.open_to(summary.greatest);
                 let open = open.start.max(here.start)..open.end;
                 if !open.is_empty() {
-                    missing.extend(self.rows_in(table, volume, &open, |row| gathering.take(&row, &open)));
+                    missing.extend(self.rows_in(table, volume, &open, |row| collector.take(&row, &open)));
                 }
             }
-            gathering.next_source();
+            collector.next_source();
             if wanted == Wanted::ShownAt(Version::GREATEST)
                 && blocks.end == blocks.start + 1
                 && !missing.is_empty()
@@ -372,7 +375,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         if !missing.is_empty() {
             return Err(Stop::Missing(missing));
         }
-        Ok(gathering.resolve(&volume_state.history, found))
+        Ok(collector.resolve(&volume_state.history, found))
     }
 
     /// Calls `found` for the rows of a table that overlap `blocks`. Returns the reads needed to get all of them.
@@ -396,7 +399,7 @@ impl<S: TableStorage> Attempt<'_, S> {
                     found(row);
                 }
             };
-            if bytes.and_then(|bytes| block::rows_about(&bytes, blocks, of_volume)).is_none() {
+            if bytes.and_then(|bytes| block::rows_overlapping(&bytes, blocks, of_volume)).is_none() {
                 missing.push(Missing::Blocks(table.clone(), number..number + 1));
             }
         }
@@ -421,10 +424,10 @@ impl<S: TableStorage> Attempt<'_, S> {
                 .iter()
                 .take_while(|table| table.meta.first < until)
                 .filter(|table| is_wanted(table))
-                .take(TABLES_A_RUN + 1)
+                .take(TABLES_PER_RUN + 1)
                 .cloned()
                 .collect();
-            if let Some(behind) = here.get(TABLES_A_RUN) {
+            if let Some(behind) = here.get(TABLES_PER_RUN) {
                 until = until.min(behind.meta.first);
             }
             sources.push(Source::of_run(Rc::new(here), start));
@@ -444,12 +447,12 @@ impl<S: TableStorage> Attempt<'_, S> {
         let Some(volume_state) = state.volumes.get(&view.volume) else {
             return Ok((u64::MAX - address, None));
         };
-        let (mut sweep, until) = self.sweep(state, from, ROWS_A_LOOK, |_| true);
+        let (mut sweep, until) = self.sweep(state, from, ROWS_PER_QUERY, |_| true);
         let until = behind(until, view.volume);
         let (mut group, mut found) = (Group::default(), Resolved::default());
         let (mut end, mut first) = (address, None);
         let mut goes_on = |shown: Option<bool>| *first.get_or_insert(shown) == shown;
-        for _ in 0..ROWS_A_LOOK {
+        for _ in 0..ROWS_PER_QUERY {
             let has_more = match sweep.step(&self.pins, &mut group) {
                 Ok(has_more) => has_more && group.volume == view.volume && group.start < until,
                 Err(missing) if end == address => return Err(self.stop(missing, from)),
@@ -466,8 +469,8 @@ impl<S: TableStorage> Attempt<'_, S> {
             if !has_more {
                 break;
             }
-            resolve(&mut group.statements, &volume_state.history, true, &mut found);
-            if !goes_on(shown_at(&found.kept, view.at).map(Statement::is_mapped)) {
+            resolve(&mut group.records, &volume_state.history, true, &mut found);
+            if !goes_on(shown_at(&found.kept, view.at).map(LogRecord::is_mapped)) {
                 break;
             }
             end = group.end.min(until);
@@ -488,8 +491,8 @@ impl<S: TableStorage> Attempt<'_, S> {
         let is_new =
             |table: &Table| table.meta.summary(volume).is_some_and(|summary| !summary.is_covered_by(since));
         let (mut group, mut found) = (Group::default(), Resolved::default());
-        let (mut candidates, until) = self.sweep(state, from, ROWS_A_MEMTABLE, is_new);
-        let (mut passed, mut looked_at, mut statements) = (0, 0, 0);
+        let (mut candidates, until) = self.sweep(state, from, ROWS_PER_MEMTABLE, is_new);
+        let (mut passed, mut looked_at, mut records) = (0, 0, 0);
         loop {
             let stop = |missing| self.stop(missing, (volume, address));
             let has_more = candidates.step(&self.pins, &mut group).map_err(stop)?;
@@ -499,9 +502,9 @@ impl<S: TableStorage> Attempt<'_, S> {
                 }
                 return Ok(changes);
             }
-            if group.end <= address || group.statements.iter().all(|one| one.version.is_covered_by(since)) {
+            if group.end <= address || group.records.iter().all(|one| one.version.is_covered_by(since)) {
                 passed += 1;
-                if passed >= ROWS_PASSED {
+                if passed >= MAX_SKIPPED_ROWS {
                     changes.next = Some(BlockAddress(group.end.min(behind(until, volume)).max(address)));
                     return Ok(changes);
                 }
@@ -509,13 +512,13 @@ impl<S: TableStorage> Attempt<'_, S> {
             }
             address = group.start.max(address);
             // Starting a sweep costs as much as continuing one for a while, and changed blocks tend to be clustered.
-            let end = group.end.max(address.saturating_add(BLOCKS_A_SWEEP));
-            let rows =
-                usize::try_from(end - address).map_or(ROWS_A_MEMTABLE, |blocks| blocks.min(ROWS_A_MEMTABLE));
+            let end = group.end.max(address.saturating_add(BLOCKS_PER_SWEEP));
+            let rows = usize::try_from(end - address)
+                .map_or(ROWS_PER_MEMTABLE, |blocks| blocks.min(ROWS_PER_MEMTABLE));
             let (mut all, all_until) = self.sweep(state, (volume, address), rows, |_| true);
             while address < end {
                 let stop = |missing| self.stop(missing, (volume, address));
-                if (volume, address) >= all_until || looked_at >= ROWS_A_CALL || statements > 4 * ROWS_A_CALL
+                if (volume, address) >= all_until || looked_at >= ROWS_PER_CALL || records > 4 * ROWS_PER_CALL
                 {
                     changes.next = Some(BlockAddress(address));
                     return Ok(changes);
@@ -524,10 +527,10 @@ impl<S: TableStorage> Attempt<'_, S> {
                     break;
                 }
                 looked_at += 1;
-                statements += group.statements.len();
+                records += group.records.len();
                 let (first, last) =
                     (group.start.max(address), group.end.min(end).min(behind(all_until, volume)));
-                resolve(&mut group.statements, &volume_state.history, true, &mut found);
+                resolve(&mut group.records, &volume_state.history, true, &mut found);
                 let shown = shown_at(&found.kept, at).filter(|entry| !entry.version.is_covered_by(since));
                 if let Some(entry) = shown.filter(|_| first < last)
                     && !push_run(&mut changes, (first, last), entry, limit)
@@ -540,41 +543,41 @@ impl<S: TableStorage> Attempt<'_, S> {
     }
 
     fn data_entries(&self, state: &State, from: Key) -> Result<DataEntries, Stop> {
-        let (mut sweep, until) = self.sweep(state, from, ROWS_A_MEMTABLE, |_| true);
+        let (mut sweep, until) = self.sweep(state, from, ROWS_PER_MEMTABLE, |_| true);
         let (mut group, mut found, mut entries) = (Group::default(), Resolved::default(), Vec::new());
         loop {
             let stop = |missing| self.stop(missing, from);
             let position = sweep.position(&self.pins).map_err(stop)?;
-            if position >= until || entries.len() >= ROWS_A_CALL {
+            if position >= until || entries.len() >= ROWS_PER_CALL {
                 let next = position.min(until);
                 let is_end = next.0.0 == u32::MAX || state.volumes.range(next.0..).next().is_none();
                 return Ok((entries, (!is_end).then_some(next)));
             }
             sweep.step(&self.pins, &mut group).map_err(stop)?;
             let Some(volume_state) = state.volumes.get(&group.volume) else { continue };
-            resolve(&mut group.statements, &volume_state.history, true, &mut found);
+            resolve(&mut group.records, &volume_state.history, true, &mut found);
             let data = found.kept.iter().filter(|kept| kept.is_mapped() && !kept.is_move);
             entries.extend(data.map(|kept| (group.volume, BlockAddress(group.start), kept.entry())));
         }
     }
 
     fn candidates_in(&self, state: &State, from: Key, segment: SegmentIndex) -> Result<Candidates, Stop> {
-        let (mut sweep, until) = self.sweep(state, from, ROWS_A_MEMTABLE, |_| true);
+        let (mut sweep, until) = self.sweep(state, from, ROWS_PER_MEMTABLE, |_| true);
         let (mut group, mut found) = (Group::default(), Vec::new());
         let mut rows = 0;
         loop {
             let stop = |missing| self.stop(missing, from);
             let position = sweep.position(&self.pins).map_err(stop)?;
-            if position >= until || rows >= ROWS_A_CALL {
+            if position >= until || rows >= ROWS_PER_CALL {
                 let next = position.min(until);
                 let is_end = next.0.0 == u32::MAX || state.volumes.range(next.0..).next().is_none();
                 return Ok((found, (!is_end).then_some(next)));
             }
             sweep.step(&self.pins, &mut group).map_err(stop)?;
             rows += 1;
-            for statement in &group.statements {
-                if statement.place().is_some_and(|place| place.segment() == segment) {
-                    found.push((group.volume, group.start, statement.version));
+            for record in &group.records {
+                if record.place().is_some_and(|place| place.segment() == segment) {
+                    found.push((group.volume, group.start, record.version));
                 }
             }
             found.dedup();
@@ -587,7 +590,7 @@ fn behind(until: Key, volume: VolumeId) -> u64 {
 }
 
 /// Adds blocks of one version, extending the previous run if they continue it. Returns whether they fit within `limit`.
-fn push_run(changes: &mut Changes, (first, last): (u64, u64), entry: &Statement, limit: usize) -> bool {
+fn push_run(changes: &mut Changes, (first, last): (u64, u64), entry: &LogRecord, limit: usize) -> bool {
     let is_mapped = entry.is_mapped();
     if !changes.push(BlockAddress(first), entry.version, is_mapped, limit) {
         return false;
@@ -606,14 +609,14 @@ fn key_of(missing: &Missing) -> (TableId, Option<u32>) {
 }
 
 /// Maximum tables of a run that one call scans.
-const TABLES_A_RUN: usize = 64;
-const ROWS_A_MEMTABLE: usize = 1024;
+const TABLES_PER_RUN: usize = 64;
+const ROWS_PER_MEMTABLE: usize = 1024;
 /// Rows that one allocation query scans and takes from each memtable. It is small because runs may be single blocks.
-const ROWS_A_LOOK: usize = 64;
+const ROWS_PER_QUERY: usize = 64;
 /// Blocks that are examined together, starting at one that may have changed.
-const BLOCKS_A_SWEEP: u64 = 64;
+const BLOCKS_PER_SWEEP: u64 = 64;
 /// Blocks whose full histories are gathered together. Each may have thousands of entries.
 const HISTORIES_AT_A_TIME: u64 = 8;
-const ROWS_A_CALL: usize = 2048;
+const ROWS_PER_CALL: usize = 2048;
 /// Maximum unchanged rows that one query for changes skips.
-const ROWS_PASSED: usize = 8192;
+const MAX_SKIPPED_ROWS: usize = 8192;

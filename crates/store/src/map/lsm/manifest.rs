@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use super::statement::{History, Key};
+use super::record::{History, Key};
 use super::table::{Table, TableMeta};
 use super::tree::{Job, Run, State};
 use gemel_array::mutant::{self, Mutant};
@@ -44,7 +44,7 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
         }
         records.push(bytes);
         let (floor, full) = known.space.full_regions();
-        for part in full.chunks(REGIONS_A_RECORD) {
+        for part in full.chunks(REGIONS_PER_RECORD) {
             let mut bytes = vec![TAG_TREE, SPACE];
             bytes.put_u32(volume.0);
             bytes.put_u8(u8::from(floor.is_some()));
@@ -173,6 +173,6 @@ const TABLE: u8 = 4;
 const SPACE: u8 = 5;
 /// Marks a snapshot as existing. Earlier releases also list deleted snapshots, with other values.
 const ALIVE: u32 = u32::MAX;
-const REGIONS_A_RECORD: usize = 1024;
+const REGIONS_PER_RECORD: usize = 1024;
 /// The number of regions in the largest volume.
 const MOST_REGIONS: u64 = 1 << 36;

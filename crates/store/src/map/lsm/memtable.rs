@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use gemel_array::Place;
+use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 
 use super::super::MapExtent;
 use super::super::older::is_kept;
 use super::extents::Extents;
+use super::record::{END_OF_KEYS, History, Key, LogRecord, Resolved, Row, resolve};
 use super::sorted_rows::SortedRows;
-use super::statement::{END_OF_KEYS, History, Key, Resolved, Row, Statement, resolve};
 
 /// Log records sorted by block, and within a block in log order.
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(super) struct Memtable {
     extents: Extents,
     /// Multi-block holes (range tombstones) with their exclusive ends. They are grouped by length, so that finding
     /// those that cover a block takes a bounded scan of each class.
-    ranges: [BTreeMap<MemoryKey, (u64, Statement)>; LENGTH_CLASSES],
+    ranges: [BTreeMap<MemoryKey, (u64, LogRecord)>; LENGTH_CLASSES],
     range_count: usize,
     next_serial: u32,
     oldest: BTreeMap<VolumeId, Version>,
@@ -47,7 +47,7 @@ impl Memtable {
     /// Inserts a record for one block. `found` gets the result of resolving it with the earlier ones.
     #[inline]
     pub(super) fn insert(&mut self, row: Row, history: &History, found: &mut Resolved) {
-        let order = self.note(row.volume, row.statement.version);
+        let order = self.note(row.volume, row.record.version);
         self.present.note(row.volume, row.start);
         found.lost.clear();
         found.counted = 0;
@@ -58,7 +58,7 @@ impl Memtable {
     pub(super) fn takes_extent(&self, volume: VolumeId, blocks: &Range<u64>) -> bool {
         let next = self.points.from((volume, blocks.start)).next();
         let is_first = next.is_none_or(|row| row.key() >= (volume, blocks.end));
-        (is_first || mutant::is(Mutant::ExtentBetweenRows)) && self.extents.has_place_for(volume, blocks)
+        (is_first || mutant::is(Mutant::ExtentBetweenRows)) && self.extents.can_insert(volume, blocks)
     }
 
     /// Inserts such an extent. `counts` applies to each of its records.
@@ -69,22 +69,22 @@ impl Memtable {
 
     /// Inserts a multi-block hole. It replaces the last hole over the same blocks if no snapshot shows that one.
     pub(super) fn insert_range(&mut self, row: Row, history: &History) {
-        let serial = self.note(row.volume, row.statement.version);
+        let serial = self.note(row.volume, row.record.version);
         let ranges = &mut self.ranges[length_class(row.end - row.start)];
         let last = ranges.range((row.volume, row.start, 0)..(row.volume, row.start, serial)).next_back();
         let is_hidden = |end: u64, version: Version| {
-            let next = row.statement.version;
+            let next = row.record.version;
             end <= row.end && version < next && !is_kept(&history.snapshots, version, next)
         };
         match last.filter(|(_, (end, hole))| is_hidden(*end, hole.version)).map(|(key, _)| *key) {
             Some(hidden) => drop(ranges.remove(&hidden)),
             None => self.range_count += 1,
         }
-        ranges.insert((row.volume, row.start, serial), (row.end, row.statement));
+        ranges.insert((row.volume, row.start, serial), (row.end, row.record));
     }
 
     /// Calls `found` for all rows that overlap `blocks`. Their `order` gives the log order.
-    pub(super) fn rows_about(&self, volume: VolumeId, blocks: &Range<u64>, mut found: impl FnMut(Row)) {
+    pub(super) fn rows_overlapping(&self, volume: VolumeId, blocks: &Range<u64>, mut found: impl FnMut(Row)) {
         let end = (volume, blocks.end, 0);
         if self.extents.blocks() > 0 {
             let rows = self.extents.from((volume, blocks.start));
@@ -163,9 +163,9 @@ impl Memtable {
     }
 
     /// Every location that it references, as a first location and a row count.
-    pub(super) fn places(&self) -> impl Iterator<Item = (Place, u32)> {
+    pub(super) fn places(&self) -> impl Iterator<Item = (Location, u32)> {
         let copied = self.extents.places().filter(|_| !mutant::is(Mutant::ExtentsCountedInCheckpoint));
-        self.points.from((VolumeId(0), 0)).filter_map(|row| Some((row.statement.place()?, 1))).chain(copied)
+        self.points.from((VolumeId(0), 0)).filter_map(|row| Some((row.record.place()?, 1))).chain(copied)
     }
 }
 
@@ -196,13 +196,12 @@ impl Presence {
 
 /// Resolves rows of one block. Each survivor takes the log position of the last row with its version and kind.
 fn kept_of(rows: &[Row], history: &History, found: &mut Resolved) -> Vec<Row> {
-    resolve(&mut Vec::from_iter(rows.iter().map(|row| row.statement)), history, false, found);
+    resolve(&mut Vec::from_iter(rows.iter().map(|row| row.record)), history, false, found);
     let mut rows = rows.to_vec();
-    let row_of = |kept: &Statement| {
-        let is_same =
-            |row: &Row| (row.statement.version, row.statement.is_move) == (kept.version, kept.is_move);
+    let row_of = |kept: &LogRecord| {
+        let is_same = |row: &Row| (row.record.version, row.record.is_move) == (kept.version, kept.is_move);
         let index = rows.iter().rposition(is_same)?;
-        Some(Row { statement: *kept, ..rows.remove(index) })
+        Some(Row { record: *kept, ..rows.remove(index) })
     };
     let mut kept: Vec<Row> = found.kept.iter().rev().filter_map(row_of).collect();
     kept.sort_unstable_by_key(|row| row.order);
@@ -222,8 +221,8 @@ fn take_some(mut next: impl Iterator<Item = Row>, limit: usize, rows: &mut Vec<R
     END_OF_KEYS
 }
 
-fn hole_row(((volume, start, order), (end, statement)): (&MemoryKey, &(u64, Statement))) -> Row {
-    Row { volume: *volume, start: *start, end: *end, order: *order, statement: *statement }
+fn hole_row(((volume, start, order), (end, record)): (&MemoryKey, &(u64, LogRecord))) -> Row {
+    Row { volume: *volume, start: *start, end: *end, order: *order, record: *record }
 }
 
 /// Lengths in one class differ by less than a factor of sixteen.

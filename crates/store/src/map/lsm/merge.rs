@@ -18,31 +18,31 @@ use bytes::Bytes;
 
 use super::cache::{Cache, Pins, Unreadable};
 use super::memtable::Memtable;
-use super::statement::{END_OF_KEYS, History, Key, Resolved, Row, resolve};
+use super::record::{END_OF_KEYS, History, Key, Resolved, Row, resolve};
 use super::storage::{TableId, TableStorage};
 use super::sweep::{Group, Source, Sweep};
 use super::table::{Table, TableBuilder};
 use super::tree::{BOTTOM, Job, Run, State, TreeOptions};
 use crate::map::MapValue;
-use gemel_array::Place;
+use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store_api::StoreError;
 
 /// The result of a flush or of one merge step.
 #[derive(Debug, Default)]
-pub struct Turn {
+pub struct MergeStep {
     /// Locations that the map no longer references.
-    pub lost: Vec<Place>,
+    pub lost: Vec<Location>,
     /// Blocks that were written.
     pub written_blocks: u64,
 }
 
 /// The tables that were written for the keys before `until`.
-struct Made {
+struct MergeOutput {
     tables: Vec<Rc<Table>>,
     until: Key,
-    lost: Vec<Place>,
+    lost: Vec<Location>,
     counted: BTreeMap<VolumeId, i64>,
     written_blocks: u64,
     forgot_holes: bool,
@@ -86,7 +86,7 @@ pub(super) async fn flush<S: TableStorage>(
     storage: &S,
     state: &RefCell<State>,
     cache: &Rc<RefCell<Cache>>,
-) -> Result<Option<Turn>, StoreError> {
+) -> Result<Option<MergeStep>, StoreError> {
     let Some(memtable) = state.borrow().frozen.front().cloned() else { return Ok(None) };
     let is_all = state.borrow().runs.is_empty();
     let mut rules = Rules {
@@ -111,7 +111,7 @@ pub(super) async fn flush<S: TableStorage>(
     Ok(Some(turn))
 }
 
-fn install_flush(state: &mut State, memtable: &Memtable, made: Made) -> Turn {
+fn install_flush(state: &mut State, memtable: &Memtable, made: MergeOutput) -> MergeStep {
     let mut in_tables: BTreeMap<VolumeId, u64> = BTreeMap::new();
     for summary in made.tables.iter().flat_map(|table| &table.meta.volumes) {
         *in_tables.entry(summary.volume).or_default() += summary.counted;
@@ -131,12 +131,12 @@ fn install_flush(state: &mut State, memtable: &Memtable, made: Made) -> Turn {
         let tables = Rc::new(made.tables);
         state.runs.push(Run { number, level: 0, from: (VolumeId(0), 0), tables });
     }
-    Turn { lost: made.lost, written_blocks: made.written_blocks }
+    MergeStep { lost: made.lost, written_blocks: made.written_blocks }
 }
 
 /// Abandons the output of a step.
-fn discard(made: Made) -> Turn {
-    Turn { lost: Vec::new(), written_blocks: made.written_blocks }
+fn discard(made: MergeOutput) -> MergeStep {
+    MergeStep { lost: Vec::new(), written_blocks: made.written_blocks }
 }
 
 /// Runs the next merge step, if there is anything to merge.
@@ -145,7 +145,7 @@ pub(super) async fn merge<S: TableStorage>(
     state: &RefCell<State>,
     cache: &Rc<RefCell<Cache>>,
     may_forget: &impl Fn(VolumeId, Version) -> bool,
-) -> Result<Option<Turn>, StoreError> {
+) -> Result<Option<MergeStep>, StoreError> {
     begin(&mut state.borrow_mut());
     let (job, from, mut sweep, mut rules, late) = {
         let state_now = state.borrow();
@@ -164,14 +164,14 @@ pub(super) async fn merge<S: TableStorage>(
             may_forget,
             state,
         };
-        (job.clone(), from, Sweep::new(sources.collect()), rules, state_now.late_statements)
+        (job.clone(), from, Sweep::new(sources.collect()), rules, state_now.late_records)
     };
     let limit = u64::from(state.borrow().options.table_blocks);
     let pins = Pins::new(cache.clone(), false);
     let made = make(storage, &mut sweep, &pins, &mut rules, limit).await?;
     let mut state = state.borrow_mut();
     let present = job.inputs.first().and_then(|number| state.run(*number)).map(|run| run.from);
-    state.was_overtaken = made.forgot_holes && state.late_statements != late;
+    state.was_overtaken = made.forgot_holes && state.late_records != late;
     if present != Some(from) || !state.jobs.contains(&job) || state.was_overtaken {
         return Ok(Some(discard(made)));
     }
@@ -200,7 +200,7 @@ fn oldest_above(state: &State, job: &Job) -> BTreeMap<VolumeId, Version> {
     oldest
 }
 
-fn install_merge(state: &mut State, job: &Job, made: Made) -> Turn {
+fn install_merge(state: &mut State, job: &Job, made: MergeOutput) -> MergeStep {
     made.tables.iter().for_each(|table| state.count_older(table, true));
     for (volume, change) in &made.counted {
         if let Some(volume) = state.volumes.get_mut(volume) {
@@ -226,7 +226,7 @@ fn install_merge(state: &mut State, job: &Job, made: Made) -> Turn {
         state.jobs.retain(|other| other != job);
         forget_dropped(state);
     }
-    Turn { lost: made.lost, written_blocks: made.written_blocks }
+    MergeStep { lost: made.lost, written_blocks: made.written_blocks }
 }
 
 /// Forgets the deleted volumes that have no records left.
@@ -325,8 +325,8 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
     pins: &Pins,
     rules: &mut Rules<'_, F>,
     limit: u64,
-) -> Result<Made, StoreError> {
-    let mut made = Made {
+) -> Result<MergeOutput, StoreError> {
+    let mut made = MergeOutput {
         tables: Vec::new(),
         until: END_OF_KEYS,
         lost: Vec::new(),
@@ -360,7 +360,7 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
         let is_leisurely =
             || limit == u64::MAX && rules.state.borrow().memtables_worth() < TreeOptions::PRESSING_MEMTABLES;
         let ready = builder.ready.len();
-        if ready >= APPEND_BYTES || ready >= LEISURELY_BYTES && is_leisurely() {
+        if ready >= APPEND_BYTES || ready >= BACKGROUND_APPEND_BYTES && is_leisurely() {
             append(storage, &mut builder, &mut made).await?;
         }
         let is_full = u64::from(builder.blocks()) >= whole;
@@ -368,7 +368,7 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
             complete(&mut unfinished, &mut builder, &mut made, rules.state).await?;
             (builder, unfinished) = begin(rules);
         } else if is_full
-            || limit != u64::MAX && (steps >= limit * STEPS_A_BLOCK || made.lost.len() >= MOST_LOST)
+            || limit != u64::MAX && (steps >= limit * KEYS_PER_BLOCK || made.lost.len() >= MOST_LOST)
         {
             made.until = loop {
                 match sweep.position(pins) {
@@ -389,28 +389,27 @@ fn take<F: Fn(VolumeId, Version) -> bool>(
     found: &mut Resolved,
     rules: &mut Rules<'_, F>,
     builder: &mut TableBuilder,
-    made: &mut Made,
+    made: &mut MergeOutput,
 ) {
     let (volume, is_all) = (group.volume, rules.is_all);
     let Some(history) = rules.history(volume) else {
-        made.lost.extend(group.statements.iter().filter_map(|statement| statement.place()));
+        made.lost.extend(group.records.iter().filter_map(|record| record.place()));
         return;
     };
-    resolve(&mut group.statements, history, is_all, found);
+    resolve(&mut group.records, history, is_all, found);
     made.lost.append(&mut found.lost);
     if found.counted != 0 {
         *made.counted.entry(volume).or_default() += found.counted;
     }
-    let goes = |first: &super::statement::Statement| {
+    let goes = |first: &super::record::LogRecord| {
         first.value == MapValue::Hole && !first.is_move && rules.may_forget(volume, first.version)
     };
     let forgotten = found.kept.iter().take_while(|first| goes(first)).count();
     made.forgot_holes |= forgotten > 0;
     let newest = found.kept.iter().rposition(|kept| !kept.is_move);
-    for (index, statement) in found.kept.iter().enumerate().skip(forgotten) {
-        let is_older =
-            !statement.is_move && statement.is_mapped() && newest.is_some_and(|newest| index < newest);
-        let row = Row { volume, start: group.start, end: group.end, order: 0, statement: *statement };
+    for (index, record) in found.kept.iter().enumerate().skip(forgotten) {
+        let is_older = !record.is_move && record.is_mapped() && newest.is_some_and(|newest| index < newest);
+        let row = Row { volume, start: group.start, end: group.end, order: 0, record: *record };
         builder.push(row, is_older);
     }
 }
@@ -422,7 +421,7 @@ fn take_plain<F: Fn(VolumeId, Version) -> bool>(
     volume: VolumeId,
     rules: &mut Rules<'_, F>,
     (builder, whole): (&mut TableBuilder, u64),
-    made: &mut Made,
+    made: &mut MergeOutput,
 ) -> u64 {
     if rules.history(volume).is_none() {
         return 0;
@@ -431,9 +430,9 @@ fn take_plain<F: Fn(VolumeId, Version) -> bool>(
     sweep.take_plain(|row| {
         let takes = row.volume == volume && u64::from(builder.blocks()) < whole;
         if takes {
-            let statement = row.statement.alone(rules.is_all);
-            counted += i64::from(statement.counts) - i64::from(row.statement.counts);
-            builder.push(Row { order: 0, statement, ..*row }, false);
+            let record = row.record.alone(rules.is_all);
+            counted += i64::from(record.counts) - i64::from(row.record.counts);
+            builder.push(Row { order: 0, record, ..*row }, false);
             taken += 1;
         }
         takes
@@ -453,7 +452,7 @@ fn new_table(state: &RefCell<State>) -> TableId {
 async fn append<S: TableStorage>(
     storage: &S,
     builder: &mut TableBuilder,
-    made: &mut Made,
+    made: &mut MergeOutput,
 ) -> Result<(), StoreError> {
     let blocks = Bytes::from(std::mem::take(&mut builder.ready));
     made.written_blocks += (blocks.len() / BLOCK_SIZE) as u64;
@@ -475,7 +474,7 @@ impl<S: TableStorage> Drop for Unfinished<'_, S> {
 async fn complete<S: TableStorage>(
     unfinished: &mut Unfinished<'_, S>,
     builder: &mut TableBuilder,
-    made: &mut Made,
+    made: &mut MergeOutput,
     state: &RefCell<State>,
 ) -> Result<(), StoreError> {
     let Some((meta, index)) = builder.finish() else { return Ok(()) };
@@ -501,8 +500,8 @@ const NEW: u64 = u64::MAX;
 /// Bytes appended at a time. The storage may yield to other tasks after each append.
 const APPEND_BYTES: usize = 16 * BLOCK_SIZE;
 /// Bytes appended at a time when host I/O has priority. A block holds about a thousand rows of a copy.
-const LEISURELY_BYTES: usize = 2 * BLOCK_SIZE;
+const BACKGROUND_APPEND_BYTES: usize = 2 * BLOCK_SIZE;
 /// Maximum keys that a step scans per block of its table. This ends a step that drops most of its input.
-const STEPS_A_BLOCK: u64 = 4096;
+const KEYS_PER_BLOCK: u64 = 4096;
 /// Maximum locations that a step releases, for example after a volume was deleted. They are processed without yielding.
 const MOST_LOST: usize = 1 << 20;

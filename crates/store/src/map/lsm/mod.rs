@@ -1,6 +1,6 @@
 //! The map as a log-structured merge (LSM) tree with bounded memory.
 //!
-//! Log records go to a memtable as blind writes, without a lookup of what they replace; [`statement`] resolves them
+//! Log records go to a memtable as blind writes, without a lookup of what they replace; [`record`] resolves them
 //! later. Full memtables are flushed to sorted runs of SSTables ([`table`]), and compaction merges the runs
 //! ([`merge`]). Lookups read only what they need ([`lookup`]). A hole is a tombstone. docs/map.md has the design, its
 //! costs and its limitations.
@@ -15,16 +15,16 @@
 
 mod block;
 mod cache;
+mod collector;
 mod extents;
-mod gathering;
 mod index;
 mod lookup;
 mod manifest;
 mod memtable;
 mod merge;
+mod record;
 mod sorted_rows;
 mod space;
-mod statement;
 mod storage;
 mod sweep;
 mod table;
@@ -36,19 +36,19 @@ use std::future::Future;
 use std::ops::Range;
 use std::rc::Rc;
 
-use super::{Covered, Lineage, Map, MapEntry, MapExtent, References, SavePosition};
+use super::{HoleContext, Lineage, Map, MapEntry, MapExtent, References, SavePosition};
 pub use block::is_intact;
 use cache::Cache;
-use gemel_array::{Geometry, Place, SegmentIndex};
+use gemel_array::{Geometry, Location, SegmentIndex};
 use gemel_base::codec::{CutShort, Reader};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{ChangedRun, Changes, StoreError};
-pub(crate) use lookup::Shown;
 use lookup::Tree;
+pub(crate) use lookup::VisibleBlock;
 pub(crate) use manifest::TAG_TREE;
-pub use merge::Turn;
-use space::KnownSpace;
-use statement::Statement;
+pub use merge::MergeStep;
+use record::LogRecord;
+use space::AllocationCache;
 pub use storage::{TableId, TableStorage};
 use tree::State;
 pub use tree::TreeOptions;
@@ -62,7 +62,7 @@ pub struct LsmMap<S> {
 
 /// Deletions whose space only a full compaction reclaims.
 #[derive(Debug)]
-pub struct GivenUp {
+pub struct PendingReclaim {
     has_dropped: bool,
     unmapped: u64,
     unmapped_alone: u64,
@@ -158,7 +158,7 @@ impl<S: TableStorage> LsmMap<S> {
         lineage: &Lineage,
         address: BlockAddress,
         count: u64,
-    ) -> impl Future<Output = Result<Vec<Shown>, StoreError>> + use<S> {
+    ) -> impl Future<Output = Result<Vec<VisibleBlock>, StoreError>> + use<S> {
         let (tree, lineage) = (self.tree.clone(), lineage.clone());
         async move {
             let (all, error) = tree.show(&lineage, address, count).await?;
@@ -175,7 +175,7 @@ impl<S: TableStorage> LsmMap<S> {
     ///
     /// # Errors
     /// The storage's error. Nothing has changed in that case.
-    pub fn flush(&self) -> impl Future<Output = Result<Option<Turn>, StoreError>> + use<S> {
+    pub fn flush(&self) -> impl Future<Output = Result<Option<MergeStep>, StoreError>> + use<S> {
         let tree = self.tree.clone();
         async move { merge::flush(&tree.storage, &tree.state, &tree.cache).await }
     }
@@ -189,7 +189,7 @@ impl<S: TableStorage> LsmMap<S> {
     pub fn merge<F: Fn(VolumeId, Version) -> bool>(
         &self,
         may_forget: F,
-    ) -> impl Future<Output = Result<Option<Turn>, StoreError>> + use<S, F> {
+    ) -> impl Future<Output = Result<Option<MergeStep>, StoreError>> + use<S, F> {
         let tree = self.tree.clone();
         async move { merge::merge(&tree.storage, &tree.state, &tree.cache, &may_forget).await }
     }
@@ -203,9 +203,9 @@ impl<S: TableStorage> LsmMap<S> {
     /// Announces a full compaction of all records so far, and resets the counters of deletions. Returns their values
     /// for [`Self::expect_no_full_merge`].
     #[must_use]
-    pub fn expect_full_merge(&self) -> GivenUp {
+    pub fn expect_full_merge(&self) -> PendingReclaim {
         let mut state = self.tree.state.borrow_mut();
-        GivenUp {
+        PendingReclaim {
             has_dropped: std::mem::take(&mut state.has_dropped),
             unmapped: std::mem::take(&mut state.unmapped),
             unmapped_alone: std::mem::take(&mut state.unmapped_alone),
@@ -214,7 +214,7 @@ impl<S: TableStorage> LsmMap<S> {
 
     /// Restores the counters of deletions because the compaction misses some earlier records. Another one must reclaim
     /// that space.
-    pub fn expect_no_full_merge(&self, given_up: &GivenUp) {
+    pub fn expect_no_full_merge(&self, given_up: &PendingReclaim) {
         let mut state = self.tree.state.borrow_mut();
         state.has_dropped |= given_up.has_dropped;
         state.unmapped = state.unmapped.saturating_add(given_up.unmapped);
@@ -294,7 +294,7 @@ impl<S: TableStorage> LsmMap<S> {
         let in_memory: usize = state.memtables().map(memtable::Memtable::len).sum();
         // One row may be a hole over very many blocks.
         let news = (all - oldest + in_memory as u64).saturating_add(state.unmapped);
-        !state.has_dropped && news.saturating_mul(NEARLY) <= oldest
+        !state.has_dropped && news.saturating_mul(NEARLY_EXACT_DIVISOR) <= oldest
     }
 
     /// The number of tables that [`Self::take_retired`] would return.
@@ -312,7 +312,7 @@ impl<S: TableStorage> LsmMap<S> {
 
     /// The locations that only memtables reference, as a first location and a row count. Replay counts them again.
     #[must_use]
-    pub fn places_in_memory(&self) -> Vec<(Place, u32)> {
+    pub fn places_in_memory(&self) -> Vec<(Location, u32)> {
         let state = self.tree.state.borrow();
         state.memtables().flat_map(memtable::Memtable::places).collect()
     }
@@ -381,7 +381,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
         newest: Option<Version>,
         mut found: impl FnMut(BlockAddress, bool),
     ) {
-        let (state, nothing) = (self.tree.state.borrow(), KnownSpace::default());
+        let (state, nothing) = (self.tree.state.borrow(), AllocationCache::default());
         let space = state.volumes.get(&volume).map_or(&nothing, |known| &known.space);
         space.have(blocks, newest, |address, has_space| found(BlockAddress(address), has_space));
     }
@@ -399,7 +399,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
         references: &mut impl References,
     ) {
         let mut state = self.tree.state.borrow_mut();
-        state.apply((volume, address.0), [Statement::of(entry)], Some(snapshots), references);
+        state.apply((volume, address.0), [LogRecord::of(entry)], Some(snapshots), references);
     }
 
     fn apply_extent(
@@ -423,7 +423,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
         let mut state = self.tree.state.borrow_mut();
         state.apply(
             (volume, address.0),
-            [Statement { is_move: true, ..Statement::of(entry) }],
+            [LogRecord { is_move: true, ..LogRecord::of(entry) }],
             None,
             references,
         );
@@ -436,7 +436,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
         address: BlockAddress,
         count: u64,
         version: Version,
-        covered: Covered<'_>,
+        covered: HoleContext<'_>,
         references: &mut impl References,
     ) -> Option<(BlockAddress, u64)> {
         let blocks = (address.0, address.0 + count);
@@ -546,7 +546,7 @@ impl<S: TableStorage> Map for LsmMap<S> {
 }
 
 /// The counts are nearly exact if the newer rows are at most the oldest run's rows divided by this.
-const NEARLY: u64 = 64;
+const NEARLY_EXACT_DIVISOR: u64 = 64;
 
 #[cfg(test)]
 pub(crate) mod tests;

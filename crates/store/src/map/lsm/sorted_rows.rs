@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::statement::{END_OF_KEYS, Key, Row};
+use super::record::{END_OF_KEYS, Key, Row};
 use gemel_base::units::VolumeId;
 
 /// The single-block rows of a memtable.
@@ -108,7 +108,7 @@ const GROWTH_ROWS: usize = 8;
 
 #[cfg(test)]
 mod tests {
-    use super::super::statement::Statement;
+    use super::super::record::LogRecord;
     use super::*;
     use crate::map::MapValue;
     use gemel_base::units::Version;
@@ -116,8 +116,8 @@ mod tests {
 
     #[test]
     fn rows_stand_by_key_and_in_the_order_in_which_they_came() {
-        let statement =
-            Statement { version: Version::default(), value: MapValue::Lost, is_move: false, counts: false };
+        let record =
+            LogRecord { version: Version::default(), value: MapValue::Lost, is_move: false, counts: false };
         for seed in 0..60 {
             let (random, blocks) = (Random::new(seed), 2 << (seed % 20));
             let (mut sorted, mut expected, mut key) =
@@ -129,7 +129,7 @@ mod tests {
                 } else {
                     (key.0, key.1 + 1)
                 };
-                let row = Row { volume: key.0, start: key.1, end: key.1 + 1, order, statement };
+                let row = Row { volume: key.0, start: key.1, end: key.1 + 1, order, record };
                 let replaces = random.coin();
                 sorted.insert(row, 2, |last| last[usize::from(replaces)..].to_vec());
                 let before = expected.iter().rposition(|other| replaces && other.key() == key);

@@ -14,7 +14,7 @@ use gemel_base::units::Version;
 
 /// The blocks of a volume that are certainly allocated.
 #[derive(Default)]
-pub(super) struct KnownSpace {
+pub(super) struct AllocationCache {
     /// No snapshot newer than this existed when the marks were set.
     floor: Option<Version>,
     /// One bit per fully marked region, keyed by word index.
@@ -26,7 +26,7 @@ pub(super) struct KnownSpace {
     forget_next: u64,
 }
 
-impl KnownSpace {
+impl AllocationCache {
     /// Sets the volume's newest snapshot. Overwriting older data then needs new space, so a newer snapshot clears the
     /// marks. If the newest snapshot was deleted, the marks stay valid.
     pub(super) fn set_floor(&mut self, newest: Option<Version>) {
@@ -233,12 +233,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_marked_is_known_until_something_comes_over_it() {
+    fn marks_last_until_a_hole_or_a_snapshot_clears_them() {
         let version = |sequence| Version { epoch: 1, sequence };
-        let mut space = KnownSpace::default();
+        let mut space = AllocationCache::default();
         (0..3 * REGION_BLOCKS).for_each(|address| assert!(!space.mark(address, version(5), 4)));
         assert_eq!((space.mixed(), space.full_count), (0, 3));
-        let mut restored = KnownSpace::default();
+        let mut restored = AllocationCache::default();
         let (floor, full) = space.full_regions();
         restored.restore(floor, full);
         assert!(restored.has(0, None) && restored.has(3 * REGION_BLOCKS - 1, None));
@@ -263,7 +263,7 @@ mod tests {
     fn blocks_are_marked_and_counted_together_as_one_by_one() {
         let version = Version { epoch: 1, sequence: 1 };
         for blocks in [0..0, 0..1, 63..65, 64..128, 5..60, 1..3 * REGION_BLOCKS - 1] {
-            let mut space = KnownSpace::default();
+            let mut space = AllocationCache::default();
             space.mark_all(blocks.clone(), version, 4);
             space.have(0..4 * REGION_BLOCKS, None, |address, has| assert_eq!(has, blocks.contains(&address)));
             for asked in [0..64, 30..64, 59..66, 100..2 * REGION_BLOCKS] {

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use super::index::Index;
 use super::memtable::Memtable;
-use super::statement::{END_OF_KEYS, Key, Row, Statement};
+use super::record::{END_OF_KEYS, Key, LogRecord, Row};
 use super::table::Table;
 use gemel_base::units::VolumeId;
 
@@ -126,12 +126,12 @@ pub(super) struct Group {
     pub(super) start: u64,
     pub(super) end: u64,
     /// In log order.
-    pub(super) statements: Vec<Statement>,
+    pub(super) records: Vec<LogRecord>,
 }
 
 impl Default for Group {
     fn default() -> Self {
-        Self { volume: VolumeId(0), start: 0, end: 0, statements: Vec::new() }
+        Self { volume: VolumeId(0), start: 0, end: 0, records: Vec::new() }
     }
 }
 
@@ -208,7 +208,7 @@ impl Sweep {
             // The last buffered row is left out, because its successor is unknown.
             for pair in source.rows[first..].windows(2).take_while(|pair| pair[0].key() < others) {
                 let (row, next) = (&pair[0], pair[1].key());
-                let is_plain = row.key() < next && row.statement.is_mapped() && !row.statement.is_move;
+                let is_plain = row.key() < next && row.record.is_mapped() && !row.record.is_move;
                 if !is_plain || !each(row) {
                     return;
                 }
@@ -271,8 +271,8 @@ impl Sweep {
     fn give(&mut self, start: u64, group: &mut Group) {
         self.points.sort_by_key(|(rank, row)| (*rank, row.order));
         (group.volume, group.start, group.end) = (self.volume, start, self.at);
-        group.statements.clear();
-        group.statements.extend(self.points.iter().map(|(_, row)| row.statement));
+        group.records.clear();
+        group.records.extend(self.points.iter().map(|(_, row)| row.record));
     }
 }
 

@@ -14,7 +14,7 @@ use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 
 use super::block::{self, BlockBuilder};
 use super::index::Index;
-use super::statement::{Key, Row};
+use super::record::{Key, Row};
 use super::storage::TableId;
 
 /// A summary of a table's rows for one volume.
@@ -203,7 +203,7 @@ impl TableBuilder {
         self.sum_up(&row, is_older);
         self.first.get_or_insert((row.volume, row.start));
         self.last = self.last.max((row.volume, row.end - 1));
-        if !row.statement.is_mapped() && self.extend(&row) {
+        if !row.record.is_mapped() && self.extend(&row) {
             self.end = self.end.max((row.volume, row.end));
             return;
         }
@@ -213,7 +213,7 @@ impl TableBuilder {
             let fits = self.block.push(row);
             assert!(fits, "a row fits a blank block");
         }
-        if !row.statement.is_mapped() {
+        if !row.record.is_mapped() {
             self.open.push(self.block.rows().len() - 1);
         }
         self.end = self.end.max((row.volume, row.end));
@@ -223,15 +223,14 @@ impl TableBuilder {
     fn extend(&mut self, row: &Row) -> bool {
         let (rows, volume) = (self.block.rows(), row.volume);
         self.open.retain(|index| rows[*index].volume == volume && rows[*index].end >= row.start);
-        let same =
-            |index: &&usize| rows[**index].end == row.start && rows[**index].statement == row.statement;
+        let same = |index: &&usize| rows[**index].end == row.start && rows[**index].record == row.record;
         let Some(index) = self.open.iter().find(same).copied() else { return false };
         self.block.extend(index, row.end)
     }
 
     #[inline(always)]
     fn sum_up(&mut self, row: &Row, is_older: bool) {
-        let version = row.statement.version;
+        let version = row.record.version;
         if self.volumes.last().is_none_or(|last| last.volume != row.volume) {
             self.volumes.push(Summary {
                 volume: row.volume,
@@ -246,7 +245,7 @@ impl TableBuilder {
             summary.least = summary.least.min(version);
             summary.greatest = summary.greatest.max(version);
             summary.greatest_sequence = summary.greatest_sequence.max(version.sequence);
-            summary.counted += u64::from(row.statement.counts);
+            summary.counted += u64::from(row.record.counts);
             summary.older += u64::from(is_older);
         }
     }

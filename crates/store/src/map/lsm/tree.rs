@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use super::super::{MapExtent, MapValue, References};
 use super::memtable::Memtable;
-use super::space::{FULL_REGION_BYTES, KnownSpace, REGION_BLOCKS, REGION_BYTES};
-use super::statement::{History, Key, Resolved, Row, Statement};
+use super::record::{History, Key, LogRecord, Resolved, Row};
+use super::space::{AllocationCache, FULL_REGION_BYTES, REGION_BLOCKS, REGION_BYTES};
 use super::table::{Retired, Table};
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
@@ -79,7 +79,7 @@ impl TreeOptions {
     }
 
     fn memtable_bytes(&self) -> usize {
-        Self::MOST_MEMTABLES * self.memtable_statements * STATEMENT_BYTES
+        Self::MOST_MEMTABLES * self.memtable_statements * LOG_RECORD_BYTES
     }
 }
 
@@ -123,7 +123,7 @@ pub(super) struct VolumeState {
     pub(super) in_memory: u64,
     /// How many of those in tables are known to be older versions.
     pub(super) older: u64,
-    pub(super) space: KnownSpace,
+    pub(super) space: AllocationCache,
     /// The number of changes since the tree was opened that may have hidden earlier entries.
     pub(super) changes: u64,
 }
@@ -163,7 +163,7 @@ pub(super) struct State {
     pub(super) next_table: u64,
     pub(super) next_run: u64,
     /// The number of records that were older than their volume's newest version.
-    pub(super) late_statements: u64,
+    pub(super) late_records: u64,
     /// A late record invalidated the last merge step. The next step purges no holes, so that it cannot be invalidated
     /// too.
     pub(super) was_overtaken: bool,
@@ -193,7 +193,7 @@ impl State {
             jobs: Vec::new(),
             next_table: 1,
             next_run: 1,
-            late_statements: 0,
+            late_records: 0,
             was_overtaken: false,
             retired: Retired::default(),
             table_bytes: 0,
@@ -229,7 +229,7 @@ impl State {
     pub(super) fn apply(
         &mut self,
         (volume, first): Key,
-        statements: impl IntoIterator<Item = Statement>,
+        records: impl IntoIterator<Item = LogRecord>,
         snapshots: Option<&[Version]>,
         references: &mut impl References,
     ) {
@@ -239,22 +239,22 @@ impl State {
         let limit = self.options.mixed_regions;
         let state = self.volumes.entry(volume).or_default();
         let marks_hold = state.space.holds_under(state.history.newest_snapshot());
-        for (address, mut statement) in (first..).zip(statements) {
-            let is_late = state.observe(statement.version, snapshots);
+        for (address, mut record) in (first..).zip(records) {
+            let is_late = state.observe(record.version, snapshots);
             // Moves do not count: a move exposes nothing without the version that it moves, and the cleaner logs them
             // constantly.
-            self.late_statements += u64::from(is_late && !statement.is_move);
-            state.changes += u64::from(!statement.is_move);
-            if statement.is_mapped() && !statement.is_move {
-                let had_space = !is_late && state.space.mark(address, statement.version, limit) && marks_hold;
-                statement.counts = !had_space;
-                state.in_memory += u64::from(statement.counts);
-            } else if !statement.is_move {
+            self.late_records += u64::from(is_late && !record.is_move);
+            state.changes += u64::from(!record.is_move);
+            if record.is_mapped() && !record.is_move {
+                let had_space = !is_late && state.space.mark(address, record.version, limit) && marks_hold;
+                record.counts = !had_space;
+                state.in_memory += u64::from(record.counts);
+            } else if !record.is_move {
                 state.space.clear(address, address + 1, limit);
                 self.unmapped_alone += 1;
             }
-            statement.place().into_iter().for_each(|place| references.gained(place));
-            let row = Row { volume, start: address, end: address + 1, order: 0, statement };
+            record.place().into_iter().for_each(|place| references.gained(place));
+            let row = Row { volume, start: address, end: address + 1, order: 0, record };
             self.active.insert(row, &state.history, &mut self.found);
             state.in_memory = state.in_memory.saturating_add_signed(self.found.counted);
             self.found.lost.iter().for_each(|place| references.lost(*place));
@@ -277,8 +277,8 @@ impl State {
         let with_space = state.space.count(&blocks, state.history.newest_snapshot());
         let is_alike = with_space == 0 || with_space == extent.blocks();
         if !is_alike || extent.version < state.history.newest || !self.active.takes_extent(volume, &blocks) {
-            let statements = extent.entries().map(Statement::of);
-            return self.apply((volume, first), statements, Some(snapshots), references);
+            let records = extent.entries().map(LogRecord::of);
+            return self.apply((volume, first), records, Some(snapshots), references);
         }
         state.observe(extent.version, Some(snapshots));
         state.changes += 1;
@@ -297,23 +297,23 @@ impl State {
         snapshots: &[Version],
         references: &mut impl References,
     ) {
-        let statement = Statement { version, value: MapValue::Hole, is_move: false, counts: false };
+        let record = LogRecord { version, value: MapValue::Hole, is_move: false, counts: false };
         if self.dropped.contains(&volume) || start == end {
             return;
         }
         if end == start + 1 {
-            self.apply((volume, start), [statement], Some(snapshots), references);
+            self.apply((volume, start), [record], Some(snapshots), references);
             return;
         }
         let limit = self.options.mixed_regions;
         let state = self.volumes.entry(volume).or_default();
-        self.late_statements += u64::from(state.observe(version, Some(snapshots)));
+        self.late_records += u64::from(state.observe(version, Some(snapshots)));
         if !mutant::is(Mutant::SpaceKnownUnderHole) {
             state.space.clear(start, end, limit);
         }
         state.changes += 1;
         self.unmapped = self.unmapped.saturating_add(end - start);
-        self.active.insert_range(Row { volume, start, end, order: 0, statement }, &state.history);
+        self.active.insert_range(Row { volume, start, end, order: 0, record }, &state.history);
         self.bound_space();
     }
 
@@ -388,7 +388,7 @@ impl State {
 }
 
 /// Approximate memory of a record in a memtable.
-const STATEMENT_BYTES: usize = 100;
+const LOG_RECORD_BYTES: usize = 100;
 /// The level of the oldest run.
 pub(super) const BOTTOM: u8 = u8::MAX;
 
@@ -396,7 +396,7 @@ pub(super) const BOTTOM: u8 = u8::MAX;
 mod tests {
     use super::*;
     use crate::map::Uncounted;
-    use gemel_array::{Place, SegmentIndex, Slot};
+    use gemel_array::{Location, SegmentIndex, Slot};
     use gemel_base::checksum::Crc32;
 
     /// The extents have the size that results from 1 MiB batches on four disks.
@@ -406,7 +406,7 @@ mod tests {
         for first in (0..blocks).step_by(80) {
             let extent = MapExtent {
                 version: Version { epoch: 1, sequence: 1 + first / 4096 },
-                place: Place::of_row(SegmentIndex(first as u32 / 80), Slot(0), 1),
+                place: Location::of_row(SegmentIndex(first as u32 / 80), Slot(0), 1),
                 checksums: vec![Crc32(0); 80],
             };
             state.apply_extent((volume, first), extent, &[], &mut Uncounted);
@@ -416,16 +416,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_of_many_volumes_is_bounded() {
+    fn the_allocation_cache_is_bounded_across_volumes() {
         let mut state = State::new(TreeOptions { mixed_regions: 128, ..TreeOptions::default() });
-        let place = Place::of_row(SegmentIndex(1), Slot(0), 1);
+        let place = Location::of_row(SegmentIndex(1), Slot(0), 1);
         for region in 0..100 {
             for volume in 1..=40 {
                 let version = Version { epoch: 1, sequence: region + 1 };
                 let value = MapValue::Data { place, checksum: Crc32(0) };
-                let statement = Statement { version, value, is_move: false, counts: false };
+                let record = LogRecord { version, value, is_move: false, counts: false };
                 let key = (VolumeId(volume), region * REGION_BLOCKS);
-                state.apply(key, [statement], Some(&[]), &mut Uncounted);
+                state.apply(key, [record], Some(&[]), &mut Uncounted);
             }
         }
         let known: usize = state.volumes.values().map(|volume| volume.space.mixed()).sum();

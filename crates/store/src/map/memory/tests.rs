@@ -4,26 +4,26 @@ use super::*;
 use gemel_array::Slot as DiskSlot;
 
 const VOLUME: VolumeId = VolumeId(3);
-const NOTHING: Covered<'_> = Covered { snapshots: &[], ancestors: &[] };
+const NOTHING: HoleContext<'_> = HoleContext { snapshots: &[], ancestors: &[] };
 
 /// The references that the map reported.
 #[derive(Default)]
-struct Told {
-    gained: Vec<Place>,
-    lost: Vec<Place>,
+struct RecordedReferences {
+    gained: Vec<Location>,
+    lost: Vec<Location>,
 }
 
-impl References for Told {
-    fn gained(&mut self, place: Place) {
+impl References for RecordedReferences {
+    fn gained(&mut self, place: Location) {
         self.gained.push(place);
     }
-    fn lost(&mut self, place: Place) {
+    fn lost(&mut self, place: Location) {
         self.lost.push(place);
     }
 }
 
-fn place(row: u32) -> Place {
-    Place::of_row(SegmentIndex(1), DiskSlot(0), row)
+fn place(row: u32) -> Location {
+    Location::of_row(SegmentIndex(1), DiskSlot(0), row)
 }
 
 fn entry(sequence: u64, row: u32) -> MapEntry {
@@ -44,8 +44,8 @@ fn filled(count: u64, step: u64) -> MemoryMap {
     map
 }
 
-fn hole(map: &mut MemoryMap, address: u64, count: u64, sequence: u64) -> Told {
-    let mut told = Told::default();
+fn hole(map: &mut MemoryMap, address: u64, count: u64, sequence: u64) -> RecordedReferences {
+    let mut told = RecordedReferences::default();
     let rest = map.apply_hole(VOLUME, BlockAddress(address), count, version(sequence), NOTHING, &mut told);
     assert_eq!(rest, None);
     told
@@ -53,7 +53,7 @@ fn hole(map: &mut MemoryMap, address: u64, count: u64, sequence: u64) -> Told {
 
 #[test]
 fn the_newest_version_wins_in_any_order() {
-    let (mut map, mut told) = (MemoryMap::default(), Told::default());
+    let (mut map, mut told) = (MemoryMap::default(), RecordedReferences::default());
     let address = BlockAddress(100);
     map.apply(VOLUME, address, entry(5, 50), &[], &mut told);
     map.apply(VOLUME, address, entry(4, 40), &[], &mut told);
@@ -65,7 +65,7 @@ fn the_newest_version_wins_in_any_order() {
 
 #[test]
 fn a_move_takes_effect_only_on_the_version_it_moved() {
-    let (mut map, mut told) = (MemoryMap::default(), Told::default());
+    let (mut map, mut told) = (MemoryMap::default(), RecordedReferences::default());
     let address = BlockAddress(7);
     let moved = |at| {
         let value = MapValue::Data { place: place(at), checksum: Crc32(50) };
@@ -83,7 +83,7 @@ fn a_move_takes_effect_only_on_the_version_it_moved() {
 
 #[test]
 fn a_move_brings_no_data_back_that_was_replaced_under_its_version() {
-    let (mut map, mut told) = (MemoryMap::default(), Told::default());
+    let (mut map, mut told) = (MemoryMap::default(), RecordedReferences::default());
     let (address, snapshots) = (BlockAddress(7), [version(6)]);
     let other = |at| MapValue::Data { place: place(at), checksum: Crc32(99) };
     for newer in [None, Some(entry(8, 80))] {
@@ -107,9 +107,9 @@ fn blocks_that_follow_each_other_are_taken_as_one_by_one() {
     let extent =
         MapExtent { version: version(90), place: place(1000), checksums: (0..150).map(Crc32).collect() };
     let first = BlockAddress(100);
-    let (mut together, mut told) = (filled(130, 1), Told::default());
+    let (mut together, mut told) = (filled(130, 1), RecordedReferences::default());
     together.apply_extent(VOLUME, first, extent.clone(), &snapshots, &mut told);
-    let (mut single, mut told_singly) = (filled(130, 1), Told::default());
+    let (mut single, mut told_singly) = (filled(130, 1), RecordedReferences::default());
     for (offset, entry) in (0..).zip(extent.entries()) {
         single.apply(VOLUME, first.offset(offset), entry, &snapshots, &mut told_singly);
     }
@@ -135,26 +135,26 @@ fn holes_spare_newer_versions_and_their_neighbours() {
 }
 
 #[test]
-fn a_dropped_volume_releases_its_places_only() {
-    let (mut map, mut told) = (filled(70, 1), Told::default());
+fn a_deleted_volume_releases_only_its_own_locations() {
+    let (mut map, mut told) = (filled(70, 1), RecordedReferences::default());
     map.apply(VolumeId(4), BlockAddress(0), entry(1, 99), &[], &mut Uncounted);
     assert!(!map.drop_volume(VOLUME, &mut told));
     assert_eq!((told.lost.len(), map.total_mapped_blocks(), map.entry_count), (70, 1, 1));
 }
 
 #[test]
-fn what_is_large_goes_in_turns_of_bounded_length() {
-    let (mut map, mut told, mut turns) = (filled(1000, 64), Told::default(), 1);
+fn large_changes_are_applied_in_bounded_steps() {
+    let (mut map, mut told, mut turns) = (filled(1000, 64), RecordedReferences::default(), 1);
     let mut rest = Some((BlockAddress(5), 64_000));
     while let Some((address, count)) = rest {
         rest = map.apply_hole(VOLUME, address, count, version(1000), NOTHING, &mut told);
-        assert!(told.lost.len() <= turns * PAGES_A_TURN);
+        assert!(told.lost.len() <= turns * PAGES_PER_STEP);
         turns += 1;
     }
     assert_eq!((told.lost.len(), map.mapped_blocks(VOLUME), map.entry_count), (999, 1, 1000));
-    let (mut map, mut told, mut turns) = (filled(1000, 64), Told::default(), 1);
+    let (mut map, mut told, mut turns) = (filled(1000, 64), RecordedReferences::default(), 1);
     while map.drop_volume(VOLUME, &mut told) {
-        assert_eq!(told.lost.len(), turns * PAGES_A_TURN);
+        assert_eq!(told.lost.len(), turns * PAGES_PER_STEP);
         turns += 1;
     }
     assert_eq!((told.lost.len(), map.total_mapped_blocks(), map.pages.len()), (1000, 0, 0));
@@ -166,7 +166,7 @@ fn now<T>(told: impl Future<Output = Result<T, StoreError>>) -> T {
 }
 
 #[test]
-fn what_was_before_is_told_in_turns() {
+fn history_is_returned_in_steps() {
     let snapshots: Vec<Version> = (1..=3000).map(|number| version(number * 10)).collect();
     let mut map = MemoryMap::default();
     for (number, block) in
@@ -193,9 +193,9 @@ fn what_was_before_is_told_in_turns() {
 }
 
 #[test]
-fn a_dropped_snapshot_gives_up_in_turns_what_no_other_shows() {
+fn a_deleted_snapshot_releases_its_own_blocks_in_steps() {
     const BLOCKS: u64 = 20_000;
-    let (mut map, mut told) = (filled(BLOCKS, 1), Told::default());
+    let (mut map, mut told) = (filled(BLOCKS, 1), RecordedReferences::default());
     let snapshots = [version(BLOCKS), version(BLOCKS + 1)];
     (0..BLOCKS).for_each(|n| {
         let newer = entry(BLOCKS + 2 + n, (BLOCKS + n) as u32);
@@ -217,10 +217,10 @@ fn a_dropped_snapshot_gives_up_in_turns_what_no_other_shows() {
 }
 
 #[test]
-fn a_hole_of_a_clone_shadows_what_is_behind_it_in_turns() {
+fn a_hole_in_a_clone_hides_its_origin_in_steps() {
     let (mut map, clone) = (filled(1000, 64), VolumeId(9));
     let behind = [View { volume: VOLUME, at: version(600) }];
-    let covered = Covered { snapshots: &[], ancestors: &behind };
+    let covered = HoleContext { snapshots: &[], ancestors: &behind };
     let (mut rest, mut turns) = (Some((BlockAddress(64), 64_000)), 0);
     while let Some((address, count)) = rest {
         rest = map.apply_hole(clone, address, count, version(9), covered, &mut Uncounted);

@@ -5,7 +5,7 @@ use futures::FutureExt;
 use super::super::{LsmMap, TableId, TreeOptions};
 use super::MemoryStorage;
 use crate::map::{Lineage, Map, MapEntry, MapValue, Uncounted};
-use gemel_array::{Place, SegmentIndex, Slot};
+use gemel_array::{Location, SegmentIndex, Slot};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_testkit::random::Random;
@@ -15,7 +15,7 @@ fn write(tree: &mut LsmMap<MemoryStorage>, storage: &MemoryStorage, from: u64, o
     let before = storage.written_blocks.get();
     for (sequence, address) in (from..).zip(order) {
         let row = sequence % (1 << 34);
-        let place = Place::of_row(
+        let place = Location::of_row(
             SegmentIndex((row / 28_672) as u32),
             Slot((row % 7) as u8),
             (row / 7 % 4096) as u32,

@@ -6,7 +6,7 @@
 //! at the instant it completes.
 
 mod lookups;
-mod statements;
+mod records;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,14 +14,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use self::lookups::{changed_since, history_since, look_up};
-use self::statements::Op;
+use self::records::Op;
 use super::super::{LsmMap, TableId, TreeOptions};
 use super::MemoryStorage;
 use crate::map::{
-    Covered, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition, Uncounted,
+    HoleContext, Lineage, Map, MapEntry, MapExtent, MapValue, MemoryMap, References, SavePosition, Uncounted,
     View,
 };
-use gemel_array::{Geometry, Place};
+use gemel_array::{Geometry, Location};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::Reader;
 use gemel_base::runtime::Runtime;
@@ -32,14 +32,14 @@ use gemel_testkit::random::Random;
 
 /// The reference count of each location.
 #[derive(Clone, Default)]
-struct Counts(BTreeMap<Place, i64>);
+struct Counts(BTreeMap<Location, i64>);
 
 impl References for Counts {
-    fn gained(&mut self, place: Place) {
+    fn gained(&mut self, place: Location) {
         *self.0.entry(place).or_default() += 1;
     }
 
-    fn lost(&mut self, place: Place) {
+    fn lost(&mut self, place: Location) {
         let count = self.0.entry(place).or_default();
         *count -= 1;
         assert!(*count >= 0, "{place:?} was lost more often than it was gained");
@@ -352,9 +352,9 @@ fn check_counts(world: &Rc<World_>, is_exact: bool) {
         assert!(!is_exact || of_tree == of_model, "{volume:?}: {of_tree:?}, not {of_model:?}");
     }
     if is_exact {
-        let left: Vec<Place> =
+        let left: Vec<Location> =
             counts.0.iter().filter(|(_, count)| **count > 0).map(|(place, _)| *place).collect();
-        let mut expected: Vec<Place> = model.places().collect();
+        let mut expected: Vec<Location> = model.places().collect();
         expected.sort_unstable();
         assert_eq!(left, expected);
         assert_eq!(tree.total_mapped_blocks(), model.total_mapped_blocks());
@@ -542,7 +542,7 @@ fn run_many(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn the_tree_is_the_map_in_memory() {
+fn the_tree_matches_the_in_memory_map() {
     run_many(0..200);
 }
 

@@ -4,8 +4,8 @@ use futures::FutureExt;
 
 use super::super::{LsmMap, TreeOptions};
 use super::MemoryStorage;
-use crate::map::{Covered, Lineage, Map, MapEntry, MapValue, Uncounted};
-use gemel_array::Place;
+use crate::map::{HoleContext, Lineage, Map, MapEntry, MapValue, Uncounted};
+use gemel_array::Location;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_testkit::executor::Executor;
@@ -21,14 +21,14 @@ fn version(sequence: u64) -> Version {
 }
 
 fn write(tree: &mut LsmMap<MemoryStorage>, address: u64, sequence: u64, snapshots: &[Version]) {
-    let value = MapValue::Data { place: Place::from_bits(sequence), checksum: Crc32(0) };
+    let value = MapValue::Data { place: Location::from_bits(sequence), checksum: Crc32(0) };
     let entry = MapEntry { version: version(sequence), value };
     tree.apply(VOLUME, BlockAddress(address), entry, snapshots, &mut Uncounted);
 }
 
 fn punch(tree: &mut LsmMap<MemoryStorage>, blocks: std::ops::Range<u64>, sequence: u64) {
     let (address, count) = (BlockAddress(blocks.start), blocks.end - blocks.start);
-    let covered = Covered { snapshots: &[], ancestors: &[] };
+    let covered = HoleContext { snapshots: &[], ancestors: &[] };
     tree.apply_hole(VOLUME, address, count, version(sequence), covered, &mut Uncounted);
 }
 
@@ -47,7 +47,7 @@ fn looks(tree: &LsmMap<MemoryStorage>, until: u64) -> Vec<(u64, u64, bool)> {
 }
 
 #[test]
-fn a_run_is_one_look_however_it_was_written() {
+fn a_run_takes_one_query_however_it_was_written() {
     let end = 1 << 30;
     let mut tree = tree();
     punch(&mut tree, 0..end, 1);
@@ -63,7 +63,7 @@ fn a_run_is_one_look_however_it_was_written() {
 }
 
 #[test]
-fn zeros_over_the_same_blocks_again_and_again_are_one_statement() {
+fn repeated_holes_over_the_same_blocks_are_one_record() {
     let mut tree = tree();
     (1..1000).for_each(|sequence| punch(&mut tree, 0..2048, sequence));
     assert_eq!(tree.usage().memory_statements, 1);
@@ -85,7 +85,7 @@ fn a_block_with_very_many_versions_holds_nobody_up() {
 }
 
 #[test]
-fn a_look_for_changes_ends_after_so_many_rows_without_any() {
+fn a_query_for_changes_skips_a_bounded_number_of_rows() {
     let mut tree = tree();
     let last = 20_000;
     (0..=last).for_each(|block| write(&mut tree, block, 1 + block, &[]));

@@ -54,7 +54,7 @@ impl World_ {
             Op::Hole(volume, address, count, version) => {
                 let Some(snapshots) = snapshots(volumes, &volume) else { return };
                 let ancestors = Self::ancestors(volumes, volume);
-                let covered = Covered { snapshots: &snapshots, ancestors: &ancestors };
+                let covered = HoleContext { snapshots: &snapshots, ancestors: &ancestors };
                 assert_eq!(
                     tree.apply_hole(volume, BlockAddress(address), count, version, covered, counts),
                     None
@@ -170,10 +170,10 @@ impl World_ {
         self.random.below(spread)
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> Location {
         let mut next = self.next_place.borrow_mut();
         *next += 1;
-        Place::of_row(
+        Location::of_row(
             gemel_array::SegmentIndex((*next / 16) as u32),
             gemel_array::Slot((*next % 3) as u8),
             *next as u32 % 16 * MOST_COPIED,

@@ -9,7 +9,7 @@
 //! Resolving some records first, and then the survivors together with the rest, gives the same result as resolving all
 //! at once.
 
-use gemel_array::Place;
+use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 
@@ -18,7 +18,7 @@ use super::super::{MapEntry, MapValue};
 
 /// A log record for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Statement {
+pub(super) struct LogRecord {
     pub(super) version: Version,
     pub(super) value: MapValue,
     /// A move takes effect only on an entry with exactly this version and this data.
@@ -28,7 +28,7 @@ pub(super) struct Statement {
     pub(super) counts: bool,
 }
 
-impl Statement {
+impl LogRecord {
     /// The record that gives a block this entry. It does not count as used space yet.
     #[inline]
     pub(super) fn of(entry: MapEntry) -> Self {
@@ -45,7 +45,7 @@ impl Statement {
         Self { counts: self.is_mapped() && (is_all || self.counts), ..self }
     }
 
-    pub(super) fn place(&self) -> Option<Place> {
+    pub(super) fn place(&self) -> Option<Location> {
         self.value.place()
     }
 
@@ -63,7 +63,7 @@ pub(super) struct Row {
     pub(super) end: u64,
     /// Its log order among a source's rows for the same block, where their positions do not imply it.
     pub(super) order: u32,
-    pub(super) statement: Statement,
+    pub(super) record: LogRecord,
 }
 
 impl Row {
@@ -118,9 +118,9 @@ impl History {
 #[derive(Debug, Default)]
 pub(super) struct Resolved {
     /// The surviving records, sorted by version. Unresolved moves are in log order.
-    pub(super) kept: Vec<Statement>,
+    pub(super) kept: Vec<LogRecord>,
     /// Locations that no record references any more.
-    pub(super) lost: Vec<Place>,
+    pub(super) lost: Vec<Location>,
     /// The change in the volume's count of used blocks.
     pub(super) counted: i64,
     /// The number of entries with data that have a newer entry.
@@ -129,32 +129,32 @@ pub(super) struct Resolved {
 
 /// Resolves the records of one block, which must be in log order. `is_all` means that no older records exist elsewhere.
 #[inline]
-pub(super) fn resolve(statements: &mut [Statement], history: &History, is_all: bool, found: &mut Resolved) {
+pub(super) fn resolve(records: &mut [LogRecord], history: &History, is_all: bool, found: &mut Resolved) {
     found.kept.clear();
     found.lost.clear();
     found.older = 0;
     // The common case: there is one record, and it survives.
-    if let [only] = statements[..]
+    if let [only] = records[..]
         && !only.is_move
     {
         let kept = only.alone(is_all);
         found.counted = i64::from(kept.counts) - i64::from(only.counts);
         found.kept.push(kept);
     } else {
-        resolve_several(statements, history, is_all, found);
+        resolve_several(records, history, is_all, found);
     }
 }
 
-fn resolve_several(statements: &mut [Statement], history: &History, is_all: bool, found: &mut Resolved) {
-    let before = statements.iter().filter(|statement| statement.counts).count();
-    statements.sort_by_key(|statement| statement.version);
-    let mut rest = &*statements;
+fn resolve_several(records: &mut [LogRecord], history: &History, is_all: bool, found: &mut Resolved) {
+    let before = records.iter().filter(|record| record.counts).count();
+    records.sort_by_key(|record| record.version);
+    let mut rest = &*records;
     while let Some(first) = rest.first() {
         let same = rest.iter().take_while(|other| other.version == first.version).count();
         fold_version(&rest[..same], is_all, found);
         rest = &rest[same..];
     }
-    give_up_unshown(history, found);
+    release_unshown(history, found);
     let mapped = found.kept.iter().filter(|kept| !kept.is_move && kept.is_mapped()).count();
     let after = if is_all { mapped } else { before.min(mapped) };
     found.counted = after as i64 - before as i64;
@@ -166,58 +166,57 @@ fn resolve_several(statements: &mut [Statement], history: &History, is_all: bool
 }
 
 /// Resolves records of the same version: the last one wins, together with any moves of it.
-fn fold_version(statements: &[Statement], is_all: bool, found: &mut Resolved) {
+fn fold_version(records: &[LogRecord], is_all: bool, found: &mut Resolved) {
     let first = found.kept.len();
-    for statement in statements {
+    for record in records {
         let lose = |found: &mut Resolved, from: usize| {
             let lost = found.kept.drain(from..).filter_map(|kept| kept.place());
             found.lost.extend(lost);
         };
         let last = found.kept[first..].last().copied();
         match last {
-            _ if !statement.is_move => {
+            _ if !record.is_move => {
                 lose(found, first);
-                found.kept.push(*statement);
+                found.kept.push(*record);
             }
-            Some(base) if !base.is_move && base.value.may_move_as(&statement.value) => {
+            Some(base) if !base.is_move && base.value.may_move_as(&record.value) => {
                 lose(found, first);
-                found.kept.push(Statement { value: statement.value, ..base });
+                found.kept.push(LogRecord { value: record.value, ..base });
             }
-            Some(base) if !base.is_move => found.lost.extend(statement.place()),
-            _ if is_all || mutant::is(Mutant::WaitingMoveForgotten) => found.lost.extend(statement.place()),
+            Some(base) if !base.is_move => found.lost.extend(record.place()),
+            _ if is_all || mutant::is(Mutant::WaitingMoveForgotten) => found.lost.extend(record.place()),
             // A loss supersedes all earlier moves.
-            Some(_) if statement.place().is_none() => {
+            Some(_) if record.place().is_none() => {
                 lose(found, first);
-                found.kept.push(*statement);
+                found.kept.push(*record);
             }
             // Among moves of the same data, the last one wins.
-            Some(before) if before.place().is_some() && before.value.may_move_as(&statement.value) => {
+            Some(before) if before.place().is_some() && before.value.may_move_as(&record.value) => {
                 lose(found, found.kept.len() - 1);
-                found.kept.push(*statement);
+                found.kept.push(*record);
             }
-            _ => found.kept.push(*statement),
+            _ => found.kept.push(*record),
         }
     }
 }
 
 /// Drops the older versions that no snapshot shows.
-fn give_up_unshown(history: &History, found: &mut Resolved) {
+fn release_unshown(history: &History, found: &mut Resolved) {
     let mut next: Option<Version> = None;
     for index in (0..found.kept.len()).rev() {
-        let statement = found.kept[index];
-        let outlives =
-            |next| next == statement.version || is_kept(&history.snapshots, statement.version, next);
+        let record = found.kept[index];
+        let outlives = |next| next == record.version || is_kept(&history.snapshots, record.version, next);
         if !next.is_none_or(outlives) {
-            found.lost.extend(statement.place());
+            found.lost.extend(record.place());
             found.kept.remove(index);
-        } else if !statement.is_move {
-            found.older += u64::from(next.is_some() && statement.is_mapped());
-            next = Some(statement.version);
+        } else if !record.is_move {
+            found.older += u64::from(next.is_some() && record.is_mapped());
+            next = Some(record.version);
         }
     }
 }
 
 /// The entry that the view at `at` shows, given the result of resolving all records.
-pub(super) fn shown_at(kept: &[Statement], at: Version) -> Option<&Statement> {
-    kept.iter().rev().find(|statement| statement.version <= at)
+pub(super) fn shown_at(kept: &[LogRecord], at: Version) -> Option<&LogRecord> {
+    kept.iter().rev().find(|record| record.version <= at)
 }

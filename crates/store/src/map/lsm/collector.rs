@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::super::{MapExtent, MapValue};
-use super::statement::{History, Resolved, Row, Statement, resolve};
+use super::record::{History, LogRecord, Resolved, Row, resolve};
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::Version;
 
@@ -25,30 +25,30 @@ pub(super) enum Wanted {
 }
 
 /// The records gathered so far for a range of blocks.
-pub(super) struct Gathering {
+pub(super) struct Collector {
     blocks: Range<u64>,
     wanted: Wanted,
     /// Per block: older versions than this are irrelevant.
     floors: Vec<Version>,
     /// Per block, for a snapshot view: the oldest version that is too new. No newer one is needed.
     ceilings: Vec<Version>,
-    said: Vec<(Rank, Statement)>,
-    /// The length at which irrelevant records are pruned from `said`.
+    collected: Vec<(Rank, LogRecord)>,
+    /// The length at which irrelevant records are pruned from `collected`.
     thinned_at: usize,
     source: u32,
     /// The number of rows and extents received.
     arrived: u32,
     /// The latest rows, while the next row may still extend them.
-    joining: Option<Joined>,
+    joining: Option<CoalescedRows>,
     /// Keyed by their first block. They do not overlap.
-    joined: BTreeMap<u64, Joined>,
+    joined: BTreeMap<u64, CoalescedRows>,
 }
 
 /// A record's sort key: its block's offset, its source, its order in that source, and its arrival.
 type Rank = (u32, Reverse<u32>, u32, u32);
 
 /// Consecutive rows of one source that form an extent.
-struct Joined {
+struct CoalescedRows {
     start: u64,
     extent: MapExtent,
     /// The order of each row.
@@ -57,7 +57,7 @@ struct Joined {
     arrived: u32,
 }
 
-impl Joined {
+impl CoalescedRows {
     fn end(&self) -> u64 {
         self.start + self.extent.blocks()
     }
@@ -65,7 +65,7 @@ impl Joined {
     /// Appends a row if it continues the extent.
     #[inline(always)]
     fn takes(&mut self, row: &Row) -> bool {
-        let (Statement { version, value, is_move, .. }, extent) = (row.statement, &mut self.extent);
+        let (LogRecord { version, value, is_move, .. }, extent) = (row.record, &mut self.extent);
         let MapValue::Data { place, checksum } = value else { return false };
         let is_next = row.start == self.start + extent.blocks()
             && place == extent.place.down(extent.blocks() as u32)
@@ -78,7 +78,7 @@ impl Joined {
     }
 }
 
-impl Gathering {
+impl Collector {
     pub(super) fn new(blocks: Range<u64>, wanted: Wanted) -> Self {
         let floor = match wanted {
             Wanted::ShownAt(_) => Version::default(),
@@ -91,7 +91,7 @@ impl Gathering {
             wanted,
             floors: vec![floor; count],
             ceilings: vec![Version::GREATEST; if is_past { count } else { 0 }],
-            said: Vec::with_capacity(count),
+            collected: Vec::with_capacity(count),
             thinned_at: 4 * count + 64,
             source: 0,
             arrived: 0,
@@ -119,13 +119,13 @@ impl Gathering {
     #[inline(always)]
     pub(super) fn take(&mut self, row: &Row, blocks: &Range<u64>) {
         if !self.joining.as_mut().is_some_and(|joining| joining.takes(row)) {
-            self.take_anew(row, blocks);
+            self.take_new_row(row, blocks);
         }
     }
 
     /// Adds a row that does not continue an extent. It starts a new one, unless the previous rows were scattered.
-    fn take_anew(&mut self, row: &Row, blocks: &Range<u64>) {
-        let (Statement { version, value, is_move, .. }, source) = (row.statement, self.source);
+    fn take_new_row(&mut self, row: &Row, blocks: &Range<u64>) {
+        let (LogRecord { version, value, is_move, .. }, source) = (row.record, self.source);
         let follows_extent =
             self.joining.as_ref().is_some_and(|joining| joining.extent.blocks() >= LEAST_JOINED);
         self.end_joining();
@@ -135,18 +135,19 @@ impl Gathering {
             && is_shown
             && row.start >= blocks.start
             && row.start + LEAST_JOINED <= blocks.end
-            && (follows_extent || self.said.last().is_none_or(|(_, last)| last.version == version))
+            && (follows_extent || self.collected.last().is_none_or(|(_, last)| last.version == version))
         {
-            let room = (blocks.end - row.start).min(ROOM_TO_JOIN) as usize;
+            let room = (blocks.end - row.start).min(INITIAL_EXTENT_CAPACITY) as usize;
             let (mut checksums, mut orders) = (Vec::with_capacity(room), Vec::with_capacity(room));
             checksums.push(checksum);
             orders.push(row.order);
             let extent = MapExtent { version, place, checksums };
-            self.joining = Some(Joined { start: row.start, extent, orders, source, arrived: self.arrived });
+            self.joining =
+                Some(CoalescedRows { start: row.start, extent, orders, source, arrived: self.arrived });
             return;
         }
         let blocks = row.start.max(blocks.start)..row.end.min(blocks.end);
-        self.say(blocks, row.statement, (source, row.order, self.arrived));
+        self.keep_record(blocks, row.record, (source, row.order, self.arrived));
     }
 
     /// Keeps the coalesced rows as an extent, if there are enough of them and they overlap no other extent.
@@ -162,16 +163,21 @@ impl Gathering {
     }
 
     /// Splits coalesced rows into individual records.
-    fn part(&mut self, rows: &Joined) {
+    fn part(&mut self, rows: &CoalescedRows) {
         for ((address, entry), order) in (rows.start..).zip(rows.extent.entries()).zip(&rows.orders) {
-            self.say(address..address + 1, Statement::of(entry), (rows.source, *order, rows.arrived));
+            self.keep_record(address..address + 1, LogRecord::of(entry), (rows.source, *order, rows.arrived));
         }
     }
 
     /// Keeps a record for each of `blocks` for which it is relevant.
     #[inline]
-    fn say(&mut self, blocks: Range<u64>, statement: Statement, (source, order, arrived): (u32, u32, u32)) {
-        let Statement { version, is_move, .. } = statement;
+    fn keep_record(
+        &mut self,
+        blocks: Range<u64>,
+        record: LogRecord,
+        (source, order, arrived): (u32, u32, u32),
+    ) {
+        let LogRecord { version, is_move, .. } = record;
         let hides_older = !is_move && matches!(self.wanted, Wanted::ShownAt(at) if version <= at);
         let is_too_new = matches!(self.wanted, Wanted::ShownAt(at) if version > at);
         for address in blocks {
@@ -183,19 +189,19 @@ impl Gathering {
             } else if hides_older {
                 self.floors[offset] = version;
             }
-            self.said.push(((offset as u32, Reverse(source), order, arrived), statement));
+            self.collected.push(((offset as u32, Reverse(source), order, arrived), record));
         }
-        if self.said.len() >= self.thinned_at {
+        if self.collected.len() >= self.thinned_at {
             self.thin();
         }
     }
 
     fn thin(&mut self) {
-        self.said.retain(|((offset, ..), statement)| {
+        self.collected.retain(|((offset, ..), record)| {
             let ceiling = self.ceilings.get(*offset as usize).unwrap_or(&Version::GREATEST);
-            (self.floors[*offset as usize]..=*ceiling).contains(&statement.version)
+            (self.floors[*offset as usize]..=*ceiling).contains(&record.version)
         });
-        self.thinned_at = self.thinned_at.max(2 * self.said.len());
+        self.thinned_at = self.thinned_at.max(2 * self.collected.len());
     }
 
     /// Takes the extents that no other record overlaps, each with its first block. The others are split.
@@ -205,13 +211,13 @@ impl Gathering {
         if joined.is_empty() {
             return Vec::new();
         }
-        let said = self.said.iter().map(|((offset, ..), _)| self.blocks.start + u64::from(*offset));
+        let collected = self.collected.iter().map(|((offset, ..), _)| self.blocks.start + u64::from(*offset));
         let take_met = |address| {
             let (start, rows) = joined.range(..=address).next_back()?;
             let met = (address < rows.end() && !mutant::is(Mutant::JoinedRowsNotParted)).then_some(*start)?;
             joined.remove(&met)
         };
-        let met: Vec<Joined> = said.filter_map(take_met).collect();
+        let met: Vec<CoalescedRows> = collected.filter_map(take_met).collect();
         met.iter().for_each(|rows| self.part(rows));
         joined.into_values().map(|rows| (rows.start, rows.extent)).collect()
     }
@@ -221,22 +227,22 @@ impl Gathering {
     pub(super) fn resolve(
         mut self,
         history: &History,
-        mut found: impl FnMut(u64, &[Statement]),
+        mut found: impl FnMut(u64, &[LogRecord]),
     ) -> Vec<(u64, MapExtent)> {
         let extents = self.take_extents();
-        self.said.sort_by_key(|(key, _)| *key);
-        let (mut statements, mut resolved) = (Vec::new(), Resolved::default());
-        for of_block in self.said.chunk_by(|(one, _), (other, _)| one.0 == other.0) {
+        self.collected.sort_by_key(|(key, _)| *key);
+        let (mut records, mut resolved) = (Vec::new(), Resolved::default());
+        for of_block in self.collected.chunk_by(|(one, _), (other, _)| one.0 == other.0) {
             let ((offset, ..), ref first) = of_block[0];
             let address = self.blocks.start + u64::from(offset);
             if of_block.len() == 1 && !first.is_move {
                 found(address, std::slice::from_ref(first));
                 continue;
             }
-            let all = of_block.iter().map(|(_, statement)| *statement);
-            statements.clear();
-            statements.extend(all.filter(|statement| statement.version >= self.floors[offset as usize]));
-            resolve(&mut statements, history, true, &mut resolved);
+            let all = of_block.iter().map(|(_, record)| *record);
+            records.clear();
+            records.extend(all.filter(|record| record.version >= self.floors[offset as usize]));
+            resolve(&mut records, history, true, &mut resolved);
             found(address, &resolved.kept);
         }
         extents
@@ -246,7 +252,7 @@ impl Gathering {
 /// Fewer rows are not worth joining.
 const LEAST_JOINED: u64 = 4;
 /// Rows for which there is room at first: a column of a batch.
-const ROOM_TO_JOIN: u64 = 128;
+const INITIAL_EXTENT_CAPACITY: u64 = 128;
 
 #[cfg(test)]
 mod tests {
@@ -254,23 +260,21 @@ mod tests {
     use gemel_base::units::VolumeId;
 
     #[test]
-    fn what_is_said_again_and_again_takes_no_memory() {
+    fn repeated_records_take_bounded_memory() {
         let (blocks, version) = (0..256, |sequence| Version { epoch: 1, sequence });
         let history = History { snapshots: (1..=2000).map(version).collect(), newest: version(2000) };
         for (at, shown) in [(Version::GREATEST, 2000), (version(1), 1), (version(1000), 1000)] {
             for is_newest_first in [false, true] {
-                let mut gathering = Gathering::new(blocks.clone(), Wanted::ShownAt(at));
+                let mut collector = Collector::new(blocks.clone(), Wanted::ShownAt(at));
                 for order in 1..=2000 {
                     let version = version(u64::from(if is_newest_first { 2001 - order } else { order }));
-                    let statement =
-                        Statement { version, value: MapValue::Hole, is_move: false, counts: false };
-                    gathering
-                        .take(&Row { volume: VolumeId(1), start: 0, end: 300, order, statement }, &blocks);
-                    assert!(gathering.said.len() < 8 * 256, "{} statements", gathering.said.len());
+                    let record = LogRecord { version, value: MapValue::Hole, is_move: false, counts: false };
+                    collector.take(&Row { volume: VolumeId(1), start: 0, end: 300, order, record }, &blocks);
+                    assert!(collector.collected.len() < 8 * 256, "{} statements", collector.collected.len());
                 }
                 let mut found = Vec::new();
-                gathering.resolve(&history, |_, kept| {
-                    found.extend(super::super::statement::shown_at(kept, at).map(|entry| entry.version));
+                collector.resolve(&history, |_, kept| {
+                    found.extend(super::super::record::shown_at(kept, at).map(|entry| entry.version));
                 });
                 assert_eq!(found, [version(shown); 256]);
             }
