@@ -18,7 +18,7 @@ use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::volume::{Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_disk::{Disk, Operation};
-use gemel_mirror::{Coverage, Records};
+use gemel_mirror::{Coverage, ReplicaMetadata};
 use gemel_pair::{Node, NodeServices, Patience, Surroundings};
 use gemel_store::{Store, StoreOptions};
 use gemel_store_sim::options_in_a_pair;
@@ -491,7 +491,7 @@ impl Kept {
     }
 }
 
-impl Records for Kept {
+impl ReplicaMetadata for Kept {
     fn coverage(&self, volume: VolumeId) -> Coverage {
         recorded_coverage(&self.store, volume)
     }

@@ -19,8 +19,8 @@ use gemel_cluster::state::volume::{Redundancy, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState, Rejection};
 use gemel_pair::{Hosts, ServedStore};
 use gemel_scsi::asymmetric_access::{AccessAuthority, AccessState, ActivationFailed, GroupAccess};
-use gemel_scsi::chunk_turns::ChunkTurns;
-use gemel_scsi::copy::NoOthers;
+use gemel_scsi::chunk_semaphore::ChunkSemaphore;
+use gemel_scsi::copy::NoOtherUnits;
 use gemel_scsi::identity::{Identity, TargetPort};
 use gemel_scsi::logical_unit::{LogicalUnit, Services};
 use gemel_scsi::reservation::{PersistedReservations, ReservationStore, SaveFailed};
@@ -88,10 +88,10 @@ impl Data {
         let services = Services {
             runtime: life.world.clone(),
             reservations: Rc::new(saver),
-            copies: Rc::new(NoOthers),
+            copies: Rc::new(NoOtherUnits),
             space: Rc::new(Ample),
             access: Rc::new(Authority { index: life.index, volume: record.id, data: Rc::downgrade(self) }),
-            chunks: ChunkTurns::default(),
+            chunks: ChunkSemaphore::default(),
         };
         let geometry = DeviceGeometry::of_bytes(SIZE_BYTES, record.sector.bytes());
         Face {

@@ -23,7 +23,7 @@ struct Shared {
     /// Bytes taken from the shared limit: the connections' usage beyond their guarantees.
     used_bytes: Cell<u64>,
     /// The part of `used_bytes` that bypassed the queue.
-    passed_bytes: Cell<u64>,
+    bypassed_bytes: Cell<u64>,
     /// The queue of waiting connections. Each appears at most once.
     waiting: RefCell<VecDeque<(u64, Wake)>>,
     next_member: Cell<u64>,
@@ -37,7 +37,7 @@ impl DataBudget {
             limit_bytes,
             guarantee_bytes,
             used_bytes: Cell::new(0),
-            passed_bytes: Cell::new(0),
+            bypassed_bytes: Cell::new(0),
             waiting: RefCell::default(),
             next_member: Cell::new(0),
         }))
@@ -72,13 +72,13 @@ impl std::fmt::Debug for DataBudget {
 
 /// The kind of memory request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Claim {
+pub(super) enum ChargeKind {
     /// For a command that can wait and has not waited yet.
     New,
     /// For a waiting command, after the connection was woken.
     Waiting,
     /// For a command that cannot wait, because its unsolicited data is already arriving.
-    Unasked,
+    Unsolicited,
 }
 
 /// One connection's part of a [`DataBudget`].
@@ -101,24 +101,24 @@ impl std::fmt::Debug for Member {
 impl MemberBudget {
     /// Takes `bytes`, or returns `None` if they are not available. The caller then either queues ([`Self::wait`]) or
     /// does without.
-    pub(super) fn try_charge(&self, bytes: u64, claim: Claim) -> Option<Charge> {
+    pub(super) fn try_charge(&self, bytes: u64, claim: ChargeKind) -> Option<Charge> {
         let member = &self.0;
         let shared = &member.shared;
         let growth = member.share_after(bytes) - member.share_after(0);
         let mut passed = 0;
         if growth > 0 {
             let is_turn = match shared.waiting.borrow().front() {
-                Some((number, _)) => claim == Claim::Waiting && *number == member.number,
+                Some((number, _)) => claim == ChargeKind::Waiting && *number == member.number,
                 None => true,
             };
-            let (used, passed_before) = (shared.used_bytes.get(), shared.passed_bytes.get());
+            let (used, passed_before) = (shared.used_bytes.get(), shared.bypassed_bytes.get());
             let free = shared.limit_bytes - used;
             let kept = shared.limit_bytes / 4 - passed_before;
             let room = match claim {
-                Claim::Unasked if !is_turn => free.min(kept),
+                ChargeKind::Unsolicited if !is_turn => free.min(kept),
                 _ if !is_turn => 0,
                 // A waiter leaves the reserve free for commands that cannot wait, unless nothing else is in use.
-                Claim::Waiting if used > 0 => free.saturating_sub(kept),
+                ChargeKind::Waiting if used > 0 => free.saturating_sub(kept),
                 _ => free,
             };
             if growth > room {
@@ -126,7 +126,7 @@ impl MemberBudget {
             }
             passed = if is_turn { 0 } else { growth };
             shared.used_bytes.set(used + growth);
-            shared.passed_bytes.set(passed_before + passed);
+            shared.bypassed_bytes.set(passed_before + passed);
         }
         member.held_bytes.set(member.held_bytes.get() + bytes);
         Some(Charge { member: self.0.clone(), bytes, passed })
@@ -195,7 +195,7 @@ impl Drop for Charge {
         member.held_bytes.set(member.held_bytes.get() - self.bytes);
         let freed = before - member.share_after(0);
         member.shared.used_bytes.set(member.shared.used_bytes.get() - freed);
-        member.shared.passed_bytes.set(member.shared.passed_bytes.get() - self.passed);
+        member.shared.bypassed_bytes.set(member.shared.bypassed_bytes.get() - self.passed);
         // Wake even if nothing was freed for others: the first in the queue may be this connection, which is now back
         // within its guarantee.
         member.shared.wake_first();
@@ -216,76 +216,76 @@ mod tests {
     fn the_guarantee_is_always_there_and_the_limit_never_exceeded() {
         let budget = DataBudget::new(100, 10);
         let (greedy, modest) = (budget.member(counter().1), budget.member(counter().1));
-        let held = greedy.try_charge(110, Claim::New).unwrap();
+        let held = greedy.try_charge(110, ChargeKind::New).unwrap();
         assert_eq!(budget.used_bytes(), 100);
-        assert!(greedy.try_charge(1, Claim::New).is_none());
-        assert!(modest.try_charge(11, Claim::New).is_none());
-        let small = modest.try_charge(10, Claim::New).unwrap();
-        assert!(modest.try_charge(1, Claim::New).is_none());
+        assert!(greedy.try_charge(1, ChargeKind::New).is_none());
+        assert!(modest.try_charge(11, ChargeKind::New).is_none());
+        let small = modest.try_charge(10, ChargeKind::New).unwrap();
+        assert!(modest.try_charge(1, ChargeKind::New).is_none());
         drop(held);
         assert_eq!(budget.used_bytes(), 0);
-        assert!(modest.try_charge(100, Claim::New).is_some());
+        assert!(modest.try_charge(100, ChargeKind::New).is_some());
         drop(small);
         assert_eq!(budget.used_bytes(), 0);
-        assert!(budget.member(counter().1).try_charge(111, Claim::New).is_none());
+        assert!(budget.member(counter().1).try_charge(111, ChargeKind::New).is_none());
     }
 
     #[test]
-    fn those_in_line_are_served_in_turn() {
+    fn waiters_are_served_in_order() {
         let budget = DataBudget::new(100, 0);
         let (first_woken, wake) = counter();
         let first = budget.member(wake);
         let (second_woken, wake) = counter();
         let second = budget.member(wake);
-        let held = first.try_charge(60, Claim::New).unwrap();
-        assert!(second.try_charge(80, Claim::New).is_none());
+        let held = first.try_charge(60, ChargeKind::New).unwrap();
+        assert!(second.try_charge(80, ChargeKind::New).is_none());
         second.wait();
         second.wait();
-        assert!(first.try_charge(10, Claim::New).is_none(), "the second is first in line");
+        assert!(first.try_charge(10, ChargeKind::New).is_none(), "the second is first in line");
         first.wait();
         drop(held);
         assert_eq!((first_woken.get(), second_woken.get()), (0, 1));
         assert!(
-            second.try_charge(80, Claim::New).is_none(),
+            second.try_charge(80, ChargeKind::New).is_none(),
             "its own newer commands come after the one that waits"
         );
-        let held = second.try_charge(80, Claim::Waiting).unwrap();
+        let held = second.try_charge(80, ChargeKind::Waiting).unwrap();
         second.stop_waiting();
         assert_eq!(first_woken.get(), 1);
         drop(held);
-        assert!(first.try_charge(10, Claim::Waiting).is_some());
+        assert!(first.try_charge(10, ChargeKind::Waiting).is_some());
     }
 
     #[test]
-    fn a_connection_that_ends_leaves_the_line() {
+    fn a_connection_that_ends_leaves_the_queue() {
         let budget = DataBudget::new(10, 0);
         let (gone, (woken, wake)) = (budget.member(counter().1), counter());
         let waiting = budget.member(wake);
-        let held = waiting.try_charge(10, Claim::New).unwrap();
+        let held = waiting.try_charge(10, ChargeKind::New).unwrap();
         gone.wait();
         waiting.wait();
         drop(gone);
         assert_eq!(woken.get(), 1);
         drop(held);
-        assert!(waiting.try_charge(10, Claim::Waiting).is_some());
+        assert!(waiting.try_charge(10, ChargeKind::Waiting).is_some());
     }
 
     #[test]
-    fn what_cannot_wait_goes_past_the_line_with_a_part_of_the_memory() {
+    fn unsolicited_data_bypasses_the_queue_within_its_reserve() {
         let budget = DataBudget::new(100, 0);
         let (reader, writer) = (budget.member(counter().1), budget.member(counter().1));
-        let held = reader.try_charge(70, Claim::New).unwrap();
-        assert!(reader.try_charge(40, Claim::New).is_none());
+        let held = reader.try_charge(70, ChargeKind::New).unwrap();
+        assert!(reader.try_charge(40, ChargeKind::New).is_none());
         reader.wait();
-        assert!(writer.try_charge(10, Claim::New).is_none());
-        let first = writer.try_charge(20, Claim::Unasked).unwrap();
+        assert!(writer.try_charge(10, ChargeKind::New).is_none());
+        let first = writer.try_charge(20, ChargeKind::Unsolicited).unwrap();
         drop(held);
-        assert!(writer.try_charge(10, Claim::Unasked).is_none(), "a quarter is all that passes");
+        assert!(writer.try_charge(10, ChargeKind::Unsolicited).is_none(), "a quarter is all that passes");
         drop(first);
-        assert!(writer.try_charge(25, Claim::Unasked).is_some());
-        assert!(reader.try_charge(70, Claim::Waiting).is_some());
-        let _passed = writer.try_charge(10, Claim::Unasked).unwrap();
-        assert!(reader.try_charge(76, Claim::Waiting).is_none(), "the rest of the quarter is kept");
-        assert!(reader.try_charge(75, Claim::Waiting).is_some());
+        assert!(writer.try_charge(25, ChargeKind::Unsolicited).is_some());
+        assert!(reader.try_charge(70, ChargeKind::Waiting).is_some());
+        let _passed = writer.try_charge(10, ChargeKind::Unsolicited).unwrap();
+        assert!(reader.try_charge(76, ChargeKind::Waiting).is_none(), "the rest of the quarter is kept");
+        assert!(reader.try_charge(75, ChargeKind::Waiting).is_some());
     }
 }

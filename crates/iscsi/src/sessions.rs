@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn discovery_sessions_take_no_place_of_others() {
+    fn discovery_sessions_have_their_own_limit() {
         let mut sessions = Sessions::new(1);
         let most = DISCOVERY_SESSIONS as u64;
         for number in 0..most {

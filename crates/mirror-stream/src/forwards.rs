@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Carried, CarryHandler, Sender};
 use gemel_base::runtime::LocalBoxFuture;
-use gemel_scsi::forward::front::{ForwardLink, Front};
+use gemel_scsi::forward::forwarder::{ForwardLink, Forwarder};
 use gemel_scsi::forward::message::{FromServing, ToServing};
 use gemel_scsi::forward::service::{Connection, Service};
 use gemel_volume::device::BlockDevice;
@@ -33,7 +33,7 @@ pub trait ForwardIncoming {
 }
 
 /// A node's two sides: one forwards commands, and the other serves them.
-impl<D: BlockDevice + 'static> ForwardHandler for (Front, Service<D>) {
+impl<D: BlockDevice + 'static> ForwardHandler for (Forwarder, Service<D>) {
     fn connected(&self, link: Rc<dyn ForwardLink>) {
         self.0.connected(link);
     }

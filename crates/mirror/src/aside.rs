@@ -24,7 +24,7 @@ pub(super) type Appends = Vec<(Version, Vec<BlockWrite>)>;
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     /// Of the snapshots that the source lacks, returns those that must be kept. `None` if that cannot be determined
     /// yet.
-    pub(super) async fn given_up<'a>(
+    pub(super) async fn snapshots_to_set_aside<'a>(
         &self,
         chain: &Chain,
         unlisted: impl Iterator<Item = &'a SnapshotEntry>,
@@ -45,19 +45,19 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
 
     /// Retries, because a node that has just started may know less of the epoch history than the source.
     async fn must_stay(&self, chain: &Chain, snapshot: Version, record: &SnapshotRecord) -> Option<bool> {
-        for _ in 0..LOOKS {
+        for _ in 0..HISTORY_POLLS {
             let must_stay = self.records.must_stay(chain.volume, chain.stream.epoch, snapshot, record);
             if must_stay.is_some() {
                 return must_stay;
             }
-            self.runtime.sleep(BETWEEN_LOOKS).await;
+            self.runtime.sleep(HISTORY_POLL_INTERVAL).await;
         }
         None
     }
 
     /// Returns the appends that make the views from `version` on show these blocks, without changing any set-aside
     /// snapshot.
-    pub(super) async fn spare_aside(
+    pub(super) async fn appends_preserving_set_aside(
         &self,
         volume: VolumeId,
         version: Version,
@@ -77,7 +77,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
                 let next = history.iter().map(|entry| entry.version).find(|entry| *entry > version);
                 let mut reached = newer.iter().copied().filter(|kept| next.is_none_or(|next| *kept < next));
                 let Some(kept) = reached.next() else { continue };
-                let shown = self.shown(volume, kept, address).await?;
+                let shown = self.read_as_write(volume, kept, address).await?;
                 if is_same(&shown, write) {
                     continue;
                 }
@@ -93,7 +93,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     }
 
     /// A block's content in a snapshot, as a write.
-    async fn shown(
+    async fn read_as_write(
         &self,
         volume: VolumeId,
         at: Version,
@@ -114,7 +114,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     }
 }
 
-/// Whether `write`, which may cover several blocks, gives a block the same content as `shown`.
+/// Whether `write`, which may cover several blocks, gives a block the same content as `read_as_write`.
 fn is_same(shown: &BlockWrite, write: &BlockWrite) -> bool {
     match (shown, write) {
         (BlockWrite::Data { data: shown, .. }, BlockWrite::Data { data, .. }) => shown == data,
@@ -133,5 +133,5 @@ fn of_one_block(write: &BlockWrite, address: BlockAddress) -> BlockWrite {
 }
 
 /// How often, and at what interval, to poll for the epoch history. Other volumes wait in the meantime.
-const LOOKS: u32 = 10;
-const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
+const HISTORY_POLLS: u32 = 10;
+const HISTORY_POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::task::Waker;
 
-use super::coverage::Held;
+use super::coverage::StoredVersions;
 use super::message::size_of_writes;
 use super::mutant::{self, Mutant};
 use super::primary::Requirement;
@@ -18,7 +18,7 @@ pub(super) struct Chain {
     /// Latest version, in flight or not.
     last: Version,
     /// Latest version that was retired from the chain.
-    let_go: Version,
+    retired: Version,
     /// The version after which the chain started, if that append may be torn in the local store.
     torn: Option<Version>,
     /// Latest version that the local store has on stable media.
@@ -49,14 +49,14 @@ pub(super) struct Link {
 
 impl Chain {
     /// Creates a chain that continues after the local store's latest version.
-    pub(super) fn new(held: Held) -> Self {
+    pub(super) fn new(held: StoredVersions) -> Self {
         let latest = held.latest;
         let is_torn = held.whole_through != latest;
         Self {
             torn: is_torn.then_some(latest),
             entries: VecDeque::new(),
             last: latest,
-            let_go: latest,
+            retired: latest,
             local: latest,
             confirmed: Version::default(),
             is_whole: false,
@@ -72,12 +72,12 @@ impl Chain {
         self.entries.push_back(Entry { version, writes, since, wakers: Vec::new() });
     }
 
-    pub(super) fn local_has(&mut self, version: Version) {
+    pub(super) fn record_local_durable(&mut self, version: Version) {
         self.local = self.local.max(version);
     }
 
     /// Records the replica's acknowledgement. Returns false if that version was never sent.
-    pub(super) fn replica_has(&mut self, version: Version) -> bool {
+    pub(super) fn record_ack(&mut self, version: Version) -> bool {
         let was_sent = self.sent.is_some_and(|sent| version <= sent);
         if was_sent {
             self.confirmed = self.confirmed.max(version);
@@ -86,14 +86,14 @@ impl Chain {
     }
 
     /// Whether the chain holds every append that a replica whose latest version is `durable` may lack.
-    pub(super) fn goes_on_from(&self, durable: Version) -> bool {
+    pub(super) fn can_resume_from(&self, durable: Version) -> bool {
         if mutant::is(Mutant::GapTaken) {
             return true;
         }
         if self.torn == Some(durable) {
             return false;
         }
-        durable == self.let_go || (durable > self.let_go && self.has(durable))
+        durable == self.retired || (durable > self.retired && self.has(durable))
     }
 
     /// Whether a replica that follows the protocol can report `durable` as its latest version on a stream of `epoch`. A
@@ -121,7 +121,7 @@ impl Chain {
     }
 
     /// Discards the replica's acknowledgements, which do not count in a new epoch.
-    pub(super) fn forget_confirmations(&mut self) {
+    pub(super) fn discard_acks(&mut self) {
         if !mutant::is(Mutant::OldConfirmationCounts) {
             self.confirmed = Version::default();
         }
@@ -153,8 +153,8 @@ impl Chain {
     }
 
     /// Latest retired version. Every newer append is either sent on the current stream or already on the replica.
-    pub(super) fn let_go(&self) -> Version {
-        self.let_go
+    pub(super) fn retired(&self) -> Version {
+        self.retired
     }
 
     /// Retires settled appends and returns their waiters. While there is a stream, an append that does not need the
@@ -168,7 +168,7 @@ impl Chain {
             if !here || !(there || requirement == Requirement::Local && is_sent) {
                 break;
             }
-            self.let_go = entry.version;
+            self.retired = entry.version;
             woken.extend(self.entries.pop_front().into_iter().flat_map(|entry| entry.wakers));
         }
         woken
@@ -231,12 +231,12 @@ impl Chain {
 
     /// Whether the replica on the current stream has everything except the appends in the chain.
     pub(super) fn is_replica_whole(&self) -> bool {
-        self.sent.is_some() && self.is_whole && self.confirmed >= self.let_go
+        self.sent.is_some() && self.is_whole && self.confirmed >= self.retired
     }
 
     /// Whether the replica receives every append, and lacks only those retired before it acknowledged them.
     pub(super) fn is_replica_trailing(&self) -> bool {
-        self.sent.is_some() && self.is_whole && self.confirmed < self.let_go
+        self.sent.is_some() && self.is_whole && self.confirmed < self.retired
     }
 
     /// Whether the replica has everything.

@@ -9,14 +9,14 @@ use gemel_base::units::{BlockAddress, Version};
 
 /// The versions of a volume that a node's store holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Held {
+pub struct StoredVersions {
     /// The newest version.
     pub latest: Version,
     /// The newest version that is stored completely, along with all earlier ones.
     pub whole_through: Version,
 }
 
-impl Held {
+impl StoredVersions {
     /// For a store that is known to have all of `latest`, for example because it was appended since the node started.
     #[must_use]
     pub fn all_through(latest: Version) -> Self {
@@ -54,14 +54,14 @@ impl Coverage {
     /// The same version everywhere.
     #[must_use]
     pub fn through(version: Version) -> Self {
-        Self::Partial(vec![CoverageStep { end: END, through: version }])
+        Self::Partial(vec![CoverageStep { end: VOLUME_END, through: version }])
     }
 
     /// Returns a partial coverage, or `None` if the steps are invalid.
     #[must_use]
     pub fn of_steps(steps: Vec<CoverageStep>) -> Option<Self> {
         let ascends = steps.is_sorted_by(|one, next| one.end < next.end);
-        let reaches_the_end = steps.last().is_some_and(|last| last.end == END);
+        let reaches_the_end = steps.last().is_some_and(|last| last.end == VOLUME_END);
         let begins = steps.first().is_some_and(|first| first.end.0 > 0);
         (ascends && reaches_the_end && begins && steps.len() <= MOST_STEPS).then_some(Self::Partial(steps))
     }
@@ -70,7 +70,7 @@ impl Coverage {
     #[must_use]
     pub fn steps(&self, latest: Version) -> Vec<CoverageStep> {
         match self {
-            Self::Whole => vec![CoverageStep { end: END, through: latest }],
+            Self::Whole => vec![CoverageStep { end: VOLUME_END, through: latest }],
             Self::Partial(steps) => steps.clone(),
         }
     }
@@ -142,7 +142,7 @@ fn merge_narrowest(steps: &mut Vec<CoverageStep>) {
 }
 
 /// An address past the last block of any volume.
-pub const END: BlockAddress = BlockAddress(u64::MAX);
+pub const VOLUME_END: BlockAddress = BlockAddress(u64::MAX);
 /// Maximum number of steps. Each interruption of a resync adds about one.
 pub const MOST_STEPS: usize = 16;
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_passed_counts_up_to_there() {
+    fn coverage_is_raised_up_to_the_cursor() {
         let base = Coverage::through(version(5));
         let one = base.raised(BlockAddress(100), version(9));
         let step = |end, sequence| CoverageStep { end: BlockAddress(end), through: version(sequence) };
@@ -165,7 +165,7 @@ mod tests {
         assert_eq!(two.raised(BlockAddress(200), version(20)).steps(version(20)).len(), 2);
         assert_eq!(two.least(version(12)), version(5));
         assert_eq!(two.raised(BlockAddress(0), version(20)), two);
-        assert_eq!(two.raised(END, version(20)), Coverage::through(version(20)));
+        assert_eq!(two.raised(VOLUME_END, version(20)), Coverage::through(version(20)));
         assert_eq!(Coverage::Whole.raised(BlockAddress(9), version(1)), Coverage::Whole);
     }
 

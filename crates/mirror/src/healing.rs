@@ -36,14 +36,14 @@ use gemel_store_api::{BlockStore, BlockWrite, ChangeLog, ChangedRun, SnapshotSto
 pub(super) struct Healing {
     next: Cell<u64>,
     /// Blocks under repair, by request number.
-    watched: RefCell<BTreeMap<u64, Watched>>,
+    watched: RefCell<BTreeMap<u64, PendingRepair>>,
     /// Blocks fetched from the replica since the mirror started.
     fetched: Cell<u64>,
     /// Blocks sent to repair the replica.
-    mended: Cell<u64>,
+    repaired: Cell<u64>,
 }
 
-struct Watched {
+struct PendingRepair {
     address: BlockAddress,
     /// An append has changed the block since the repair started.
     is_changed: bool,
@@ -102,7 +102,10 @@ impl<'a, S> Watch<'a, S> {
         let healing = &shared.healing;
         let number = healing.next.replace(healing.next.get() + 1);
         let since = shared.runtime.now();
-        healing.watched.borrow_mut().insert(number, Watched { address, is_changed: false, since, answer });
+        healing
+            .watched
+            .borrow_mut()
+            .insert(number, PendingRepair { address, is_changed: false, since, answer });
         Self { shared, number }
     }
 
@@ -120,7 +123,7 @@ impl<S> Drop for Watch<'_, S> {
 
 impl<S> Shared<S> {
     /// Whether the replica has the block's content as of the latest append.
-    fn is_level_at(&self, address: BlockAddress) -> bool {
+    fn is_in_sync_at(&self, address: BlockAddress) -> bool {
         let chain = self.chain.borrow();
         chain.is_replica_whole() && chain.newest_in(address, 1).is_none()
     }
@@ -130,7 +133,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
     /// The number of unreadable blocks repaired from the replica, and the number sent to repair the replica.
     #[must_use]
     pub fn healed(&self) -> (u64, u64) {
-        (self.shared.healing.fetched.get(), self.shared.healing.mended.get())
+        (self.shared.healing.fetched.get(), self.shared.healing.repaired.get())
     }
 
     /// Fetches a block that the local store cannot read from the replica, and rewrites it locally. Fails if the replica
@@ -148,7 +151,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
             if shared.chain.borrow().newest_in(address, 1).is_some() {
                 continue;
             }
-            if !shared.is_level_at(address) {
+            if !shared.is_in_sync_at(address) {
                 return Err(lost);
             }
             let (sender, answer) = oneshot::channel();
@@ -183,25 +186,25 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
 
 impl<S: BlockStore + 'static> Shared<S> {
     /// Sends the local content of a block that the replica cannot read.
-    pub(super) async fn mend(self: &Rc<Self>, address: BlockAddress) {
+    pub(super) async fn repair(self: &Rc<Self>, address: BlockAddress) {
         let volume = self.volume;
         for _ in 0..MOST_TRIES {
             if self.until_settled(address, 1).await.is_err() {
                 return;
             }
-            if !self.is_level_at(address) {
+            if !self.is_in_sync_at(address) {
                 return; // the replica will ask again
             }
             let watch = Watch::begin(self, address, None);
             let Ok(blocks) = self.local.read(volume, address, 1).await else { return };
             let Some(data) = blocks.into_iter().next() else { return };
-            if watch.is_changed() || !self.is_level_at(address) {
+            if watch.is_changed() || !self.is_in_sync_at(address) {
                 continue;
             }
             let write = BlockWrite::Data { address, checksum: Crc32::of(&data), data };
             let Some(version) = self.chain.borrow().sent() else { return };
             self.send(|stream| ToReplica::Mend { volume, stream, version, writes: vec![write] });
-            self.healing.mended.set(self.healing.mended.get() + 1);
+            self.healing.repaired.set(self.healing.repaired.get() + 1);
             return;
         }
     }
@@ -246,11 +249,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> Mirror<S> {
 
 impl<S: SnapshotStore + 'static> Shared<S> {
     /// Sends a snapshot's block that the replica cannot read.
-    pub(super) async fn mend_at(self: &Rc<Self>, at: Version, address: BlockAddress) {
+    pub(super) async fn repair_at(self: &Rc<Self>, at: Version, address: BlockAddress) {
         let (volume, _watch) = (self.volume, Watch::begin(self, address, None));
         let Some(data) = block_at(&*self.local, volume, Some(at), address).await else {
             // The snapshot's block may be lost here too, while the current block is still readable.
-            return self.mend(address).await;
+            return self.repair(address).await;
         };
         let is_settled = self.until_settled_through(at).await.is_ok();
         if !is_settled || !self.chain.borrow().is_replica_whole() || !self.replica_heals_history() {
@@ -258,14 +261,14 @@ impl<S: SnapshotStore + 'static> Shared<S> {
         }
         let write = BlockWrite::Data { address, checksum: Crc32::of(&data), data };
         self.send(|stream| ToReplica::MendAt { volume, stream, at, writes: vec![write] });
-        self.healing.mended.set(self.healing.mended.get() + 1);
+        self.healing.repaired.set(self.healing.repaired.get() + 1);
     }
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
     /// Asks the primary for a block that is unreadable here. Returns whether a primary was connected to ask.
     pub fn damaged(&self, volume: VolumeId, address: BlockAddress) -> bool {
-        self.tell_primary(volume, |stream| FromReplica::Damaged { volume, stream, address })
+        self.send_to_primary(volume, |stream| FromReplica::Damaged { volume, stream, address })
     }
 
     /// Asks the primary, if it is connected, for the unreadable versions of a block, both current and in snapshots.
@@ -279,7 +282,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
             let is_lost = is_lost(store.read_at(volume, at, address, 1).await);
             is_whole &= !is_lost;
             is_asked = is_lost
-                && self.tell_primary(volume, |stream| FromReplica::DamagedAt { volume, stream, at, address });
+                && self.send_to_primary(volume, |stream| FromReplica::DamagedAt {
+                    volume,
+                    stream,
+                    at,
+                    address,
+                });
         }
         // A block restored in place does not need another append.
         if !(is_asked && is_newest_shown) && is_lost(store.read(volume, address, 1).await) {
@@ -308,7 +316,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
     }
 
     /// Appends the repair copy of a block that was reported as damaged. It carries the version of the latest write.
-    pub(super) fn mend(&self, chain: &Rc<Chain>, version: Version, writes: Vec<BlockWrite>) {
+    pub(super) fn repair(&self, chain: &Rc<Chain>, version: Version, writes: Vec<BlockWrite>) {
         if version != chain.last.get() || writes.is_empty() {
             return chain.fail(ReplicaFailure::Protocol);
         }
@@ -322,7 +330,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
     }
 
     /// Restores a snapshot's block that was reported as damaged. If that fails, the next scrub finds the block again.
-    pub(super) fn mend_at(&self, chain: &Rc<Chain>, at: Version, writes: Vec<BlockWrite>) {
+    pub(super) fn repair_at(&self, chain: &Rc<Chain>, at: Version, writes: Vec<BlockWrite>) {
         let (store, volume, bytes) = (self.shared.store.clone(), chain.volume, size_of_writes(&writes));
         let restored = async move {
             for write in writes {

@@ -6,7 +6,7 @@
 //!   snapshots.
 //! - `replica` applies the writes in order, fenced by epochs ([`Replicas`]). `reconcile` updates its snapshot list, and
 //!   `aside` preserves protected snapshots.
-//! - `resync` copies the data that a replica lacks ([`Resync`]). [`Joiner`] sends the copies, `stages` decides what to
+//! - `resync` copies the data that a replica lacks ([`Resync`]). [`ResyncTarget`] sends the copies, `stages` decides what to
 //!   copy, and `coverage` records how far the replica is.
 //!
 //! A replica is *complete* if it has every write up to its latest version. An append is *settled* once it is durable on
@@ -19,29 +19,29 @@ mod aside;
 mod chain;
 mod coverage;
 mod healing;
-mod joiner;
 mod message;
 pub mod mutant;
-mod pace;
 mod primary;
 mod reconcile;
 mod replica;
 mod resync;
+mod resync_target;
 mod snapshots;
 mod stages;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod window;
 mod wire;
 
-pub use coverage::{Coverage, CoverageStep, END, Held, MOST_STEPS};
-pub use joiner::{Joiner, StreamEnded};
+pub use coverage::{Coverage, CoverageStep, MOST_STEPS, StoredVersions, VOLUME_END};
 pub use message::{FromReplica, ReplicaFailure, StreamId, ToReplica, size_of_writes};
-pub use pace::{Pace, Place};
 pub use primary::{Mirror, MirrorEvent, ReplicaLink, Requirement};
-pub use replica::{Fence, MOST_IN_FLIGHT_BYTES, Records, ReplicaStream, Replicas};
+pub use replica::{Fence, MOST_IN_FLIGHT_BYTES, ReplicaMetadata, ReplicaStream, Replicas};
 pub use resync::{Resync, ResyncError, ResyncProgress};
+pub use resync_target::{ResyncTarget, StreamEnded};
+pub use throttle::{CopyPermit, ResyncThrottle};
 pub use window::WindowLimits;
 pub use wire::WireError;
 

@@ -32,11 +32,11 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 
 use super::chain::Chain;
-use super::coverage::Held;
+use super::coverage::StoredVersions;
 use super::healing::{Healing, damaged};
-use super::joiner::Joining;
 use super::message::{FromReplica, ReplicaFailure, StreamId, ToReplica};
 use super::mutant::{self, Mutant};
+use super::resync_target::ResyncRequests;
 use super::stream::Stream;
 use super::window::{Window, WindowLimits};
 use gemel_base::runtime::{Instant, RuntimeHandle};
@@ -81,7 +81,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
         runtime: RuntimeHandle,
         volume: VolumeId,
         epoch: u32,
-        held: Held,
+        held: StoredVersions,
         requirement: Requirement,
     ) -> Self {
         Self::with_limits(local, runtime, (volume, epoch, held), requirement, WindowLimits::default())
@@ -92,7 +92,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
     pub fn with_limits(
         local: Rc<S>,
         runtime: RuntimeHandle,
-        (volume, epoch, held): (VolumeId, u32, Held),
+        (volume, epoch, held): (VolumeId, u32, StoredVersions),
         requirement: Requirement,
         limits: WindowLimits,
     ) -> Self {
@@ -132,7 +132,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
         let before = shared.epoch.replace(epoch);
         assert!(before < epoch, "epoch {epoch} after {before}");
         shared.requirement.set(requirement);
-        shared.chain.borrow_mut().forget_confirmations();
+        shared.chain.borrow_mut().discard_acks();
         match shared.end_stream() {
             Some(link) => shared.begin(link),
             None => shared.settle(),
@@ -158,7 +158,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
         let begun = shared.stream.borrow().beginning_since();
         let sent = shared.window.borrow().unanswered_since();
         let waiting = shared.chain.borrow().unconfirmed_since();
-        let copying = shared.joining.borrow().as_ref().and_then(Joining::waits_since);
+        let copying = shared.joining.borrow().as_ref().and_then(ResyncRequests::waits_since);
         let healing = shared.healing.waits_since();
         [begun, sent, waiting, copying, healing].into_iter().flatten().min()
     }
@@ -206,7 +206,7 @@ impl<S: BlockStore + 'static> Mirror<S> {
     /// The version through which everything was acknowledged.
     #[must_use]
     pub fn acknowledged(&self) -> Version {
-        self.shared.chain.borrow().let_go()
+        self.shared.chain.borrow().retired()
     }
 
     /// Whether the mirror was closed, by [`Mirror::close`] or by a failure of the local store.
@@ -235,8 +235,8 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
             let shared = self.shared.clone();
             self.shared.runtime.spawn(Box::pin(async move {
                 match at {
-                    None => shared.mend(address).await,
-                    Some(at) => shared.mend_at(at, address).await,
+                    None => shared.repair(address).await,
+                    Some(at) => shared.repair_at(at, address).await,
                 }
             }));
         }
@@ -377,7 +377,7 @@ pub(super) struct Shared<S> {
     pub(super) chain: RefCell<Chain>,
     pub(super) window: RefCell<Window>,
     /// The pending requests of the resync on the current stream.
-    pub(super) joining: RefCell<Option<Joining>>,
+    pub(super) joining: RefCell<Option<ResyncRequests>>,
     pub(super) healing: Healing,
     /// Signalled when a message is sent or answered, or the stream ends.
     pub(super) progress: Signal,
@@ -464,7 +464,7 @@ impl<S> Shared<S> {
     /// Records that the local store has the append and all earlier ones, or has failed permanently.
     fn local_completed(&self, version: Version, outcome: Result<(), StoreError>) {
         match outcome {
-            Ok(()) => self.chain.borrow_mut().local_has(version),
+            Ok(()) => self.chain.borrow_mut().record_local_durable(version),
             // An admitted append fails only if the whole store fails.
             Err(_) => self.is_closed.set(true),
         }

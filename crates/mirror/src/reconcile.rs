@@ -31,7 +31,7 @@ use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// A stream's record of the replica's snapshots that are not in the source's list.
 #[derive(Default)]
-pub(super) struct Kept {
+pub(super) struct PreResyncSnapshots {
     /// Version of the pre-resync snapshot: the complete state that the replica had when it joined.
     taken: Cell<Option<Version>>,
     /// The same version, while it is still needed and the source may delete a snapshot of its own at that version.
@@ -47,7 +47,7 @@ pub(super) struct Kept {
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     /// Takes the pre-resync snapshot if the replica's metadata still says that it is complete. After an interrupted
     /// resync, looks for that state among the source's snapshots, in case it was one of them.
-    pub(super) async fn keep_state(&self, chain: &Chain) {
+    pub(super) async fn take_pre_resync_snapshot(&self, chain: &Chain) {
         let (volume, latest) = (chain.volume, chain.last.get());
         let coverage = self.records.coverage(volume);
         if coverage != Coverage::Whole {
@@ -75,7 +75,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
             // when done.
             Ok(own) if own.iter().any(is_rollback) && !mutant::is(Mutant::KeptStateInRollback) => false,
             Ok(own) if own.iter().chain(&self.store.set_aside(volume)).any(is_there) => true,
-            Ok(_) => self.append_statement(chain, latest, self.kept_record()).await.is_ok(),
+            Ok(_) => self.append_snapshot_record(chain, latest, self.pre_resync_record()).await.is_ok(),
             Err(_) => false,
         };
         // The resync proceeds even without the snapshot: restoring redundancy takes priority.
@@ -85,19 +85,27 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
 
     /// Returns the writes to apply for a write from the source. If that deletes the snapshot that serves as the
     /// pre-resync snapshot, the snapshot is kept.
-    pub(super) fn spare_kept(&self, chain: &Chain, writes: Vec<BlockWrite>) -> Vec<BlockWrite> {
+    pub(super) fn preserve_pre_resync_snapshot(
+        &self,
+        chain: &Chain,
+        writes: Vec<BlockWrite>,
+    ) -> Vec<BlockWrite> {
         match writes[..] {
             [BlockWrite::SnapshotDropped { snapshot }] if chain.kept.spared.get() == Some(snapshot) => {}
             _ => return writes,
         }
         chain.kept.all.borrow_mut().extend(chain.kept.spared.take());
         // The append completes without being awaited.
-        drop(self.append_statement(chain, chain.kept.taken.get().unwrap_or_default(), self.kept_record()));
+        drop(self.append_snapshot_record(
+            chain,
+            chain.kept.taken.get().unwrap_or_default(),
+            self.pre_resync_record(),
+        ));
         // Deleting a nonexistent snapshot just records in the log that this version has arrived.
         vec![BlockWrite::SnapshotDropped { snapshot: Version::default() }]
     }
 
-    fn kept_record(&self) -> BlockWrite {
+    fn pre_resync_record(&self) -> BlockWrite {
         let record = SnapshotRecord {
             id: self.runtime.random().max(1),
             name: "before-resync".to_owned(),
@@ -109,7 +117,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         BlockWrite::Snapshot { record: record.encode().into() }
     }
 
-    fn append_statement(
+    fn append_snapshot_record(
         &self,
         chain: &Chain,
         version: Version,
@@ -126,7 +134,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         chain: &Chain,
         snapshot: Version,
     ) -> LocalBoxFuture<'static, Result<(), StoreError>> {
-        self.append_statement(chain, chain.last.get(), BlockWrite::SnapshotDropped { snapshot })
+        self.append_snapshot_record(chain, chain.last.get(), BlockWrite::SnapshotDropped { snapshot })
     }
 
     /// Makes the replica's snapshots after `after`, up to and including `through`, match `list`.
@@ -164,14 +172,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         let listed = |version: Version| find(list, version);
         let unlisted =
             own.iter().filter(|known| Some(known.version) > after && listed(known.version).is_none());
-        let given_up = self.given_up(chain, unlisted).await.ok_or(ReplicaFailure::Records)?;
+        let given_up = self.snapshots_to_set_aside(chain, unlisted).await.ok_or(ReplicaFailure::Records)?;
         let missing: Vec<&SnapshotEntry> =
             list.iter().filter(|entry| find(&own, entry.version).is_none()).collect();
         // Do this before the recorded coverage is lowered, because only complete snapshots are set aside. One that
         // appears in a later part of the list is returned to the volume then.
         let set_aside = |(version, record): &(Version, SnapshotRecord)| {
             let record = record.encode_aside(version.epoch).into();
-            self.append_statement(chain, *version, BlockWrite::Snapshot { record })
+            self.append_snapshot_record(chain, *version, BlockWrite::Snapshot { record })
         };
         let mut statements: Vec<_> = given_up.iter().map(set_aside).collect();
         // A replica that has passed a snapshot's version must have had that snapshot.
@@ -201,7 +209,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
                 Some(entry) if entry.record == known.record => {}
                 Some(entry) => statements.push(self.create(chain, entry)),
                 None if is_taken && !is_kept => {
-                    statements.push(self.append_statement(chain, known.version, self.kept_record()));
+                    statements.push(self.append_snapshot_record(
+                        chain,
+                        known.version,
+                        self.pre_resync_record(),
+                    ));
                     chain.kept.all.borrow_mut().push(known.version);
                 }
                 None if is_taken || (is_kept && !has_taken) => {
@@ -213,7 +225,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         }
         try_join_all(statements).await?;
         if mutant::is(Mutant::KeptStateDroppedEarly) {
-            self.drop_kept(chain).await?;
+            self.delete_pre_resync_snapshots(chain).await?;
         }
         Ok(())
     }
@@ -224,11 +236,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         entry: &SnapshotEntry,
     ) -> LocalBoxFuture<'static, Result<(), StoreError>> {
         let record: Bytes = entry.record.clone();
-        self.append_statement(chain, entry.version, BlockWrite::Snapshot { record })
+        self.append_snapshot_record(chain, entry.version, BlockWrite::Snapshot { record })
     }
 
     /// Deletes the pre-resync snapshots, which are no longer needed.
-    pub(super) async fn drop_kept(&self, chain: &Chain) -> Result<(), StoreError> {
+    pub(super) async fn delete_pre_resync_snapshots(&self, chain: &Chain) -> Result<(), StoreError> {
         chain.kept.spared.set(None);
         let all = chain.kept.all.take();
         let dropped = all.into_iter().map(|version| self.append_drop(chain, version));
@@ -236,7 +248,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     }
 
     /// Frees space for the resync by deleting the pre-resync snapshots and those already due for deletion.
-    pub(super) fn shed_kept(&self, chain: &Chain) {
+    pub(super) fn free_space_for_resync(&self, chain: &Chain) {
         chain.kept.spared.set(None);
         for version in chain.kept.all.take().into_iter().chain(chain.kept.unlisted.take()) {
             // The append completes without being awaited.
@@ -255,7 +267,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
             return Err(ReplicaFailure::Protocol);
         }
         let mut durable = Vec::new();
-        for (version, writes) in self.spare_aside(chain.volume, version, writes).await? {
+        for (version, writes) in self.appends_preserving_set_aside(chain.volume, version, writes).await? {
             durable.push(self.store.start_append_at(chain.volume, version, writes)?);
         }
         Ok(Box::pin(async move { try_join_all(durable).await.map(drop) }))

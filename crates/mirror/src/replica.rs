@@ -22,11 +22,11 @@ use std::rc::Rc;
 
 use futures::lock::Mutex;
 
-use super::coverage::{Coverage, Held};
+use super::coverage::{Coverage, StoredVersions};
 use super::healing::block_at;
 use super::message::{FromReplica, ReplicaFailure, StreamId, ToReplica, size_of_writes};
 use super::mutant::{self, Mutant};
-use super::reconcile::Kept;
+use super::reconcile::PreResyncSnapshots;
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::{LocalBoxFuture, RuntimeHandle};
@@ -45,11 +45,11 @@ pub trait Fence {
     fn promise(&self, volume: VolumeId, epoch: u32) -> LocalBoxFuture<'static, bool>;
     /// The versions of the volume that were submitted to the store, durable or still in flight, by this node as primary
     /// or as replica.
-    fn held(&self, volume: VolumeId) -> Held;
+    fn held(&self, volume: VolumeId) -> StoredVersions;
 }
 
 /// A replica's per-volume metadata. It is kept in the replica's store, so that it is lost if the data is lost.
-pub trait Records {
+pub trait ReplicaMetadata {
     /// The coverage last saved. [`Coverage::Whole`] if none was ever saved, and [`Coverage::through`] the lowest
     /// version for a volume that is new on this node.
     fn coverage(&self, volume: VolumeId) -> Coverage;
@@ -86,7 +86,7 @@ pub struct ReplicaStream<S> {
 pub(super) struct Shared<S> {
     pub(super) store: Rc<S>,
     fence: Rc<dyn Fence>,
-    pub(super) records: Rc<dyn Records>,
+    pub(super) records: Rc<dyn ReplicaMetadata>,
     pub(super) runtime: RuntimeHandle,
     volumes: RefCell<BTreeMap<VolumeId, Replica>>,
 }
@@ -120,7 +120,7 @@ pub(super) struct Chain {
     is_saving: Cell<bool>,
     pub(super) has_ended: Cell<bool>,
     pub(super) answer: Answer,
-    pub(super) kept: Kept,
+    pub(super) kept: PreResyncSnapshots,
 }
 
 #[derive(Default)]
@@ -137,7 +137,12 @@ impl<S> Clone for Replicas<S> {
 
 impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
     /// Creates a node's replicas, for any primaries that connect.
-    pub fn new(store: Rc<S>, fence: Rc<dyn Fence>, records: Rc<dyn Records>, runtime: RuntimeHandle) -> Self {
+    pub fn new(
+        store: Rc<S>,
+        fence: Rc<dyn Fence>,
+        records: Rc<dyn ReplicaMetadata>,
+        runtime: RuntimeHandle,
+    ) -> Self {
         let shared = Shared { store, fence, records, runtime, volumes: RefCell::default() };
         Self { shared: Rc::new(shared) }
     }
@@ -150,12 +155,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
 
     /// Ends the volume's current stream, waits for the accepted writes, and returns the versions that the node then
     /// has. Call it before this node becomes primary, after the newer epoch is promised. The epoch's first sequence
-    /// number is then the one after [`Held::whole_through`], and the volume's next one is the one after
-    /// [`Held::latest`], if that is greater.
+    /// number is then the one after [`StoredVersions::whole_through`], and the volume's next one is the one after
+    /// [`StoredVersions::latest`], if that is greater.
     ///
     /// # Errors
     /// If the store is offline.
-    pub async fn end(&self, volume: VolumeId) -> Result<Held, StoreError> {
+    pub async fn end(&self, volume: VolumeId) -> Result<StoredVersions, StoreError> {
         let shared = &self.shared;
         shared.end_chain(volume);
         let saving = shared.saving(volume);
@@ -192,7 +197,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
 
     /// Sends a message to a volume's primary on the current stream. Returns false if there is no stream, or if the
     /// primary does not support the message.
-    pub(super) fn tell_primary(&self, volume: VolumeId, what: impl FnOnce(StreamId) -> FromReplica) -> bool {
+    pub(super) fn send_to_primary(
+        &self,
+        volume: VolumeId,
+        what: impl FnOnce(StreamId) -> FromReplica,
+    ) -> bool {
         let chain = self.shared.volumes.borrow().get(&volume).and_then(|replica| replica.chain.clone());
         let chain = chain.filter(|chain| !chain.has_ended.get());
         chain.is_some_and(|chain| (chain.answer)(what(chain.stream)))
@@ -215,7 +224,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
             return self.begin(volume, stream).await;
         }
         let (volume, stream) = message.belongs_to();
-        let message = self.shared.keep_known(message).await;
+        let message = self.shared.substitute_unreadable(message).await;
         // Held until the message has been applied.
         let _prepared = match mutant::is(Mutant::ReplicaUnprepared) {
             true => Prepared::NOTHING,
@@ -228,28 +237,28 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
             ToReplica::Join { .. } => self.shared.join(&chain).await,
             ToReplica::Write { version, previous, writes, .. } => {
                 self.write(&chain, version, previous, writes);
-                self.room().await;
+                self.wait_for_capacity().await;
             }
             ToReplica::Copy { number, version, writes, .. } => {
                 self.copy(&chain, number, version, writes);
-                self.room().await;
+                self.wait_for_capacity().await;
             }
             ToReplica::Fetch { number, address, .. } => self.fetch(&chain, number, None, address),
             ToReplica::FetchAt { number, at, address, .. } => self.fetch(&chain, number, Some(at), address),
             ToReplica::Mend { version, writes, .. } => {
-                self.mend(&chain, version, writes);
-                self.room().await;
+                self.repair(&chain, version, writes);
+                self.wait_for_capacity().await;
             }
             ToReplica::MendAt { at, writes, .. } => {
-                self.mend_at(&chain, at, writes);
-                self.room().await;
+                self.repair_at(&chain, at, writes);
+                self.wait_for_capacity().await;
             }
             ToReplica::Snapshots { after, through, list, .. } => {
                 self.shared.reconcile(&chain, after, through, list).await;
             }
             ToReplica::History { number, version, writes, .. } => {
                 self.history(&chain, number, version, writes).await;
-                self.room().await;
+                self.wait_for_capacity().await;
             }
             ToReplica::Report { since, at, from, .. } => self.shared.report(&chain, since, at, from).await,
             ToReplica::Passed { cursor, .. } => self.shared.passed(&chain, cursor),
@@ -301,9 +310,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
             is_saving: Cell::new(false),
             has_ended: Cell::new(false),
             answer: self.answer.clone(),
-            kept: Kept::default(),
+            kept: PreResyncSnapshots::default(),
         };
-        let Some(coverage) = shared.go_on(Rc::new(chain)) else { return };
+        let Some(coverage) = shared.install_chain(Rc::new(chain)) else { return };
         answer(FromReplica::Ready { volume, stream, durable, coverage });
     }
 
@@ -316,7 +325,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
         if previous != last || !is_next || version.epoch > chain.stream.epoch || writes.is_empty() {
             return chain.fail(ReplicaFailure::Gap { expected: previous, found: last });
         }
-        let writes = self.shared.spare_kept(chain, writes);
+        let writes = self.shared.preserve_pre_resync_snapshot(chain, writes);
         let on_durable = move |chain: &Chain| chain.answer_durable(version);
         self.append(chain, version, writes, on_durable);
     }
@@ -388,14 +397,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
     }
 
     /// Waits until the memory used by this connection's writes is within its limit, regardless of the sender's window.
-    async fn room(&self) {
+    async fn wait_for_capacity(&self) {
         self.in_flight.less.until(|| self.in_flight.bytes.get() <= MOST_IN_FLIGHT_BYTES).await;
     }
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     /// Replaces blocks that the primary cannot read with the local data, if its checksum matches.
-    async fn keep_known(&self, mut message: ToReplica) -> ToReplica {
+    async fn substitute_unreadable(&self, mut message: ToReplica) -> ToReplica {
         let (volume, at, writes) = match &mut message {
             ToReplica::Copy { volume, writes, .. } => (*volume, None, writes),
             ToReplica::History { volume, version, writes, .. } => (*volume, Some(*version), writes),
@@ -463,17 +472,17 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     }
 
     /// Installs the new stream's chain, unless a newer stream has started in the meantime.
-    fn go_on(&self, chain: Rc<Chain>) -> Option<Coverage> {
+    fn install_chain(&self, chain: Rc<Chain>) -> Option<Coverage> {
         let mut volumes = self.volumes.borrow_mut();
         let replica = volumes.get_mut(&chain.volume).filter(|replica| replica.newest == chain.stream)?;
         replica.chain = Some(chain);
         Some(replica.coverage.clone())
     }
 
-    pub(super) fn held(&self, volume: VolumeId) -> Held {
+    pub(super) fn held(&self, volume: VolumeId) -> StoredVersions {
         let taken = self.volumes.borrow().get(&volume).map(|replica| replica.taken);
         let held = self.fence.held(volume);
-        taken.filter(|taken| *taken > held.latest).map_or(held, Held::all_through)
+        taken.filter(|taken| *taken > held.latest).map_or(held, StoredVersions::all_through)
     }
 
     /// The saved coverage, lowered if the newest append may be torn, and whether it is still the saved one.
@@ -532,7 +541,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     pub(super) fn fail(&self, chain: &Chain, reason: ReplicaFailure) {
         let lacks_room = ReplicaFailure::Store(StoreError::OutOfSpace);
         if reason == lacks_room || matches!(reason, ReplicaFailure::Store(StoreError::TooManySnapshots(_))) {
-            self.shed_kept(chain);
+            self.free_space_for_resync(chain);
         }
         chain.fail(reason);
     }
@@ -543,7 +552,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
         if mutant::is(Mutant::JoinNotRecorded) {
             return;
         }
-        self.keep_state(chain).await;
+        self.take_pre_resync_snapshot(chain).await;
         if coverage != Coverage::Whole && is_recorded {
             return;
         }
@@ -575,7 +584,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     async fn finish(&self, chain: &Rc<Chain>) {
         let (volume, stream) = (chain.volume, chain.stream);
         // Before the save: a complete replica has exactly the snapshots of its source.
-        if let Err(error) = self.drop_kept(chain).await {
+        if let Err(error) = self.delete_pre_resync_snapshots(chain).await {
             return chain.fail(error.into());
         }
         if !self.save(volume, |_| Some(Coverage::Whole), Some(chain)).await {

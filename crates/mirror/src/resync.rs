@@ -36,12 +36,12 @@ use std::rc::Rc;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 
-use super::coverage::END;
-use super::joiner::{Joiner, StreamEnded};
+use super::coverage::VOLUME_END;
 use super::mutant::{self, Mutant};
-use super::pace::Pace;
 use super::primary::Mirror;
-use super::stages::{News, Report, Restated, Stages};
+use super::resync_target::{ResyncTarget, StreamEnded};
+use super::stages::{HistorySent, Report, StageChanges, Stages};
+use super::throttle::ResyncThrottle;
 use gemel_base::checksum::Crc32;
 use gemel_base::runtime::{Instant, RuntimeHandle, yield_now};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
@@ -56,7 +56,7 @@ pub struct Resync<S: BlockStore + 'static, V: BlockStore + 'static = Mirror<S>> 
     local: Rc<S>,
     volume: Volume<V>,
     runtime: RuntimeHandle,
-    pace: Rc<Pace>,
+    pace: Rc<ResyncThrottle>,
     progress: Cell<ResyncProgress>,
 }
 
@@ -122,7 +122,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
 
     /// Shares a throttle, with its rate limit and window, with other resyncs.
     #[must_use]
-    pub fn paced_by(self, pace: Rc<Pace>) -> Self {
+    pub fn paced_by(self, pace: Rc<ResyncThrottle>) -> Self {
         Self { pace, ..self }
     }
 
@@ -145,7 +145,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
     /// See [`ResyncError`]. Blocks already copied stay copied.
     pub async fn run(
         &self,
-        joiner: &Joiner<S>,
+        joiner: &ResyncTarget<S>,
         common_point: impl Fn(Version) -> Version,
     ) -> Result<(), ResyncError> {
         // Clear any value left by a run for another replica.
@@ -165,14 +165,14 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
             began,
             copies: VecDeque::new(),
             told: BlockAddress(0),
-            first_untold: None,
+            first_unreported: None,
         };
         for (blocks, since) in parts {
             run.sweep(blocks, since).await?;
         }
-        run.drain(0, END).await?;
+        run.drain(0, VOLUME_END).await?;
         self.note(|progress| progress.common = None);
-        match run.first_untold {
+        match run.first_unreported {
             Some(first) => {
                 Err(ResyncError::Unreadable { first, count: self.progress.get().unreadable_blocks })
             }
@@ -185,7 +185,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
         let mut to_copy_blocks = 0;
         for (blocks, common) in parts {
             let stages = Stages::new(&self.snapshots()?, *common);
-            to_copy_blocks += self.count_news(blocks, &stages).await?;
+            to_copy_blocks += self.count_changes(blocks, &stages).await?;
         }
         let ResyncProgress { copied_in_all_blocks, common, .. } = self.progress.get();
         self.progress.set(ResyncProgress {
@@ -198,7 +198,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
     }
 
     /// Counts changed blocks. Changes in snapshots are extrapolated from a sample.
-    async fn count_news(&self, blocks: &Range<u64>, stages: &Stages) -> Result<u64, StoreError> {
+    async fn count_changes(&self, blocks: &Range<u64>, stages: &Stages) -> Result<u64, StoreError> {
         let mut counted = 0;
         let mut from = Some(BlockAddress(blocks.start));
         while let Some(address) = from.filter(|from| from.0 < blocks.end) {
@@ -210,7 +210,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Resync<
                 let (history, _) = self.history(stages, first.address.0, CHUNK_BLOCKS).await?;
                 let mut known: Vec<BlockAddress> = history.iter().map(|entry| entry.address).collect();
                 known.dedup();
-                let more = stages.news(&history).count().saturating_sub(known.len() as u64);
+                let more = stages.stage_changes(&history).count().saturating_sub(known.len() as u64);
                 counted += changed * more / known.len().max(1) as u64;
             }
             from = changes.next;
@@ -267,18 +267,18 @@ fn parts(
 /// One run of a resync.
 struct Run<'a, S: BlockStore + 'static, V: BlockStore + 'static> {
     resync: &'a Resync<S, V>,
-    joiner: &'a Joiner<S>,
+    joiner: &'a ResyncTarget<S>,
     began: Instant,
     /// Copies in flight, in address order.
-    copies: VecDeque<OnItsWay>,
+    copies: VecDeque<CopyInFlight>,
     /// The cursor last sent to the replica.
     told: BlockAddress,
     /// The first unreadable block that could not be reported to the replica.
-    first_untold: Option<BlockAddress>,
+    first_unreported: Option<BlockAddress>,
 }
 
 /// A copy in flight: the first block of its chunk, its block count, and the replica's acknowledgement.
-type OnItsWay = (BlockAddress, u64, LocalBoxFuture<'static, Result<(), StreamEnded>>);
+type CopyInFlight = (BlockAddress, u64, LocalBoxFuture<'static, Result<(), StreamEnded>>);
 
 /// The copy plan from some block onward.
 struct Plan {
@@ -286,7 +286,7 @@ struct Plan {
     snapshots: Rc<Vec<Version>>,
     stages: Stages,
     /// The replica's changes.
-    there: News,
+    there: StageChanges,
     /// End of the range that the plan covers (exclusive).
     until: u64,
 }
@@ -314,7 +314,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         let _held = self.resync.volume.hold_snapshots().await.ok_or(ResyncError::Closed)?;
         let snapshots = self.resync.snapshots()?;
         let stages = Stages::new(&snapshots, common);
-        let (mut there, mut until) = (News::default(), u64::MAX);
+        let (mut there, mut until) = (StageChanges::default(), u64::MAX);
         let mut view = Some(stages.head());
         while let Some(asked) = view {
             let reported = self.joiner.report(stages.common(), stages.at(asked), BlockAddress(from)).await?;
@@ -381,7 +381,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         blocks: Range<u64>,
         hole_blocks: u64,
         plan: &Plan,
-    ) -> Result<(Range<u64>, News), ResyncError> {
+    ) -> Result<(Range<u64>, StageChanges), ResyncError> {
         let (first, stages) = (blocks.start, &plan.stages);
         let up_to = |count: u64| blocks.end.min(first.saturating_add(count));
         let end = up_to(hole_blocks.min(HOLE_BLOCKS)).min(plan.there.next_from(first).unwrap_or(u64::MAX));
@@ -390,10 +390,10 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         }
         let end = up_to(CHUNK_BLOCKS);
         if stages.head() == 0 {
-            return Ok((first..end, News::default()));
+            return Ok((first..end, StageChanges::default()));
         }
         let (history, until) = self.resync.history(stages, first, end - first).await?;
-        Ok((first..until, stages.news(&history)))
+        Ok((first..until, stages.stage_changes(&history)))
     }
 
     /// Returns the leading range in which all changes in the snapshot views are holes, and those holes. `None` unless
@@ -402,11 +402,11 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         &self,
         mut blocks: Range<u64>,
         stages: &Stages,
-    ) -> Result<Option<(Range<u64>, News)>, ResyncError> {
+    ) -> Result<Option<(Range<u64>, StageChanges)>, ResyncError> {
         let (local, volume, first) =
             (&self.resync.local, self.resync.volume.id(), BlockAddress(blocks.start));
         let is_wide = |blocks: &Range<u64>| blocks.end - blocks.start > CHUNK_BLOCKS;
-        let (mut news, mut view) = (News::default(), stages.head().checked_sub(1));
+        let (mut stage_changes, mut view) = (StageChanges::default(), stages.head().checked_sub(1));
         while let Some((asked, at)) =
             view.and_then(|view| Some((view, stages.at(view)?))).filter(|_| is_wide(&blocks))
         {
@@ -426,10 +426,10 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             }
             let stage = stages.of(run.version).min(asked);
             blocks.end = blocks.end.min(run.end().0);
-            news.add(stage, *run);
+            stage_changes.add(stage, *run);
             view = stage.checked_sub(1).filter(|_| !mutant::is(Mutant::HistoryUnderHoleSkipped));
         }
-        Ok(is_wide(&blocks).then_some((blocks, news)))
+        Ok(is_wide(&blocks).then_some((blocks, stage_changes)))
     }
 
     /// Copies what differs in `chunk`, stage by stage, and returns the address reached. `here` has the source's changes
@@ -437,15 +437,15 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
     async fn copy(
         &mut self,
         chunk: Range<u64>,
-        here: &News,
+        here: &StageChanges,
         plan: &Plan,
     ) -> Result<Option<u64>, ResyncError> {
         let (resync, stages) = (self.resync, &plan.stages);
-        let mut with_news = here.stages(&chunk);
-        with_news.extend(plan.there.stages(&chunk));
-        with_news.insert(stages.head());
-        let mut restated = Restated::default();
-        for stage in with_news {
+        let mut changed_stages = here.stages(&chunk);
+        changed_stages.extend(plan.there.stages(&chunk));
+        changed_stages.insert(stages.head());
+        let mut history_sent = HistorySent::default();
+        for stage in changed_stages {
             self.joiner.room().await?;
             // Acquired before any lock, because other volumes may keep the window full for a while.
             let place = resync.pace.place(CHUNK_BLOCKS * BLOCK_SIZE as u64).await;
@@ -461,7 +461,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
                 false => None,
             };
             let now = match at {
-                None => Some(self.news_now(&chunk, stages.since(stage)).await?),
+                None => Some(self.current_changes(&chunk, stages.since(stage)).await?),
                 Some(_) => None,
             };
             // So much was written to a large hole that it no longer fits in one copy.
@@ -473,7 +473,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             if mutant::is(Mutant::MirroredInOlderStream) {
                 mirrored_after = stages.since(stage);
             }
-            let wanted = source.wanted(&chunk, plan.there.of(stage), mirrored_after, &restated);
+            let wanted = source.wanted(&chunk, plan.there.of(stage), mirrored_after, &history_sent);
             let writes = self.contents(&wanted, at).await?;
             if writes.is_empty() {
                 continue;
@@ -487,7 +487,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             drop((held, snapshots));
             let blocks: u64 = wanted.iter().map(|run| run.end - run.start).sum();
             if at.is_some() {
-                restated.add(&wanted);
+                history_sent.add(&wanted);
             }
             self.copies.push_back((BlockAddress(chunk.start), blocks, copied));
             resync.pace.keep(&resync.runtime, cost_bytes).await;
@@ -496,7 +496,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
     }
 
     /// The changes to `chunk` in the current view.
-    async fn news_now(&self, chunk: &Range<u64>, since: Version) -> Result<Report, ResyncError> {
+    async fn current_changes(&self, chunk: &Range<u64>, since: Version) -> Result<Report, ResyncError> {
         let mut here = Report::default();
         let mut from = Some(BlockAddress(chunk.start));
         while let Some(address) = from.filter(|from| from.0 < chunk.end) {
@@ -568,19 +568,21 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
                     let block = BlockAddress(block);
                     match read(block, 1).await {
                         Ok(pieces) => push_blocks(block, &pieces, writes),
-                        Err(StoreError::Medium { .. }) => writes.extend(self.give_up(snapshot, block).await?),
+                        Err(StoreError::Medium { .. }) => {
+                            writes.extend(self.mark_unreadable(snapshot, block).await?)
+                        }
                         Err(error) => return Err(error.into()),
                     }
                 }
             }
-            Err(StoreError::Medium { .. }) => writes.extend(self.give_up(snapshot, address).await?),
+            Err(StoreError::Medium { .. }) => writes.extend(self.mark_unreadable(snapshot, address).await?),
             Err(error) => return Err(error.into()),
         }
         Ok(())
     }
 
     /// Counts an unreadable block, and returns the write that marks it on the replica, if the replica supports that.
-    async fn give_up(
+    async fn mark_unreadable(
         &mut self,
         snapshot: Option<Version>,
         address: BlockAddress,
@@ -591,7 +593,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
         });
         // The block also must not be marked until every member runs a release that can still open the pool afterwards.
         if !self.joiner.knows_unreadable() || self.resync.local.reach() == Reach::Unequal {
-            self.first_untold.get_or_insert(address);
+            self.first_unreported.get_or_insert(address);
             return Ok(None);
         }
         let volume = self.resync.volume.id();
@@ -623,10 +625,11 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             cursor = at;
         }
         // The cursor must not pass an unreadable block that could not be reported to the replica.
-        cursor = self.first_untold.map_or(cursor, |first| first.min(cursor));
+        cursor = self.first_unreported.map_or(cursor, |first| first.min(cursor));
         self.resync.note(|progress| progress.cursor = cursor);
-        let is_news = cursor.0.saturating_sub(self.told.0) >= TOLD_EVERY_BLOCKS && cursor < END;
-        if is_news {
+        let is_report_due =
+            cursor.0.saturating_sub(self.told.0) >= CURSOR_REPORT_INTERVAL_BLOCKS && cursor < VOLUME_END;
+        if is_report_due {
             self.told = cursor;
             self.joiner.passed(cursor);
             // After a crash a store cannot vouch for its newest version. The marker ensures that this is not the
@@ -666,5 +669,5 @@ pub const CHUNK_BLOCKS: u64 = 64;
 const MOST_COPIES: usize = 256;
 /// The cursor is sent to the replica each time it has advanced this far. An interrupted stream loses this much
 /// progress, plus the content of the window.
-const TOLD_EVERY_BLOCKS: u64 = 256;
+const CURSOR_REPORT_INTERVAL_BLOCKS: u64 = 256;
 const COUNTED_RUNS: usize = 4096;

@@ -18,8 +18,8 @@ impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
     fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError> {
         self.shared.check_open()?;
         let mut entries = self.shared.local.snapshots(volume)?;
-        let let_go = self.shared.chain.borrow().let_go();
-        entries.retain(|entry| entry.version <= let_go);
+        let retired = self.shared.chain.borrow().retired();
+        entries.retain(|entry| entry.version <= retired);
         Ok(entries)
     }
 
@@ -104,11 +104,11 @@ impl<S: SnapshotStore + 'static> SnapshotStore for Mirror<S> {
 impl<S: SnapshotStore + 'static> Shared<S> {
     /// The snapshots that a replica joining at `durable` must have before the chain resumes: the settled ones, and
     /// those in flight that it has already received because they precede the resume point.
-    pub(super) fn snapshots_behind(&self, durable: Version) -> Result<Vec<SnapshotEntry>, StoreError> {
+    pub(super) fn snapshots_for_join(&self, durable: Version) -> Result<Vec<SnapshotEntry>, StoreError> {
         let chain = self.chain.borrow();
-        let let_go = chain.let_go();
+        let retired = chain.retired();
         let mut entries = self.local.snapshots(self.volume)?;
-        entries.retain(|entry| entry.version <= let_go);
+        entries.retain(|entry| entry.version <= retired);
         for (version, statement) in chain.statements().filter(|(version, _)| *version <= durable) {
             match statement {
                 BlockWrite::Snapshot { record } => {

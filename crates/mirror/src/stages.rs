@@ -71,24 +71,24 @@ impl Stages {
     }
 
     /// Groups a history, sorted by block and then by version, into the changes of each stage.
-    pub(super) fn news(&self, history: &[ChangedRun]) -> News {
-        let mut news = News::default();
+    pub(super) fn stage_changes(&self, history: &[ChangedRun]) -> StageChanges {
+        let mut stage_changes = StageChanges::default();
         for (index, entry) in history.iter().enumerate() {
             let next = history.get(index + 1).filter(|next| next.address == entry.address);
             let stage = self.of(entry.version);
             if next.is_none_or(|next| self.of(next.version) > stage) {
-                news.add(stage, *entry);
+                stage_changes.add(stage, *entry);
             }
         }
-        news
+        stage_changes
     }
 }
 
 /// One node's changes beyond the common point, by the stage in which they appear.
 #[derive(Default)]
-pub(super) struct News(BTreeMap<usize, Report>);
+pub(super) struct StageChanges(BTreeMap<usize, Report>);
 
-impl News {
+impl StageChanges {
     /// Appends a run to a stage.
     pub(super) fn add(&mut self, stage: usize, run: ChangedRun) {
         self.0.entry(stage).or_default().0.push(run);
@@ -102,8 +102,9 @@ impl News {
 
     /// The stages in which these blocks have changes.
     pub(super) fn stages(&self, blocks: &Range<u64>) -> BTreeSet<usize> {
-        let has_news = |report: &Report| report.next_from(blocks.start).is_some_and(|next| next < blocks.end);
-        self.0.iter().filter(|(_, report)| has_news(report)).map(|(stage, _)| *stage).collect()
+        let has_changes =
+            |report: &Report| report.next_from(blocks.start).is_some_and(|next| next < blocks.end);
+        self.0.iter().filter(|(_, report)| has_changes(report)).map(|(stage, _)| *stage).collect()
     }
 
     /// The first block at or after `block` that has changed in any stage.
@@ -140,14 +141,14 @@ impl Report {
     }
 
     /// The ranges of `chunk` to copy in a stage, given the source's changes (`self`) and the replica's (`there`).
-    /// Writes newer than `mirrored_after` are mirrored on the stream. `restated` has the chunk's blocks for which
+    /// Writes newer than `mirrored_after` are mirrored on the stream. `history_sent` has the chunk's blocks for which
     /// history was sent.
     pub(super) fn wanted(
         &self,
         chunk: &Range<u64>,
         there: &Self,
         mirrored_after: Version,
-        restated: &Restated,
+        history_sent: &HistorySent,
     ) -> Vec<Range<u64>> {
         let mut wanted: Vec<Range<u64>> = Vec::new();
         for block in chunk.clone() {
@@ -157,7 +158,7 @@ impl Report {
             let differs = match source {
                 None => target.is_some(),
                 // The replica's store may not have recorded the hole, or may have forgotten it since the report.
-                Some(source) if !source.is_mapped && restated.has(block) => {
+                Some(source) if !source.is_mapped && history_sent.has(block) => {
                     !mutant::is(Mutant::HoleNotRestated)
                         || (source.version <= mirrored_after && shows_other(source))
                 }
@@ -178,9 +179,9 @@ impl Report {
 
 /// The blocks of a chunk for which history was sent.
 #[derive(Default)]
-pub(super) struct Restated(Vec<Range<u64>>);
+pub(super) struct HistorySent(Vec<Range<u64>>);
 
-impl Restated {
+impl HistorySent {
     pub(super) fn add(&mut self, blocks: &[Range<u64>]) {
         self.0.extend_from_slice(blocks);
     }
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn each_snapshot_behind_the_common_point_is_a_stage() {
+    fn each_snapshot_after_the_common_point_is_a_stage() {
         let snapshots = [version(1, 5), version(1, 9), version(2, 14)];
         let stages = Stages::new(&snapshots, version(1, 8));
         let views: Vec<_> =
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_beside_the_history_has_all_compared() {
+    fn a_divergent_snapshot_forces_a_full_comparison() {
         let snapshots = [version(1, 5), version(1, 15), version(2, 14)];
         let stages = Stages::new(&snapshots, version(2, 13));
         assert_eq!((stages.common(), stages.head()), (Version::default(), 3));
@@ -228,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_news_in_the_first_stage_that_shows_it() {
+    fn an_entry_belongs_to_the_first_stage_that_shows_it() {
         let stages = Stages::new(&[version(2, 10), version(2, 20)], version(1, 8));
         let void = version(1, 9);
         let history = [
@@ -239,19 +240,25 @@ mod tests {
             run(1, version(2, 22), false),
             run(3, void, true),
         ];
-        let news = stages.news(&history);
+        let stage_changes = stages.stage_changes(&history);
         let versions = |stage| {
-            let runs = &news.of(stage).0;
+            let runs = &stage_changes.of(stage).0;
             runs.iter().map(|run| (run.address.0, run.version)).collect::<Vec<_>>()
         };
         assert_eq!(versions(0), [(1, version(2, 10)), (3, void)], "the next one comes before the snapshot");
         assert_eq!((versions(1), versions(2)), (vec![(1, version(2, 11))], vec![(1, version(2, 22))]));
-        assert_eq!((news.count(), news.next_from(2), news.next_from(4)), (4, Some(3), None));
-        assert_eq!((news.stages(&(2..9)), news.stages(&(0..2))), ([0].into(), [0, 1, 2].into()));
+        assert_eq!(
+            (stage_changes.count(), stage_changes.next_from(2), stage_changes.next_from(4)),
+            (4, Some(3), None)
+        );
+        assert_eq!(
+            (stage_changes.stages(&(2..9)), stage_changes.stages(&(0..2))),
+            ([0].into(), [0, 1, 2].into())
+        );
     }
 
     #[test]
-    fn a_stage_wants_what_is_news_or_wrong() {
+    fn a_stage_copies_changed_and_divergent_blocks() {
         let (void, same) = (version(1, 15), version(2, 12));
         let there = Report(vec![run(1, void, true), run(2, same, true), run(3, void, true)]);
         let here = Report(vec![
@@ -262,20 +269,20 @@ mod tests {
             run(5, version(2, 18), false),
             run(6, version(2, 18), false),
         ]);
-        let mut restated = Restated::default();
-        restated.add(std::slice::from_ref(&(5..6)));
+        let mut history_sent = HistorySent::default();
+        history_sent.add(std::slice::from_ref(&(5..6)));
         // Block 0 changed, 1 is divergent, 2 is equal, 3 has another version, 4 to 6 were mirrored, and 5 may not have
         // been recorded.
-        assert_eq!(here.wanted(&(0..8), &there, version(2, 16), &restated), [0..2, 3..4, 5..6]);
+        assert_eq!(here.wanted(&(0..8), &there, version(2, 16), &history_sent), [0..2, 3..4, 5..6]);
     }
 
     #[test]
-    fn a_hole_above_history_is_stated_again_whatever_was_said() {
+    fn a_hole_above_history_is_always_resent() {
         let hole = run(1, version(2, 12), false);
         let (here, there) = (Report(vec![hole]), Report(vec![hole]));
-        let mut restated = Restated::default();
-        assert!(here.wanted(&(0..4), &there, version(2, 16), &restated).is_empty());
-        restated.add(std::slice::from_ref(&(0..4)));
-        assert_eq!(here.wanted(&(0..4), &there, version(2, 16), &restated).first(), Some(&(1..2)));
+        let mut history_sent = HistorySent::default();
+        assert!(here.wanted(&(0..4), &there, version(2, 16), &history_sent).is_empty());
+        history_sent.add(std::slice::from_ref(&(0..4)));
+        assert_eq!(here.wanted(&(0..4), &there, version(2, 16), &history_sent).first(), Some(&(1..2)));
     }
 }

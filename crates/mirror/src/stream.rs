@@ -5,10 +5,10 @@
 use std::rc::Rc;
 
 use super::coverage::{Coverage, CoverageStep};
-use super::joiner::{Joiner, Joining};
 use super::message::{FromReplica, ReplicaFailure, StreamId, ToReplica};
 use super::mutant::{self, Mutant};
 use super::primary::{Mirror, MirrorEvent, ReplicaLink, Requirement, Shared};
+use super::resync_target::{ResyncRequests, ResyncTarget};
 use gemel_base::runtime::Instant;
 use gemel_base::units::{Version, VolumeId};
 use gemel_store_api::{BlockStore, SnapshotStore};
@@ -67,7 +67,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
     /// Returns `None` if there is no such replica, or if appends require it: it must be outside the in-sync set,
     /// because it is inconsistent until the resync is complete. Also returns `None` while appends are in flight that
     /// share blocks which the replica may lack. No more of those will be started.
-    pub fn join(&self) -> Option<Joiner<S>> {
+    pub fn join(&self) -> Option<ResyncTarget<S>> {
         let shared = &self.shared;
         if shared.requirement() != Requirement::Local || shared.chain.borrow().has_shared() {
             return None;
@@ -79,14 +79,14 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
             _ => None,
         };
         let (link, stream, durable, coverage) = behind?;
-        let snapshots = shared.snapshots_behind(durable).ok()?;
+        let snapshots = shared.snapshots_for_join(durable).ok()?;
         link.send(ToReplica::Join { volume: shared.volume, stream });
         // Before any write, which could overwrite blocks on the replica that these snapshots need.
         shared.send_snapshots(&*link, stream, snapshots);
         let steps = coverage.steps(durable);
-        let mirrored_after = shared.chain.borrow().let_go();
-        shared.carry(link, stream, durable, false);
-        Some(Joiner::begin(shared, stream, steps, mirrored_after))
+        let mirrored_after = shared.chain.borrow().retired();
+        shared.start_streaming(link, stream, durable, false);
+        Some(ResyncTarget::begin(shared, stream, steps, mirrored_after))
     }
 }
 
@@ -166,11 +166,11 @@ impl<S> Shared<S> {
         match answer {
             FromReplica::Ready { durable, coverage, .. } => self.resume(durable, coverage),
             FromReplica::Durable { version, .. } => self.durable_at_replica(version),
-            FromReplica::Failed { reason, .. } => Some(self.lose(reason)),
+            FromReplica::Failed { reason, .. } => Some(self.fail_stream(reason)),
             FromReplica::Whole { .. } => {
-                let was_asked = self.joining.borrow().as_ref().is_some_and(Joining::is_finishing);
+                let was_asked = self.joining.borrow().as_ref().is_some_and(ResyncRequests::is_finishing);
                 if !was_asked {
-                    return Some(self.lose(ReplicaFailure::Protocol));
+                    return Some(self.fail_stream(ReplicaFailure::Protocol));
                 }
                 self.chain.borrow_mut().fill_gap();
                 drop(self.joining.take());
@@ -188,7 +188,7 @@ impl<S> Shared<S> {
                 self.to_joining(|joining| joining.reported(from, changes))
             }
             FromReplica::Fetched { number, block, .. } => {
-                (!self.healing.fetched(number, block)).then(|| self.lose(ReplicaFailure::Protocol))
+                (!self.healing.fetched(number, block)).then(|| self.fail_stream(ReplicaFailure::Protocol))
             }
             // Handled by `Mirror::received`, or above.
             FromReplica::Damaged { .. } | FromReplica::DamagedAt { .. } | FromReplica::Fenced { .. } => None,
@@ -199,15 +199,15 @@ impl<S> Shared<S> {
         volume == self.volume && self.stream.borrow().id() == Some(stream)
     }
 
-    fn to_joining(&self, take: impl FnOnce(&mut Joining) -> bool) -> Option<MirrorEvent> {
+    fn to_joining(&self, take: impl FnOnce(&mut ResyncRequests) -> bool) -> Option<MirrorEvent> {
         let is_expected = self.joining.borrow_mut().as_mut().is_some_and(take);
         self.progress.notify();
-        (!is_expected).then(|| self.lose(ReplicaFailure::Protocol))
+        (!is_expected).then(|| self.fail_stream(ReplicaFailure::Protocol))
     }
 
     fn durable_at_replica(&self, version: Version) -> Option<MirrorEvent> {
-        if !self.chain.borrow_mut().replica_has(version) {
-            return Some(self.lose(ReplicaFailure::Protocol));
+        if !self.chain.borrow_mut().record_ack(version) {
+            return Some(self.fail_stream(ReplicaFailure::Protocol));
         }
         self.window.borrow_mut().answered(version);
         self.pump();
@@ -218,28 +218,28 @@ impl<S> Shared<S> {
     /// Handles the replica's report of its latest version and coverage.
     fn resume(&self, durable: Version, coverage: Coverage) -> Option<MirrorEvent> {
         let Stream::Beginning { link, id, .. } = self.stream.replace(Stream::None) else {
-            return Some(self.lose(ReplicaFailure::Protocol));
+            return Some(self.fail_stream(ReplicaFailure::Protocol));
         };
         if !self.chain.borrow().is_possible(durable, self.epoch.get()) {
-            return Some(self.lose(ReplicaFailure::Protocol));
+            return Some(self.fail_stream(ReplicaFailure::Protocol));
         }
-        if coverage != Coverage::Whole || !self.chain.borrow().goes_on_from(durable) {
+        if coverage != Coverage::Whole || !self.chain.borrow().can_resume_from(durable) {
             *self.stream.borrow_mut() = Stream::Behind { link, id, durable, coverage };
             return Some(MirrorEvent::Behind);
         }
-        self.carry(link, id, durable, true);
+        self.start_streaming(link, id, durable, true);
         Some(MirrorEvent::Streaming)
     }
 
     /// Starts sending the appends after `durable` on a stream.
-    fn carry(&self, link: Rc<dyn ReplicaLink>, id: StreamId, durable: Version, is_whole: bool) {
+    fn start_streaming(&self, link: Rc<dyn ReplicaLink>, id: StreamId, durable: Version, is_whole: bool) {
         self.chain.borrow_mut().begin(durable, is_whole);
         *self.stream.borrow_mut() = Stream::Streaming { link, id };
         self.pump();
         self.settle();
     }
 
-    pub(super) fn lose(&self, reason: ReplicaFailure) -> MirrorEvent {
+    pub(super) fn fail_stream(&self, reason: ReplicaFailure) -> MirrorEvent {
         self.end_stream();
         self.settle();
         MirrorEvent::ReplicaLost { reason }

@@ -2,7 +2,7 @@
 //!
 //! A message counts against the window until the replica acknowledges it, so the stream's queue and the replica's
 //! memory hold at most one window. One message always fits an empty window. Copies are also limited by a window for all
-//! volumes ([`super::Pace`]), because they share one link.
+//! volumes ([`super::ResyncThrottle`]), because they share one link.
 
 use std::collections::VecDeque;
 

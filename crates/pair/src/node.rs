@@ -17,7 +17,9 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::volume::{Redundancy, VolumeRecord, Watermark};
 use gemel_message::Message;
-use gemel_mirror::{Fence, FromReplica, Held, Pace, Records, ReplicaLink, ReplicaStream, Replicas};
+use gemel_mirror::{
+    Fence, FromReplica, ReplicaLink, ReplicaMetadata, ReplicaStream, Replicas, ResyncThrottle, StoredVersions,
+};
 use gemel_store_api::{ChangeLog, SnapshotStore};
 
 /// Services shared by the replicas of a node.
@@ -31,7 +33,7 @@ pub struct NodeServices<S: SnapshotStore + 'static> {
     /// The local store.
     pub store: Rc<S>,
     /// The replicas' records in the store.
-    pub records: Rc<dyn Records>,
+    pub records: Rc<dyn ReplicaMetadata>,
     /// Returns the newest version of a volume in the store.
     pub newest: Box<dyn Fn(VolumeId) -> Version>,
     /// Clock and tasks.
@@ -68,7 +70,7 @@ pub(super) struct Shared<S: SnapshotStore + 'static> {
     /// Until this time, volumes are stopped cleanly and none is started.
     stopping_until: Cell<Instant>,
     /// The rate limit shared by all resyncs.
-    pub(super) resync_pace: Rc<Pace>,
+    pub(super) resync_pace: Rc<ResyncThrottle>,
     /// The number of running resyncs.
     pub(super) resyncs: Rc<Cell<usize>>,
     /// The conditions when the replicas were last woken.
@@ -372,7 +374,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Fence for Promises<S> {
         })
     }
 
-    fn held(&self, volume: VolumeId) -> Held {
-        self.part(volume).map_or_else(|| Held::all_through(Version::default()), |part| part.held())
+    fn held(&self, volume: VolumeId) -> StoredVersions {
+        self.part(volume).map_or_else(|| StoredVersions::all_through(Version::default()), |part| part.held())
     }
 }

@@ -26,8 +26,8 @@ use gemel_cluster::role::{Role, Turn};
 use gemel_cluster::state::volume::{Transition, VolumeRecord, Watermark};
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::{
-    Coverage, FromReplica, Held, Mirror, MirrorEvent, ReplicaFailure, ReplicaLink, Requirement, Resync,
-    ResyncProgress,
+    Coverage, FromReplica, Mirror, MirrorEvent, ReplicaFailure, ReplicaLink, Requirement, Resync,
+    ResyncProgress, StoredVersions,
 };
 use gemel_store_api::{ChangeLog, SnapshotStore, StoreError};
 use gemel_volume::device::DeviceGeometry;
@@ -392,7 +392,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     /// Describes the acknowledged writes that this node's disks have lost, if any.
-    pub(super) fn lost_tail(&self, record: &VolumeRecord, held: Held) -> Option<Message> {
+    pub(super) fn lost_tail(&self, record: &VolumeRecord, held: StoredVersions) -> Option<Message> {
         let mark = Version::from(record.watermark);
         if held.latest >= mark {
             return None;
@@ -424,15 +424,15 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     /// What the store holds, assuming that none of this node's own writes are in flight.
-    pub(super) fn held(&self) -> Held {
+    pub(super) fn held(&self) -> StoredVersions {
         let newest = self.node.upgrade().map(|node| (node.services.newest)(self.id));
         // After a clean stop the data is complete, provided that nothing was written since.
         let certified = self.record.borrow().certified_through();
         let is_whole = certified.is_some_and(|through| self.recovered.sequence <= through);
         match newest.filter(|newest| *newest != self.recovered) {
-            Some(newest) => Held::all_through(newest),
-            None if is_whole => Held::all_through(self.recovered),
-            None => Held::recovered(self.recovered),
+            Some(newest) => StoredVersions::all_through(newest),
+            None if is_whole => StoredVersions::all_through(self.recovered),
+            None => StoredVersions::recovered(self.recovered),
         }
     }
 

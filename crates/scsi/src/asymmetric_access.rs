@@ -32,7 +32,7 @@ use std::task::{Poll, Waker};
 use futures::future::{LocalBoxFuture, select};
 
 use super::cdb::Cdb;
-use super::command::{Failure, SEND_AGAIN};
+use super::command::{Failure, RETRY_STATUS};
 use super::identity::{NexusId, TargetPort};
 use super::limits;
 use super::logical_unit::LogicalUnit;
@@ -95,9 +95,9 @@ pub struct ActivationFailed(pub String);
 
 /// The access authority of a single node.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct OnlyNode;
+pub struct SingleNode;
 
-impl AccessAuthority for OnlyNode {
+impl AccessAuthority for SingleNode {
     fn is_local(&self, _: u16) -> bool {
         true
     }
@@ -179,7 +179,7 @@ pub(super) struct AsymmetricAccess {
     /// When the states were last set.
     since: Cell<Instant>,
     /// Initiators whose PERSISTENT RESERVE OUT has been rejected since then.
-    turned_away: RefCell<BTreeSet<String>>,
+    rejected_initiators: RefCell<BTreeSet<String>>,
     /// SET TARGET PORT GROUPS commands in progress.
     explicit: Cell<usize>,
     /// Held commands, in the order in which they were held.
@@ -226,11 +226,11 @@ impl AsymmetricAccess {
     /// Stores the new states, and returns whether hosts must be notified.
     fn replace(&self, told: &[GroupAccess]) -> bool {
         let cause = if self.explicit.get() > 0 { CHANGED_EXPLICITLY } else { CHANGED_IMPLICITLY };
-        let mut is_news = false;
+        let mut has_changed_state = false;
         let groups = told.iter().map(|access| {
             let Group { mut settled, mut status, .. } = self.group(access.portal_group);
             if access.state != AccessState::Transitioning && settled != Some(access.state) {
-                is_news = true;
+                has_changed_state = true;
                 status = if settled.is_some() { cause } else { NEVER_CHANGED };
                 settled = Some(access.state);
             }
@@ -238,7 +238,7 @@ impl AsymmetricAccess {
         });
         let groups: Vec<_> = groups.collect();
         *self.groups.borrow_mut() = groups;
-        is_news
+        has_changed_state
     }
 
     /// Wakes the held commands so that they check the state again.
@@ -301,7 +301,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             self.attention_to_own(AdditionalSense::ASYMMETRIC_ACCESS_STATE_CHANGED);
         }
         self.asymmetric_access().since.set(self.services().runtime.now());
-        self.asymmetric_access().turned_away.take();
+        self.asymmetric_access().rejected_initiators.take();
         self.asymmetric_access().wake();
     }
 
@@ -325,7 +325,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub(super) fn check_access(&self, nexus: NexusId, kind: Kind) -> Result<(), Failure> {
         if self.is_forwarded(nexus) {
             // The forwarding node has already checked the state of its port.
-            return if self.serves() { Ok(()) } else { Err(Failure::Status(SEND_AGAIN)) };
+            return if self.serves() { Ok(()) } else { Err(Failure::Status(RETRY_STATUS)) };
         }
         let TargetPort { portal_group, .. } = self.target_port(nexus);
         let state = self.asymmetric_access().group(portal_group).access.state;
@@ -337,9 +337,9 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             return Ok(());
         }
         if kind == Kind::PersistentReserveOut {
-            let mut turned_away = self.asymmetric_access().turned_away.borrow_mut();
-            if turned_away.len() < limits::REGISTRATIONS {
-                turned_away.extend(self.with_nexus(nexus, |nexus| nexus.initiator.name.clone()));
+            let mut rejected_initiators = self.asymmetric_access().rejected_initiators.borrow_mut();
+            if rejected_initiators.len() < limits::REGISTRATIONS {
+                rejected_initiators.extend(self.with_nexus(nexus, |nexus| nexus.initiator.name.clone()));
             }
         }
         Err(reported.refusal().into())
@@ -359,7 +359,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let reservations = self.reservations().persistent();
         let registered =
             reservations.registrations().map(|(registrant, _)| registrant.initiator.name.clone());
-        registered.chain(access.turned_away.borrow().iter().cloned()).collect()
+        registered.chain(access.rejected_initiators.borrow().iter().cloned()).collect()
     }
 
     /// The sense data that a command which needs the device would get from its port's state; `None` if the port is

@@ -47,7 +47,7 @@ pub enum Status {
 /// The status of a command that was in flight when the serving node changed, and that can no longer take effect. Every
 /// initiator retries after BUSY, on the same path. After NOT READY, 04/0A, an initiator without multipath (qemu's own,
 /// or a pass-through) returns an error to its user. SPC-4 section 5.15.2 allows either.
-pub(super) const SEND_AGAIN: Status = Status::Busy;
+pub(super) const RETRY_STATUS: Status = Status::Busy;
 
 /// The response to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl Response {
             Err(Failure::Check(sense)) => Self::check(&sense, descriptor_format),
             Err(Failure::Status(status)) => Self::of(status),
             Err(Failure::Aborted) => return None,
-            Err(Failure::NotServing) => Self::of(SEND_AGAIN),
+            Err(Failure::NotServing) => Self::of(RETRY_STATUS),
         };
         Some(Self { data_out_length, ..response })
     }

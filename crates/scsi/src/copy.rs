@@ -35,9 +35,9 @@ pub trait CopyResolver<D> {
 
 /// A resolver for copies inside a single logical unit only.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct NoOthers;
+pub struct NoOtherUnits;
 
-impl<D> CopyResolver<D> for NoOthers {
+impl<D> CopyResolver<D> for NoOtherUnits {
     fn resolve(&self, _: &InitiatorPort, _: &[u8; 16]) -> Option<Rc<LogicalUnit<D>>> {
         None
     }
@@ -98,7 +98,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 result.segment_done(0);
                 return failed.map(|_| ()).map_err(as_copy_failure);
             }
-            let mut together = Copying::new(context, self, initiator);
+            let mut together = ConcurrentCopies::new(context, self, initiator);
             for unit in copies.iter().flat_map(|copy| [&copy.source, &copy.destination]) {
                 let entered = together.enter(unit).await;
                 entered.map_err(|refused| as_refusal(refused, result.is_blank()))?;
@@ -153,7 +153,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         if access == Access::Write {
             self.check_writable()?;
         }
-        if !self.initiator_may(initiator, access) {
+        if !self.initiator_has_access(initiator, access) {
             let code = AdditionalSense::COPY_TARGET_NOT_REACHABLE;
             return Err(Sense::new(SenseKey::CopyAborted, code).into());
         }
@@ -196,23 +196,23 @@ pub(super) type Piece<'a, D> = [(&'a LogicalUnit<D>, Extent); 2];
 
 /// The concurrent copies of one command. They have a task on each unit that they access, so a change on that unit stops
 /// them and waits for them.
-pub(super) struct Copying<'a, D> {
+pub(super) struct ConcurrentCopies<'a, D> {
     context: &'a Context<'a>,
     /// The unit that received the command.
     unit: &'a LogicalUnit<D>,
     initiator: &'a InitiatorPort,
     tasks: Vec<([u8; 16], Task)>,
     /// Held while copying data that cannot be shared, which costs memory and takes disk time from hosts.
-    data_turn: Mutex<()>,
+    data_lock: Mutex<()>,
 }
 
-impl<'a, D: BlockDevice + 'static> Copying<'a, D> {
+impl<'a, D: BlockDevice + 'static> ConcurrentCopies<'a, D> {
     pub(super) fn new(
         context: &'a Context<'a>,
         unit: &'a LogicalUnit<D>,
         initiator: &'a InitiatorPort,
     ) -> Self {
-        Self { context, unit, initiator, tasks: Vec::new(), data_turn: Mutex::new(()) }
+        Self { context, unit, initiator, tasks: Vec::new(), data_lock: Mutex::new(()) }
     }
 
     /// Enters a unit's task set, if the initiator may still access the unit.
@@ -252,7 +252,7 @@ impl<'a, D: BlockDevice + 'static> Copying<'a, D> {
             .then(in_turn)
             .take_while(|_| ready(!has_failed.get()))
             .map(|piece| self.copy(piece).inspect(note))
-            .buffered(PIECES_AT_A_TIME)
+            .buffered(MAX_CONCURRENT_PIECES)
             .collect()
             .await
     }
@@ -279,7 +279,7 @@ impl<'a, D: BlockDevice + 'static> Copying<'a, D> {
                     break;
                 }
                 let chunk = self.unit.services().chunks.take();
-                turn = Some((self.data_turn.lock().await, context.unless_aborted(chunk).await?));
+                turn = Some((self.data_lock.lock().await, context.unless_aborted(chunk).await?));
                 continue; // the state may have changed during the wait
             }
             let step = u64::from(limits::CHUNK_BYTES).min(bytes - done);
@@ -336,7 +336,7 @@ fn unreachable_target() -> Failure {
 }
 
 /// Maximum number of pieces in flight, so that their waits for the disks and the other node overlap.
-const PIECES_AT_A_TIME: usize = 16;
+const MAX_CONCURRENT_PIECES: usize = 16;
 
 /// The nexus of copy tasks, which belongs to no initiator.
 pub(super) const COPY_MANAGER: NexusId = NexusId(u64::MAX);
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn many_copies_at_a_time_find_a_place() {
+    fn many_concurrent_copies_are_admitted() {
         let bench = Bench::new();
         bench.device.state().held.set(true);
         let list = pieces(&bench, 8);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::cdb::Cdb;
 use super::command::{Failure, Outcome, Reply, joined, total_length};
-use super::copy::{Copying, as_copy_failure, sense_of};
+use super::copy::{ConcurrentCopies, as_copy_failure, sense_of};
 use super::copy_results::Results;
 use super::execution::Context;
 use super::identity::{InitiatorPort, NexusId};
@@ -149,7 +149,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let source_bytes = u64::from(source.block_bytes());
         let offset = request.offset.checked_mul(block_bytes).ok_or(Sense::invalid_parameter(8))?;
         let steps = steps(&extents, source_bytes, offset, &request.extents, block_bytes)?;
-        let mut copying = Copying::new(context, self, initiator);
+        let mut copying = ConcurrentCopies::new(context, self, initiator);
         for unit in [&*source, self] {
             copying.enter(unit).await?;
         }
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_token_stands_for_is_written_where_it_is_given_back() {
+    fn write_using_token_copies_the_blocks_of_the_token() {
         let bench = Bench::new();
         for block in 0..8 {
             bench.send_data(&[0x0a, 0, 0, block, 1, 0], &[block + 1; 512]);
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_void_once_its_blocks_have_changed() {
+    fn a_token_is_invalid_once_its_blocks_have_changed() {
         let bench = Bench::new();
         let token = token(&bench, &[(0, 8)]);
         bench.send_data(&[0x0a, 0, 0, 8, 1, 0], &[1; 512]);
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_writes_over_its_own_blocks_is_void_then() {
+    fn a_token_that_overwrites_its_own_blocks_becomes_invalid() {
         let bench = Bench::new();
         let token = token(&bench, &[(0, 8)]);
         assert_eq!(sense_of(&write(&bench, &token, 0, &[(4, 8)])), (5, 0x2306));

@@ -12,9 +12,9 @@ use bytes::Bytes;
 
 use super::asymmetric_access::{AccessAuthority, ActivationFailed};
 use super::cdb::Cdb;
-use super::chunk_turns::ChunkTurns;
+use super::chunk_semaphore::ChunkSemaphore;
 use super::command::Command;
-use super::copy::NoOthers;
+use super::copy::NoOtherUnits;
 use super::identity::{Identity, InitiatorPort, Nexus, NexusId, TargetPort};
 use super::logical_unit::{LogicalUnit, Services};
 use super::reservation::{PersistedReservations, Volatile};
@@ -66,9 +66,9 @@ pub fn parse_parameter_list(bytes: &[u8]) {
     world.execute(&cdb, list);
 }
 
-struct Plenty;
+struct EmptyPool;
 
-impl PoolSpace for Plenty {
+impl PoolSpace for EmptyPool {
     fn space(&self) -> Space {
         let pool = Room { capacity_bytes: 1 << 40, free_bytes: 1 << 40 };
         Space { rooms: Rooms { pool, ..Rooms::default() }, volume_used_bytes: 0, threshold_percent: 0 }
@@ -76,7 +76,7 @@ impl PoolSpace for Plenty {
 }
 
 struct World {
-    unit: Rc<LogicalUnit<Blank>>,
+    unit: Rc<LogicalUnit<NullDevice>>,
     runtime: Rc<Background>,
     nexus: NexusId,
 }
@@ -98,12 +98,12 @@ impl World {
         let services = Services {
             runtime: runtime.clone(),
             reservations: Rc::new(Volatile),
-            copies: Rc::new(NoOthers),
-            space: Rc::new(Plenty),
-            access: Rc::new(Settled),
-            chunks: ChunkTurns::default(),
+            copies: Rc::new(NoOtherUnits),
+            space: Rc::new(EmptyPool),
+            access: Rc::new(AlwaysServing),
+            chunks: ChunkSemaphore::default(),
         };
-        let unit = LogicalUnit::new(identity, Blank, services, &PersistedReservations::default())
+        let unit = LogicalUnit::new(identity, NullDevice, services, &PersistedReservations::default())
             .expect("the default is valid");
         let initiator = InitiatorPort { name: "iqn.2026-11.io.gemel:fuzz".into(), isid: [0; 6] };
         let nexus = unit.attach(Nexus { initiator, target_port: port });
@@ -165,9 +165,9 @@ impl Runtime for Background {
 }
 
 /// An access authority that reports every move as successful.
-struct Settled;
+struct AlwaysServing;
 
-impl AccessAuthority for Settled {
+impl AccessAuthority for AlwaysServing {
     fn is_local(&self, _: u16) -> bool {
         true
     }
@@ -190,9 +190,9 @@ impl AccessAuthority for Settled {
 }
 
 /// A small device that discards writes and reads as zeros.
-struct Blank;
+struct NullDevice;
 
-impl BlockDevice for Blank {
+impl BlockDevice for NullDevice {
     fn geometry(&self) -> DeviceGeometry {
         DeviceGeometry { logical_block_bytes: 512, block_count: 65536 }
     }

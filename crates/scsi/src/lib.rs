@@ -12,7 +12,7 @@
 pub mod asymmetric_access;
 pub mod attention;
 pub mod cdb;
-pub mod chunk_turns;
+pub mod chunk_semaphore;
 pub mod command;
 pub mod copy;
 pub mod forward;

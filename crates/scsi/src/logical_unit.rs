@@ -16,8 +16,8 @@ use std::rc::{Rc, Weak};
 use futures::future::select;
 
 use super::asymmetric_access::{AccessAuthority, AccessState, AsymmetricAccess, GroupAccess};
-use super::chunk_turns::ChunkTurns;
-use super::command::{Command, Failure, Reply, Response, SEND_AGAIN, Status, total_length};
+use super::chunk_semaphore::ChunkSemaphore;
+use super::command::{Command, Failure, RETRY_STATUS, Reply, Response, Status, total_length};
 use super::copy::{COPY_MANAGER, CopyResolver};
 use super::copy_results::{CopyResult, Results};
 use super::copy_tokens::Tokens;
@@ -76,7 +76,7 @@ pub struct Services<D> {
     /// Decides whether this node may serve the unit, and moves it.
     pub access: Rc<dyn AccessAuthority>,
     /// The chunk semaphore, shared by all units of the node.
-    pub chunks: ChunkTurns,
+    pub chunks: ChunkSemaphore,
 }
 
 impl<D: BlockDevice + 'static> LogicalUnit<D> {
@@ -146,7 +146,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 Box::pin(self.hold(&task, &command.cdb)).await; // boxed: rare
             }
             task.start().await;
-            let Some(path) = self.way_of(&task, &command) else {
+            let Some(path) = self.forward_path_for(&task, &command) else {
                 // After waiting for the rate limit, check again: another node may be serving by now.
                 if is_counted || !self.rate_limiter.is_on() || Box::pin(self.count(&task, &command)).await {
                     break;
@@ -272,7 +272,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             state @ (AccessState::Standby | AccessState::Unavailable) if !self.is_forwarded(nexus) => {
                 state.refusal().into()
             }
-            _ => Failure::Status(SEND_AGAIN),
+            _ => Failure::Status(RETRY_STATUS),
         }
     }
 

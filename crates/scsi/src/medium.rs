@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn others_get_their_turn_while_a_long_range_is_verified() {
+    fn verifying_a_long_range_yields() {
         let bench = Bench::with_geometry(512, 1 << 20);
         let mut by_one_block = verify(1 << 20);
         by_one_block[1] = 6;

@@ -114,7 +114,7 @@ mod tests {
             Mutant::ReservationsForgotten,
             serving::tests::registrations_survive_without_aptpl_and_bind_at_the_next_node,
         ),
-        (Mutant::LossNotTold, serving::tests::what_vanished_meanwhile_is_told_to_those_who_had_it),
+        (Mutant::LossNotTold, serving::tests::lost_registrations_are_reported_to_their_initiators),
         (
             Mutant::OrderedAsSimple,
             logical_unit::tests::ordered_tasks_wait_for_older_ones_and_hold_younger_ones,

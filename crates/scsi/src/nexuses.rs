@@ -41,21 +41,21 @@ pub type AttentionWatch = Rc<dyn Fn(Vec<AdditionalSense>)>;
 impl AttachedNexus {
     fn establish(&mut self, code: AdditionalSense) {
         self.attentions.establish(code);
-        self.tell();
+        self.notify();
     }
 
     fn clear(&mut self, code: AdditionalSense) {
         self.attentions.clear(code);
-        self.tell();
+        self.notify();
     }
 
     fn take(&mut self) -> Option<Sense> {
         let taken = self.attentions.take()?;
-        self.tell();
+        self.notify();
         Some(taken)
     }
 
-    fn tell(&self) {
+    fn notify(&self) {
         if let Some(watch) = &self.watch {
             watch(self.attentions.pending());
         }
@@ -139,7 +139,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// Whether the reservations allow `initiator` this kind of `access` through any of its ports.
-    pub(super) fn initiator_may(&self, initiator: &InitiatorPort, access: Access) -> bool {
+    pub(super) fn initiator_has_access(&self, initiator: &InitiatorPort, access: Access) -> bool {
         let same = |other: &InitiatorPort| other.name == initiator.name;
         if let Some(holder) = self.reservations().reserved_by()
             && !self.with_nexus(holder, |nexus| same(&nexus.initiator)).unwrap_or(false)

@@ -152,7 +152,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         while at < end && mapped_left > 0 {
             looks += 1;
             // Lookups in an in-memory map never yield, and a hole may span the whole volume.
-            if looks.is_multiple_of(LBA_STATUS_LOOKS_IN_A_TURN) {
+            if looks.is_multiple_of(LBA_STATUS_WINDOWS_PER_YIELD) {
                 yield_now().await;
             }
             // Ask for one extra run, so that the last one that fits is complete.
@@ -190,7 +190,7 @@ const LBA_STATUS_WINDOW_BYTES: u32 = 256 << 20;
 /// A response ends after this many windows of mapped blocks.
 const LBA_STATUS_WINDOWS: u64 = 8;
 /// Number of windows scanned between yields.
-const LBA_STATUS_LOOKS_IN_A_TURN: u32 = 64;
+const LBA_STATUS_WINDOWS_PER_YIELD: u32 = 64;
 
 /// Adds `extent`, merging it into the previous one if they are contiguous. A list of adjacent single blocks then
 /// becomes one change to the volume.
@@ -203,7 +203,7 @@ fn append_extent(extents: &mut Vec<Extent>, extent: Extent) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Extent, LBA_STATUS_LOOKS_IN_A_TURN, LBA_STATUS_WINDOW_BYTES, append_extent};
+    use super::{Extent, LBA_STATUS_WINDOW_BYTES, LBA_STATUS_WINDOWS_PER_YIELD, append_extent};
     use crate::command::Status;
     use crate::testing::{Bench, good, poll, run, sense_of};
 
@@ -243,8 +243,8 @@ mod tests {
     }
 
     #[test]
-    fn others_get_their_turn_while_a_long_hole_is_looked_at() {
-        let blocks = 2 * LBA_STATUS_LOOKS_IN_A_TURN * (LBA_STATUS_WINDOW_BYTES / 4096);
+    fn scanning_a_long_hole_yields() {
+        let blocks = 2 * LBA_STATUS_WINDOWS_PER_YIELD * (LBA_STATUS_WINDOW_BYTES / 4096);
         let bench = Bench::with_geometry(4096, blocks.into());
         let cdb = [0x9e, 0x12, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 24, 0, 0];
         let mut looking = bench.begin(bench.nexus, 1, &cdb, &[]);

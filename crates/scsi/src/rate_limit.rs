@@ -99,7 +99,7 @@ impl RateLimiter {
             queue.push_back(Waiting { bytes, go });
         }
         if !self.shared.is_timing.replace(true) {
-            runtime.spawn(Box::pin(self.shared.clone().let_go(runtime.clone())));
+            runtime.spawn(Box::pin(self.shared.clone().release_waiters(runtime.clone())));
         }
         // An error would mean that the timer task is gone.
         let _ = gone.await;
@@ -108,7 +108,7 @@ impl RateLimiter {
 
 impl Shared {
     /// Releases waiting commands as the limits allow, until none is left.
-    async fn let_go(self: Rc<Self>, runtime: RuntimeHandle) {
+    async fn release_waiters(self: Rc<Self>, runtime: RuntimeHandle) {
         loop {
             let changed = self.changed.wait();
             let now = runtime.now();
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_up_costs_nothing_and_lifting_the_limit_lets_all_go() {
+    fn a_cancelled_command_costs_nothing_and_lifting_the_limit_releases_all() {
         let executor = Executor::new(1);
         let limiter = limiter(10, 0);
         let first = asked(&executor, &limiter, 1, 10, 0);

@@ -48,7 +48,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     pub fn attach_device(&self, device: D, saved: &PersistedReservations) -> Result<(), RestoreError> {
         assert!(!self.has_device(), "a logical unit has one device at a time");
         assert!(self.forwarding().is_none(), "a forwarding unit must not get a device");
-        self.succeed_reservations(PersistentState::try_from(saved)?);
+        self.adopt_reservations(PersistentState::try_from(saved)?);
         self.set_geometry(device.geometry());
         *self.device_slot().borrow_mut() = Some(Rc::new(device));
         self.asymmetric_access().wake();
@@ -91,7 +91,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     /// If the reservations are unusable. The previous state is kept.
     pub fn learn_reservations(&self, saved: &PersistedReservations) -> Result<(), RestoreError> {
         if !self.has_device() && self.forwarding().is_none() {
-            self.succeed_reservations(PersistentState::try_from(saved)?);
+            self.adopt_reservations(PersistentState::try_from(saved)?);
         }
         Ok(())
     }
@@ -125,7 +125,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// Puts reservations in force that another node may have changed.
-    fn succeed_reservations(&self, after: PersistentState) {
+    fn adopt_reservations(&self, after: PersistentState) {
         if mutant::is(Mutant::ReservationsForgotten) {
             return;
         }

@@ -67,7 +67,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let watch = self.space_watch();
         let number = watch.commands.get();
         watch.commands.set(number.wrapping_add(1));
-        if !number.is_multiple_of(LOOK_EVERY) || !self.mode_pages().borrow().warns_of_thresholds() {
+        if !number.is_multiple_of(SPACE_CHECK_INTERVAL) || !self.mode_pages().borrow().warns_of_thresholds() {
             return;
         }
         let space = self.services().space.space();
@@ -118,7 +118,7 @@ const DEDICATED: u8 = 1;
 const SHARED: u8 = 2;
 const THRESHOLD_SET_BYTES: u32 = 1 << 20;
 /// Number of commands between checks of the free space.
-const LOOK_EVERY: u32 = 64;
+const SPACE_CHECK_INTERVAL: u32 = 64;
 
 #[cfg(test)]
 mod tests {
@@ -135,7 +135,7 @@ mod tests {
 
     /// Sends commands until the unit has checked its space again, and counts the warnings that `nexus` gets.
     fn warnings(bench: &Bench, nexus: crate::identity::NexusId) -> usize {
-        let sent = (0..=LOOK_EVERY).map(|_| bench.send_from(nexus, &[0; 6], &[]));
+        let sent = (0..=SPACE_CHECK_INTERVAL).map(|_| bench.send_from(nexus, &[0; 6], &[]));
         let warned = sent.filter(|response| response.status as u8 != 0);
         warned.map(|response| assert_eq!(sense_of(&response), (6, 0x3807))).count()
     }

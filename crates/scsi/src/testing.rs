@@ -12,9 +12,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::asymmetric_access::{AccessAuthority, AccessState, ActivationFailed, GroupAccess};
-use super::chunk_turns::ChunkTurns;
+use super::chunk_semaphore::ChunkSemaphore;
 use super::command::{Command, Response};
-use super::copy::{CopyResolver, NoOthers};
+use super::copy::{CopyResolver, NoOtherUnits};
 use super::identity::{Identity, InitiatorPort, Nexus, NexusId, TargetPort};
 use super::logical_unit::{LogicalUnit, Services};
 use super::reservation::{PersistedReservations, ReservationStore, Volatile};
@@ -287,18 +287,24 @@ impl Bench {
             identity(),
             device,
             Rc::new(Volatile),
-            Rc::new(NoOthers),
+            Rc::new(NoOtherUnits),
             &PersistedReservations::default(),
         )
     }
 
     pub(super) fn with_identity(identity: Identity, logical_block_bytes: u32, block_count: u64) -> Self {
         let device = MemoryDevice::new(logical_block_bytes, block_count);
-        Self::build(identity, device, Rc::new(Volatile), Rc::new(NoOthers), &PersistedReservations::default())
+        Self::build(
+            identity,
+            device,
+            Rc::new(Volatile),
+            Rc::new(NoOtherUnits),
+            &PersistedReservations::default(),
+        )
     }
 
     pub(super) fn with_reservations(store: Rc<dyn ReservationStore>, saved: &PersistedReservations) -> Self {
-        Self::build(identity(), MemoryDevice::new(512, 16384), store, Rc::new(NoOthers), saved)
+        Self::build(identity(), MemoryDevice::new(512, 16384), store, Rc::new(NoOtherUnits), saved)
     }
 
     pub(super) fn with_copies(logical_block_bytes: u32, copies: Rc<dyn CopyResolver<MemoryDevice>>) -> Self {
@@ -317,7 +323,7 @@ impl Bench {
         let target_ports = [1, 2].map(|tag| TargetPort { relative_id: tag, portal_group: tag }).to_vec();
         let identity = Identity { target_ports, ..identity() };
         let device = MemoryDevice::new(512, 16384);
-        let bench = Self::build_in(cluster, identity, device, store, Rc::new(NoOthers), saved);
+        let bench = Self::build_in(cluster, identity, device, store, Rc::new(NoOtherUnits), saved);
         bench.set_states(AccessState::ActiveOptimized, AccessState::Standby);
         bench.clear_attentions(bench.nexus);
         bench
@@ -357,7 +363,7 @@ impl Bench {
             copies,
             space: space.clone(),
             access: cluster.clone(),
-            chunks: ChunkTurns::default(),
+            chunks: ChunkSemaphore::default(),
         };
         let unit = LogicalUnit::new(identity, device.clone(), services, saved).unwrap();
         let bench = Self { nexus: unit.attach(nexus(1)), unit, device, runtime, space, cluster };

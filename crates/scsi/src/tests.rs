@@ -172,7 +172,7 @@ fn capacity_says_thin_and_aligned() {
 }
 
 #[test]
-fn mode_parameters_act_and_are_told_to_the_others() {
+fn mode_parameters_take_effect_and_notify_the_other_nexuses() {
     let bench = Bench::new();
     let other = bench.attach(2);
     let sense = good(&bench.send(&[0x1a, 0x08, 0x0a, 0, 255, 0]));

@@ -21,7 +21,7 @@ use gemel_cluster::state::volume::{Transition, VolumeRecord};
 use gemel_message::{Message, message};
 use gemel_pair::{Hosts, ServedStore};
 use gemel_scsi::asymmetric_access::{AccessState, GroupAccess};
-use gemel_scsi::forward::front::Front;
+use gemel_scsi::forward::forwarder::Forwarder;
 use gemel_scsi::forward::service::Service;
 use gemel_scsi::reservation::PersistedReservations;
 use gemel_volume::Volume;
@@ -30,7 +30,7 @@ use gemel_volume::Volume;
 pub(super) struct Faces<P: Pool> {
     pub(super) own: NodeName,
     pub(super) known: RefCell<BTreeMap<VolumeId, Face<P>>>,
-    pub(super) front: Front,
+    pub(super) front: Forwarder,
     pub(super) service: Service<Volume<ServedStore<P>>>,
     runtime: RuntimeHandle,
     /// Whether this node has been without a lease for so long that the other node may have taken over.
@@ -66,7 +66,7 @@ impl<P: Pool> Faces<P> {
                 }
             };
             let service = Service::new(runtime.clone(), front_changed);
-            let front = Front::new(forwarding_changed);
+            let front = Forwarder::new(forwarding_changed);
             Self { own, known: RefCell::default(), front, service, runtime, is_isolated: Cell::new(false) }
         })
     }

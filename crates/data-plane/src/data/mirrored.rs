@@ -44,7 +44,7 @@ use gemel_peer::quorum::{LeaseView, QuorumHandle, clock_ms};
 use gemel_peer::settings::PeerSettings;
 use gemel_peer::tls::Keys;
 use gemel_scsi::asymmetric_access::{AccessAuthority, ActivationFailed};
-use gemel_scsi::forward::front::FrontUnit;
+use gemel_scsi::forward::forwarder::ForwardingUnit;
 use gemel_service::listen::listen;
 use gemel_volume::device::DeviceGeometry;
 
@@ -428,7 +428,7 @@ impl<P: Pool> Mirrored<P> {
             self.pool.set_label(record.id, label).await.map_err(|error| error.to_string())?;
         }
         let unit = self.volumes.present(spec, saver_epoch.clone(), Rc::new(authority));
-        let forwarding: Rc<dyn FrontUnit> = unit.clone();
+        let forwarding: Rc<dyn ForwardingUnit> = unit.clone();
         self.faces.front.add(record.id, Rc::downgrade(&forwarding));
         let face = Face {
             unit,

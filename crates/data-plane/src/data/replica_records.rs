@@ -9,13 +9,13 @@ use super::pool::Pool;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::name::NodeName;
 use gemel_message::message;
-use gemel_mirror::{Coverage, Records};
+use gemel_mirror::{Coverage, ReplicaMetadata};
 use gemel_node::event_log::EventReporter;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_peer::quorum::{QuorumHandle, clock_ms, unix_ms};
 use gemel_volume::snapshot::SnapshotRecord;
 
-/// Implements [`Records`] on the pool.
+/// Implements [`ReplicaMetadata`] on the pool.
 pub(super) struct Kept<P: Pool> {
     pub(super) own: NodeName,
     pub(super) pool: Rc<P>,
@@ -31,7 +31,7 @@ pub(super) fn recorded_coverage(pool: &impl Pool, volume: VolumeId) -> Coverage 
     coverage.unwrap_or_else(|| Coverage::through(Version::default()))
 }
 
-impl<P: Pool> Records for Kept<P> {
+impl<P: Pool> ReplicaMetadata for Kept<P> {
     fn coverage(&self, volume: VolumeId) -> Coverage {
         recorded_coverage(&*self.pool, volume)
     }

@@ -17,8 +17,8 @@ use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::{EngineError, VolumeReport, VolumeSpec};
 use gemel_node::event_log::EventReporter;
 use gemel_pair::ServedStore;
-use gemel_scsi::asymmetric_access::{AccessAuthority, OnlyNode};
-use gemel_scsi::chunk_turns::ChunkTurns;
+use gemel_scsi::asymmetric_access::{AccessAuthority, SingleNode};
+use gemel_scsi::chunk_semaphore::ChunkSemaphore;
 use gemel_scsi::copy::CopyResolver;
 use gemel_scsi::identity::{Identity, InitiatorPort, TargetPort};
 use gemel_scsi::logical_unit::{LogicalUnit, Services};
@@ -55,7 +55,7 @@ pub struct Volumes<P: Pool> {
     control: ControlHandle,
     /// The pool usage at which hosts are warned.
     soft_threshold_percent: u64,
-    chunks: ChunkTurns,
+    chunks: ChunkSemaphore,
 }
 
 impl<P: Pool> Volumes<P> {
@@ -70,7 +70,7 @@ impl<P: Pool> Volumes<P> {
         soft_threshold_percent: u64,
     ) -> Rc<Self> {
         let served = RefCell::default();
-        let chunks = ChunkTurns::default();
+        let chunks = ChunkSemaphore::default();
         Rc::new(Self { served, pool, runtime, buffers, access, control, soft_threshold_percent, chunks })
     }
 
@@ -152,7 +152,7 @@ impl<P: Pool> Volumes<P> {
             pool: self.buffers.clone(),
         };
         let volume = Volume::open(parameters, services);
-        let services = self.services(&spec, Rc::new(Cell::new(epoch)), Rc::new(OnlyNode));
+        let services = self.services(&spec, Rc::new(Cell::new(epoch)), Rc::new(SingleNode));
         let unit = LogicalUnit::new(identity(&spec, &*self.pool), volume, services, &restored)
             .map_err(|error| unreadable(&spec, &error))?;
         if let Some(volume) = unit.device() {

@@ -2,11 +2,11 @@
 
 use super::Channel;
 use super::event::{CloseReason, Command, Event, ProtocolFault};
-use super::full_feature::{FullFeature, Meaning, NewCommand, Request};
+use super::full_feature::{FullFeature, NewCommand, PduClass, Request};
 use super::receive::Destination;
 use super::task::{Sequence, Task, TaskFailure, TaskStage, Transfer};
-use super::window::Place;
-use crate::budget::{Charge, Claim};
+use super::window::WindowPosition;
+use crate::budget::{Charge, ChargeKind};
 use crate::pdu::{
     BasicHeader, InitiatorTaskTag, PduError, RejectReason, ScsiCommand as CommandPdu, TargetTransferTag,
     TaskAttribute,
@@ -22,12 +22,12 @@ impl FullFeature {
         header: BasicHeader,
         command: CommandPdu,
         data_length: u32,
-    ) -> (Destination, Meaning) {
-        if !command.is_immediate && self.place(command.command_sn) == Place::Outside {
-            return (Destination::Discard, Meaning::Ignored);
+    ) -> (Destination, PduClass) {
+        if !command.is_immediate && self.place(command.command_sn) == WindowPosition::Outside {
+            return (Destination::Discard, PduClass::Ignored);
         }
         if let Some(reason) = self.refusal_of(&command) {
-            return (Destination::Discard, Meaning::Refused(header, reason));
+            return (Destination::Discard, PduClass::Refused(header, reason));
         }
         let command_sn = command.command_sn;
         let has_unsolicited = command.writes && !command.is_final;
@@ -40,19 +40,20 @@ impl FullFeature {
         }
         let mut destination = Destination::Discard;
         if task.failure.is_none() && task.transfer.wanted > 0 {
-            let claim = if data_length > 0 || has_unsolicited { Claim::Unasked } else { Claim::New };
+            let claim =
+                if data_length > 0 || has_unsolicited { ChargeKind::Unsolicited } else { ChargeKind::New };
             match self.take_memory(task.transfer.wanted, claim) {
                 Some((buffer, charge)) => {
                     task.charge = Some(charge);
                     destination = Destination::Transfer { buffer, offset: 0 };
                 }
-                None if claim == Claim::Unasked => task.failure = Some(TaskFailure::TaskSetFull),
+                None if claim == ChargeKind::Unsolicited => task.failure = Some(TaskFailure::TaskSetFull),
                 // The command can wait, because no data arrives until it is solicited.
                 None => {}
             }
         }
         let new = NewCommand { header, command_sn, task, data_length, has_unsolicited };
-        (destination, Meaning::Command(Box::new(new)))
+        (destination, PduClass::Command(Box::new(new)))
     }
 
     /// Handles a command once its immediate data has been received.
@@ -89,13 +90,13 @@ impl FullFeature {
             return self.start(channel, slot);
         }
         match self.place(command_sn) {
-            Place::Next => {
+            WindowPosition::Next => {
                 self.window.advance();
                 self.start(channel, slot);
                 self.dispatch_early(channel);
             }
-            Place::Early => self.early.push((command_sn, Request::Command(slot))),
-            Place::Outside => self.drop_task(slot),
+            WindowPosition::Early => self.early.push((command_sn, Request::Command(slot))),
+            WindowPosition::Outside => self.drop_task(slot),
         }
     }
 
@@ -114,8 +115,8 @@ impl FullFeature {
     pub(super) fn progress(&mut self, channel: &mut Channel, slot: u32) {
         let Some(task) = self.tasks.get_mut(slot) else { return };
         let claim = match task.stage {
-            TaskStage::Collecting => Claim::New,
-            TaskStage::AwaitingMemory => Claim::Waiting,
+            TaskStage::Collecting => ChargeKind::New,
+            TaskStage::AwaitingMemory => ChargeKind::Waiting,
             _ => return,
         };
         if let Some(failure) = task.failure {
@@ -126,7 +127,7 @@ impl FullFeature {
             return;
         }
         if task.transfer.is_complete() {
-            return self.hand_up_or_wait(channel, slot, claim);
+            return self.deliver_or_wait(channel, slot, claim);
         }
         let Transfer { wanted, .. } = task.transfer;
         if task.buffer.is_none() {
@@ -143,12 +144,12 @@ impl FullFeature {
 
     /// Retries the commands that are waiting for memory.
     pub(super) fn handle_memory(&mut self, channel: &mut Channel) {
-        while let Some(slot) = self.memory_line.pop_front() {
+        while let Some(slot) = self.memory_queue.pop_front() {
             self.progress(channel, slot);
-            if self.memory_line.back() == Some(&slot) {
+            if self.memory_queue.back() == Some(&slot) {
                 // Still no memory, so the command stays at the front of the queue.
-                self.memory_line.pop_back();
-                self.memory_line.push_front(slot);
+                self.memory_queue.pop_back();
+                self.memory_queue.push_front(slot);
                 return;
             }
         }
@@ -168,8 +169,8 @@ impl FullFeature {
     /// Ends a command that has not been delivered to the driver, without a response.
     pub(super) fn drop_task(&mut self, slot: u32) {
         let Some(task) = self.remove_task(slot) else { return };
-        self.memory_line.retain(|waiting| *waiting != slot);
-        if self.memory_line.is_empty() {
+        self.memory_queue.retain(|waiting| *waiting != slot);
+        if self.memory_queue.is_empty() {
             self.basis.budget.stop_waiting();
         }
         for (_, early) in &mut self.early {
@@ -269,7 +270,7 @@ impl FullFeature {
     }
 
     /// A buffer for `length` bytes of write data, if the budget allows.
-    fn take_memory(&self, length: u32, claim: Claim) -> Option<(AlignedBuf, Charge)> {
+    fn take_memory(&self, length: u32, claim: ChargeKind) -> Option<(AlignedBuf, Charge)> {
         let charge = self.basis.budget.try_charge(footprint(length) + EXECUTION_BYTES, claim)?;
         Some((self.basis.pool.get(length as usize), charge))
     }
@@ -277,13 +278,13 @@ impl FullFeature {
     fn await_memory(&mut self, slot: u32) {
         if let Some(task) = self.tasks.get_mut(slot) {
             task.stage = TaskStage::AwaitingMemory;
-            self.memory_line.push_back(slot);
+            self.memory_queue.push_back(slot);
             self.basis.budget.wait();
         }
     }
 
     /// Once all data-out has arrived, reserves memory for the data-in and delivers the command if ordering allows.
-    fn hand_up_or_wait(&mut self, channel: &mut Channel, slot: u32, claim: Claim) {
+    fn deliver_or_wait(&mut self, channel: &mut Channel, slot: u32, claim: ChargeKind) {
         let Some(task) = self.tasks.get_mut(slot) else { return };
         let returned = task.expected_in.min(self.basis.transfer_length);
         if returned > 0 && task.charge.is_none() {

@@ -5,7 +5,7 @@
 //! response then waits for the F bit of every sequence.
 
 use super::Channel;
-use super::full_feature::{DataOutPiece, FullFeature, Meaning};
+use super::full_feature::{DataOutPiece, FullFeature, PduClass};
 use super::receive::Destination;
 use super::task::{Sequence, Task, TaskFailure, TaskStage};
 use crate::pdu::{BasicHeader, DataOut, InitiatorTaskTag, ReadyToTransfer, RejectReason};
@@ -18,11 +18,11 @@ impl FullFeature {
         header: BasicHeader,
         data: &DataOut,
         length: u32,
-    ) -> (Destination, Meaning) {
+    ) -> (Destination, PduClass) {
         let refused =
-            |header| (Destination::Discard, Meaning::Refused(header, RejectReason::InvalidPduField));
+            |header| (Destination::Discard, PduClass::Refused(header, RejectReason::InvalidPduField));
         if self.retired.contains(&data.initiator_task_tag.0) {
-            return (Destination::Discard, Meaning::Ignored);
+            return (Destination::Discard, PduClass::Ignored);
         }
         let Some(slot) = self.tasks.find(data.initiator_task_tag) else { return refused(header) };
         let Some(task) = self.tasks.get_mut(slot) else { return refused(header) };
@@ -41,7 +41,7 @@ impl FullFeature {
         if let Some(failure) = failure {
             task.failure.get_or_insert(failure);
         }
-        let meaning = Meaning::DataOut(DataOutPiece { header, slot, tag, is_final: data.is_final });
+        let meaning = PduClass::DataOut(DataOutPiece { header, slot, tag, is_final: data.is_final });
         if task.failure.is_some() {
             return (Destination::Discard, meaning);
         }

@@ -13,8 +13,8 @@ use super::event::{CloseReason, ProtocolFault};
 use super::management::PendingManagement;
 use super::receive::Destination;
 use super::task::{Task, TaskStage, Tasks};
-use super::window::{Place, Window};
-use super::{Basis, Channel, after};
+use super::window::{Window, WindowPosition};
+use super::{Channel, Resources, after};
 use crate::login::{SessionKind, SessionRequest};
 use crate::pdu::login::LoginRequest;
 use crate::pdu::{
@@ -28,7 +28,7 @@ use gemel_base::runtime::Instant;
 /// State of a session with its one connection.
 #[derive(Debug)]
 pub(super) struct FullFeature {
-    pub(super) basis: Basis,
+    pub(super) basis: Resources,
     pub(super) session: SessionRequest,
     pub(super) parameters: Parameters,
     pub(super) window: Window,
@@ -36,7 +36,7 @@ pub(super) struct FullFeature {
     /// Requests that arrived after a gap in CmdSN, unordered.
     pub(super) early: Vec<(SerialNumber, Request)>,
     /// Commands that wait for memory, in order.
-    pub(super) memory_line: VecDeque<u32>,
+    pub(super) memory_queue: VecDeque<u32>,
     /// ORDERED commands that have not been delivered to the driver.
     pub(super) undelivered_ordered: u32,
     pub(super) next_arrival: u64,
@@ -70,7 +70,7 @@ pub(super) struct Ping {
 
 /// The classification of a PDU once its headers have been received.
 #[derive(Debug)]
-pub(super) enum Meaning {
+pub(super) enum PduClass {
     /// Before full feature phase.
     Login(LoginRequest),
     /// The PDU is ignored.
@@ -124,7 +124,7 @@ pub(super) enum Request {
 
 impl FullFeature {
     pub(super) fn new(
-        basis: Basis,
+        basis: Resources,
         session: SessionRequest,
         parameters: Parameters,
         command_sn: SerialNumber,
@@ -140,7 +140,7 @@ impl FullFeature {
             window,
             tasks: Tasks::default(),
             early: Vec::new(),
-            memory_line: VecDeque::new(),
+            memory_queue: VecDeque::new(),
             undelivered_ordered: 0,
             next_arrival: 0,
             delivered: 0,
@@ -185,8 +185,8 @@ impl FullFeature {
         header: BasicHeader,
         data_length: usize,
         pdu: Result<InitiatorPdu, PduError>,
-    ) -> (Destination, Meaning) {
-        let refused = |header, reason| (Destination::Discard, Meaning::Refused(header, reason));
+    ) -> (Destination, PduClass) {
+        let refused = |header, reason| (Destination::Discard, PduClass::Refused(header, reason));
         let text = || Destination::Text(Vec::with_capacity(data_length));
         let pdu = match pdu {
             Ok(pdu) => pdu,
@@ -219,26 +219,26 @@ impl FullFeature {
             InitiatorPdu::TaskManagement(request) => RequestPdu::TaskManagement(request),
             InitiatorPdu::Logout(request) => RequestPdu::Logout(request),
         };
-        (text(), Meaning::Request(header, request))
+        (text(), PduClass::Request(header, request))
     }
 
     /// Handles a completely received PDU.
     pub(super) fn finish(
         &mut self,
         channel: &mut Channel,
-        meaning: Meaning,
+        meaning: PduClass,
         destination: Destination,
         is_intact: bool,
     ) {
         match meaning {
-            Meaning::Login(_) | Meaning::Ignored => {}
-            Meaning::Refused(header, reason) => self.reject(channel, &header, reason),
-            Meaning::Command(command) => self.finish_command(channel, *command, destination, is_intact),
-            Meaning::DataOut(piece) => self.finish_data_out(channel, &piece, destination, is_intact),
-            Meaning::Request(header, _) if !is_intact => {
+            PduClass::Login(_) | PduClass::Ignored => {}
+            PduClass::Refused(header, reason) => self.reject(channel, &header, reason),
+            PduClass::Command(command) => self.finish_command(channel, *command, destination, is_intact),
+            PduClass::DataOut(piece) => self.finish_data_out(channel, &piece, destination, is_intact),
+            PduClass::Request(header, _) if !is_intact => {
                 self.reject(channel, &header, RejectReason::DataDigestError);
             }
-            Meaning::Request(header, request) => {
+            PduClass::Request(header, request) => {
                 let text = match destination {
                     Destination::Text(text) => text,
                     Destination::Discard | Destination::Transfer { .. } => Vec::new(),
@@ -261,13 +261,13 @@ impl FullFeature {
         }
         let command_sn = request.command_sn();
         match self.place(command_sn) {
-            Place::Outside => {}
-            Place::Next => {
+            WindowPosition::Outside => {}
+            WindowPosition::Next => {
                 self.window.advance();
                 self.dispatch(channel, Request::Other(request, text));
                 self.dispatch_early(channel);
             }
-            Place::Early => {
+            WindowPosition::Early => {
                 let others = self.early.iter().filter(|(_, early)| !matches!(early, Request::Command(_)));
                 if others.count() >= EARLY_LIMIT {
                     return channel.close(CloseReason::Protocol(ProtocolFault::TooManyEarly));
@@ -278,9 +278,11 @@ impl FullFeature {
     }
 
     /// The position of a CmdSN in the window. One that is already queued counts as outside.
-    pub(super) fn place(&self, command_sn: SerialNumber) -> Place {
+    pub(super) fn place(&self, command_sn: SerialNumber) -> WindowPosition {
         match self.window.place(command_sn) {
-            Place::Early if self.early.iter().any(|(number, _)| *number == command_sn) => Place::Outside,
+            WindowPosition::Early if self.early.iter().any(|(number, _)| *number == command_sn) => {
+                WindowPosition::Outside
+            }
             place => place,
         }
     }
@@ -374,8 +376,8 @@ impl FullFeature {
             return;
         }
         self.next_check = after(now, settings.ping_interval);
-        let patience = settings.ping_interval + settings.ping_timeout;
-        if self.is_stalled(channel, patience) {
+        let timeout = settings.ping_interval + settings.ping_timeout;
+        if self.is_stalled(channel, timeout) {
             return channel.close(CloseReason::Stalled);
         }
         let is_silent = now.since(channel.last_received) >= settings.ping_interval;
@@ -389,9 +391,9 @@ impl FullFeature {
     }
 
     /// Whether expected data or a missing command has not arrived, or nothing could be sent, for longer than
-    /// `patience`.
-    fn is_stalled(&self, channel: &Channel, patience: Duration) -> bool {
-        let has_waited = |since: Instant| channel.now.since(since) > patience;
+    /// `timeout`.
+    fn is_stalled(&self, channel: &Channel, timeout: Duration) -> bool {
+        let has_waited = |since: Instant| channel.now.since(since) > timeout;
         let is_starved = |task: &Task| {
             let is_waiting = match task.stage {
                 // An unfilled gap in CmdSN.
@@ -413,7 +415,7 @@ impl FullFeature {
         self.early = Vec::new();
         self.management = Vec::new();
         self.text = None;
-        self.memory_line = VecDeque::new();
+        self.memory_queue = VecDeque::new();
         self.basis.budget.stop_waiting();
     }
 

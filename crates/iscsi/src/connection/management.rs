@@ -8,7 +8,7 @@ use super::Channel;
 use super::event::{CloseReason, Event, ManagementId, TaskManagement};
 use super::full_feature::{FullFeature, Request};
 use super::task::{Task, TaskStage};
-use super::window::Place;
+use super::window::WindowPosition;
 use crate::pdu::{
     InitiatorTaskTag, TaskManagementFunction, TaskManagementRequest, TaskManagementResponse,
     TaskManagementResult,
@@ -46,7 +46,7 @@ impl FullFeature {
                 }
                 self.release_held(channel);
                 self.open_window();
-                self.hand_up_management(channel, request, None);
+                self.deliver_management(channel, request, None);
             }
         }
     }
@@ -63,7 +63,7 @@ impl FullFeature {
         };
         let PendingManagement { management, initiator_task_tag, boundary } = self.management.remove(index);
         if result == TaskManagementResult::Complete {
-            self.silence_affected(&management, boundary);
+            self.suppress_responses(&management, boundary);
         }
         self.respond_to_management(channel, initiator_task_tag, result);
         if management.function == TaskManagementFunction::TargetColdReset
@@ -75,7 +75,7 @@ impl FullFeature {
     }
 
     /// Suppresses the responses of affected commands that have not responded yet.
-    fn silence_affected(&mut self, management: &TaskManagement, boundary: u64) {
+    fn suppress_responses(&mut self, management: &TaskManagement, boundary: u64) {
         let scope = Scope { function: management.function, lun: management.lun };
         let affected = match (management.function, management.task) {
             (TaskManagementFunction::AbortTask, Some(id)) => self.tasks.slot_of(id).into_iter().collect(),
@@ -94,7 +94,7 @@ impl FullFeature {
             return self.respond_to_management(channel, request.initiator_task_tag, result);
         };
         if self.tasks.get(slot).is_some_and(Task::is_with_driver) {
-            return self.hand_up_management(channel, request, Some(slot));
+            return self.deliver_management(channel, request, Some(slot));
         }
         self.drop_task(slot);
         self.release_held(channel);
@@ -115,17 +115,17 @@ impl FullFeature {
             return TaskManagementResult::TaskDoesNotExist;
         }
         match self.place(missing) {
-            Place::Outside => return TaskManagementResult::TaskDoesNotExist,
-            Place::Next => {
+            WindowPosition::Outside => return TaskManagementResult::TaskDoesNotExist,
+            WindowPosition::Next => {
                 self.window.advance();
                 self.dispatch_early(channel);
             }
-            Place::Early => self.early.push((missing, Request::Plug)),
+            WindowPosition::Early => self.early.push((missing, Request::Plug)),
         }
         TaskManagementResult::Complete
     }
 
-    fn hand_up_management(
+    fn deliver_management(
         &mut self,
         channel: &mut Channel,
         request: &TaskManagementRequest,

@@ -41,7 +41,7 @@ use std::rc::Rc;
 pub use self::event::{
     CloseReason, Command, Event, ManagementId, ProtocolFault, ScsiResult, TaskId, TaskManagement,
 };
-use self::full_feature::{FullFeature, Meaning};
+use self::full_feature::{FullFeature, PduClass};
 use self::receive::{Destination, Received, Receiver};
 use self::transmit::Transmitter;
 use super::budget::{DataBudget, MemberBudget, Wake};
@@ -108,7 +108,7 @@ enum Phase {
 struct LoginPhase {
     login: Login,
     deadline: Instant,
-    basis: Basis,
+    basis: Resources,
 }
 
 #[derive(Debug)]
@@ -116,11 +116,11 @@ struct AdmissionPhase {
     completed: CompletedLogin,
     /// The login's deadline. It is needed because a disconnect is not noticed in this phase.
     deadline: Instant,
-    basis: Basis,
+    basis: Resources,
 }
 
 /// Resources that are passed on to full feature phase.
-struct Basis {
+struct Resources {
     settings: Rc<TargetSettings>,
     policy: Rc<dyn LoginPolicy>,
     portal: Portal,
@@ -130,7 +130,7 @@ struct Basis {
     transfer_length: u32,
 }
 
-impl std::fmt::Debug for Basis {
+impl std::fmt::Debug for Resources {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Basis").field("budget", &self.budget).finish_non_exhaustive()
     }
@@ -139,7 +139,7 @@ impl std::fmt::Debug for Basis {
 /// The state that all phases share: receiver, transmitter and events.
 #[derive(Debug)]
 struct Channel {
-    receiver: Receiver<Meaning>,
+    receiver: Receiver<PduClass>,
     transmitter: Transmitter,
     events: VecDeque<Event>,
     /// StatSN of the next response.
@@ -181,7 +181,7 @@ impl Connection {
             random,
         });
         let budget = budget.member(wake);
-        let basis = Basis { settings, policy, portal, pool, budget, transfer_length };
+        let basis = Resources { settings, policy, portal, pool, budget, transfer_length };
         let phase = Phase::Login(Box::new(LoginPhase { login, deadline, basis }));
         Self { channel, phase, failed: None }
     }
@@ -467,7 +467,7 @@ impl Connection {
             Phase::FullFeature(full) => full.begin(&mut self.channel, header, lengths.data, pdu),
             _ => match pdu {
                 Ok(InitiatorPdu::Login(request)) => {
-                    (Destination::Text(Vec::with_capacity(lengths.data)), Meaning::Login(request))
+                    (Destination::Text(Vec::with_capacity(lengths.data)), PduClass::Login(request))
                 }
                 Ok(_) | Err(PduError::Opcode(_)) => return self.refuse_login(&header, LoginFault::NotALogin),
                 Err(_) => return self.refuse_login(&header, LoginFault::Malformed),
@@ -476,11 +476,11 @@ impl Connection {
         self.channel.receiver.begin(lengths, destination, meaning);
     }
 
-    fn handle_whole(&mut self, meaning: Meaning, destination: Destination, is_intact: bool) {
+    fn handle_whole(&mut self, meaning: PduClass, destination: Destination, is_intact: bool) {
         match &mut self.phase {
             Phase::FullFeature(full) => full.finish(&mut self.channel, meaning, destination, is_intact),
             Phase::Login(login) => {
-                if let (Meaning::Login(request), Destination::Text(text)) = (meaning, destination) {
+                if let (PduClass::Login(request), Destination::Text(text)) = (meaning, destination) {
                     let step = login.login.handle_request(&request, &text);
                     self.take_login_step(step, request.command_sn);
                 }

@@ -2,6 +2,6 @@
 
 mod commands;
 mod initiator;
-mod life;
+mod lifecycle;
 mod memory;
 mod negative;

@@ -14,7 +14,7 @@ pub(super) struct Window {
 
 /// The position of a CmdSN relative to the window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum WindowPosition {
     /// The expected number.
     Next,
     /// Inside the window, after a gap.
@@ -37,13 +37,13 @@ impl Window {
         self.maximum
     }
 
-    pub(super) fn place(&self, number: SerialNumber) -> Place {
+    pub(super) fn place(&self, number: SerialNumber) -> WindowPosition {
         // A closed window has its maximum one before the expected number.
         let size = self.maximum.next().distance_from(self.expected);
         match number.distance_from(self.expected) {
-            distance if distance >= size => Place::Outside,
-            0 => Place::Next,
-            _ => Place::Early,
+            distance if distance >= size => WindowPosition::Outside,
+            0 => WindowPosition::Next,
+            _ => WindowPosition::Early,
         }
     }
 
@@ -78,10 +78,10 @@ mod tests {
         for first in [0, 1, 77, u32::MAX - 5, u32::MAX - 1, u32::MAX, (1 << 31) - 2] {
             let window = Window::new(SerialNumber(first), 8);
             let place = |offset: u32| window.place(SerialNumber(first).plus(offset));
-            assert_eq!(place(0), Place::Next);
-            (1..8).for_each(|offset| assert_eq!(place(offset), Place::Early, "{first}+{offset}"));
+            assert_eq!(place(0), WindowPosition::Next);
+            (1..8).for_each(|offset| assert_eq!(place(offset), WindowPosition::Early, "{first}+{offset}"));
             for outside in [8, 9, 1 << 31, u32::MAX - 1, u32::MAX] {
-                assert_eq!(place(outside), Place::Outside, "{first}+{outside}");
+                assert_eq!(place(outside), WindowPosition::Outside, "{first}+{outside}");
             }
         }
     }
@@ -93,9 +93,9 @@ mod tests {
         window.open(1, 2);
         window.advance();
         window.open(2, 2);
-        assert_eq!(window.place(window.expected()), Place::Outside, "closed");
+        assert_eq!(window.place(window.expected()), WindowPosition::Outside, "closed");
         window.open(1, 2);
-        assert_eq!(window.place(window.expected()), Place::Next);
+        assert_eq!(window.place(window.expected()), WindowPosition::Next);
         let maximum = window.maximum();
         window.open(5, 2);
         window.open(2, 1);

@@ -136,7 +136,7 @@ fn check_response(
     match (keys.identifier, keys.challenge) {
         (None, None) => {}
         (Some(identifier), Some(theirs)) => {
-            prove_ourselves(credentials, challenge, identifier, theirs, &response, reply)?;
+            answer_challenge(credentials, challenge, identifier, theirs, &response, reply)?;
         }
         _ => return Err(LoginFault::OutOfOrder.into()),
     }
@@ -144,7 +144,7 @@ fn check_response(
 }
 
 /// Answers the initiator's challenge (mutual CHAP), unless it is a reflection of our own.
-fn prove_ourselves(
+fn answer_challenge(
     credentials: &Credentials,
     challenge: &Challenge,
     identifier: &str,

@@ -371,7 +371,7 @@ fn first_requests_that_say_too_little_or_nonsense() {
 }
 
 #[test]
-fn fields_and_keys_must_not_change_their_minds() {
+fn fields_and_keys_must_not_change() {
     let change = |alter: fn(&mut LoginRequest)| {
         let mut login = login(Authentication::None);
         say(&mut login, OPERATIONAL, None, &names());
@@ -432,7 +432,7 @@ fn secrets_show_nowhere() {
 }
 
 #[test]
-fn who_is_sent_elsewhere_is_told_where_and_no_portal_group() {
+fn a_redirect_has_an_address_and_no_portal_group() {
     let moved = Authorization::Moved("[2001:db8::2]:3260".into());
     let mut login = login_with(Authentication::None, moved);
     let step = login.handle_request(&request(OPERATIONAL, Some(FULL)), names().as_bytes());

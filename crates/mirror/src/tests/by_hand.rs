@@ -112,7 +112,7 @@ pub(super) fn the_cursor_does_not_pass_a_copy_without_an_answer() {
     let joiner = pair.mirror.join().unwrap();
     let coverage = Coverage::through(Version { epoch: EPOCH - 1, sequence: 9 });
     pair.mirror.received(FromReplica::Reconciled { volume: VOLUME, stream, coverage });
-    let pace = std::rc::Rc::new(crate::pace::Pace::wide_open());
+    let pace = std::rc::Rc::new(crate::throttle::ResyncThrottle::wide_open());
     let resync = Resync::new(pair.here.clone(), volume, pair.world.clone()).paced_by(pace);
     let mut running = Box::pin(resync.run(&joiner, |version| version));
     let mut turn = async || {
@@ -177,7 +177,7 @@ fn common(version: Version) -> Version {
 }
 
 #[test]
-fn a_resync_that_breaks_goes_on_where_it_was_and_keeps_to_its_limit() {
+fn an_interrupted_resync_resumes_and_observes_its_limit() {
     const CHANGED: u64 = 8000;
     let mut pair = Pair::new(19, Requirement::Local);
     let volume = pair.volume();
@@ -236,7 +236,7 @@ fn a_copy_waits_while_those_of_other_volumes_fill_the_window() {
     pair.connect();
     pair.executor.run_for(Duration::from_millis(5)).unwrap();
     let joiner = pair.mirror.join().unwrap();
-    let pace = Rc::new(Pace::default());
+    let pace = Rc::new(ResyncThrottle::default());
     let others = pair.run(pace.place(u64::MAX / 2));
     let resync = Resync::new(pair.here.clone(), volume.clone(), pair.world.clone()).paced_by(pace);
     let mut running = Box::pin(resync.run(&joiner, common));
@@ -250,7 +250,7 @@ fn a_copy_waits_while_those_of_other_volumes_fill_the_window() {
 }
 
 #[test]
-fn what_cannot_be_read_keeps_nothing_else_back() {
+fn unreadable_blocks_do_not_block_the_resync() {
     let pair = Pair::new(20, Requirement::Local);
     let volume = pair.volume();
     let data = |fill: u8, blocks: usize| vec![AlignedBuf::copy_of(&vec![fill; blocks * BLOCK_SIZE]).freeze()];
@@ -279,7 +279,7 @@ fn what_cannot_be_read_keeps_nothing_else_back() {
 }
 
 #[test]
-fn nothing_is_told_to_be_unreadable_while_an_older_release_may_have_to_open_the_pools() {
+fn no_block_is_marked_unreadable_while_an_older_release_may_open_the_pools() {
     let pair = Pair::new(21, Requirement::Local);
     let volume = pair.volume();
     let data = vec![AlignedBuf::copy_of(&[1; 2 * BLOCK_SIZE]).freeze()];

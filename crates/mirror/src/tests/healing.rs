@@ -36,7 +36,7 @@ fn a_block_that_is_lost_at_the_primary_comes_from_the_replica() {
 }
 
 #[test]
-fn what_neither_has_or_a_replica_that_lacks_something_might_have_is_an_error() {
+fn a_read_fails_unless_a_complete_replica_has_the_block() {
     let lost = StoreError::Medium { volume: VOLUME, address: LOST };
     let pair = filled(1);
     [&pair.here, &pair.there].iter().for_each(|store| store.spoil(VOLUME, LOST));
@@ -172,7 +172,7 @@ fn a_block_that_only_the_snapshot_lacks_there_is_healed_as_it_is_now() {
 
 /// A snapshot shares the block, and there is no space for a second copy, so it is restored in place.
 #[test]
-fn a_block_comes_back_where_there_is_no_room_for_another_one() {
+fn a_block_is_restored_in_place_when_the_pool_is_full() {
     let (pair, at) = with_history(4, false);
     let last = BlockAddress(7);
     pair.here.limit_space(0);

@@ -52,7 +52,7 @@ fn lives_lose_nothing(first: u64, count: u64) {
 }
 
 #[test]
-fn a_life_is_the_same_twice() {
+fn a_run_is_deterministic() {
     for seed in 0..3 {
         assert_eq!(run(seed).unwrap().1, run(seed).unwrap().1);
     }
@@ -99,7 +99,7 @@ fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
         Mutant::SnapshotNotReconciled | Mutant::HistoryStageSkipped | Mutant::VoidLeftInHistory => {
             Some(snapshots::a_replica_that_was_away_gets_the_history as fn())
         }
-        Mutant::HistoryInSetAside => Some(snapshots::what_is_set_aside_stays_what_it_is as fn()),
+        Mutant::HistoryInSetAside => Some(snapshots::a_set_aside_snapshot_keeps_its_content as fn()),
         Mutant::HoleNotRestated => {
             Some(snapshots::a_hole_over_nothing_hides_history_that_is_put_below_it as fn())
         }
@@ -107,7 +107,7 @@ fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
             Some(snapshots::wide_holes_are_copied_in_few_steps_and_hide_no_history as fn())
         }
         Mutant::VoidDropCounts => {
-            Some(snapshots::what_only_a_snapshot_showed_comes_back_when_its_dropping_is_void as fn())
+            Some(snapshots::snapshot_data_returns_when_the_deletion_is_discarded as fn())
         }
         _ => None,
     };

@@ -48,7 +48,7 @@ pub(super) struct Promises {
     pub(super) settled: Cell<Version>,
 }
 
-impl Records for Promises {
+impl ReplicaMetadata for Promises {
     fn coverage(&self, _volume: VolumeId) -> Coverage {
         self.coverage.borrow().clone()
     }
@@ -83,8 +83,8 @@ impl Fence for Promises {
         Box::pin(std::future::ready(self.works.get()))
     }
 
-    fn held(&self, _volume: VolumeId) -> Held {
-        Held::all_through(self.latest.get())
+    fn held(&self, _volume: VolumeId) -> StoredVersions {
+        StoredVersions::all_through(self.latest.get())
     }
 }
 
@@ -119,7 +119,7 @@ impl Pair {
         let (here, there) = (store(), store());
         let latest = Version { epoch: EPOCH - 1, sequence: 9 };
         let limits = WindowLimits { append_bytes: 20_000, appends: 6, copy_bytes: 20_000 };
-        let at = (VOLUME, EPOCH, Held::all_through(latest));
+        let at = (VOLUME, EPOCH, StoredVersions::all_through(latest));
         let mirror = Mirror::with_limits(here.clone(), world.clone(), at, requirement, limits);
         let fence = Rc::new(Promises {
             epoch: Cell::new(EPOCH - 1),
@@ -306,7 +306,7 @@ fn a_replica_ahead_of_its_primary_in_one_epoch_is_refused() {
 
 /// The sequence of messages to a joining replica, and its replies.
 #[test]
-fn alone_it_needs_nobody_and_a_joiner_gets_what_is_new() {
+fn a_solo_primary_needs_no_replica_and_a_joining_one_gets_new_writes() {
     let pair = Pair::new(3, Requirement::Local);
     assert_eq!(pair.run(pair.append(0, 1)), Ok(()));
     assert_eq!(pair.run(pair.append(1, 2)), Ok(()));
@@ -318,7 +318,7 @@ fn alone_it_needs_nobody_and_a_joiner_gets_what_is_new() {
     assert_eq!(pair.run(pair.append(1, 3)), Ok(()));
     pair.executor.run_for(Duration::from_millis(5)).unwrap();
     assert_ne!(*pair.fence.coverage.borrow(), Coverage::Whole, "on record with the first write");
-    let copied = joiner.copy(vec![block(0, 1)], Place::default()).unwrap();
+    let copied = joiner.copy(vec![block(0, 1)], CopyPermit::default()).unwrap();
     assert!(!pair.mirror.is_replica_whole());
     assert_eq!(pair.run(copied), Ok(()));
     assert_eq!(pair.run(joiner.finish()), Ok(()));
@@ -342,14 +342,17 @@ fn a_copy_on_a_stream_that_breaks_is_not_done() {
     pair.executor.run_for(Duration::from_millis(5)).unwrap();
     let joiner = pair.mirror.join().unwrap();
     assert_eq!(pair.run(pair.append(1, 1)), Ok(()));
-    let copied = joiner.copy(vec![block(0, 1)], Place::default()).unwrap();
+    let copied = joiner.copy(vec![block(0, 1)], CopyPermit::default()).unwrap();
     is_broken.set(true);
     pair.mirror.disconnected();
     assert_eq!(pair.run(copied), Err(StreamEnded));
     pair.connect();
     pair.executor.run_for(Duration::from_millis(5)).unwrap();
     assert!(!pair.mirror.is_level() && !pair.mirror.is_replica_whole());
-    assert!(joiner.copy(vec![block(0, 1)], Place::default()).is_err(), "the joiner is of the old stream");
+    assert!(
+        joiner.copy(vec![block(0, 1)], CopyPermit::default()).is_err(),
+        "the joiner is of the old stream"
+    );
     assert_eq!(pair.run(joiner.finish()), Err(StreamEnded));
 }
 
@@ -381,7 +384,7 @@ fn what_is_in_flight_goes_on_in_the_next_epoch_and_old_answers_do_not_count() {
 pub(super) fn a_confirmation_of_the_epoch_before_does_not_complete_an_append() {
     let pair = Pair::new(14, Requirement::Both);
     let store = Rc::new(MemoryStore::new(pair.world.clone(), Duration::from_millis(500)));
-    let held = Held::all_through(Version { epoch: EPOCH - 1, sequence: 9 });
+    let held = StoredVersions::all_through(Version { epoch: EPOCH - 1, sequence: 9 });
     let mirror = Mirror::new(store, pair.world.clone(), VOLUME, EPOCH, held, Requirement::Both);
     let pair = Pair { mirror, ..pair };
     let is_broken = pair.connect();

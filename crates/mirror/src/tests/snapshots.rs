@@ -371,7 +371,7 @@ fn a_long_write_that_a_wide_copy_has_waited_for_stays() {
 }
 
 #[test]
-fn a_snapshot_whose_dropping_is_void_is_filled_again() {
+fn a_snapshot_whose_deletion_is_discarded_is_resynced() {
     for seed in 0..10 {
         let pair = Pair::new(seed, Requirement::Local);
         pair.append_on_both(4, &[block(0, 1), block(1, 1), block(2, 1)]);
@@ -394,7 +394,7 @@ fn a_snapshot_whose_dropping_is_void_is_filled_again() {
 /// The source has a snapshot that it took solo before it was deposed. It is older than the replica's set-aside
 /// snapshot.
 #[test]
-pub(super) fn what_is_set_aside_stays_what_it_is() {
+pub(super) fn a_set_aside_snapshot_keeps_its_content() {
     for seed in 0..10 {
         let pair = Pair::new(seed, Requirement::Local);
         pair.append_on_both(4, &[block(0, 1), block(1, 1)]);
@@ -419,7 +419,7 @@ pub(super) fn what_is_set_aside_stays_what_it_is() {
 
 /// The replica is resyncing, and is complete only through a version before the snapshot.
 #[test]
-pub(super) fn what_only_a_snapshot_showed_comes_back_when_its_dropping_is_void() {
+pub(super) fn snapshot_data_returns_when_the_deletion_is_discarded() {
     let pair = Pair::new(13, Requirement::Local);
     let [through, wanted] = [6, 7].map(|sequence| Version { epoch: EPOCH - 1, sequence });
     pair.append_on_both(5, &[block(1, 1), block(2, 1)]);
@@ -437,7 +437,7 @@ pub(super) fn what_only_a_snapshot_showed_comes_back_when_its_dropping_is_void()
 
 /// The source has forgotten a hole that the replica once had. Then the snapshot that recorded it is deleted.
 #[test]
-fn what_the_source_forgot_is_void_in_a_snapshot_that_is_filled_again() {
+fn data_under_a_forgotten_hole_is_discarded_from_a_resynced_snapshot() {
     let pair = Pair::new(12, Requirement::Local);
     pair.append_on_both(4, &[block(1, 1)]);
     pair.append_on_both(5, &[statement("older")]);
@@ -531,7 +531,7 @@ pub(super) fn the_last_consistent_state_is_kept_until_the_end() {
 }
 
 #[test]
-fn the_kept_state_gives_way_when_space_is_short() {
+fn the_pre_resync_snapshot_is_deleted_when_space_is_low() {
     let pair = Pair::new(8, Requirement::Local);
     pair.append_on_both(9, &(0..BLOCKS).map(|at| block(at, 5)).collect::<Vec<_>>());
     let volume = pair.volume();

@@ -4,7 +4,7 @@ use rand::{Rng, RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
-use crate::coverage::{Coverage, END};
+use crate::coverage::{Coverage, VOLUME_END};
 use crate::message::ReplicaFailure;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, Version};
@@ -123,7 +123,7 @@ fn from_replica(random: &mut ChaCha8Rng) -> FromReplica {
                 is_mapped: random.random(),
             };
             let runs = (0..random.random_range(0..5)).map(|_| run(random)).collect();
-            let changes = Changes { runs, next: random.random::<bool>().then_some(END) };
+            let changes = Changes { runs, next: random.random::<bool>().then_some(VOLUME_END) };
             FromReplica::Reported { volume, stream, from, changes }
         }
         4 => FromReplica::Whole { volume, stream },

@@ -163,7 +163,7 @@ fn the_port_that_a_command_came_through_decides() {
 }
 
 #[test]
-fn a_change_is_told_to_every_nexus_once_and_a_transition_is_none() {
+fn a_state_change_notifies_every_nexus_once_and_a_transition_does_not() {
     let bench = Bench::pair();
     let other = bench.attach(2);
     let attention = |nexus| {
@@ -257,7 +257,7 @@ fn a_held_command_is_aborted_like_any_other() {
 }
 
 #[test]
-fn who_registers_is_stranded_where_a_node_is_of_no_use_for_long() {
+fn registrants_are_stranded_after_a_long_standby() {
     let bench = Bench::pair();
     let (other, third) = (bench.attach(2), bench.attach(3));
     let mut keys = [0; 24];

@@ -20,7 +20,7 @@ use gemel_base::units::VolumeId;
 
 /// Identifies a nexus of the forwarding node within one term of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct ForwardedNexus {
     /// The volume.
     pub volume: VolumeId,
     /// The term: one period in which the serving node has the device.
@@ -35,20 +35,20 @@ pub enum ToServing {
     /// Attaches a new or existing session of the forwarding node.
     Attach {
         /// The volume, term and nexus.
-        place: Place,
+        place: ForwardedNexus,
         /// The real initiator port, and the forwarding node's target port.
         nexus: Nexus,
         /// Unit attentions that are pending, oldest first.
         pending: Vec<AdditionalSense>,
     },
     /// A session has ended: its tasks are aborted.
-    Detach(Place),
+    Detach(ForwardedNexus),
     /// A command that is allowed to start.
-    Command(Place, ForwardedCommand),
+    Command(ForwardedNexus, ForwardedCommand),
     /// A task management function.
     Manage {
         /// The requesting nexus.
-        place: Place,
+        place: ForwardedNexus,
         /// Request number, echoed in the reply.
         number: u64,
         /// The function.
@@ -78,7 +78,7 @@ pub enum FromServing {
         term: u64,
     },
     /// The unit attentions now pending for a nexus.
-    Attentions(Place, Vec<AdditionalSense>),
+    Attentions(ForwardedNexus, Vec<AdditionalSense>),
     /// The reservations now in force. The affected nexuses have been notified, or their unit attentions precede this
     /// message.
     Reservations {
@@ -90,7 +90,7 @@ pub enum FromServing {
         reservations: PersistedReservations,
     },
     /// A command has completed.
-    Answer(Place, ForwardedAnswer),
+    Answer(ForwardedNexus, ForwardedAnswer),
     /// A task management function has completed and the affected tasks have drained, or its nexus is not attached.
     Managed {
         /// Number of the request.
@@ -345,7 +345,7 @@ impl Header {
         self.put(&term.to_be_bytes());
     }
 
-    fn place(&mut self, place: Place) {
+    fn place(&mut self, place: ForwardedNexus) {
         self.term(place.volume, place.term);
         self.put(&place.nexus.to_be_bytes());
     }
@@ -440,9 +440,9 @@ impl Fields<'_> {
         Ok((VolumeId(self.u32()?), self.u64()?))
     }
 
-    fn place(&mut self) -> Result<Place, DecodeError> {
+    fn place(&mut self) -> Result<ForwardedNexus, DecodeError> {
         let (volume, term) = self.term()?;
-        Ok(Place { volume, term, nexus: self.u64()? })
+        Ok(ForwardedNexus { volume, term, nexus: self.u64()? })
     }
 
     fn codes(&mut self) -> Result<Vec<AdditionalSense>, DecodeError> {
@@ -457,7 +457,12 @@ impl Fields<'_> {
         serde_json::from_slice(self.0).map_err(|_| DecodeError::Malformed)
     }
 
-    fn response(mut self, place: Place, tag: u64, data_in: Vec<Bytes>) -> Result<FromServing, DecodeError> {
+    fn response(
+        mut self,
+        place: ForwardedNexus,
+        tag: u64,
+        data_in: Vec<Bytes>,
+    ) -> Result<FromServing, DecodeError> {
         let [status] = self.take()?;
         let status = status_of(status).ok_or(DecodeError::Malformed)?;
         let (data_in_length, data_out_length) = (self.u64()?, self.u64()?);

@@ -1,5 +1,5 @@
 //! Command forwarding: commands that arrive at a node that does not serve a volume are executed by the node that does,
-//! so that both act as one logical unit. [`message`] defines the messages, and [`front::Front`] and
+//! so that both act as one logical unit. [`message`] defines the messages, and [`forwarder::Forwarder`] and
 //! [`service::Service`] are the two sides. The transport is elsewhere.
 //!
 //! The *forwarding* node has the session, and the *serving* node has the device. The forwarding node opens the
@@ -62,7 +62,7 @@
 //! and further ones get TASK SET FULL (I25). A command is forwarded only one hop: a node that does not serve rejects
 //! commands forwarded to it.
 
-pub mod front;
+pub mod forwarder;
 pub mod message;
 pub mod service;
 mod unit;

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
-use super::message::{FromServing, Place, ToServing};
+use super::message::{ForwardedNexus, FromServing, ToServing};
 use super::{ForwardedAnswer, ForwardedCommand, Management, Outcome};
 use crate::identity::{Nexus, NexusId};
 use crate::limits;
@@ -49,7 +49,7 @@ pub struct Connection<D: BlockDevice + 'static> {
     answer: Rc<dyn Fn(FromServing)>,
     is_welcome: Cell<bool>,
     is_over: Rc<Cell<bool>>,
-    nexuses: RefCell<BTreeMap<Place, Attached<D>>>,
+    nexuses: RefCell<BTreeMap<ForwardedNexus, Attached<D>>>,
 }
 
 /// A nexus of the forwarding node.
@@ -97,7 +97,7 @@ impl<D: BlockDevice + 'static> Service<D> {
         unit.watch_reservations(Rc::new(move |reservations| {
             let newest = shared.upgrade().and_then(|shared| shared.newest.borrow().upgrade());
             if let Some(newest) = newest.filter(|newest| newest.is_welcome.get()) {
-                newest.say(FromServing::Reservations { volume, term, reservations });
+                newest.send(FromServing::Reservations { volume, term, reservations });
             }
         }));
         self.shared.served.borrow_mut().insert(volume, Served { unit: unit.clone(), term });
@@ -112,7 +112,7 @@ impl<D: BlockDevice + 'static> Service<D> {
         let Some(Served { term, .. }) = self.shared.served.borrow_mut().remove(&volume) else { return };
         let Some(newest) = self.shared.newest.borrow().upgrade() else { return };
         if newest.is_welcome.get() {
-            newest.say(FromServing::Stopped { volume, term });
+            newest.send(FromServing::Stopped { volume, term });
         }
         newest.release(volume);
     }
@@ -183,7 +183,7 @@ impl<D: BlockDevice + 'static> Connection<D> {
         Ok(())
     }
 
-    fn say(&self, message: FromServing) {
+    fn send(&self, message: FromServing) {
         if !self.is_over.get() {
             (self.answer)(message);
         }
@@ -196,7 +196,7 @@ impl<D: BlockDevice + 'static> Connection<D> {
         }
         self.is_welcome.set(true);
         (self.shared.changed)();
-        self.say(FromServing::Welcome);
+        self.send(FromServing::Welcome);
         let served: Vec<VolumeId> = self.shared.served.borrow().keys().copied().collect();
         served.into_iter().for_each(|volume| self.announce(volume));
     }
@@ -207,18 +207,23 @@ impl<D: BlockDevice + 'static> Connection<D> {
             FromServing::Serving { volume, term: served.term, reservations }
         });
         if let Some(announcement) = announcement.filter(|_| self.is_welcome.get()) {
-            self.say(announcement);
+            self.send(announcement);
         }
     }
 
     /// The unit that a message addresses, if it names the current term.
-    fn unit(&self, place: Place) -> Option<Rc<LogicalUnit<D>>> {
+    fn unit(&self, place: ForwardedNexus) -> Option<Rc<LogicalUnit<D>>> {
         let served = self.shared.served.borrow();
         let served = served.get(&place.volume)?;
         (served.term == place.term).then(|| served.unit.clone())
     }
 
-    fn attach(&self, place: Place, nexus: Nexus, pending: &[AdditionalSense]) -> Result<(), TooManyNexuses> {
+    fn attach(
+        &self,
+        place: ForwardedNexus,
+        nexus: Nexus,
+        pending: &[AdditionalSense],
+    ) -> Result<(), TooManyNexuses> {
         let Some(unit) = self.unit(place) else { return Ok(()) };
         if self.nexuses.borrow().len() >= limits::FORWARDED_NEXUSES
             || self.nexuses.borrow().contains_key(&place)
@@ -237,19 +242,20 @@ impl<D: BlockDevice + 'static> Connection<D> {
         Ok(())
     }
 
-    fn execute(&self, place: Place, command: ForwardedCommand) {
+    fn execute(&self, place: ForwardedNexus, command: ForwardedCommand) {
         let tag = command.tag;
         let attached = self.nexuses.borrow();
         let attached = attached.get(&place).filter(|_| self.unit(place).is_some());
         let Some(Attached { unit, id, executing }) = attached.filter(|attached| attached.unit.serves())
         else {
-            return self.say(FromServing::Answer(place, ForwardedAnswer { tag, outcome: Outcome::NotBegun }));
+            return self
+                .send(FromServing::Answer(place, ForwardedAnswer { tag, outcome: Outcome::NotBegun }));
         };
         let task = match unit.admit(*id, tag, command.attribute) {
             Ok(task) => task,
             Err(refused) => {
                 let outcome = Outcome::Ended(Some(refused));
-                return self.say(FromServing::Answer(place, ForwardedAnswer { tag, outcome }));
+                return self.send(FromServing::Answer(place, ForwardedAnswer { tag, outcome }));
             }
         };
         executing.set(executing.get() + 1);
@@ -266,11 +272,11 @@ impl<D: BlockDevice + 'static> Connection<D> {
         }));
     }
 
-    fn manage(&self, place: Place, number: u64, function: Management) {
+    fn manage(&self, place: ForwardedNexus, number: u64, function: Management) {
         let attached = self.nexuses.borrow();
         let Some(Attached { unit, id, .. }) = attached.get(&place).filter(|_| self.unit(place).is_some())
         else {
-            return self.say(FromServing::Managed { number, is_done: false });
+            return self.send(FromServing::Managed { number, is_done: false });
         };
         let (done, is_over) = (self.answer.clone(), self.is_over.clone());
         let managed = unit.manage_here(*id, function);
@@ -286,7 +292,7 @@ impl<D: BlockDevice + 'static> Connection<D> {
     fn release(&self, volume: VolumeId) {
         let released: Vec<Attached<D>> = {
             let mut nexuses = self.nexuses.borrow_mut();
-            let of_volume: Vec<Place> =
+            let of_volume: Vec<ForwardedNexus> =
                 nexuses.keys().filter(|place| place.volume == volume).copied().collect();
             of_volume.iter().filter_map(|place| nexuses.remove(place)).collect()
         };

@@ -5,9 +5,9 @@ use std::rc::Rc;
 
 use futures::future::LocalBoxFuture;
 
-use super::front::FrontUnit;
+use super::forwarder::ForwardingUnit;
 use super::{ForwardPath, Forwarded, ForwardedCommand, Management};
-use crate::command::{Command, Response, SEND_AGAIN, Status};
+use crate::command::{Command, RETRY_STATUS, Response, Status};
 use crate::identity::{Nexus, NexusId};
 use crate::logical_unit::LogicalUnit;
 use crate::mutant::{self, Mutant};
@@ -114,7 +114,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 
     /// The path on which to forward a command; `None` if it is executed or rejected locally.
-    pub(crate) fn way_of(&self, task: &Task, command: &Command) -> Option<Rc<dyn ForwardPath>> {
+    pub(crate) fn forward_path_for(&self, task: &Task, command: &Command) -> Option<Rc<dyn ForwardPath>> {
         let path = self.forwarding()?;
         // A forwarded command is never forwarded again.
         if self.is_forwarded(task.nexus()) && !mutant::is(Mutant::ForwardedAgain) {
@@ -150,7 +150,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             Forwarded::Answered(response) => response,
             Forwarded::NotBegun => return None,
             Forwarded::Lost if mutant::is(Mutant::LostIsGood) => Some(Response::of(Status::Good)),
-            Forwarded::Lost => Some(Response::of(SEND_AGAIN)),
+            Forwarded::Lost => Some(Response::of(RETRY_STATUS)),
             Forwarded::Full => Some(Response::of(Status::TaskSetFull)),
             Forwarded::Closed => None,
         };
@@ -167,7 +167,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
     }
 }
 
-impl<D: BlockDevice + 'static> FrontUnit for LogicalUnit<D> {
+impl<D: BlockDevice + 'static> ForwardingUnit for LogicalUnit<D> {
     fn is_served_here(&self) -> bool {
         self.has_device()
     }

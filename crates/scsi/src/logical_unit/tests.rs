@@ -12,7 +12,7 @@ use crate::rate_limit::RateLimits;
 use crate::testing::{Bench, good, nexus, run, sense_of};
 
 #[test]
-fn a_new_nexus_hears_of_a_power_on_and_a_returning_one_of_its_loss() {
+fn a_new_nexus_gets_power_on_and_a_returning_one_nexus_loss() {
     let bench = Bench::new();
     let id = bench.unit.attach(nexus(7));
     assert_eq!(sense_of(&bench.send_from(id, &[0; 6], &[])), (6, 0x2900));

@@ -6,13 +6,13 @@
 //! forbids have ended (I17). An initiator may abort its command instead of waiting. The next command that changes
 //! reservations then waits for those tasks.
 
+mod failover;
 mod parameters;
 mod persistent_in;
 mod persistent_out;
 mod reserve;
 pub mod state;
 pub mod store;
-mod succession;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -60,7 +60,7 @@ impl Reservations {
         *self.watch.borrow_mut() = Some(watch);
     }
 
-    fn tell(&self) {
+    fn notify(&self) {
         let watch = self.watch.borrow().clone();
         if let Some(watch) = watch {
             watch(PersistedReservations::from(&*self.persistent()));
@@ -68,7 +68,7 @@ impl Reservations {
     }
 
     /// Records that a change has revoked access. [`LogicalUnit::drain_forbidden`] must follow.
-    fn note_narrowed(&self) {
+    fn record_revocation(&self) {
         self.narrowed.set(self.narrowed.get() + 1);
     }
 

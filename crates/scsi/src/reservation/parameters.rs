@@ -16,7 +16,7 @@ pub(super) struct Request {
 }
 
 /// The context that the parser needs besides the bytes.
-pub(super) struct Surroundings<'a> {
+pub(super) struct ParseContext<'a> {
     /// The port that the command came in through.
     pub(super) relative_target_port: u16,
     /// All ports, for ALL_TG_PT.
@@ -26,13 +26,13 @@ pub(super) struct Surroundings<'a> {
 }
 
 /// Parses the CDB and the list that came with it.
-pub(super) fn parse(cdb: &Cdb, list: &[u8], surroundings: &Surroundings<'_>) -> Result<Request, Sense> {
+pub(super) fn parse(cdb: &Cdb, list: &[u8], parse_context: &ParseContext<'_>) -> Result<Request, Sense> {
     if list.len() < BASIC_BYTES {
         return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH));
     }
     let service_action = cdb.service_action();
     if service_action == REGISTER_AND_MOVE {
-        return Ok(Request { action: parse_move(list, surroundings)?, aborts: false });
+        return Ok(Request { action: parse_move(list, parse_context)?, aborts: false });
     }
     let key = u64_at(list, 0);
     let action_key = u64_at(list, 8);
@@ -51,12 +51,12 @@ pub(super) fn parse(cdb: &Cdb, list: &[u8], surroundings: &Surroundings<'_>) -> 
                 new_key: action_key,
                 aptpl: list[20] & 0x01 != 0,
                 relative_target_ports: if all_ports {
-                    surroundings.all_ports.to_vec()
+                    parse_context.all_ports.to_vec()
                 } else {
-                    vec![surroundings.relative_target_port]
+                    vec![parse_context.relative_target_port]
                 },
                 initiators: if specify_initiators {
-                    parse_initiators(list, surroundings)?
+                    parse_initiators(list, parse_context)?
                 } else {
                     Vec::new()
                 },
@@ -82,7 +82,7 @@ fn reservation_type(cdb: &Cdb) -> Result<ReservationType, Sense> {
 }
 
 /// SPC-4 section 6.16.4.
-fn parse_move(list: &[u8], surroundings: &Surroundings<'_>) -> Result<Action, Sense> {
+fn parse_move(list: &[u8], parse_context: &ParseContext<'_>) -> Result<Action, Sense> {
     let length = usize::try_from(u32_at(list, 20)).unwrap_or(usize::MAX);
     if list.len() - BASIC_BYTES != length {
         return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH));
@@ -93,7 +93,7 @@ fn parse_move(list: &[u8], surroundings: &Surroundings<'_>) -> Result<Action, Se
         return Err(Sense::invalid_parameter(BASIC_BYTES));
     };
     let relative_target_port = u16::from_be_bytes([list[18], list[19]]);
-    if !surroundings.all_ports.contains(&relative_target_port) {
+    if !parse_context.all_ports.contains(&relative_target_port) {
         return Err(Sense::invalid_parameter(18));
     }
     Ok(Action::Move {
@@ -106,7 +106,7 @@ fn parse_move(list: &[u8], surroundings: &Surroundings<'_>) -> Result<Action, Se
 }
 
 /// The additional parameter data of SPEC_I_PT (SPC-4 section 6.16.3).
-fn parse_initiators(list: &[u8], surroundings: &Surroundings<'_>) -> Result<Vec<InitiatorPort>, Sense> {
+fn parse_initiators(list: &[u8], parse_context: &ParseContext<'_>) -> Result<Vec<InitiatorPort>, Sense> {
     let start = BASIC_BYTES + 4;
     if list.len() < start {
         return Err(Sense::illegal(AdditionalSense::PARAMETER_LIST_LENGTH));
@@ -122,7 +122,7 @@ fn parse_initiators(list: &[u8], surroundings: &Surroundings<'_>) -> Result<Vec<
         match transport_id.port() {
             Some(port) => initiators.push(port),
             None => {
-                let ports = (surroundings.ports_of)(&transport_id.name);
+                let ports = (parse_context.ports_of)(&transport_id.name);
                 if ports.is_empty() {
                     return Err(Sense::invalid_parameter(at));
                 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::parameters::{self, Surroundings};
+use super::parameters::{self, ParseContext};
 use super::state::{Change, Refusal, Registrant};
 use super::store::PersistedReservations;
 use crate::cdb::Cdb;
@@ -33,7 +33,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         let request = parameters::parse(
             cdb,
             &list,
-            &Surroundings {
+            &ParseContext {
                 relative_target_port: actor.relative_target_port,
                 all_ports: &all_ports,
                 ports_of: &|name| self.initiator_ports(name),
@@ -58,7 +58,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
         }
         saved?;
         if change.state.narrows(&before) {
-            self.reservations().note_narrowed();
+            self.reservations().record_revocation();
         }
         let preempted = self.put_in_force(change);
         drop(changing);
@@ -89,7 +89,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
                 self.attention(nexus, *code);
             }
         }
-        self.reservations().tell();
+        self.reservations().notify();
         change.preempted.iter().flat_map(|registrant| self.nexuses_of(registrant)).collect()
     }
 }

@@ -24,7 +24,7 @@ impl<D: BlockDevice + 'static> LogicalUnit<D> {
             Some(_) => {}
             None => {
                 reservations.reserved.set(Some(context.nexus()));
-                reservations.note_narrowed();
+                reservations.record_revocation();
             }
         }
         self.drain_forbidden(context).await?; // on failure, the reservation may have ended with the device

@@ -365,7 +365,7 @@ impl Change {
         self.state.generation = self.state.generation.wrapping_add(1);
         self.state.reservation = None;
         for (registrant, _) in std::mem::take(&mut self.state.registrations) {
-            self.tell(actor, registrant, AdditionalSense::RESERVATIONS_PREEMPTED);
+            self.notify(actor, registrant, AdditionalSense::RESERVATIONS_PREEMPTED);
         }
         Ok(self)
     }
@@ -408,12 +408,12 @@ impl Change {
             if !mutant::is(Mutant::PreemptedStayRegistered) {
                 self.state.registrations.remove(&victim);
             }
-            self.tell(actor, victim.clone(), AdditionalSense::REGISTRATIONS_PREEMPTED);
+            self.notify(actor, victim.clone(), AdditionalSense::REGISTRATIONS_PREEMPTED);
             self.preempted.push(victim);
         }
         if takes_reservation {
             if held.is_some_and(|held| held.kind != kind) {
-                self.tell_registrants(actor, AdditionalSense::RESERVATIONS_RELEASED);
+                self.notify_registrants(actor, AdditionalSense::RESERVATIONS_RELEASED);
             }
             self.state.reservation = Some(Reservation::of(kind, actor));
         } else if all_registrants && self.state.registrations.is_empty() {
@@ -471,18 +471,18 @@ impl Change {
     /// Ends the reservation. For types that give registrants access, they get a unit attention.
     fn end_reservation(&mut self, actor: &Registrant) {
         if self.state.reservation.take().is_some_and(|held| held.kind.allows_registrants()) {
-            self.tell_registrants(actor, AdditionalSense::RESERVATIONS_RELEASED);
+            self.notify_registrants(actor, AdditionalSense::RESERVATIONS_RELEASED);
         }
     }
 
-    fn tell_registrants(&mut self, actor: &Registrant, code: AdditionalSense) {
+    fn notify_registrants(&mut self, actor: &Registrant, code: AdditionalSense) {
         let registrants: Vec<_> = self.state.registrations.keys().cloned().collect();
         for registrant in registrants {
-            self.tell(actor, registrant, code);
+            self.notify(actor, registrant, code);
         }
     }
 
-    fn tell(&mut self, actor: &Registrant, registrant: Registrant, code: AdditionalSense) {
+    fn notify(&mut self, actor: &Registrant, registrant: Registrant, code: AdditionalSense) {
         if registrant != *actor {
             self.attentions.push((registrant, code));
         }

@@ -461,7 +461,7 @@ fn a_change_that_forbids_nothing_waits_for_nobody() {
 }
 
 #[test]
-fn whoever_does_not_wait_for_a_reservation_leaves_that_to_the_next() {
+fn an_aborted_reservation_leaves_its_drain_to_the_next() {
     let bench = Bench::new();
     let second = bench.attach(2);
     out(&bench, bench.nexus, REGISTER, 0, 0, 1);

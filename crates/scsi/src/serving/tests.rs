@@ -46,7 +46,7 @@ fn attentions(bench: &Bench, nexus: NexusId) -> Vec<u16> {
 }
 
 #[test]
-fn what_the_device_has_begun_ends_as_it_ends_and_is_waited_for() {
+fn a_detach_waits_for_started_requests() {
     let bench = Bench::pair();
     bench.device.state().held.set(true);
     let mut write = begin(&bench, 1, &[0x0a, 0, 0, 1, 1, 0], &[7; 512]);
@@ -62,7 +62,7 @@ fn what_the_device_has_begun_ends_as_it_ends_and_is_waited_for() {
 }
 
 #[test]
-fn what_the_device_gives_up_is_to_be_sent_again() {
+fn a_request_that_the_device_abandons_is_retried() {
     use gemel_volume::device::DeviceError;
     for error in [DeviceError::Gone, DeviceError::Offline, DeviceError::NotServing, DeviceError::OutOfRange] {
         let bench = Bench::pair();
@@ -147,7 +147,7 @@ fn sessions_outlive_the_change_and_find_their_data_again() {
 }
 
 #[test]
-fn a_new_size_is_told_wherever_it_is_learnt() {
+fn a_new_size_is_reported_on_every_node() {
     let bench = Bench::pair();
     leave(&bench);
     attentions(&bench, bench.nexus);
@@ -163,7 +163,7 @@ fn a_new_size_is_told_wherever_it_is_learnt() {
 }
 
 #[test]
-fn what_is_of_the_node_alone_ends_and_is_told() {
+fn node_local_state_ends_with_a_unit_attention() {
     let bench = Bench::pair();
     let other = bench.attach(2);
     assert_eq!(bench.send(&[0x16, 0, 0, 0, 0, 0]).status, Status::Good);
@@ -259,7 +259,7 @@ pub(crate) fn registrations_survive_without_aptpl_and_bind_at_the_next_node() {
 }
 
 #[test]
-pub(crate) fn what_vanished_meanwhile_is_told_to_those_who_had_it() {
+pub(crate) fn lost_registrations_are_reported_to_their_initiators() {
     let store = Rc::new(Kept::default());
     let bench = Bench::pair_with(store.clone(), &PersistedReservations::default());
     let (two, three) = (bench.attach(2), bench.attach(3));

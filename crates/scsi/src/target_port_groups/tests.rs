@@ -93,7 +93,7 @@ fn hosts_move_nothing_unless_they_may() {
 }
 
 #[test]
-fn a_move_is_asked_for_and_told_to_the_others() {
+fn a_requested_move_notifies_the_other_nexuses() {
     let bench = Bench::pair();
     let other = bench.attach(2);
     let asked = obliging(&bench);
@@ -110,7 +110,7 @@ fn a_move_is_asked_for_and_told_to_the_others() {
 }
 
 #[test]
-fn what_is_so_already_is_good() {
+fn requesting_the_current_state_is_good() {
     let bench = Bench::pair();
     let asked = obliging(&bench);
     for wanted in [&[][..], &list(&[]), &list(&[(0, 1)]), &list(&[(2, 2)]), &list(&[(0, 1), (1, 2)])] {

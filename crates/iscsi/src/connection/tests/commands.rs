@@ -15,7 +15,7 @@ fn a_command_without_data_goes_up_and_its_status_down() {
     let mut command = wire.command(1, Kind::NoData);
     command.cdb = Cdb::new(&[0x7f; 32]);
     wire.send_command(&command, &[]);
-    let handed = wire.handed_up();
+    let handed = wire.next_delivered();
     assert_eq!((handed.cdb.as_slice(), handed.lun), (&[0x7f; 32][..], LUN));
     assert!(handed.data_out.is_empty() && !wire.connection.is_drained());
     let sense = vec![0x70, 0, 5, 0, 0, 0, 0, 10, 0, 0, 0, 0, 0x24, 0, 0, 0, 0, 0];
@@ -37,7 +37,7 @@ fn immediate_data_arrives_aligned_in_one_piece() {
             let data = pattern(length);
             let command = wire.command(tag, Kind::Write(length as u32));
             wire.send_command(&command, &data);
-            let handed = wire.handed_up();
+            let handed = wire.next_delivered();
             assert_eq!(handed.data_out.concat(), data);
             assert_eq!(handed.data_out.len(), 1);
             assert_eq!(is_block_aligned(&handed.data_out[0]), length % 4096 == 0);
@@ -56,7 +56,7 @@ fn many_pdus_in_one_read_and_many_answers_in_one_send() {
         framing::append_pdu(&mut bytes, command.emit(), &[], &pattern(4096), wire.digests);
     }
     wire.send_bytes(&bytes);
-    let tasks: Vec<_> = (0..32).map(|_| wire.handed_up().task).collect();
+    let tasks: Vec<_> = (0..32).map(|_| wire.next_delivered().task).collect();
     tasks.into_iter().for_each(|task| wire.good(task, 4096));
     let mut slices = [std::io::IoSlice::new(&[]); 8];
     assert_eq!(wire.connection.transmit_slices(&mut slices), 1, "responses share one slice");
@@ -105,7 +105,7 @@ fn solicited_data_comes_in_bursts_and_lands_at_its_offset() {
         asked.extend(requests(&mut wire));
     }
     assert_eq!(order, [(0, 65536), (65536, 65536), (131_072, 65536), (196_608, 3392)]);
-    let handed = wire.handed_up();
+    let handed = wire.next_delivered();
     assert_eq!(handed.data_out.concat(), data);
     wire.good(handed.task, 200_000);
     let TargetPdu::ScsiResponse(response) = wire.answer().pdu else { panic!() };
@@ -149,7 +149,7 @@ fn immediate_then_unsolicited_then_solicited() {
             wire.send(&pdu.emit(), &[], &data[range]);
             asked.extend(requests(&mut wire));
         }
-        assert_eq!(wire.handed_up().data_out.concat(), data);
+        assert_eq!(wire.next_delivered().data_out.concat(), data);
     }
 }
 
@@ -164,7 +164,7 @@ fn large_payload_bypasses_the_ring() {
     wire.send_bytes(&bytes[48..200_000]);
     assert_eq!(wire.connection.receive_buffer().len(), 262_144 + 48 - 200_000);
     wire.send_bytes(&bytes[200_000..]);
-    assert_eq!(wire.handed_up().data_out.concat(), pattern(262_144));
+    assert_eq!(wire.next_delivered().data_out.concat(), pattern(262_144));
     assert_eq!(wire.connection.receive_buffer().len(), 1024, "room for the next headers and little more");
     let command = wire.command(2, Kind::Write(4096));
     wire.send_command(&command, &pattern(4096));
@@ -186,7 +186,7 @@ fn reads_are_cut_into_segments_and_bursts_with_status_in_the_last() {
         let data = Bytes::from(pattern(50_000));
         let command = wire.command(1, Kind::Read(50_000));
         wire.send_command(&command, &[]);
-        let handed = wire.handed_up();
+        let handed = wire.next_delivered();
         let data_in = vec![data.slice(..1), data.slice(1..1), data.slice(1..30_001), data.slice(30_001..)];
         let result = ScsiResult { data_in, transfer_length: 50_000, ..ScsiResult::default() };
         wire.connection.complete_command(handed.task, result, wire.now);
@@ -214,7 +214,7 @@ fn data_in_is_not_copied() {
     let mut wire = Wire::logged_in(Setup::default());
     let command = wire.command(1, Kind::Read(65536));
     wire.send_command(&command, &[]);
-    let handed = wire.handed_up();
+    let handed = wire.next_delivered();
     let data = Bytes::from(pattern(65536));
     let result = ScsiResult { data_in: vec![data.clone()], transfer_length: 65536, ..ScsiResult::default() };
     wire.connection.complete_command(handed.task, result, wire.now);
@@ -229,7 +229,7 @@ fn residuals_say_how_far_expectation_and_command_differ() {
         let mut wire = Wire::logged_in(Setup::default());
         let command = wire.command(1, Kind::Read(expected));
         wire.send_command(&command, &[]);
-        let handed = wire.handed_up();
+        let handed = wire.next_delivered();
         let data_in = vec![Bytes::from(pattern(actual))];
         let result = ScsiResult { data_in, transfer_length, ..ScsiResult::default() };
         wire.connection.complete_command(handed.task, result, wire.now);
@@ -249,7 +249,7 @@ fn residuals_say_how_far_expectation_and_command_differ() {
         let mut wire = Wire::logged_in(Setup::default());
         let command = wire.command(1, Kind::Write(expected));
         wire.send_command(&command, &pattern(expected as usize));
-        let handed = wire.handed_up();
+        let handed = wire.next_delivered();
         wire.good(handed.task, transfer_length);
         wire.response().1
     };
@@ -263,7 +263,7 @@ fn data_before_an_error_is_followed_by_a_response_with_sense() {
     let mut wire = Wire::logged_in(Setup::default());
     let command = wire.command(1, Kind::Read(1024));
     wire.send_command(&command, &[]);
-    let handed = wire.handed_up();
+    let handed = wire.next_delivered();
     let result = ScsiResult {
         status: 2,
         sense: vec![0x70; 18],
@@ -286,7 +286,7 @@ fn a_bidirectional_command_passes_with_both_lengths() {
     command.reads = true;
     command.bidirectional_read_length = Some(1024);
     wire.send_command(&command, &pattern(512));
-    let handed = wire.handed_up();
+    let handed = wire.next_delivered();
     assert!(handed.reads && handed.writes);
     assert_eq!((handed.expected_out, handed.expected_in), (512, 1024));
     wire.good(handed.task, 0);
@@ -309,16 +309,16 @@ fn an_ordered_command_waits_for_older_data_and_holds_younger_commands() {
     let mut head = wire.command(4, Kind::NoData);
     head.attribute = TaskAttribute::HeadOfQueue;
     wire.send_command(&head, &[]);
-    assert_eq!(wire.handed_up().cdb.as_slice()[0], 4, "the head of the queue waits for nobody");
+    assert_eq!(wire.next_delivered().cdb.as_slice()[0], 4, "the head of the queue waits for nobody");
     assert!(wire.event().is_none());
     let data = wire.data_out(1, u32::MAX, 0, 4096);
     wire.send(&data.emit(), &[], &pattern(4096));
-    let order: Vec<_> = (0..3).map(|_| wire.handed_up().cdb.as_slice()[0]).collect();
+    let order: Vec<_> = (0..3).map(|_| wire.next_delivered().cdb.as_slice()[0]).collect();
     assert_eq!(order, [1, 2, 3]);
 }
 
 #[test]
-fn commands_behind_a_gap_wait_and_keep_their_order() {
+fn commands_after_a_gap_wait_and_keep_their_order() {
     let mut wire = Wire::logged_in(Setup::default());
     let commands: Vec<_> = (0..4).map(|tag| wire.command(tag, Kind::Write(512))).collect();
     for index in [3, 1, 2, 1] {
@@ -327,7 +327,7 @@ fn commands_behind_a_gap_wait_and_keep_their_order() {
     }
     assert!(wire.answers().is_empty(), "a repeated CmdSN is ignored");
     wire.send_command(&commands[0], &pattern(512));
-    let order: Vec<_> = (0..4).map(|_| wire.handed_up().cdb.as_slice()[0]).collect();
+    let order: Vec<_> = (0..4).map(|_| wire.next_delivered().cdb.as_slice()[0]).collect();
     assert_eq!(order, [0, 1, 2, 3]);
     wire.assert_alive();
 }
@@ -338,7 +338,7 @@ fn the_window_follows_the_queue_depth() {
     let mut wire = Wire::logged_in(Setup { settings, ..Setup::default() });
     let commands: Vec<_> = (0..6).map(|tag| wire.command(tag, Kind::NoData)).collect();
     commands.iter().for_each(|command| wire.send_command(command, &[]));
-    let tasks: Vec<_> = (0..4).map(|_| wire.handed_up().task).collect();
+    let tasks: Vec<_> = (0..4).map(|_| wire.next_delivered().task).collect();
     assert!(wire.event().is_none(), "the fifth is outside the window and silently ignored");
     assert!(wire.answers().is_empty());
     wire.good(tasks[2], 0);
@@ -348,13 +348,13 @@ fn the_window_follows_the_queue_depth() {
     wire.send_command(&commands[5], &[]);
     assert!(wire.event().is_none());
     wire.send_command(&commands[4], &[]);
-    assert_eq!(wire.handed_up().cdb.as_slice()[0], 4);
+    assert_eq!(wire.next_delivered().cdb.as_slice()[0], 4);
     // Immediate commands need no place in the window, but have a limit of their own.
     for tag in 10..18 {
         let mut command = wire.command(tag, Kind::NoData);
         command.is_immediate = true;
         wire.send_command(&command, &[]);
-        assert_eq!(wire.handed_up().cdb.as_slice()[0], tag as u8);
+        assert_eq!(wire.next_delivered().cdb.as_slice()[0], tag as u8);
     }
     let mut command = wire.command(18, Kind::NoData);
     command.is_immediate = true;
@@ -371,7 +371,7 @@ fn without_memory_solicited_writes_and_reads_wait() {
     let mut wire = Wire::logged_in(setup());
     let command = holder.command(1, Kind::Read(1 << 20));
     holder.send_command(&command, &[]);
-    let held = holder.handed_up();
+    let held = holder.next_delivered();
     let write = wire.command(1, Kind::Write(65536));
     wire.send_command(&write, &[]);
     let read = wire.command(2, Kind::Read(65536));
@@ -380,7 +380,7 @@ fn without_memory_solicited_writes_and_reads_wait() {
     // A command that fits in the guarantee proceeds.
     let small = wire.command(3, Kind::Write(4096));
     wire.send_command(&small, &pattern(4096));
-    let small = wire.handed_up();
+    let small = wire.next_delivered();
     assert_eq!(small.data_out.concat(), pattern(4096));
     // Unsolicited data that comes all the same is not kept.
     let busy = wire.command(4, Kind::Write(8192));
@@ -392,7 +392,7 @@ fn without_memory_solicited_writes_and_reads_wait() {
     assert_eq!(wire.woken.get(), woken + 1);
     wire.connection.handle_wake(wire.now);
     assert_eq!(requests(&mut wire)[0].desired_data_transfer_length, 65536);
-    assert_eq!(wire.handed_up().cdb.as_slice()[0], 2);
+    assert_eq!(wire.next_delivered().cdb.as_slice()[0], 2);
     drop(holder);
     drop(wire);
     assert_eq!(budget.used_bytes(), 0);
@@ -413,7 +413,7 @@ fn a_command_beyond_the_transfer_limit_transfers_so_much() {
         wire.send(&pdu.emit(), &[], &data);
         total += data.len();
     }
-    let handed = wire.handed_up();
+    let handed = wire.next_delivered();
     assert_eq!((handed.data_out.concat().len(), handed.expected_out), (1 << 20, u32::MAX));
     wire.good(handed.task, 0);
     assert_eq!(wire.response().1, Residual::Underflow(u32::MAX));
@@ -431,7 +431,7 @@ fn a_small_budget_limits_transfers_instead_of_blocking_them() {
     let r2t = requests(&mut wire).remove(0);
     let pdu = wire.data_out(1, r2t.target_transfer_tag.0, 0, 0);
     wire.send(&pdu.emit(), &[], &pattern(262_144));
-    let handed = wire.handed_up();
+    let handed = wire.next_delivered();
     assert_eq!((handed.data_out.concat(), handed.expected_out), (pattern(262_144), 1 << 20));
     // Smaller than one immediate piece: refused, not overrun.
     let mut wire = Wire::logged_in(Setup { budget: DataBudget::new(16 << 10, 0), ..Setup::default() });
@@ -447,7 +447,7 @@ fn an_idle_connection_holds_no_buffers() {
     for tag in 0..100 {
         let command = wire.command(tag, Kind::Write(4096));
         wire.send_command(&command, &pattern(4096));
-        let handed = wire.handed_up();
+        let handed = wire.next_delivered();
         assert!(budget.used_bytes() > 0);
         wire.good(handed.task, 4096);
         wire.answer();

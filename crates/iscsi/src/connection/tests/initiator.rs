@@ -282,7 +282,7 @@ impl Wire {
     }
 
     /// The next command delivered to the driver.
-    pub(crate) fn handed_up(&mut self) -> Command {
+    pub(crate) fn next_delivered(&mut self) -> Command {
         match self.event() {
             Some(Event::Command(command)) => command,
             other => panic!("not a command: {other:?}"),
@@ -349,7 +349,7 @@ impl Wire {
     pub(crate) fn assert_alive(&mut self) {
         let command = self.command(0x0a11_7e00, Kind::NoData);
         self.send_command(&command, &[]);
-        let command = self.handed_up();
+        let command = self.next_delivered();
         self.good(command.task, 0);
         assert_eq!(self.response(), (0, Residual::None, (0, 0)));
     }

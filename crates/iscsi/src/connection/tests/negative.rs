@@ -123,7 +123,7 @@ fn data_out_with_wrong_tags_is_refused() {
     assert_eq!(wire.rejected(), RejectReason::InvalidPduField);
     let right = wire.data_out(1, r2t.target_transfer_tag.0, 0, 0);
     wire.send(&right.emit(), &[], &pattern(8192));
-    let task = wire.handed_up().task;
+    let task = wire.next_delivered().task;
     // After everything has come there is nothing more to send.
     wire.send(&right.emit(), &[], &pattern(8192));
     assert_eq!(wire.rejected(), RejectReason::InvalidPduField);
@@ -137,13 +137,13 @@ fn a_tag_in_use_is_refused_and_its_number_can_be_used_again() {
     let mut wire = Wire::logged_in(Setup::default());
     let first = wire.command(1, Kind::NoData);
     wire.send_command(&first, &[]);
-    wire.handed_up();
+    wire.next_delivered();
     let mut second = wire.command(1, Kind::Write(512));
     wire.send_command(&second, &pattern(512));
     assert_eq!(wire.rejected(), RejectReason::TaskInProgress);
     second.initiator_task_tag = InitiatorTaskTag(2);
     wire.send_command(&second, &pattern(512));
-    assert_eq!(wire.handed_up().data_out.concat(), pattern(512));
+    assert_eq!(wire.next_delivered().data_out.concat(), pattern(512));
     let mut reserved = wire.command(3, Kind::NoData);
     reserved.initiator_task_tag = InitiatorTaskTag::RESERVED;
     wire.send_command(&reserved, &[]);
@@ -196,7 +196,7 @@ fn commands_outside_the_window_are_ignored_with_their_data() {
 }
 
 #[test]
-fn too_many_requests_behind_a_gap_end_the_connection() {
+fn too_many_requests_after_a_gap_end_the_connection() {
     let mut wire = Wire::logged_in(Setup::default());
     wire.next_command_sn();
     for _ in 0..9 {

@@ -41,7 +41,7 @@ mod client;
 mod node;
 mod snapshots;
 
-use self::node::{Life, Node, Primary, newest_in};
+use self::node::{Incarnation, Node, Primary, newest_in};
 
 const VOLUME: VolumeId = VolumeId(1);
 /// A volume for which all space can be reserved.
@@ -99,7 +99,7 @@ struct Site {
     options: StoreOptions,
     /// Durable.
     promised: Cell<u32>,
-    life: RefCell<Option<Rc<Life>>>,
+    life: RefCell<Option<Rc<Incarnation>>>,
 }
 
 fn micros(count: u64) -> Duration {
@@ -318,7 +318,7 @@ impl Cluster {
         Some(expected_epoch + 1)
     }
 
-    fn life(&self, node: usize) -> Option<Rc<Life>> {
+    fn life(&self, node: usize) -> Option<Rc<Incarnation>> {
         self.sites[node].life.borrow().clone()
     }
 
@@ -374,7 +374,7 @@ impl Cluster {
             created.map_err(|error| error.to_string())?;
         }
         let store = Rc::new(store);
-        let life = Rc::new(Life {
+        let life = Rc::new(Incarnation {
             cluster: self.clone(),
             node,
             world: world.clone(),

@@ -5,7 +5,7 @@ use super::*;
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// One incarnation of a node.
-pub(super) struct Life {
+pub(super) struct Incarnation {
     pub(super) cluster: Rc<Cluster>,
     pub(super) node: usize,
     pub(super) world: Rc<World>,
@@ -20,7 +20,7 @@ pub(super) struct Life {
 
 /// One period in which a node serves the volume.
 pub(super) struct Primary {
-    pub(super) life: Rc<Life>,
+    pub(super) life: Rc<Incarnation>,
     /// Unique number of this period.
     pub(super) turn: u64,
     pub(super) epoch: Cell<u32>,
@@ -58,7 +58,7 @@ impl ReplicaLink for Wire {
     }
 }
 
-impl Life {
+impl Incarnation {
     pub(super) fn replicas(&self) -> Option<Replicas<Store>> {
         self.replicas.borrow().clone()
     }
@@ -67,9 +67,13 @@ impl Life {
         self.replicas().unwrap().coverage(VOLUME)
     }
 
-    pub(super) fn held(&self) -> Held {
+    pub(super) fn held(&self) -> StoredVersions {
         let newest = newest_in(&self.store);
-        if newest == self.recovered { Held::recovered(newest) } else { Held::all_through(newest) }
+        if newest == self.recovered {
+            StoredVersions::recovered(newest)
+        } else {
+            StoredVersions::all_through(newest)
+        }
     }
 
     pub(super) fn recorded(&self) -> Coverage {
@@ -78,7 +82,7 @@ impl Life {
     }
 
     /// Fences everything older than `epoch`, and returns the versions that this node has as replica.
-    pub(super) async fn end_replica(&self, epoch: u32) -> Result<Held, ()> {
+    pub(super) async fn end_replica(&self, epoch: u32) -> Result<StoredVersions, ()> {
         self.promised.set(self.promised.get().max(epoch));
         let site = &self.cluster.sites[self.node];
         site.promised.set(site.promised.get().max(epoch));
@@ -99,7 +103,7 @@ impl Life {
 }
 
 /// Stands in for the daemon.
-pub(super) struct Node(pub(super) Rc<Life>);
+pub(super) struct Node(pub(super) Rc<Incarnation>);
 
 impl Fence for Node {
     fn promised(&self, _volume: VolumeId) -> u32 {
@@ -118,12 +122,12 @@ impl Fence for Node {
         })
     }
 
-    fn held(&self, _volume: VolumeId) -> Held {
+    fn held(&self, _volume: VolumeId) -> StoredVersions {
         self.0.held()
     }
 }
 
-impl Records for Node {
+impl ReplicaMetadata for Node {
     fn coverage(&self, _volume: VolumeId) -> Coverage {
         self.0.recorded()
     }
@@ -165,7 +169,7 @@ pub(super) fn newest_in(store: &Store) -> Version {
 
 impl Primary {
     /// The node serves `epoch`, which it has proposed, from `latest` on.
-    pub(super) fn begin(life: &Rc<Life>, epoch: u32, held: Held, both: bool) {
+    pub(super) fn begin(life: &Rc<Incarnation>, epoch: u32, held: StoredVersions, both: bool) {
         let (store, world) = (life.store.clone(), life.world.clone());
         let requirement = if both { Requirement::Both } else { Requirement::Local };
         let limits = WindowLimits { append_bytes: 60_000, appends: 8, copy_bytes: 300_000 };

@@ -6,7 +6,7 @@ use rand_chacha::ChaCha8Rng;
 use super::*;
 use crate::reservation::store::PersistedRegistration;
 
-const PLACE: Place = Place { volume: VolumeId(3), term: 5, nexus: 7 };
+const PLACE: ForwardedNexus = ForwardedNexus { volume: VolumeId(3), term: 5, nexus: 7 };
 
 fn pieces(random: &mut ChaCha8Rng) -> Vec<Bytes> {
     let count = random.random_range(0..4);
@@ -46,7 +46,8 @@ fn reservations(random: &mut ChaCha8Rng) -> PersistedReservations {
 }
 
 fn to_serving(random: &mut ChaCha8Rng) -> ToServing {
-    let place = Place { volume: VolumeId(random.random()), term: random.random(), nexus: random.random() };
+    let place =
+        ForwardedNexus { volume: VolumeId(random.random()), term: random.random(), nexus: random.random() };
     match random.random_range(0..4) {
         0 => {
             let length = random.random_range(1..=NAME_BYTES);
@@ -89,7 +90,7 @@ fn response(random: &mut ChaCha8Rng) -> Response {
 
 fn from_serving(random: &mut ChaCha8Rng) -> FromServing {
     let (volume, term) = (VolumeId(random.random()), random.random());
-    let place = Place { volume, term, nexus: random.random() };
+    let place = ForwardedNexus { volume, term, nexus: random.random() };
     let outcome = match random.random_range(0..4) {
         0 => Outcome::NotBegun,
         1 => Outcome::Ended(None),

@@ -8,9 +8,9 @@ use futures::future::LocalBoxFuture;
 
 use super::{Common, SlowDevice, Steps, VOLUME, Wire};
 use crate::asymmetric_access::{AccessAuthority, AccessState, ActivationFailed, GroupAccess};
-use crate::chunk_turns::ChunkTurns;
-use crate::copy::NoOthers;
-use crate::forward::front::{ForwardLink, Front, FrontUnit};
+use crate::chunk_semaphore::ChunkSemaphore;
+use crate::copy::NoOtherUnits;
+use crate::forward::forwarder::{ForwardLink, Forwarder, ForwardingUnit};
 use crate::forward::message::{FromServing, ToServing};
 use crate::forward::service::{Connection, Service};
 use crate::identity::{Identity, TargetPort};
@@ -32,7 +32,7 @@ pub(super) struct Site {
     common: Rc<Common>,
     decided: Rc<Decided>,
     pub(super) unit: Rc<LogicalUnit<SlowDevice>>,
-    pub(super) front: Front,
+    pub(super) front: Forwarder,
     service: Service<SlowDevice>,
     /// Its outgoing connection to the other node.
     pub(super) call: RefCell<Option<Rc<Wire>>>,
@@ -103,18 +103,18 @@ impl Site {
         let services = Services {
             runtime: Rc::new(Steps(common.clone())),
             reservations: Rc::new(Saver { index, common: common.clone(), decided: decided.clone() }),
-            copies: Rc::new(NoOthers),
+            copies: Rc::new(NoOtherUnits),
             space: Rc::new(Cell::new(AMPLE)),
             access: Rc::new(Authority { index, decided: decided.clone() }),
-            chunks: ChunkTurns::default(),
+            chunks: ChunkSemaphore::default(),
         };
         let unit = LogicalUnit::without_device(
             Identity { target_ports, ..identity() },
             DeviceGeometry { logical_block_bytes: 512, block_count: super::BLOCKS },
             services,
         );
-        let front = Front::new(|_| {});
-        let forwarding: Rc<dyn FrontUnit> = unit.clone();
+        let front = Forwarder::new(|_| {});
+        let forwarding: Rc<dyn ForwardingUnit> = unit.clone();
         front.add(VOLUME, Rc::downgrade(&forwarding));
         Self {
             index,

@@ -271,7 +271,7 @@ fn a_unit_attention_is_reported_once_wherever_it_was_established() {
 }
 
 #[test]
-fn who_holds_the_unit_by_reserve_hears_that_the_connection_is_lost() {
+fn a_reserve_holder_is_notified_when_the_connection_is_lost() {
     const RESERVE: u8 = 0x16;
     const RELEASE: u8 = 0x17;
     let good = |world: &mut World, session, opcode| {
@@ -301,7 +301,7 @@ fn who_holds_the_unit_by_reserve_hears_that_the_connection_is_lost() {
 }
 
 #[test]
-fn whoever_takes_over_by_plan_can_wait_for_the_last_answers() {
+fn a_planned_move_can_wait_for_the_last_responses() {
     let (world, session) = forwarding_world();
     let mut write = begin_write(&world, session);
     assert!(poll(write.as_mut()).is_none());
@@ -342,7 +342,7 @@ fn a_write_in_limbo_is_to_be_sent_again_when_it_can_have_no_effect_any_more() {
 
 /// Not NOT READY, 04/0A, which qemu's initiator gives its guest as an error.
 #[test]
-fn whoever_waits_for_a_write_in_limbo_gets_busy() {
+fn a_write_in_limbo_ends_with_busy() {
     let (world, session) = forwarding_world();
     let mut write = write_in_limbo(&world, session);
     assert!(poll(write.as_mut()).is_none());
@@ -351,7 +351,7 @@ fn whoever_waits_for_a_write_in_limbo_gets_busy() {
 }
 
 #[test]
-fn too_much_under_way_is_task_set_full() {
+fn too_many_commands_in_flight_get_task_set_full() {
     let (mut world, session) = forwarding_world();
     let unit = world.sites[1].unit.clone();
     let largest = limits::TRANSFER_BYTES as usize;
@@ -371,7 +371,7 @@ fn too_much_under_way_is_task_set_full() {
 }
 
 #[test]
-fn every_mutant_is_found_in_random_lives() {
+fn every_mutant_is_found_in_random_runs() {
     let run = |seed| {
         live(seed);
         Ok::<(), ()>(())

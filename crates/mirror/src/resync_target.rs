@@ -2,7 +2,7 @@
 //! their own credits), report requests and the resync cursor.
 //!
 //! Invariant: a copy counts as done only when the replica has acknowledged it on the stream on which it was sent. When
-//! the stream ends, all pending operations fail, and so do all later ones of the [`Joiner`].
+//! the stream ends, all pending operations fail, and so do all later ones of the [`ResyncTarget`].
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -12,15 +12,15 @@ use futures::channel::oneshot;
 
 use super::coverage::{Coverage, CoverageStep};
 use super::message::{StreamId, ToReplica, size_of_writes};
-use super::pace::Place;
 use super::primary::Shared;
+use super::throttle::CopyPermit;
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{BlockWrite, Changes};
 
 /// The target of a resync: a replica that receives new writes but lacks older data. Valid until its stream ends.
-pub struct Joiner<S> {
+pub struct ResyncTarget<S> {
     shared: Rc<Shared<S>>,
     stream: StreamId,
     steps: Vec<CoverageStep>,
@@ -38,7 +38,7 @@ impl ToMessage for StreamEnded {
     }
 }
 
-impl<S> Joiner<S> {
+impl<S> ResyncTarget<S> {
     pub(super) fn begin(
         shared: &Rc<Shared<S>>,
         stream: StreamId,
@@ -46,7 +46,7 @@ impl<S> Joiner<S> {
         mirrored_after: Version,
     ) -> Self {
         let joined_at = shared.runtime.now();
-        *shared.joining.borrow_mut() = Some(Joining::new(joined_at));
+        *shared.joining.borrow_mut() = Some(ResyncRequests::new(joined_at));
         Self { shared: shared.clone(), stream, steps, mirrored_after }
     }
 
@@ -109,7 +109,7 @@ impl<S> Joiner<S> {
     pub fn copy(
         &self,
         writes: Vec<BlockWrite>,
-        place: Place,
+        place: CopyPermit,
     ) -> Result<impl Future<Output = Result<(), StreamEnded>> + 'static, StreamEnded> {
         self.check()?;
         let version = self.shared.chain.borrow().sent().ok_or(StreamEnded)?;
@@ -121,7 +121,7 @@ impl<S> Joiner<S> {
     }
 
     /// Sends the content of blocks in a snapshot. The replica has that snapshot because it has received the source's
-    /// list. Otherwise like [`Joiner::copy`].
+    /// list. Otherwise like [`ResyncTarget::copy`].
     ///
     /// # Errors
     /// If the stream has ended, either immediately or from the future.
@@ -129,7 +129,7 @@ impl<S> Joiner<S> {
         &self,
         snapshot: Version,
         writes: Vec<BlockWrite>,
-        place: Place,
+        place: CopyPermit,
     ) -> Result<impl Future<Output = Result<(), StreamEnded>> + 'static, StreamEnded> {
         self.check()?;
         let (number, done) = self.add_copy(size_of_writes(&writes), place)?;
@@ -141,7 +141,7 @@ impl<S> Joiner<S> {
     fn add_copy(
         &self,
         bytes: u64,
-        place: Place,
+        place: CopyPermit,
     ) -> Result<(u64, impl Future<Output = Result<(), StreamEnded>> + 'static), StreamEnded> {
         let now = self.shared.runtime.now();
         let mut joining = self.shared.joining.borrow_mut();
@@ -210,25 +210,25 @@ impl<S> Joiner<S> {
 }
 
 /// The pending requests of a resync.
-pub(super) struct Joining {
+pub(super) struct ResyncRequests {
     joined_at: Instant,
     reconciled: Option<Vec<CoverageStep>>,
-    copies: BTreeMap<u64, Copying>,
+    copies: BTreeMap<u64, PendingCopy>,
     bytes: u64,
     last_number: u64,
     report: Option<(BlockAddress, Instant, oneshot::Sender<Changes>)>,
     finishing_since: Option<Instant>,
 }
 
-struct Copying {
+struct PendingCopy {
     bytes: u64,
     /// Released when the copy is acknowledged.
-    place: Place,
+    place: CopyPermit,
     since: Instant,
     done: oneshot::Sender<()>,
 }
 
-impl Joining {
+impl ResyncRequests {
     fn new(joined_at: Instant) -> Self {
         Self {
             joined_at,
@@ -249,12 +249,17 @@ impl Joining {
         is_first
     }
 
-    fn add_copy(&mut self, bytes: u64, mut place: Place, since: Instant) -> (u64, oneshot::Receiver<()>) {
+    fn add_copy(
+        &mut self,
+        bytes: u64,
+        mut place: CopyPermit,
+        since: Instant,
+    ) -> (u64, oneshot::Receiver<()>) {
         let (done, receiver) = oneshot::channel();
         place.shrink_to(bytes);
         self.last_number += 1;
         self.bytes += bytes;
-        self.copies.insert(self.last_number, Copying { bytes, place, since, done });
+        self.copies.insert(self.last_number, PendingCopy { bytes, place, since, done });
         (self.last_number, receiver)
     }
 

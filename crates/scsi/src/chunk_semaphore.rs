@@ -9,29 +9,29 @@ use gemel_base::signal::Signal;
 
 /// The chunk semaphore for all units of a node. Clones share it.
 #[derive(Clone, Default)]
-pub struct ChunkTurns(Rc<Shared>);
+pub struct ChunkSemaphore(Rc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     taken: Cell<usize>,
-    given_back: Signal,
+    released: Signal,
 }
 
 /// A permit to keep one chunk in memory, until it is dropped.
-pub(super) struct ChunkTurn(Rc<Shared>);
+pub(super) struct ChunkPermit(Rc<Shared>);
 
-impl ChunkTurns {
-    pub(super) async fn take(&self) -> ChunkTurn {
-        let Shared { taken, given_back } = &*self.0;
-        given_back.until(|| taken.get() < limits::CHUNKS).await;
+impl ChunkSemaphore {
+    pub(super) async fn take(&self) -> ChunkPermit {
+        let Shared { taken, released } = &*self.0;
+        released.until(|| taken.get() < limits::CHUNKS).await;
         taken.set(taken.get() + 1);
-        ChunkTurn(self.0.clone())
+        ChunkPermit(self.0.clone())
     }
 }
 
-impl Drop for ChunkTurn {
+impl Drop for ChunkPermit {
     fn drop(&mut self) {
         self.0.taken.set(self.0.taken.get() - 1);
-        self.0.given_back.notify();
+        self.0.released.notify();
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 
-use super::message::{FromServing, Place, ToServing};
+use super::message::{ForwardedNexus, FromServing, ToServing};
 use super::{ForwardPath, Forwarded, ForwardedCommand, Management, Outcome};
 use crate::attention::is_reset;
 use crate::command::{Status, total_length};
@@ -27,7 +27,7 @@ use gemel_base::signal::Signal;
 use gemel_base::units::VolumeId;
 
 /// The operations that the forwarder needs from a logical unit.
-pub trait FrontUnit {
+pub trait ForwardingUnit {
     /// Whether the unit has its device on this node.
     fn is_served_here(&self) -> bool;
     /// Starts forwarding the unit's commands over `path`, and attaches its nexuses at the serving node.
@@ -48,7 +48,7 @@ pub trait ForwardLink {
 
 /// Forwards this node's commands to the other node. Clones share the same state.
 #[derive(Clone)]
-pub struct Front {
+pub struct Forwarder {
     shared: Rc<Shared>,
 }
 
@@ -63,20 +63,20 @@ struct Shared {
     commands: Cell<usize>,
     bytes: Cell<usize>,
     /// Signalled when a message arrives from the other node, or none can arrive any more.
-    heard: Signal,
+    progress: Signal,
     /// Called when forwarding of a volume starts or stops.
     changed: Box<dyn Fn(VolumeId)>,
 }
 
 /// The forwarding state of one volume.
 struct Channel {
-    unit: Weak<dyn FrontUnit>,
+    unit: Weak<dyn ForwardingUnit>,
     /// The other node's announcement that it serves the volume: its term, and the current reservations.
     announced: RefCell<Option<(u64, PersistedReservations)>>,
     /// The current term, while commands are being forwarded.
     term: Cell<Option<u64>>,
-    under_way: RefCell<BTreeMap<Place, BTreeMap<u64, UnderWay>>>,
-    limbo: RefCell<Vec<UnderWay>>,
+    in_flight: RefCell<BTreeMap<ForwardedNexus, BTreeMap<u64, InFlight>>>,
+    limbo: RefCell<Vec<InFlight>>,
     /// A copy of the unit attentions pending for each nexus at the serving node.
     attentions: RefCell<BTreeMap<u64, Vec<AdditionalSense>>>,
     /// The local nexus that holds a RESERVE reservation at the serving node.
@@ -84,13 +84,13 @@ struct Channel {
 }
 
 /// A command in flight at the serving node.
-struct UnderWay {
+struct InFlight {
     end: oneshot::Sender<Forwarded>,
     kind: Option<Kind>,
     is_harmless: bool,
 }
 
-impl Front {
+impl Forwarder {
     /// Creates a forwarder without a connection. `changed` is called when forwarding of a volume starts or stops.
     #[must_use]
     pub fn new(changed: impl Fn(VolumeId) + 'static) -> Self {
@@ -104,19 +104,19 @@ impl Front {
                 next_management: Cell::new(0),
                 commands: Cell::new(0),
                 bytes: Cell::new(0),
-                heard: Signal::default(),
+                progress: Signal::default(),
                 changed: Box::new(changed),
             }),
         }
     }
 
     /// Registers a unit whose commands may be forwarded.
-    pub fn add(&self, volume: VolumeId, unit: Weak<dyn FrontUnit>) {
+    pub fn add(&self, volume: VolumeId, unit: Weak<dyn ForwardingUnit>) {
         let channel = Channel {
             unit,
             announced: RefCell::default(),
             term: Cell::new(None),
-            under_way: RefCell::default(),
+            in_flight: RefCell::default(),
             limbo: RefCell::default(),
             attentions: RefCell::default(),
             reserved_by: Cell::new(None),
@@ -131,7 +131,7 @@ impl Front {
             channel.end_term();
             channel.end_all(&Forwarded::Closed);
         }
-        self.shared.heard.notify();
+        self.shared.progress.notify();
     }
 
     /// Stops all forwarding and abandons pending commands, because the node is shutting down.
@@ -158,7 +158,7 @@ impl Front {
     /// another route, which may be faster. Returns at once if there is no connection.
     pub async fn handed_over(&self, volume: VolumeId) {
         let is_over = || self.shared.channel(volume).is_none_or(|channel| channel.is_handed_over());
-        self.shared.heard.until(is_over).await;
+        self.shared.progress.until(is_over).await;
     }
 
     /// Records that this node now has the device, so commands started on the other node can no longer take effect.
@@ -196,7 +196,7 @@ impl Front {
         });
         // Dropping the senders reports the functions as not done.
         self.shared.managements.take();
-        self.shared.heard.notify();
+        self.shared.progress.notify();
     }
 
     /// Handles a message from the other node.
@@ -256,7 +256,7 @@ impl Front {
                 }
             }
         }
-        self.shared.heard.notify();
+        self.shared.progress.notify();
     }
 
     /// Starts forwarding a volume that the other node serves, unless this node has the device. In that case one of the
@@ -319,14 +319,14 @@ impl Channel {
     /// Whether the serving node has reported everything that the next one needs. Read-only commands can be executed
     /// again.
     fn is_handed_over(&self) -> bool {
-        let under_way = self.under_way.borrow();
-        self.term.get().is_none() && under_way.values().flat_map(BTreeMap::values).all(|one| one.is_harmless)
+        let in_flight = self.in_flight.borrow();
+        self.term.get().is_none() && in_flight.values().flat_map(BTreeMap::values).all(|one| one.is_harmless)
     }
 
     /// Releases read-only commands for execution elsewhere. The others wait until they can no longer take effect.
     fn enter_limbo(&self) {
-        let under_way = self.under_way.take().into_values().flatten().map(|(_, one)| one);
-        let (harmless, unknown): (Vec<_>, Vec<_>) = under_way.partition(|one| one.is_harmless);
+        let in_flight = self.in_flight.take().into_values().flatten().map(|(_, one)| one);
+        let (harmless, unknown): (Vec<_>, Vec<_>) = in_flight.partition(|one| one.is_harmless);
         harmless.into_iter().for_each(|one| one.end(Forwarded::NotBegun));
         if mutant::is(Mutant::LimboAnswered) {
             unknown.into_iter().for_each(|one| one.end(Forwarded::Lost));
@@ -346,11 +346,11 @@ impl Channel {
         self.end_limbo(how);
     }
 
-    fn end_one(&self, place: Place, tag: u64, how: Forwarded) {
+    fn end_one(&self, place: ForwardedNexus, tag: u64, how: Forwarded) {
         let ended = {
-            let mut under_way = self.under_way.borrow_mut();
-            let ended = under_way.get_mut(&place).and_then(|of_nexus| of_nexus.remove(&tag));
-            under_way.retain(|_, of_nexus| !of_nexus.is_empty());
+            let mut in_flight = self.in_flight.borrow_mut();
+            let ended = in_flight.get_mut(&place).and_then(|of_nexus| of_nexus.remove(&tag));
+            in_flight.retain(|_, of_nexus| !of_nexus.is_empty());
             ended
         };
         if let Some(ended) = ended {
@@ -361,7 +361,7 @@ impl Channel {
 
     /// Tracks the holder of a RESERVE reservation. If the connection is lost, only this node can notify it that the
     /// reservation has ended.
-    fn follow_reserve(&self, place: Place, kind: Option<Kind>, how: &Forwarded) {
+    fn follow_reserve(&self, place: ForwardedNexus, kind: Option<Kind>, how: &Forwarded) {
         let is_good = matches!(how, Forwarded::Answered(Some(response)) if response.status == Status::Good);
         if !is_good || self.term.get() != Some(place.term) {
             return;
@@ -375,7 +375,7 @@ impl Channel {
     }
 }
 
-impl UnderWay {
+impl InFlight {
     fn end(self, how: Forwarded) {
         let _ = self.end.send(how); // nobody is waiting if the node is shutting down
     }
@@ -390,8 +390,8 @@ struct Path {
 }
 
 impl Path {
-    fn place(&self, nexus: NexusId) -> Place {
-        Place { volume: self.volume, term: self.term, nexus: nexus.0 }
+    fn place(&self, nexus: NexusId) -> ForwardedNexus {
+        ForwardedNexus { volume: self.volume, term: self.term, nexus: nexus.0 }
     }
 }
 
@@ -451,9 +451,9 @@ impl ForwardPath for Path {
         let place = self.place(nexus);
         let kind = Operation::find(&command.cdb).ok().map(|operation| operation.kind);
         {
-            let mut under_way = self.channel.under_way.borrow_mut();
-            let of_nexus = under_way.entry(place).or_default();
-            let former = of_nexus.insert(command.tag, UnderWay { end, kind, is_harmless });
+            let mut in_flight = self.channel.in_flight.borrow_mut();
+            let of_nexus = in_flight.entry(place).or_default();
+            let former = of_nexus.insert(command.tag, InFlight { end, kind, is_harmless });
             assert!(former.is_none(), "two tasks of a nexus have the same tag");
         }
         self.shared.send(&ToServing::Command(place, command));

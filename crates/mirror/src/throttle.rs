@@ -17,7 +17,7 @@ use gemel_base::units::BLOCK_SIZE;
 
 /// Throttles resyncs. By default there is no rate limit, because restoring redundancy takes priority over performance.
 #[derive(Default)]
-pub struct Pace {
+pub struct ResyncThrottle {
     limit_bytes_per_second: Cell<Option<u64>>,
     /// When the rate limit allows the next copy.
     next_copy: Cell<Instant>,
@@ -25,17 +25,17 @@ pub struct Pace {
     taken_bytes: Cell<u64>,
     /// The window's size in excess of [`MIN_WINDOW_BYTES`].
     grown_bytes: Cell<u64>,
-    given_back: Signal,
+    released: Signal,
 }
 
 /// A copy's share of the window that all resyncs of a node use. Dropping it releases the share.
 #[derive(Default)]
-pub struct Place {
-    pace: Rc<Pace>,
+pub struct CopyPermit {
+    pace: Rc<ResyncThrottle>,
     bytes: u64,
 }
 
-impl Pace {
+impl ResyncThrottle {
     /// Sets the combined rate limit of all resyncs that share this throttle.
     pub fn limit(&self, bytes_per_second: Option<u64>) {
         self.limit_bytes_per_second.set(bytes_per_second.map(|limit| limit.max(1)));
@@ -48,11 +48,11 @@ impl Pace {
     }
 
     /// Waits until the window has room for a copy of up to `bytes`. One copy always fits an empty window.
-    pub async fn place(self: &Rc<Self>, bytes: u64) -> Place {
+    pub async fn place(self: &Rc<Self>, bytes: u64) -> CopyPermit {
         let has_room = |taken: u64| taken == 0 || taken + bytes <= MIN_WINDOW_BYTES + self.grown_bytes.get();
-        self.given_back.until(|| has_room(self.taken_bytes.get())).await;
+        self.released.until(|| has_room(self.taken_bytes.get())).await;
         self.taken_bytes.set(self.taken_bytes.get() + bytes);
-        Place { pace: self.clone(), bytes }
+        CopyPermit { pace: self.clone(), bytes }
     }
 
     /// Waits until the rate limit allows a copy of `bytes`.
@@ -69,7 +69,7 @@ impl Pace {
     }
 }
 
-impl Place {
+impl CopyPermit {
     /// Adjusts the window for a copy that was acknowledged `delay` after it was sent.
     pub(super) fn answered(self, delay: Duration) {
         let grown = self.pace.grown_bytes.get();
@@ -85,12 +85,12 @@ impl Place {
         if surplus > 0 {
             self.bytes -= surplus;
             self.pace.taken_bytes.set(self.pace.taken_bytes.get() - surplus);
-            self.pace.given_back.notify();
+            self.pace.released.notify();
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for CopyPermit {
     fn drop(&mut self) {
         self.shrink_to(0);
     }
@@ -108,10 +108,10 @@ mod tests {
     use gemel_testkit::executor::Executor;
 
     #[test]
-    fn all_who_share_a_limit_keep_to_it_together() {
+    fn resyncs_share_the_rate_limit() {
         let executor = Executor::new(1);
         let world = executor.world("node");
-        let pace = Rc::new(Pace::default());
+        let pace = Rc::new(ResyncThrottle::default());
         let copied = Rc::new(Cell::new(0_u64));
         for _ in 0..5 {
             let (pace, runtime, copied): (_, RuntimeHandle, _) =
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn the_window_follows_the_delay_of_answers() {
-        let pace = Rc::new(Pace::default());
+        let pace = Rc::new(ResyncThrottle::default());
         let round = |delay: Duration| {
             let places: Vec<_> = std::iter::from_fn(|| pace.place(MIN_WINDOW_BYTES).now_or_never()).collect();
             places.into_iter().map(|place| place.answered(delay)).count()
@@ -145,8 +145,8 @@ mod tests {
     }
 
     #[test]
-    fn all_who_share_a_window_have_no_more_on_its_way_than_one() {
-        let pace = Rc::new(Pace::wide_open());
+    fn resyncs_share_the_window() {
+        let pace = Rc::new(ResyncThrottle::wide_open());
         let place = |bytes| pace.place(bytes).now_or_never();
         let mut first = place(COPY_BYTES / 2).unwrap();
         let second = place(COPY_BYTES / 2).unwrap();

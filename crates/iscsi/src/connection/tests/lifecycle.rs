@@ -44,7 +44,7 @@ fn a_ping_is_echoed() {
 }
 
 #[test]
-fn silence_is_answered_by_a_ping_and_then_by_the_end() {
+fn an_idle_initiator_is_pinged_and_then_dropped() {
     let mut wire = Wire::logged_in(Setup::default());
     let interval = Duration::from_secs(15);
     wire.pass(interval);
@@ -235,7 +235,7 @@ fn logout_waits_for_the_drain() {
         wire.send_command(&done, &[]);
         let aborted = wire.command(2, Kind::NoData);
         wire.send_command(&aborted, &[]);
-        let (done, aborted) = (wire.handed_up().task, wire.handed_up().task);
+        let (done, aborted) = (wire.next_delivered().task, wire.next_delivered().task);
         let waiting = wire.command(3, Kind::Write(4096));
         wire.send_command(&waiting, &[]);
         assert!(matches!(wire.answer().pdu, TargetPdu::ReadyToTransfer(_)));
@@ -287,7 +287,7 @@ fn abort_task_answers_after_the_drain_and_the_task_stays_silent() {
     let mut wire = Wire::logged_in(Setup::default());
     let command = wire.command(1, Kind::NoData);
     wire.send_command(&command, &[]);
-    let task = wire.handed_up().task;
+    let task = wire.next_delivered().task;
     let abort = wire.management(TaskManagementFunction::AbortTask, 1);
     wire.send(&abort.emit(), &[], &[]);
     let Some(Event::TaskManagement(management)) = wire.event() else { panic!() };
@@ -306,13 +306,13 @@ fn a_task_that_outlives_its_abortion_stays_silent() {
     let mut wire = Wire::logged_in(Setup::default());
     let command = wire.command(1, Kind::NoData);
     wire.send_command(&command, &[]);
-    let task = wire.handed_up().task;
+    let task = wire.next_delivered().task;
     let reset = wire.management(TaskManagementFunction::LogicalUnitReset, u32::MAX);
     wire.send(&reset.emit(), &[], &[]);
     let Some(Event::TaskManagement(management)) = wire.event() else { panic!() };
     let younger = wire.command(1 << 8, Kind::NoData);
     wire.send_command(&younger, &[]);
-    let younger = wire.handed_up().task;
+    let younger = wire.next_delivered().task;
     wire.connection.complete_task_management(management.id, TaskManagementResult::Complete, wire.now);
     assert_eq!(wire.managed(), TaskManagementResult::Complete);
     wire.good(task, 0);
@@ -343,7 +343,7 @@ fn commands_that_the_driver_never_saw_are_aborted_here() {
         assert!(wire.event().is_none() && wire.answers().is_empty(), "{function:?}");
         let again = wire.command(1, Kind::Write(4096));
         wire.send_command(&again, &pattern(4096));
-        assert_eq!(wire.handed_up().data_out.concat(), pattern(4096));
+        assert_eq!(wire.next_delivered().data_out.concat(), pattern(4096));
     }
 }
 
@@ -358,7 +358,7 @@ fn an_abort_can_fill_a_gap() {
     abort.referenced_command_sn = lost.command_sn;
     wire.send(&abort.emit(), &[], &[]);
     assert_eq!(wire.managed(), TaskManagementResult::Complete);
-    assert_eq!(wire.handed_up().cdb.as_slice()[0], 2);
+    assert_eq!(wire.next_delivered().cdb.as_slice()[0], 2);
     wire.send(&abort.emit(), &[], &[]);
     assert_eq!(wire.managed(), TaskManagementResult::TaskDoesNotExist);
     // Aborting a command that waits after a gap does not create another gap.
@@ -369,7 +369,7 @@ fn an_abort_can_fill_a_gap() {
     wire.send(&abort.emit(), &[], &[]);
     assert_eq!(wire.managed(), TaskManagementResult::Complete);
     wire.send_command(&gap, &[]);
-    assert_eq!(wire.handed_up().cdb.as_slice()[0], 3);
+    assert_eq!(wire.next_delivered().cdb.as_slice()[0], 3);
     wire.assert_alive();
 }
 
@@ -395,7 +395,7 @@ fn every_command_that_hangs_can_be_aborted() {
         .map(|tag| {
             let write = wire.command(tag, Kind::Write(512));
             wire.send_command(&write, &pattern(512));
-            wire.handed_up().task
+            wire.next_delivered().task
         })
         .collect();
     let aborts: Vec<_> = (1..=32)
@@ -444,7 +444,7 @@ fn the_end_keeps_what_the_driver_holds_until_it_is_done() {
     let mut wire = Wire::logged_in(Setup::default());
     let command = wire.command(1, Kind::Write(4096));
     wire.send_command(&command, &pattern(4096));
-    let task = wire.handed_up().task;
+    let task = wire.next_delivered().task;
     wire.connection.handle_disconnected(wire.now);
     assert_eq!(wire.closed(), CloseReason::Disconnected);
     assert!(!wire.connection.is_drained() && wire.connection.is_flushed());
@@ -484,7 +484,7 @@ fn a_login_that_does_not_end_is_ended() {
 }
 
 #[test]
-fn who_was_refused_is_known_as_far_as_he_has_said_it() {
+fn a_refused_login_keeps_its_claimed_identity() {
     let refused = |text: String| {
         let mut wire = Wire::new(&Setup::default(), TestPolicy::default());
         let request = wire.login_request(Stage::Operational);
