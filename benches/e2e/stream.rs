@@ -15,7 +15,7 @@ use gemel::base::units::{BlockAddress, Version, VolumeId};
 use gemel::cluster::quorum::SeatKind;
 use gemel::cluster::raft::MemberId;
 use gemel::cluster::state::ClusterUuid;
-use gemel::cluster::versions::Spoken;
+use gemel::cluster::versions::SupportedVersions;
 use gemel::mirror::{FromReplica, ReplicaLink, StreamId, ToReplica};
 use gemel::peer::authority::Authority;
 use gemel::peer::hello::Introduction;
@@ -100,7 +100,7 @@ fn setup(
             name: own.parse()?,
             kind: SeatKind::Node,
             member: MemberId(u64::from(own.as_bytes()[0])),
-            speaks: Spoken::default(),
+            speaks: SupportedVersions::default(),
         },
         keys: Keys::load(&folder.join(own), UUID)?,
         peer: PeerAddress {

@@ -9,10 +9,10 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 const PACKAGE: &str = ".gemel.management.v1";
 
 /// Write-only fields.
-const NEVER_SHOWN: [&str; 2] = ["MailAlert.password", "WebhookAlert.token"];
+const WRITE_ONLY: [&str; 2] = ["MailAlert.password", "WebhookAlert.token"];
 
 /// Messages that are deserialized from JSON although they are not requests.
-const PARTS_OF_REQUESTS: [&str; 5] =
+const NESTED_IN_REQUESTS: [&str; 5] =
     ["ChapCredential", "Alert", "MailAlert", "WebhookAlert", "SnapshotSchedule"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -32,7 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         if !is_request && message.name() != "Backup" {
             builder = builder.message_attribute(&path, "#[derive(serde::Serialize)]");
         }
-        if is_request || PARTS_OF_REQUESTS.contains(&message.name()) {
+        if is_request || NESTED_IN_REQUESTS.contains(&message.name()) {
             let read = "#[derive(serde::Deserialize)]\n#[serde(default, deny_unknown_fields)]";
             builder = builder.message_attribute(&path, read);
         }
@@ -47,14 +47,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         for field in message.field.iter().filter(|field| field.r#type() == Type::Enum) {
             let kind = field.type_name().rsplit('.').next().unwrap_or_default();
             let mut attribute = format!("serialize_with = \"crate::json::name_of::<_, {kind}>\"");
-            if PARTS_OF_REQUESTS.contains(&message.name()) {
+            if NESTED_IN_REQUESTS.contains(&message.name()) {
                 let _ = write!(attribute, ", deserialize_with = \"crate::json::number_of::<_, {kind}>\"");
             }
             builder =
                 builder.field_attribute(format!("{path}.{}", field.name()), format!("#[serde({attribute})]"));
         }
     }
-    for secret in NEVER_SHOWN {
+    for secret in WRITE_ONLY {
         builder = builder.field_attribute(format!("{PACKAGE}.{secret}"), "#[serde(skip_serializing)]");
     }
     builder.compile_fds(descriptors)?;
@@ -83,7 +83,7 @@ fn schema(file: &FileDescriptorProto) -> Result<String, std::fmt::Error> {
         let fields = (0..).zip(&message.field).filter(|(_, field)| is_in_json(message, field));
         for (place, field) in fields {
             let about = comments.at(&[4, number, 2, place]);
-            let is_hidden = NEVER_SHOWN.contains(&&*format!("{name}.{}", field.name()));
+            let is_hidden = WRITE_ONLY.contains(&&*format!("{name}.{}", field.name()));
             writeln!(
                 text,
                 "Field {{ name: {:?}, about: {about:?}, kind: {}, is_list: {}, is_optional: {}, is_hidden: {is_hidden} }},",

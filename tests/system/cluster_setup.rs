@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use gemel::cluster::quorum::SeatKind;
-use gemel::cluster::versions::{Protocol, Spoken};
+use gemel::cluster::versions::{Protocol, SupportedVersions};
 use gemel::iscsi::initiator::{ChapSecret, LoginSettings};
 use gemel::peer::authority::AuthorityKey;
 use gemel::peer::joining::token::{JoinToken, Secret};
@@ -248,7 +248,7 @@ fn nobody_manages_or_joins_the_quorum_without_a_certificate_for_that() {
             assert!(error.contains(expected), "{error}");
         }
 
-        let newest = Spoken::default().of(Protocol::Control).newest();
+        let newest = SupportedVersions::default().of(Protocol::Control).newest();
         let good = Hello {
             oldest_protocol_version: 1,
             protocol_version: newest,

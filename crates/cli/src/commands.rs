@@ -15,7 +15,7 @@ use super::error::{CliError, REFUSED};
 use super::snapshot::CloneVerb;
 use super::support::{self, SupportVerb};
 use super::{RunSetup, alert, client, cluster, demo, drill, image, locate, manual, show, snapshot, user};
-use gemel_rpc::HEEDS_NODE;
+use gemel_rpc::NODE_FILTER_KEY;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     AdoptVolumesRequest, AllowAccessRequest, ChangeHostGroupRequest, ChangeSettingsRequest,
@@ -445,7 +445,7 @@ impl Session {
         };
         let request = StreamEventsRequest { limit, follow, node: node.clone().unwrap_or_default() };
         let answered = self.client.stream_events(request).await?;
-        if let Some(node) = node.filter(|_| !answered.metadata().contains_key(HEEDS_NODE)) {
+        if let Some(node) = node.filter(|_| !answered.metadata().contains_key(NODE_FILTER_KEY)) {
             return Err(CliError::Refused(format!(
                 "the connected node runs an older release, which can show only its own events: connect to node {node} \
                  with --cluster, and omit --node"

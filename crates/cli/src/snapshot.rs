@@ -265,7 +265,7 @@ fn window(text: &str) -> Result<Duration, String> {
 }
 
 fn date(text: &str) -> Result<SystemTime, String> {
-    gemel_rpc::time::parse(text, gemel_rpc::time::DayMeans::Start)
+    gemel_rpc::time::parse(text, gemel_rpc::time::DefaultTime::Start)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use super::{Cluster, NAMES, VOLUMES, micros};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::signal::Signal;
 use gemel_cluster::state::format;
-use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY, Protocol, Spoken};
+use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY, Protocol, SupportedVersions};
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
 
 /// The state of the links, and the open connections.
@@ -28,7 +28,7 @@ pub(super) struct Network {
     /// Quorum traffic between the two nodes is blocked, while the separate mirror network works.
     are_members_apart: Cell<bool>,
     /// The protocol versions that each member's release supports.
-    speaks: [Cell<Spoken>; 3],
+    speaks: [Cell<SupportedVersions>; 3],
 }
 
 impl Network {
@@ -56,7 +56,7 @@ impl Network {
     }
 
     /// Installs another release on a stopped member.
-    pub(super) fn install(&self, member: usize, speaks: Spoken) {
+    pub(super) fn install(&self, member: usize, speaks: SupportedVersions) {
         self.speaks[member].set(speaks);
     }
 

@@ -19,7 +19,7 @@ use gemel_cluster::state::volume::{Transition, VolumeRecord};
 use gemel_cluster::state::{Command, ControlState};
 use gemel_disk::{Disk, Operation};
 use gemel_mirror::{Coverage, ReplicaMetadata};
-use gemel_pair::{Node, NodeServices, Patience, Surroundings};
+use gemel_pair::{ClusterContext, Node, NodeServices, Timeouts};
 use gemel_store::{Store, StoreOptions};
 use gemel_store_sim::options_in_a_pair;
 use gemel_testkit::disk::SimulatedDisk;
@@ -207,15 +207,15 @@ const LONGEST_SILENCE: Duration = Duration::from_millis(10);
 const WATERMARK_PERIOD: Duration = Duration::from_millis(10);
 
 /// The LAN timeouts, scaled to simulated time.
-const PATIENCE: Patience = Patience {
-    replica: hundredth(Patience::LAN.replica),
-    primary: hundredth(Patience::LAN.primary),
-    home: hundredth(Patience::LAN.home),
-    hand_over: hundredth(Patience::LAN.hand_over),
-    proposal: hundredth(Patience::LAN.proposal),
-    settled: hundredth(Patience::LAN.settled),
-    failed_resync: hundredth(Patience::LAN.failed_resync),
-    tick: hundredth(Patience::LAN.tick),
+const PATIENCE: Timeouts = Timeouts {
+    replica: hundredth(Timeouts::LAN.replica),
+    primary: hundredth(Timeouts::LAN.primary),
+    home: hundredth(Timeouts::LAN.home),
+    hand_over: hundredth(Timeouts::LAN.hand_over),
+    proposal: hundredth(Timeouts::LAN.proposal),
+    settled: hundredth(Timeouts::LAN.settled),
+    failed_resync: hundredth(Timeouts::LAN.failed_resync),
+    tick: hundredth(Timeouts::LAN.tick),
 };
 
 const fn hundredth(of: Duration) -> Duration {
@@ -409,7 +409,7 @@ struct Around {
     seen_index: Rc<Cell<u64>>,
 }
 
-impl Surroundings for Around {
+impl ClusterContext for Around {
     fn propose(&self, command: Command) {
         if let Some(life) = self.life.upgrade() {
             life.cluster.note_promise(life.index, &command);

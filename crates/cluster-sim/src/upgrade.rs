@@ -9,12 +9,13 @@ use std::rc::Rc;
 use super::Cluster;
 use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::{Command, Settings};
-use gemel_cluster::versions::Spoken;
+use gemel_cluster::versions::SupportedVersions;
 
 /// A release that supports only older protocol versions.
-pub(super) fn older_release() -> Spoken {
+pub(super) fn older_release() -> SupportedVersions {
     let claims = ["control=1..1", "mirror=2..2"];
-    Spoken::default().with(&claims.map(|claim| claim.parse().expect("it is PROTOCOL=OLDEST..NEWEST")))
+    SupportedVersions::default()
+        .with(&claims.map(|claim| claim.parse().expect("it is PROTOCOL=OLDEST..NEWEST")))
 }
 
 /// A command that the older release can't read.
@@ -47,7 +48,7 @@ fn check_that_all_can_read(cluster: &Rc<Cluster>) {
 pub(super) fn upgrade_at_times(cluster: &Rc<Cluster>, member: usize) {
     if cluster.setting.is_upgraded && cluster.life(member).is_none() && cluster.random.coin() {
         cluster.meet("members upgraded");
-        cluster.network.install(member, Spoken::default());
+        cluster.network.install(member, SupportedVersions::default());
     }
 }
 
@@ -55,7 +56,7 @@ pub(super) fn upgrade_at_times(cluster: &Rc<Cluster>, member: usize) {
 pub(super) fn upgrade_at_last(cluster: &Rc<Cluster>, member: usize) {
     if cluster.setting.is_upgraded && cluster.network.newest_format(member) < NEWEST_FORMAT {
         cluster.kill(member);
-        cluster.network.install(member, Spoken::default());
+        cluster.network.install(member, SupportedVersions::default());
     }
 }
 

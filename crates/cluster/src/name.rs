@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn rooms_are_called_as_people_call_them() {
+    fn room_names_are_free_text_on_one_line() {
         for good in ["Building B, basement", "Bâtiment <B>", &"x".repeat(64)] {
             assert_eq!(format!(" {good} ").parse::<RoomName>().unwrap().as_str(), good);
         }

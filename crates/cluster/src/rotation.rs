@@ -14,11 +14,15 @@ use gemel_base::units::Version;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
 /// A snapshot of the volume.
-pub type Taken = (Version, SnapshotRecord);
+pub type ListedSnapshot = (Version, SnapshotRecord);
 
 /// The schedules that are due now. `taken` lists the volume's snapshots, oldest first.
 #[must_use]
-pub fn due(schedules: &SnapshotSchedules, taken: &[Taken], now_unix_ms: u64) -> Vec<SnapshotSchedule> {
+pub fn due(
+    schedules: &SnapshotSchedules,
+    taken: &[ListedSnapshot],
+    now_unix_ms: u64,
+) -> Vec<SnapshotSchedule> {
     let is_due = |schedule: &SnapshotSchedule| {
         let mut own = taken.iter().filter(|(_, record)| is_of(*schedule, schedules, record));
         schedule.is_due(own.next_back().map(|(_, record)| record.taken_unix_ms), now_unix_ms)
@@ -33,14 +37,14 @@ pub fn due(schedules: &SnapshotSchedules, taken: &[Taken], now_unix_ms: u64) -> 
 /// A schedule protects a snapshot for the configured duration, regardless of dates written by a wrong clock or of how
 /// far the steady clock lags. Otherwise such snapshots would stay for years and fill the pool. `time_for` matters only
 /// if the steady clock started after the snapshot was taken.
-pub fn superfluous<'a>(
+pub fn expired_snapshots<'a>(
     schedules: &SnapshotSchedules,
-    taken: &'a [Taken],
+    taken: &'a [ListedSnapshot],
     (past, clocks): (&mut ExpiryCutoff, Clocks),
     time_for: impl Fn(&SnapshotRecord) -> u64,
-) -> Vec<&'a Taken> {
+) -> Vec<&'a ListedSnapshot> {
     let dated = taken.iter().zip(taken_before(taken, clocks.unix_ms));
-    let dated: Vec<(&Taken, u64)> = dated.collect();
+    let dated: Vec<(&ListedSnapshot, u64)> = dated.collect();
     let mut may_go = Vec::new();
     for schedule in schedules.iter() {
         let own = dated.iter().filter(|((_, record), _)| is_of(schedule, schedules, record));
@@ -77,7 +81,7 @@ fn is_of(schedule: SnapshotSchedule, schedules: &SnapshotSchedules, record: &Sna
 
 /// For each snapshot, oldest first, a time by which it had certainly been taken. A date that is in the future, or
 /// earlier than a preceding one, came from a wrong clock; such a snapshot is only known to be older than the next one.
-fn taken_before(taken: &[Taken], now_unix_ms: u64) -> Vec<u64> {
+fn taken_before(taken: &[ListedSnapshot], now_unix_ms: u64) -> Vec<u64> {
     let mut latest_ms = 0;
     let mut dates: Vec<Option<u64>> = Vec::with_capacity(taken.len());
     for (_, SnapshotRecord { taken_unix_ms, .. }) in taken {
@@ -113,7 +117,12 @@ mod tests {
     }
 
     /// A snapshot taken by the schedule with an interval of `hours`.
-    fn taken(sequence: u64, hours: u64, taken_unix_ms: u64, protected_until_unix_ms: Option<u64>) -> Taken {
+    fn taken(
+        sequence: u64,
+        hours: u64,
+        taken_unix_ms: u64,
+        protected_until_unix_ms: Option<u64>,
+    ) -> ListedSnapshot {
         let record = SnapshotRecord {
             id: sequence,
             name: format!("auto-{sequence}"),
@@ -132,15 +141,15 @@ mod tests {
     /// Sequence numbers of the expired snapshots.
     fn going(
         schedules: &SnapshotSchedules,
-        taken: &[Taken],
+        taken: &[ListedSnapshot],
         past: &mut ExpiryCutoff,
         clocks: Clocks,
     ) -> Vec<u64> {
-        let superfluous = superfluous(schedules, taken, (past, clocks), |_| clocks.steady_ms);
+        let superfluous = expired_snapshots(schedules, taken, (past, clocks), |_| clocks.steady_ms);
         superfluous.iter().map(|(version, _)| version.sequence).collect()
     }
 
-    fn hourly(count: u64) -> Vec<Taken> {
+    fn hourly(count: u64) -> Vec<ListedSnapshot> {
         (1..=count).map(|hour| taken(hour, 1, BEGIN + hour * HOUR, None)).collect()
     }
 
@@ -165,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_protected_stays_though_it_is_too_many() {
+    fn protected_snapshots_stay_beyond_the_keep_count() {
         let kept = schedules(&[(1, 2, 0)]);
         let mut listed = hourly(5);
         listed[1].1.protected_until_unix_ms = Some(BEGIN + 50 * HOUR);
@@ -182,11 +191,12 @@ mod tests {
     /// One snapshot is dated by a clock far in the future. Then a machine boots with a clock years behind, which the
     /// steady clock still follows.
     #[test]
-    fn what_is_protected_goes_in_the_end_whatever_a_clock_was() {
+    fn protected_snapshots_expire_despite_wrong_clocks() {
         let (week, years) = (7 * 24, 16 * 365 * 24 * HOUR);
         let kept = schedules(&[(1, 2, week)]);
         let protected = |sequence, taken_ms| taken(sequence, 1, taken_ms, Some(taken_ms + week * HOUR));
-        let mut listed: Vec<Taken> = (1..=5).map(|hour| protected(hour, BEGIN + hour * HOUR)).collect();
+        let mut listed: Vec<ListedSnapshot> =
+            (1..=5).map(|hour| protected(hour, BEGIN + hour * HOUR)).collect();
         listed[2] = protected(3, BEGIN + years);
         let at = |hour| going(&kept, &listed, &mut ExpiryCutoff::default(), right(BEGIN + hour * HOUR));
         assert_eq!((at(week + 1), at(week + 3), at(week + 4)), (vec![1], vec![1, 2], vec![1, 2, 3]));
@@ -212,7 +222,7 @@ mod tests {
 
     /// The clock is repeatedly set forward and corrected. Each time, one more snapshot is taken.
     #[test]
-    fn a_clock_that_jumps_has_none_go_early() {
+    fn a_clock_jump_expires_nothing_early() {
         let kept = schedules(&[(1, 24, 0)]);
         let mut listed = hourly(24);
         let (mut past, noon) = (ExpiryCutoff::default(), BEGIN + 24 * HOUR);
@@ -238,9 +248,9 @@ mod tests {
 
     /// A machine boots with a clock years behind, takes a snapshot, and has its clock corrected.
     #[test]
-    fn a_date_that_cannot_be_makes_nothing_older() {
+    fn an_impossible_date_makes_nothing_older() {
         let dates = [10, 20, 5, 30, 99, 40, 3];
-        let listed: Vec<Taken> =
+        let listed: Vec<ListedSnapshot> =
             (1..).zip(dates).map(|(sequence, date)| taken(sequence, 1, date, None)).collect();
         assert_eq!(taken_before(&listed, 50), [10, 20, 30, 30, 40, 40, 50]);
         // The clock is set back: snapshots dated in the future are only known to exist.

@@ -14,7 +14,7 @@ use gemel_message::{Message, ToMessage, message};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
-use super::state::secret::{Place, Secret};
+use super::state::secret::{Secret, SecretContext};
 
 /// The key.
 pub struct SealingKey(LessSafeKey);
@@ -22,9 +22,9 @@ pub struct SealingKey(LessSafeKey);
 /// A secret cannot be opened: it is damaged, belongs to another context, or was sealed with another key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.to_message())]
-pub struct NotOpened;
+pub struct UnsealError;
 
-impl ToMessage for NotOpened {
+impl ToMessage for UnsealError {
     fn to_message(&self) -> Message {
         message!("secret-unseal-failed")
     }
@@ -41,7 +41,7 @@ impl SealingKey {
     }
 
     /// Seals a secret for its context. `nonce` must be random and used once. A sealed secret is left unchanged.
-    pub fn seal(&self, place: &Place, secret: &mut Secret, nonce: [u8; NONCE_BYTES]) {
+    pub fn seal(&self, place: &SecretContext, secret: &mut Secret, nonce: [u8; NONCE_BYTES]) {
         let Secret::Clear(text) = secret else { return };
         let mut sealed = text.clone().into_bytes();
         let associated = Aad::from(place.as_bytes());
@@ -55,16 +55,16 @@ impl SealingKey {
     /// Opens a secret that was sealed for this context. An unencrypted secret is left unchanged.
     ///
     /// # Errors
-    /// [`NotOpened`]; the secret stays sealed.
-    pub fn open(&self, place: &Place, secret: &mut Secret) -> Result<(), NotOpened> {
+    /// [`UnsealError`]; the secret stays sealed.
+    pub fn open(&self, place: &SecretContext, secret: &mut Secret) -> Result<(), UnsealError> {
         let Secret::Sealed { sealed } = secret else { return Ok(()) };
-        let bytes = STANDARD_NO_PAD.decode(sealed).map_err(|_| NotOpened)?;
-        let Some((&VERSION, rest)) = bytes.split_first() else { return Err(NotOpened) };
-        let (nonce, encrypted) = rest.split_first_chunk().ok_or(NotOpened)?;
+        let bytes = STANDARD_NO_PAD.decode(sealed).map_err(|_| UnsealError)?;
+        let Some((&VERSION, rest)) = bytes.split_first() else { return Err(UnsealError) };
+        let (nonce, encrypted) = rest.split_first_chunk().ok_or(UnsealError)?;
         let mut encrypted = encrypted.to_vec();
         let associated = Aad::from(place.as_bytes());
         let opened = self.0.open_in_place(Nonce::assume_unique_for_key(*nonce), associated, &mut encrypted);
-        let text = std::str::from_utf8(opened.map_err(|_| NotOpened)?).map_err(|_| NotOpened)?;
+        let text = std::str::from_utf8(opened.map_err(|_| UnsealError)?).map_err(|_| UnsealError)?;
         *secret = Secret::Clear(text.to_owned());
         Ok(())
     }
@@ -89,7 +89,7 @@ mod tests {
     use crate::name::InitiatorName;
     use crate::state::access::{ChapCredentials, InitiatorChap};
     use crate::state::alert::{AlertTarget, Channel, Level};
-    use crate::state::secret::{Placed, URL_SEALING_FORMAT};
+    use crate::state::secret::{SecretWithContext, URL_SEALING_FORMAT};
 
     const SECRET: &str = "a secret of a host";
 
@@ -101,7 +101,7 @@ mod tests {
     /// Tries to open both secrets of `initiator` and returns which succeeded.
     fn opened(key: &SealingKey, initiator: &str, mut chap: InitiatorChap) -> Vec<bool> {
         let initiator: InitiatorName = initiator.parse().unwrap();
-        let mut open = |(place, secret): (Place, &mut Secret)| {
+        let mut open = |(place, secret): (SecretContext, &mut Secret)| {
             let is_open = key.open(&place, secret).is_ok();
             assert_eq!(secret.clear(), is_open.then_some(SECRET));
             is_open
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_secret_opens_in_its_place_by_its_key_and_nowhere_else() {
+    fn a_sealed_secret_opens_only_with_its_key_and_context() {
         let key = SealingKey::derive(&[7; 32]);
         let initiator: InitiatorName = "iqn.2026-01.org:one".parse().unwrap();
         let clear = Secret::new(SECRET.to_owned());
@@ -139,13 +139,13 @@ mod tests {
         let [url, token] = ["https://pager/its-path", SECRET].map(|text| Secret::new(text.to_owned()));
         let channel = Channel::Webhook { url, token: Some(token) };
         let clear = AlertTarget { channel, least: Level::Error, repeat_hours: 0, summary_minute: None };
-        let open = |(place, secret): Placed<'_>| key.open(&place, secret);
+        let open = |(place, secret): SecretWithContext<'_>| key.open(&place, secret);
         let mut sealed = clear.clone();
         // An older release seals the token; the URL is sealed later.
         for format in [now - 1, now] {
-            let seal = |(place, secret): Placed<'_>| {
+            let seal = |(place, secret): SecretWithContext<'_>| {
                 key.seal(&place, secret, [format as u8; NONCE_BYTES]);
-                Ok::<_, NotOpened>(())
+                Ok::<_, UnsealError>(())
             };
             sealed.change_secrets(&name, format, seal).unwrap();
             assert_eq!(serde_json::to_string(&sealed).unwrap().contains("its-path"), format < now);
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(opened, clear);
         let Channel::Webhook { url, .. } = &mut sealed.channel else { panic!("it is a webhook") };
         *url = Secret::new("https://elsewhere".to_owned());
-        assert_eq!(sealed.change_secrets(&name, now, open), Err(NotOpened));
+        assert_eq!(sealed.change_secrets(&name, now, open), Err(UnsealError));
     }
 
     #[test]
@@ -179,11 +179,14 @@ mod tests {
             assert!(!opens(&changed), "byte {at}");
             assert!(!opens(&bytes[..at]), "{at} bytes");
         }
-        assert_eq!(key.open(&place, &mut Secret::Sealed { sealed: "no base64!".to_owned() }), Err(NotOpened));
+        assert_eq!(
+            key.open(&place, &mut Secret::Sealed { sealed: "no base64!".to_owned() }),
+            Err(UnsealError)
+        );
     }
 
     #[test]
-    fn the_key_stays_what_it_is() {
+    fn key_derivation_is_stable() {
         // A fixed test vector, produced by another implementation of the same standards.
         let mut secret = Secret::Sealed {
             sealed: "AQUFBQUFBQUFBQUFBcjCRmLJm3KG9+iWufoIJmhfx1vAbO9EXUuB4AlCpYgrkk8".to_owned(),

@@ -99,7 +99,7 @@ impl fmt::Display for Versions {
 
 /// The supported versions of each protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Spoken {
+pub struct SupportedVersions {
     control: Versions,
     mirror: Versions,
     forward: Versions,
@@ -118,14 +118,14 @@ pub const MIRROR_EVERY_WRITE: u32 = 3;
 /// The first mirror protocol version that repairs blocks that exist only in snapshots.
 pub const MIRROR_HEALS_HISTORY: u32 = 4;
 
-impl Default for Spoken {
+impl Default for SupportedVersions {
     /// The versions that this release supports.
     fn default() -> Self {
         Self { control: CONTROL, mirror: MIRROR, forward: Versions::only(1) }
     }
 }
 
-impl Spoken {
+impl SupportedVersions {
     /// The supported versions of a protocol.
     #[must_use]
     pub fn of(&self, protocol: Protocol) -> Versions {
@@ -145,8 +145,8 @@ impl Spoken {
 
     /// Applies overrides.
     #[must_use]
-    pub fn with(mut self, claims: &[Claim]) -> Self {
-        for Claim { protocol, versions } in claims {
+    pub fn with(mut self, claims: &[VersionOverride]) -> Self {
+        for VersionOverride { protocol, versions } in claims {
             *match protocol {
                 Protocol::Control => &mut self.control,
                 Protocol::Mirror => &mut self.mirror,
@@ -159,12 +159,12 @@ impl Spoken {
 
 /// An override of the versions that a program announces, written `PROTOCOL=OLDEST..NEWEST`: `mirror=2..3`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct VersionOverride {
     protocol: Protocol,
     versions: Versions,
 }
 
-impl FromStr for Claim {
+impl FromStr for VersionOverride {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_programs_speak_the_newest_version_that_both_know() {
+    fn two_releases_use_their_newest_common_version() {
         let versions = |oldest, newest| Versions::new(oldest, newest).unwrap();
         let cases = [
             ((1, 1), (1, 1), Some(1)),
@@ -201,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn claims_change_what_they_name() {
+    fn overrides_change_only_the_named_protocols() {
         let claims = ["mirror=2..3", "control=9..9"].map(|text| text.parse().unwrap());
-        let spoken = Spoken::default().with(&claims);
+        let spoken = SupportedVersions::default().with(&claims);
         assert_eq!(spoken.of(Protocol::Mirror).to_string(), "versions 2 to 3");
         assert_eq!(spoken.of(Protocol::Control).to_string(), "version 9");
-        assert_eq!(spoken.of(Protocol::Forward), Spoken::default().of(Protocol::Forward));
+        assert_eq!(spoken.of(Protocol::Forward), SupportedVersions::default().of(Protocol::Forward));
         for bad in ["", "mirror", "mirror=1", "mirror=3..2", "mirror=0..1", "tea=1..2"] {
-            assert!(bad.parse::<Claim>().is_err(), "{bad}");
+            assert!(bad.parse::<VersionOverride>().is_err(), "{bad}");
         }
     }
 }

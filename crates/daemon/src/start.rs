@@ -21,7 +21,7 @@ use tokio::task::LocalSet;
 use super::gateway::Late;
 use super::services::{self, Services};
 use gemel_cluster::quorum::SeatKind;
-use gemel_cluster::versions::Claim;
+use gemel_cluster::versions::VersionOverride;
 use gemel_control::control::{Control, OwnPortals};
 use gemel_control::power;
 use gemel_control::renewal_watch;
@@ -73,7 +73,7 @@ struct Arguments {
     volatile_memory_pool: Option<u64>,
     /// For mixed-release cluster tests: advertise these versions of a cluster protocol instead of the supported ones.
     #[arg(long, hide = true, value_name = "PROTOCOL=OLDEST..NEWEST")]
-    claim_protocol: Vec<Claim>,
+    claim_protocol: Vec<VersionOverride>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -304,7 +304,7 @@ impl MirrorConnections {
         mirrors: Rc<dyn MirrorHandler>,
         forwards: Option<Rc<dyn ForwardHandler>>,
     ) -> Result<Self, MirrorSetupError> {
-        Self::with_timeout(setup, mirrors, forwards, gemel_pair::Patience::LAN.replica)
+        Self::with_timeout(setup, mirrors, forwards, gemel_pair::Timeouts::LAN.replica)
     }
 
     /// Like [`Self::start`], but a connection is dead after receiving nothing for `timeout`.

@@ -22,7 +22,7 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::raft::MemberId;
 use gemel_cluster::state::ClusterUuid;
-use gemel_cluster::versions::{Protocol, Spoken};
+use gemel_cluster::versions::{Protocol, SupportedVersions};
 use gemel_mirror::{FromReplica, ReplicaLink, StreamId, ToReplica};
 use gemel_peer::authority::Authority;
 use gemel_peer::hello::Introduction;
@@ -78,7 +78,7 @@ fn introduction(name: &str) -> Introduction {
         name: name.parse().unwrap(),
         kind: if name == "w" { SeatKind::Witness } else { SeatKind::Node },
         member: MemberId(u64::from(name.as_bytes()[0])),
-        speaks: Spoken::default(),
+        speaks: SupportedVersions::default(),
     }
 }
 
@@ -383,7 +383,7 @@ fn strangers_are_refused_with_a_reason() {
         let a = Site::start(room.setup("a", a, &["127.0.0.1:9".parse().unwrap()]));
         let good = || room.setup("b", listen(2).0, &[a_address]);
         let other_cluster = Introduction { cluster: ClusterUuid([7; 16]), ..introduction("b") };
-        let newer = Spoken::default().with(&["mirror=8..9".parse().unwrap()]);
+        let newer = SupportedVersions::default().with(&["mirror=8..9".parse().unwrap()]);
         let newer = Introduction { speaks: newer, ..introduction("b") };
         let (telling, told) = std::sync::mpsc::channel();
         let tell = Arc::new(move |service: &'static str, _: &str| telling.send(service).unwrap());
@@ -409,7 +409,7 @@ fn strangers_are_refused_with_a_reason() {
         }
         assert_eq!(told.try_iter().collect::<Vec<_>>(), ["mirrors"], "once");
         // A peer that also supports a newer version.
-        let speaks = Spoken::default().with(&["mirror=1..9".parse().unwrap()]);
+        let speaks = SupportedVersions::default().with(&["mirror=1..9".parse().unwrap()]);
         let known =
             Site::start(MirrorSetup { introduction: Introduction { speaks, ..introduction("b") }, ..good() });
         known.exchanges().await;

@@ -17,7 +17,7 @@ use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror_stream::DirectionStatus;
-use gemel_pair::PartReport;
+use gemel_pair::ReplicaReport;
 use gemel_scsi::rate_limit::RateLimits;
 use gemel_store_api::BlockRun;
 use gemel_store_api::pool::MapDamage;
@@ -343,7 +343,7 @@ pub struct VolumeReport {
     /// Progress of a rollback: blocks done and total blocks.
     pub rollback: Option<(u64, u64)>,
     /// The state of this node's replica, if the volume is mirrored.
-    pub part: Option<PartReport>,
+    pub part: Option<ReplicaReport>,
     /// I/O statistics since startup.
     pub statistics: VolumeStatistics,
 }

@@ -1,22 +1,22 @@
 //! A node's replicas of its mirrored volumes. The node serves the volumes that it may, mirrors writes to its peer,
 //! accepts the peer's writes, resyncs the peer, and proposes epoch changes.
 //!
-//! One `Part` per volume follows the control state and does what `cluster::role` decides: open the volume in a new
+//! One `LocalReplica` per volume follows the control state and does what `cluster::role` decides: open the volume in a new
 //! epoch, continue into the next one, or stop. This crate decides what to propose, and when:
-//! - A primary that has received nothing from its replica for [`Patience::replica`] shrinks the in-sync set. Any reply
+//! - A primary that has received nothing from its replica for [`Timeouts::replica`] shrinks the in-sync set. Any reply
 //!   counts, and so does a heartbeat on a slow link.
-//! - A primary that has had no lease for [`Patience::isolation`] detaches its hosts, because the peer may be serving.
-//! - An in-sync node whose primary has been down for [`Patience::primary`] promises the next epoch, which freezes its
+//! - A primary that has had no lease for [`Timeouts::isolation`] detaches its hosts, because the peer may be serving.
+//! - An in-sync node whose primary has been down for [`Timeouts::primary`] promises the next epoch, which freezes its
 //!   copy, and takes over.
 //! - A solo primary resyncs a returning replica, and proposes the larger set once it has a lease. If the replica is
 //!   slower than the hosts' writes, the hosts wait for it at the end.
 //! - A solo primary whose replica has promised an epoch that never began starts a newer one.
 //! - A node whose store is gone proposes and serves nothing. Its peer immediately takes over or suspends mirroring.
-//! - A node whose store is stuck waits, and its peer takes over after [`Patience::primary`].
+//! - A node whose store is stuck waits, and its peer takes over after [`Timeouts::primary`].
 //! - A node whose disks have lost acknowledged writes does not serve the volume, and yields to the other in-sync node
 //!   if there is one.
 //! - A volume moves off a node in maintenance, and fails back to its home node after being in sync for
-//!   [`Patience::home`].
+//!   [`Timeouts::home`].
 //! - For a clean stop, a node drains each volume and proposes the certificate that both replicas are identical. Either
 //!   node can start from it: the former primary immediately, the other node if the former primary stays down.
 //! - A restarted primary first begins a new epoch, and serves it once both replicas are identical or it runs solo.
@@ -31,15 +31,15 @@
 
 pub mod mutant;
 mod node;
-mod part;
 mod proposals;
+mod replica;
 mod stalls;
 mod store;
 
 use std::time::Duration;
 
 pub use node::{Node, NodeServices};
-pub use part::{ForceRefused, PartReport, PartState};
+pub use replica::{ForceRefused, ReplicaReport, ReplicaState};
 pub use store::{Permit, ServedStore};
 
 use gemel_base::runtime::LocalBoxFuture;
@@ -52,7 +52,7 @@ use gemel_volume::Volume;
 gemel_message::catalog!("pair");
 
 /// What a node's replicas need from the cluster.
-pub trait Surroundings {
+pub trait ClusterContext {
     /// Proposes a command. The outcome is visible only in the control state.
     fn propose(&self, command: Command);
     /// Whether this node holds its lease now, for the control state that it has been given.
@@ -90,7 +90,7 @@ pub trait Hosts<S: gemel_store_api::SnapshotStore + 'static> {
 
 /// The timeouts of mirroring and failover.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct Timeouts {
     /// How long the primary waits for the replica before it suspends mirroring.
     pub replica: Duration,
     /// How long a replica waits for the primary before it takes over. Longer than `replica`, so that a live primary
@@ -110,7 +110,7 @@ pub struct Patience {
     pub tick: Duration,
 }
 
-impl Patience {
+impl Timeouts {
     /// For a local network.
     pub const LAN: Self = Self {
         replica: Duration::from_millis(1000),

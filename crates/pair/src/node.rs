@@ -6,9 +6,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::part::{ForceRefused, Part, PartReport};
+use super::replica::{ForceRefused, LocalReplica, ReplicaReport};
 use super::stalls::PeerStalls;
-use super::{Hosts, Patience, Surroundings};
+use super::{ClusterContext, Hosts, Timeouts};
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::{Instant, LocalBoxFuture, RuntimeHandle};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -41,11 +41,11 @@ pub struct NodeServices<S: SnapshotStore + 'static> {
     /// Buffers for volume I/O.
     pub buffers: BufferPool,
     /// The cluster.
-    pub surroundings: Rc<dyn Surroundings>,
+    pub surroundings: Rc<dyn ClusterContext>,
     /// Exports volumes to hosts.
     pub hosts: Rc<dyn Hosts<S>>,
     /// The timeouts.
-    pub patience: Patience,
+    pub patience: Timeouts,
 }
 
 /// A node's replicas of all mirrored volumes. Clones are handles to the same node.
@@ -55,7 +55,7 @@ pub struct Node<S: SnapshotStore + 'static> {
 
 pub(super) struct Shared<S: SnapshotStore + 'static> {
     pub(super) services: NodeServices<S>,
-    parts: RefCell<BTreeMap<VolumeId, Rc<Part<S>>>>,
+    local_replicas: RefCell<BTreeMap<VolumeId, Rc<LocalReplica<S>>>>,
     /// Volumes whose number belongs to a different volume in the store.
     excluded: RefCell<BTreeSet<VolumeId>>,
     pub(super) replicas: Replicas<S>,
@@ -74,12 +74,12 @@ pub(super) struct Shared<S: SnapshotStore + 'static> {
     /// The number of running resyncs.
     pub(super) resyncs: Rc<Cell<usize>>,
     /// The conditions when the replicas were last woken.
-    seen: Cell<Option<Seen>>,
+    seen: Cell<Option<Conditions>>,
 }
 
 /// Everything that a replica's decisions depend on, other than its record, the link and the time.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Seen {
+struct Conditions {
     has_lease: bool,
     may_learn: bool,
     is_peer_alive: bool,
@@ -105,7 +105,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             let unlinked_since = Cell::new(services.runtime.now());
             Shared {
                 services,
-                parts: RefCell::default(),
+                local_replicas: RefCell::default(),
                 excluded: RefCell::default(),
                 replicas,
                 link: RefCell::default(),
@@ -130,14 +130,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         self.shared.in_maintenance.set((is_in_maintenance(&services.own), is_in_maintenance(&services.peer)));
         self.shared.resync_pace.limit(state.settings().resync_limit_bytes_per_second);
         let mirrored = state.shared_volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
-        for record in mirrored.filter(|record| self.shared.may_take_part(record)) {
+        for record in mirrored.filter(|record| self.shared.may_replicate(record)) {
             self.shared.part(record).take_record(record);
         }
-        let known: Vec<VolumeId> = self.shared.parts.borrow().keys().copied().collect();
+        let known: Vec<VolumeId> = self.shared.local_replicas.borrow().keys().copied().collect();
         let has_ended =
             |id: &VolumeId| state.volume_by_id(*id).is_none_or(|record| record.recovery.is_some());
         for id in known.into_iter().filter(has_ended) {
-            let Some(part) = self.shared.parts.borrow_mut().remove(&id) else { continue };
+            let Some(part) = self.shared.local_replicas.borrow_mut().remove(&id) else { continue };
             let services = &self.shared.services;
             services.runtime.spawn(Box::pin(async move { part.end().await }));
         }
@@ -151,7 +151,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     /// Handles a new connection that carries this node's mirror streams to the peer.
     pub fn connected(&self, link: Rc<dyn ReplicaLink>) {
         *self.shared.link.borrow_mut() = Some(link.clone());
-        self.shared.all_parts().iter().for_each(|part| part.connected(link.clone()));
+        self.shared.all_replicas().iter().for_each(|part| part.connected(link.clone()));
     }
 
     /// Handles the loss of that connection.
@@ -159,7 +159,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         if self.shared.link.borrow_mut().take().is_some() {
             self.shared.unlinked_since.set(self.shared.services.runtime.now());
         }
-        self.shared.all_parts().iter().for_each(|part| part.disconnected());
+        self.shared.all_replicas().iter().for_each(|part| part.disconnected());
     }
 
     /// Handles the peer's report that data is still arriving, so unanswered writes may still be in transit.
@@ -174,7 +174,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     /// Handles a reply from the peer.
     pub fn received(&self, answer: FromReplica) {
         let (volume, _) = answer.belongs_to();
-        let part = self.shared.parts.borrow().get(&volume).cloned();
+        let part = self.shared.local_replicas.borrow().get(&volume).cloned();
         if let Some(part) = part {
             part.received(answer);
         }
@@ -191,7 +191,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
         let (shared, surroundings) = (&self.shared, &self.shared.services.surroundings);
         let is_peer_stuck = surroundings.stores().1 == StoreHealth::Stuck;
         shared.peer_stalls.observe(is_peer_stuck, shared.services.runtime.now(), &shared.services.patience);
-        let seen = Some(Seen {
+        let seen = Some(Conditions {
             has_lease: surroundings.has_lease(),
             may_learn: surroundings.may_learn(),
             is_peer_alive: surroundings.is_peer_alive(),
@@ -200,15 +200,23 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
             stopping_until: shared.stopping_until.get(),
         });
         // Even without a change, a command may be waiting because the lease lapsed and came back since the last call.
-        let look = if shared.seen.replace(seen) == seen { Part::let_hosts_look } else { Part::look_again };
-        shared.all_parts().iter().for_each(|part| look(part));
+        let look = if shared.seen.replace(seen) == seen {
+            LocalReplica::wake_waiting_commands
+        } else {
+            LocalReplica::look_again
+        };
+        shared.all_replicas().iter().for_each(|part| look(part));
     }
 
     /// Moves a volume that this node serves to the peer, for the given reason. The control state shows whether the move
     /// succeeded. Returns false if the volume cannot be moved now.
     #[must_use]
     pub fn hand_over(&self, volume: VolumeId, reason: &str) -> bool {
-        self.shared.parts.borrow().get(&volume).is_some_and(|part| part.hand_over(Message::from(reason)))
+        self.shared
+            .local_replicas
+            .borrow()
+            .get(&volume)
+            .is_some_and(|part| part.hand_over(Message::from(reason)))
     }
 
     /// Cleanly stops the in-sync volumes that this node serves, each with the certificate that its replicas are
@@ -227,33 +235,33 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     /// # Errors
     /// [`ForceRefused`] if that is not possible now.
     pub async fn force(&self, volume: VolumeId) -> Result<(), ForceRefused> {
-        let part = self.shared.parts.borrow().get(&volume).cloned();
+        let part = self.shared.local_replicas.borrow().get(&volume).cloned();
         part.ok_or(ForceRefused::Unknown)?.force(&self.shared).await
     }
 
     /// The acknowledged versions of the volumes that this node serves, where they are newer than the recorded ones.
     #[must_use]
     pub fn watermarks(&self) -> BTreeMap<VolumeId, Watermark> {
-        let parts = self.shared.all_parts();
-        parts.iter().filter_map(|part| Some((part.id, part.watermark()?))).collect()
+        let local_replicas = self.shared.all_replicas();
+        local_replicas.iter().filter_map(|part| Some((part.id, part.watermark()?))).collect()
     }
 
     /// Whether hosts may use a volume on this node now.
     #[must_use]
     pub fn may_serve(&self, volume: VolumeId) -> bool {
-        self.shared.parts.borrow().get(&volume).is_some_and(|part| part.may_serve())
+        self.shared.local_replicas.borrow().get(&volume).is_some_and(|part| part.may_serve())
     }
 
     /// Whether this node serves a volume and the peer has all of its writes.
     #[must_use]
     pub fn is_level(&self, volume: VolumeId) -> bool {
-        self.shared.parts.borrow().get(&volume).is_some_and(|part| part.is_level())
+        self.shared.local_replicas.borrow().get(&volume).is_some_and(|part| part.is_level())
     }
 
     /// Repairs an unreadable block, including its versions in snapshots, from the peer's copy if there is one. If the
     /// peer serves the volume, notifies it instead. Returns whether the block is fully repaired.
     pub async fn heal(&self, volume: VolumeId, address: BlockAddress) -> bool {
-        let part = self.shared.parts.borrow().get(&volume).cloned();
+        let part = self.shared.local_replicas.borrow().get(&volume).cloned();
         match part.and_then(|part| part.mirror()) {
             Some(mirror) => mirror.heal(address).await,
             None => self.shared.replicas.heal(volume, address).await,
@@ -264,38 +272,38 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     /// it.
     #[must_use]
     pub fn healed(&self) -> BTreeMap<VolumeId, (u64, u64)> {
-        let parts = self.shared.all_parts();
-        parts.iter().filter_map(|part| Some((part.id, part.mirror()?.healed()))).collect()
+        let local_replicas = self.shared.all_replicas();
+        local_replicas.iter().filter_map(|part| Some((part.id, part.mirror()?.healed()))).collect()
     }
 
     /// The status of a volume on this node.
     #[must_use]
-    pub fn report(&self, volume: VolumeId) -> Option<PartReport> {
-        self.shared.parts.borrow().get(&volume).map(|part| part.report())
+    pub fn report(&self, volume: VolumeId) -> Option<ReplicaReport> {
+        self.shared.local_replicas.borrow().get(&volume).map(|part| part.report())
     }
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     /// A copy that is newer than the record is left alone until the record has caught up or was recovered from it.
-    fn may_take_part(&self, record: &VolumeRecord) -> bool {
+    fn may_replicate(&self, record: &VolumeRecord) -> bool {
         let is_current = || {
-            self.parts.borrow().contains_key(&record.id)
+            self.local_replicas.borrow().contains_key(&record.id)
                 || (self.services.newest)(record.id).epoch <= record.epoch
         };
         record.recovery.is_none() && !self.excluded.borrow().contains(&record.id) && is_current()
     }
 
-    fn part(self: &Rc<Self>, record: &Arc<VolumeRecord>) -> Rc<Part<S>> {
-        let known = self.parts.borrow().get(&record.id).cloned();
+    fn part(self: &Rc<Self>, record: &Arc<VolumeRecord>) -> Rc<LocalReplica<S>> {
+        let known = self.local_replicas.borrow().get(&record.id).cloned();
         known.unwrap_or_else(|| {
-            let part = Part::start(self, record);
-            self.parts.borrow_mut().insert(record.id, part.clone());
+            let part = LocalReplica::start(self, record);
+            self.local_replicas.borrow_mut().insert(record.id, part.clone());
             part
         })
     }
 
-    fn all_parts(&self) -> Vec<Rc<Part<S>>> {
-        self.parts.borrow().values().cloned().collect()
+    fn all_replicas(&self) -> Vec<Rc<LocalReplica<S>>> {
+        self.local_replicas.borrow().values().cloned().collect()
     }
 }
 
@@ -305,10 +313,10 @@ impl<S: SnapshotStore + 'static> Shared<S> {
     }
 
     /// Waits for a volume's replica. The primary may learn of a new volume slightly before this node does.
-    async fn until_known(shared: &Weak<Self>, volume: VolumeId) -> Option<Rc<Part<S>>> {
-        for _ in 0..LOOKS {
+    async fn until_known(shared: &Weak<Self>, volume: VolumeId) -> Option<Rc<LocalReplica<S>>> {
+        for _ in 0..MAX_POLLS {
             let strong = shared.upgrade()?;
-            let known = strong.parts.borrow().get(&volume).cloned();
+            let known = strong.local_replicas.borrow().get(&volume).cloned();
             if known.is_some() {
                 return known;
             }
@@ -326,14 +334,14 @@ impl<S: SnapshotStore + 'static> Shared<S> {
 
     /// Whether the peer was healthy when the replicas were last woken. If not, they are not woken when it is found
     /// unhealthy again, although one of them may have seen it healthy in between.
-    pub(super) fn was_peer_well(&self) -> bool {
+    pub(super) fn was_peer_healthy(&self) -> bool {
         self.seen.get().is_some_and(|seen| seen.is_peer_alive && seen.stores.1 == StoreHealth::Well)
     }
 
     /// How long a stream may take to start. The peer starts streams one at a time, and all are requested at once when
     /// it returns.
-    pub(super) fn patience_to_begin(&self) -> Duration {
-        self.services.patience.replica * (1 + self.parts.borrow().len() as u32 / STREAMS_IN_PATIENCE)
+    pub(super) fn stream_start_timeout(&self) -> Duration {
+        self.services.patience.replica * (1 + self.local_replicas.borrow().len() as u32 / STREAMS_PER_TIMEOUT)
     }
 
     /// Since when the connection has been down; `None` while it is up.
@@ -343,9 +351,9 @@ impl<S: SnapshotStore + 'static> Shared<S> {
 }
 
 /// Streams that can start within one reply timeout, even if each waits for a flush of slow disks.
-const STREAMS_IN_PATIENCE: u32 = 64;
+const STREAMS_PER_TIMEOUT: u32 = 64;
 /// How many times to poll for a volume that the peer already knows.
-const LOOKS: usize = 20;
+const MAX_POLLS: usize = 20;
 
 /// Implements the fence for incoming streams with the promises of the node's replicas.
 struct Promises<S: SnapshotStore + 'static> {
@@ -353,8 +361,8 @@ struct Promises<S: SnapshotStore + 'static> {
 }
 
 impl<S: SnapshotStore + 'static> Promises<S> {
-    fn part(&self, volume: VolumeId) -> Option<Rc<Part<S>>> {
-        self.shared.upgrade()?.parts.borrow().get(&volume).cloned()
+    fn part(&self, volume: VolumeId) -> Option<Rc<LocalReplica<S>>> {
+        self.shared.upgrade()?.local_replicas.borrow().get(&volume).cloned()
     }
 }
 

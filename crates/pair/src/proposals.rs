@@ -8,11 +8,11 @@ use futures::future::select;
 
 use super::mutant::{self, Mutant};
 use super::node::{NodeServices, Shared};
-use super::part::{ForceRefused, Part};
+use super::replica::{ForceRefused, LocalReplica};
 use gemel_base::runtime::Instant;
 use gemel_base::units::{BLOCK_SIZE, Version};
 use gemel_cluster::lease::StoreHealth;
-use gemel_cluster::role::Circumstances;
+use gemel_cluster::role::Preconditions;
 use gemel_cluster::state::Command;
 use gemel_cluster::state::history::CommonPoint;
 use gemel_cluster::state::volume::{Transition, VolumeRecord, Watermark};
@@ -20,7 +20,7 @@ use gemel_message::{Message, message};
 use gemel_mirror::{Coverage, ReplicaFailure, Requirement, ResyncError};
 use gemel_store_api::{ChangeLog, SnapshotStore};
 
-impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
+impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
     pub(super) async fn decide(self: &Rc<Self>, node: &Rc<Shared<S>>) {
         let now = self.runtime.now();
         let patience = node.services.patience;
@@ -67,7 +67,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         let NodeServices { own, records, .. } = &node.services;
         let is_forced = record.began_by == Some(Transition::Force) && record.primary == *own;
         let Some(kept) = record.forks.get(&record.epoch).filter(|_| is_forced) else { return false };
-        let _turn = self.turn.lock().await;
+        let _guard = self.transition_lock.lock().await;
         let Ok(held) = node.replicas.end(self.id).await else { return false };
         let has = records.coverage(self.id).least(held.latest);
         let is_same_pool = Version::from(*kept).is_covered_by(has) && held.latest > Version::default();
@@ -87,7 +87,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         if self.role.borrow().serving().is_none() && self.serving.borrow().is_none() {
             return;
         }
-        let _turn = self.turn.lock().await;
+        let _guard = self.transition_lock.lock().await;
         self.role.borrow_mut().stop();
         self.stop_serving().await;
     }
@@ -102,7 +102,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         let has_failed = self.serving.borrow().as_ref().is_some_and(|serving| serving.mirror.is_closed());
         if has_failed {
             // The local store no longer accepts writes, so the peer must take over.
-            let _turn = self.turn.lock().await;
+            let _guard = self.transition_lock.lock().await;
             self.role.borrow_mut().stop();
             return self.stop_serving().await;
         }
@@ -110,9 +110,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         if self.role.borrow().is_undecided() {
             // The outcome has not appeared; a newer epoch supersedes the proposal.
             let reason = message!("epoch-reason-outcome-unknown");
-            return self.propose_as_primary(node, Transition::Restart, Circumstances::default(), &reason);
+            return self.propose_as_primary(node, Transition::Restart, Preconditions::default(), &reason);
         }
-        let is_on_both = is_both && matches!(replica, Replica::Whole | Replica::Level);
+        let is_on_both = is_both && matches!(replica, PeerReplica::Whole | PeerReplica::Level);
         let on_both_since = self.on_both_since.get().unwrap_or(now);
         self.on_both_since.set(is_on_both.then_some(on_both_since));
         if is_on_both {
@@ -120,25 +120,26 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
                 let reason = message!("epoch-reason-cluster-shutdown");
                 return self.drain_and_leave(node, Transition::Stop, &reason).await;
             }
-            if let Some(reason) = self.better_elsewhere(node, record, now.since(on_both_since)) {
+            if let Some(reason) = self.reason_to_move(node, record, now.since(on_both_since)) {
                 self.want_hand_over(reason);
             }
-            if let Some(reason) = self.why_hand_over(node, now) {
+            if let Some(reason) = self.due_hand_over(node, now) {
                 return self.drain_and_leave(node, Transition::Move, &reason).await;
             }
         }
-        let is_silent = matches!(replica, Replica::Silent(since) if since >= patience.replica);
-        if is_both && (is_silent || matches!(replica, Replica::Lost | Replica::Behind)) {
-            let reason = self.why_without(node, replica);
+        let is_silent = matches!(replica, PeerReplica::Silent(since) if since >= patience.replica);
+        if is_both && (is_silent || matches!(replica, PeerReplica::Lost | PeerReplica::Behind)) {
+            let reason = self.suspension_reason(node, replica);
             if let Some(serving) =
                 self.serving.borrow().as_ref().filter(|_| mutant::is(Mutant::ShrinkOnProposal))
             {
                 serving.mirror.require(Requirement::Local);
             }
-            return self.propose_as_primary(node, Transition::Shrink, Circumstances::default(), &reason);
+            return self.propose_as_primary(node, Transition::Shrink, Preconditions::default(), &reason);
         }
         if let Some(serving) = self.serving.borrow_mut().as_mut().filter(|_| !is_both) {
-            let is_complete = matches!(replica, Replica::Trailing | Replica::Whole | Replica::Level);
+            let is_complete =
+                matches!(replica, PeerReplica::Trailing | PeerReplica::Whole | PeerReplica::Level);
             serving.complete_since = is_complete.then(|| serving.complete_since.unwrap_or(now));
             let probation = node.peer_stalls.probation(now, &patience);
             if serving.complete_since.is_some_and(|since| now.since(since) < probation) {
@@ -149,17 +150,17 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             }
         }
         match replica {
-            Replica::Silent(_) if !is_both && self.is_shut_out(node, now) => {
-                let circumstances = Circumstances { is_peer_ahead: true, ..Circumstances::default() };
+            PeerReplica::Silent(_) if !is_both && self.is_fenced_by_replica(node, now) => {
+                let circumstances = Preconditions { is_peer_ahead: true, ..Preconditions::default() };
                 let peer = &node.services.peer;
                 let reason = message!("epoch-reason-takeover-refused", peer);
                 self.propose_as_primary(node, Transition::Restart, circumstances, &reason);
             }
-            Replica::Silent(since) if since >= patience.replica => self.begin_anew(node, now, since),
-            Replica::Behind if !is_both => self.bring_up_to_date(node, record),
-            Replica::Lost | Replica::Silent(_) => self.try_again(node, now),
+            PeerReplica::Silent(since) if since >= patience.replica => self.restart_stream(node, now, since),
+            PeerReplica::Behind if !is_both => self.start_resync(node, record),
+            PeerReplica::Lost | PeerReplica::Silent(_) => self.try_again(node, now),
             // This node can serve only while it has no proposal with an unknown outcome.
-            Replica::Whole | Replica::Level if !is_both && node.services.surroundings.may_learn() => {
+            PeerReplica::Whole | PeerReplica::Level if !is_both && node.services.surroundings.may_learn() => {
                 // From the proposal on, acknowledgements require both nodes.
                 let serving = self.serving.borrow();
                 if let Some(serving) = serving.as_ref().filter(|_| !mutant::is(Mutant::ExpandWithoutBoth)) {
@@ -168,7 +169,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
                 let copied =
                     serving.as_ref().map_or(0, |serving| serving.resync.progress().copied_in_all_blocks);
                 drop(serving);
-                let circumstances = Circumstances { is_peer_complete: true, ..Circumstances::default() };
+                let circumstances = Preconditions { is_peer_complete: true, ..Preconditions::default() };
                 let peer = &node.services.peer;
                 let reason = message!("epoch-reason-resynced", peer, copied);
                 self.propose_as_primary(node, Transition::Expand, circumstances, &reason);
@@ -178,7 +179,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     /// The state of the peer's replica, as far as this primary knows.
-    fn replica(&self, node: &Rc<Shared<S>>, now: Instant) -> Option<Replica> {
+    fn replica(&self, node: &Rc<Shared<S>>, now: Instant) -> Option<PeerReplica> {
         let serving = self.serving.borrow();
         let serving = serving.as_ref()?;
         let since = |since: Instant| now.since(since.max(serving.since));
@@ -186,31 +187,31 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         let heard_at = serving.answered_at.max(node.heartbeat_at.get());
         let silent_since = serving.mirror.silent_since().map(|owed| owed.max(heard_at));
         Some(if node.services.surroundings.stores().1 == StoreHealth::Gone {
-            Replica::Lost
+            PeerReplica::Lost
         } else if let Some(refused) = &serving.refused {
-            if refused.last_word.is_some() { Replica::Lost } else { Replica::Silent(since(refused.at)) }
+            if refused.failure.is_some() { PeerReplica::Lost } else { PeerReplica::Silent(since(refused.at)) }
         } else if let Some(unlinked) = node.unlinked_since() {
-            Replica::Silent(since(unlinked))
+            PeerReplica::Silent(since(unlinked))
         } else if serving.mirror.behind().is_some() {
-            Replica::Behind
+            PeerReplica::Behind
         } else if serving.mirror.is_replica_whole() {
             // Under load there are always writes that the replica has not acknowledged yet.
             match silent_since.map(since) {
-                Some(silent) if silent >= node.services.patience.replica => Replica::Silent(silent),
-                _ if serving.mirror.is_level() => Replica::Level,
-                _ => Replica::Whole,
+                Some(silent) if silent >= node.services.patience.replica => PeerReplica::Silent(silent),
+                _ if serving.mirror.is_level() => PeerReplica::Level,
+                _ => PeerReplica::Whole,
             }
         } else {
             let silent = silent_since.map_or_else(Default::default, since);
             let is_trailing = serving.mirror.is_replica_trailing() && silent < node.services.patience.replica;
-            if is_trailing { Replica::Trailing } else { Replica::Silent(silent) }
+            if is_trailing { PeerReplica::Trailing } else { PeerReplica::Silent(silent) }
         })
     }
 
     /// Whether the replica rejects this epoch because it has promised a newer one that never began: an administrator
     /// forced it while this node was healthy. False if this node might not learn the outcome of a proposal, because
     /// hosts would have to wait for it.
-    fn is_shut_out(&self, node: &Rc<Shared<S>>, now: Instant) -> bool {
+    fn is_fenced_by_replica(&self, node: &Rc<Shared<S>>, now: Instant) -> bool {
         let serving = self.serving.borrow();
         let refused = serving.as_ref().and_then(|serving| serving.refused.as_ref());
         let fenced_since = refused.and_then(|refused| refused.fenced_since);
@@ -220,7 +221,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
 
     /// The reason for a handover that is due now, if any. A failed handover is retried only while the requester waits,
     /// so that it cannot surprise hosts much later. Host I/O proceeds between attempts.
-    fn why_hand_over(&self, node: &Rc<Shared<S>>, now: Instant) -> Option<Message> {
+    fn due_hand_over(&self, node: &Rc<Shared<S>>, now: Instant) -> Option<Message> {
         let patience = node.services.patience;
         let mut hand_over = self.hand_over.borrow_mut();
         hand_over.take_if(|wanted| now.since(wanted.asked_at) >= patience.hand_over);
@@ -231,7 +232,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     /// The reason to move the volume to the other node, if there is one and nothing prevents the move.
-    fn better_elsewhere(
+    fn reason_to_move(
         &self,
         node: &Rc<Shared<S>>,
         record: &VolumeRecord,
@@ -256,10 +257,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     pub(super) fn replica_trouble(&self, node: &Rc<Shared<S>>) -> Option<Message> {
         let (now, patience) = (self.runtime.now(), &node.services.patience);
         match self.replica(node, now)? {
-            Replica::Silent(since) if since < patience.replica && node.link().is_some() => None,
-            replica @ (Replica::Lost | Replica::Silent(_)) => Some(self.why_without(node, replica)),
-            Replica::Behind => None,
-            Replica::Trailing | Replica::Whole | Replica::Level => {
+            PeerReplica::Silent(since) if since < patience.replica && node.link().is_some() => None,
+            replica @ (PeerReplica::Lost | PeerReplica::Silent(_)) => {
+                Some(self.suspension_reason(node, replica))
+            }
+            PeerReplica::Behind => None,
+            PeerReplica::Trailing | PeerReplica::Whole | PeerReplica::Level => {
                 (!node.peer_stalls.probation(now, patience).is_zero())
                     .then(|| message!("peer-disks-stalling", peer = node.services.peer))
             }
@@ -267,16 +270,16 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     /// Why the primary suspends mirroring.
-    fn why_without(&self, node: &Rc<Shared<S>>, replica: Replica) -> Message {
+    fn suspension_reason(&self, node: &Rc<Shared<S>>, replica: PeerReplica) -> Message {
         let NodeServices { peer, surroundings, .. } = &node.services;
         let serving = self.serving.borrow();
         let refused = serving.as_ref().and_then(|serving| serving.refused.as_ref());
-        match (replica, refused.and_then(|refused| refused.last_word.as_ref())) {
-            (_, Some(last_word)) => message!("replica-node-problem", node = peer, problem = last_word),
-            (Replica::Silent(since), _) if node.link().is_some() => {
+        match (replica, refused.and_then(|refused| refused.failure.as_ref())) {
+            (_, Some(failure)) => message!("replica-node-problem", node = peer, problem = failure),
+            (PeerReplica::Silent(since), _) if node.link().is_some() => {
                 message!("peer-replica-timed-out", peer, seconds = format!("{:.1}", since.as_secs_f64()))
             }
-            (Replica::Behind, _) => message!("peer-replica-behind", peer),
+            (PeerReplica::Behind, _) => message!("peer-replica-behind", peer),
             _ => message!("peer-replica-unavailable", peer, trouble = surroundings.peer_trouble()),
         }
     }
@@ -304,14 +307,14 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         if self.record.borrow().epoch != record.epoch {
             return;
         }
-        let circumstances = Circumstances::default();
-        let Some(lost) = self.lost_tail(record, held) else {
+        let circumstances = Preconditions::default();
+        let Some(lost) = self.lost_writes(record, held) else {
             let behind = held.whole_through.sequence + 1;
             // The clean-stop certificate proves that both nodes have everything before its epoch.
             let least = if transition == Transition::Start { record.latest_start() } else { 0 };
             return self.propose(node, transition, circumstances, behind.max(least), &reason);
         };
-        self.complain(node, record, &lost);
+        self.report_problem(node, record, &lost);
         self.has_lost_writes.set(true);
         let gives_way = matches!(transition, Transition::Restart | Transition::Start)
             && record.primary == node.services.own;
@@ -342,12 +345,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         let held = node.replicas.end(self.id).await.map_err(|_| ForceRefused::Store)?;
         let kept = records.coverage(self.id).least(held.whole_through);
         let has_lost =
-            self.lost_tail(&record, held).is_some() || records.coverage(self.id) != Coverage::Whole;
+            self.lost_writes(&record, held).is_some() || records.coverage(self.id) != Coverage::Whole;
         if record.in_sync.contains(own) && !has_lost {
             return Err(ForceRefused::NotNeeded);
         }
         let proposed =
-            self.role.borrow_mut().propose(Transition::Force, &node.services.peer, Circumstances::default());
+            self.role.borrow_mut().propose(Transition::Force, &node.services.peer, Preconditions::default());
         let proposed = proposed.filter(|_| self.record.borrow().epoch == record.epoch);
         let Some(proposed) = proposed else { return Err(ForceRefused::NotNeeded) };
         self.proposed_at.set(Some(self.runtime.now()));
@@ -368,7 +371,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         &self,
         node: &Rc<Shared<S>>,
         transition: Transition,
-        circumstances: Circumstances,
+        circumstances: Preconditions,
         reason: &Message,
     ) {
         if self.serving.borrow().is_none() {
@@ -383,7 +386,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         &self,
         node: &Rc<Shared<S>>,
         transition: Transition,
-        circumstances: Circumstances,
+        circumstances: Preconditions,
         first_sequence: u64,
         reason: &Message,
     ) {
@@ -403,7 +406,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     /// Starts a resync, unless one is running for this volume or too many are running for others.
-    fn bring_up_to_date(self: &Rc<Self>, node: &Rc<Shared<S>>, record: &VolumeRecord) {
+    fn start_resync(self: &Rc<Self>, node: &Rc<Shared<S>>, record: &VolumeRecord) {
         if node.resyncs.get() >= MOST_RESYNCS {
             return;
         }
@@ -465,7 +468,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
 
     /// Why the replica ended the last stream, if it gave a reason.
     fn replica_failure(&self) -> Option<ReplicaFailure> {
-        self.serving.borrow().as_ref()?.refused.as_ref()?.last_word.clone()
+        self.serving.borrow().as_ref()?.refused.as_ref()?.failure.clone()
     }
 
     /// After a delay, starts a new stream to a replica that refused the last one.
@@ -480,11 +483,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
 
     /// Restarts the stream to a replica that has not replied for `silence`. While no host is waiting for it, each
     /// stream gets twice the timeout of the previous one, so that a slow replica eventually succeeds.
-    fn begin_anew(&self, node: &Rc<Shared<S>>, now: Instant, silence: Duration) {
+    fn restart_stream(&self, node: &Rc<Shared<S>>, now: Instant, silence: Duration) {
         if let Some(serving) = &mut *self.serving.borrow_mut() {
             let is_pressing = serving.mirror.holds_up_appends() || !serving.mirror.is_connected();
             let allowed = node.services.patience.replica * (1 << serving.restarts.min(MAX_DOUBLINGS));
-            if now.since(serving.tried_at) < node.patience_to_begin() || (!is_pressing && silence < allowed) {
+            if now.since(serving.tried_at) < node.stream_start_timeout()
+                || (!is_pressing && silence < allowed)
+            {
                 return;
             }
             serving.restarts += u32::from(serving.mirror.is_connected());
@@ -495,7 +500,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
 
     /// Drains and stops serving, then proposes either the peer as primary or the clean-stop certificate.
     async fn drain_and_leave(&self, node: &Rc<Shared<S>>, transition: Transition, reason: &Message) {
-        let _turn = self.turn.lock().await;
+        let _guard = self.transition_lock.lock().await;
         let drained = match &mut *self.serving.borrow_mut() {
             Some(serving) => {
                 serving.is_attached = false;
@@ -515,7 +520,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         }
         let is_drained = volume.in_flight_count() == 0 && mirror.is_level();
         if is_drained || mutant::is(Mutant::HandOverUndrained) {
-            let circumstances = Circumstances { is_drained: true, ..Circumstances::default() };
+            let circumstances = Preconditions { is_drained: true, ..Preconditions::default() };
             if transition == Transition::Stop {
                 // Record the watermark so that disks that lose these writes are detected, whichever node starts.
                 let watermarks = BTreeMap::from([(self.id, Watermark::from(mirror.acknowledged()))]);
@@ -559,7 +564,7 @@ const MAX_DOUBLINGS: u32 = 5;
 
 /// The state of the peer's replica, as seen by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Replica {
+enum PeerReplica {
     /// It has reported that it cannot continue.
     Lost,
     /// It has not replied for this long.
@@ -583,15 +588,15 @@ pub(super) struct CatchingUp {
 
 impl CatchingUp {
     /// Which nodes must acknowledge writes from now on, while the primary runs solo; `None` for no change.
-    fn look(&mut self, replica: Replica, now: Instant, patience: Duration) -> Option<Requirement> {
+    fn look(&mut self, replica: PeerReplica, now: Instant, patience: Duration) -> Option<Requirement> {
         match replica {
-            Replica::Trailing => {
+            PeerReplica::Trailing => {
                 let since = *self.trailing_since.get_or_insert(now);
                 (now.since(since) >= patience).then_some(Requirement::Both)
             }
             // It is about to be proposed for the in-sync set.
-            Replica::Whole | Replica::Level => None,
-            Replica::Lost | Replica::Silent(_) | Replica::Behind => {
+            PeerReplica::Whole | PeerReplica::Level => None,
+            PeerReplica::Lost | PeerReplica::Silent(_) | PeerReplica::Behind => {
                 self.trailing_since.take().map(|_| Requirement::Local)
             }
         }
@@ -613,19 +618,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_wait_for_a_slow_replica_until_it_has_caught_up_or_is_silent() {
+    fn hosts_wait_for_a_slow_replica_until_it_catches_up_or_times_out() {
         let patience = Duration::from_secs(1);
         let mut catching_up = CatchingUp::default();
         let mut look =
             |replica, millis: u64| catching_up.look(replica, Instant(millis * 1_000_000), patience);
-        assert_eq!(look(Replica::Silent(Duration::ZERO), 0), None);
-        assert_eq!(look(Replica::Trailing, 100), None);
-        assert_eq!(look(Replica::Trailing, 1000), None, "most catch up by themselves");
-        assert_eq!(look(Replica::Trailing, 1100), Some(Requirement::Both));
-        assert_eq!(look(Replica::Silent(patience), 2200), Some(Requirement::Local));
-        assert_eq!(look(Replica::Silent(patience), 2300), None);
-        assert_eq!(look(Replica::Trailing, 3000), None);
-        assert_eq!(look(Replica::Trailing, 4000), Some(Requirement::Both));
-        assert_eq!(look(Replica::Whole, 4100), None, "from the proposal on both are needed");
+        assert_eq!(look(PeerReplica::Silent(Duration::ZERO), 0), None);
+        assert_eq!(look(PeerReplica::Trailing, 100), None);
+        assert_eq!(look(PeerReplica::Trailing, 1000), None, "most catch up by themselves");
+        assert_eq!(look(PeerReplica::Trailing, 1100), Some(Requirement::Both));
+        assert_eq!(look(PeerReplica::Silent(patience), 2200), Some(Requirement::Local));
+        assert_eq!(look(PeerReplica::Silent(patience), 2300), None);
+        assert_eq!(look(PeerReplica::Trailing, 3000), None);
+        assert_eq!(look(PeerReplica::Trailing, 4000), Some(Requirement::Both));
+        assert_eq!(look(PeerReplica::Whole, 4100), None, "from the proposal on both are needed");
     }
 }

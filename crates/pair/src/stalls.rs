@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use super::Patience;
+use super::Timeouts;
 use gemel_base::runtime::Instant;
 
 /// How often the peer's store was stuck recently.
@@ -16,7 +16,7 @@ pub(super) struct PeerStalls {
 
 impl PeerStalls {
     /// Records the current state of the peer's store.
-    pub(super) fn observe(&self, is_stuck: bool, now: Instant, patience: &Patience) {
+    pub(super) fn observe(&self, is_stuck: bool, now: Instant, patience: &Timeouts) {
         if !self.is_stuck.replace(is_stuck) && is_stuck {
             self.count.set(self.recent(now, patience) + 1);
             self.last.set(now);
@@ -25,7 +25,7 @@ impl PeerStalls {
 
     /// How long a replica that has caught up waits before it rejoins the in-sync set. It receives every write in the
     /// meantime, but hosts do not wait for it.
-    pub(super) fn probation(&self, now: Instant, patience: &Patience) -> Duration {
+    pub(super) fn probation(&self, now: Instant, patience: &Timeouts) -> Duration {
         match self.recent(now, patience).checked_sub(3) {
             None => Duration::ZERO,
             Some(more) => (patience.home / 8) * (1 << more.min(3)),
@@ -33,12 +33,12 @@ impl PeerStalls {
     }
 
     /// Whether to suspend failback to the peer, even for volumes whose home node it is.
-    pub(super) fn is_unreliable(&self, now: Instant, patience: &Patience) -> bool {
+    pub(super) fn is_unreliable(&self, now: Instant, patience: &Timeouts) -> bool {
         self.recent(now, patience) >= 2
     }
 
-    /// Stalls are forgotten after ten times [`Patience::home`] without one.
-    fn recent(&self, now: Instant, patience: &Patience) -> u32 {
+    /// Stalls are forgotten after ten times [`Timeouts::home`] without one.
+    fn recent(&self, now: Instant, patience: &Timeouts) -> u32 {
         if now.since(self.last.get()) < patience.home * 10 { self.count.get() } else { 0 }
     }
 }
@@ -48,8 +48,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_further_stall_keeps_the_peer_out_for_longer_until_it_is_well_for_a_while() {
-        let (stalls, patience) = (PeerStalls::default(), &Patience::LAN);
+    fn each_stall_extends_probation_until_the_peer_stays_healthy() {
+        let (stalls, patience) = (PeerStalls::default(), &Timeouts::LAN);
         let at = |seconds: u64| Instant(seconds * 1_000_000_000);
         let stall = |seconds: u64| {
             [true, true, false]

@@ -62,7 +62,7 @@ impl Permit {
     }
 
     /// Returns the result of a read once this node may serve; until then the result is not valid (I5, I9).
-    async fn counted<T>(&self, found: T) -> Result<T, StoreError> {
+    async fn once_permitted<T>(&self, found: T) -> Result<T, StoreError> {
         self.until_given().await?;
         Ok(found)
     }
@@ -112,7 +112,9 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
     ) -> Result<Option<(SharedBlocks, Prepared)>, StoreError> {
         match self {
             Self::Local(store) => store.share(source, from, count).await,
-            Self::Mirrored(mirror, permit) => permit.counted(mirror.share(source, from, count).await?).await,
+            Self::Mirrored(mirror, permit) => {
+                permit.once_permitted(mirror.share(source, from, count).await?).await
+            }
         }
     }
 
@@ -132,7 +134,7 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
         match self {
             Self::Local(store) => store.read(volume, address, count).await,
             Self::Mirrored(mirror, permit) => {
-                permit.counted(mirror.read(volume, address, count).await?).await
+                permit.once_permitted(mirror.read(volume, address, count).await?).await
             }
         }
     }
@@ -147,7 +149,7 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
         match self {
             Self::Local(store) => store.allocation(volume, address, count, limit).await,
             Self::Mirrored(mirror, permit) => {
-                permit.counted(mirror.allocation(volume, address, count, limit).await?).await
+                permit.once_permitted(mirror.allocation(volume, address, count, limit).await?).await
             }
         }
     }
@@ -180,7 +182,7 @@ impl<S: SnapshotStore + 'static> SnapshotStore for ServedStore<S> {
         match self {
             Self::Local(store) => store.read_at(volume, at, address, count).await,
             Self::Mirrored(mirror, permit) => {
-                permit.counted(mirror.read_at(volume, at, address, count).await?).await
+                permit.once_permitted(mirror.read_at(volume, at, address, count).await?).await
             }
         }
     }
@@ -195,7 +197,7 @@ impl<S: SnapshotStore + 'static> SnapshotStore for ServedStore<S> {
         match self {
             Self::Local(store) => store.checksums(volume, at, address, count).await,
             Self::Mirrored(mirror, permit) => {
-                permit.counted(mirror.checksums(volume, at, address, count).await?).await
+                permit.once_permitted(mirror.checksums(volume, at, address, count).await?).await
             }
         }
     }
@@ -211,7 +213,7 @@ impl<S: SnapshotStore + 'static> SnapshotStore for ServedStore<S> {
         match self {
             Self::Local(store) => store.allocation_at(volume, at, address, count, limit).await,
             Self::Mirrored(mirror, permit) => {
-                permit.counted(mirror.allocation_at(volume, at, address, count, limit).await?).await
+                permit.once_permitted(mirror.allocation_at(volume, at, address, count, limit).await?).await
             }
         }
     }
@@ -227,7 +229,7 @@ impl<S: SnapshotStore + 'static> SnapshotStore for ServedStore<S> {
         match self {
             Self::Local(store) => store.changed_between(volume, since, at, from, limit).await,
             Self::Mirrored(mirror, permit) => {
-                permit.counted(mirror.changed_between(volume, since, at, from, limit).await?).await
+                permit.once_permitted(mirror.changed_between(volume, since, at, from, limit).await?).await
             }
         }
     }

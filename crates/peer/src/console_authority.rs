@@ -158,7 +158,7 @@ mod tests {
     use rustls_pki_types::pem::PemObject;
 
     #[test]
-    fn the_key_stays_what_it_is() {
+    fn key_derivation_is_stable() {
         // Computed with an independent implementation. If this key changed, every browser that trusts a cluster's
         // console CA would show a certificate warning.
         let point = "045ea731d6eaaa8f0c927e337f7ab956b6629466e59ac628d568376230ab8cf195\

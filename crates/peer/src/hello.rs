@@ -9,7 +9,7 @@ use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::raft::MemberId;
 use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::state::node::KeyFingerprint;
-use gemel_cluster::versions::{Protocol, Spoken, Versions};
+use gemel_cluster::versions::{Protocol, SupportedVersions, Versions};
 use gemel_message::message;
 
 /// The identity that this member presents to the others.
@@ -24,7 +24,7 @@ pub struct Introduction {
     /// The ID of its current incarnation.
     pub member: MemberId,
     /// The protocol versions that it supports.
-    pub speaks: Spoken,
+    pub speaks: SupportedVersions,
 }
 
 /// A configured member whose hello has been accepted.
@@ -140,7 +140,7 @@ mod tests {
             name: "a".parse().unwrap(),
             kind: SeatKind::Node,
             member: MemberId(1),
-            speaks: Spoken::default(),
+            speaks: SupportedVersions::default(),
         };
         let known =
             [PeerAddress { name: "b".parse().unwrap(), addresses: vec![], mirror: vec![], witness: false }];

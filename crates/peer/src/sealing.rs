@@ -2,7 +2,7 @@
 
 use super::authority::{Authority, AuthorityError};
 use gemel_cluster::sealing::{NONCE_BYTES, SealingKey};
-use gemel_cluster::state::secret::Placed;
+use gemel_cluster::state::secret::SecretWithContext;
 
 impl Authority {
     /// The key with which the nodes seal secrets.
@@ -18,7 +18,7 @@ impl Authority {
 ///
 /// # Errors
 /// If the random number generator fails.
-pub fn seal(key: &SealingKey, (place, secret): Placed<'_>) -> Result<(), getrandom::Error> {
+pub fn seal(key: &SealingKey, (place, secret): SecretWithContext<'_>) -> Result<(), getrandom::Error> {
     let mut nonce = [0; NONCE_BYTES];
     getrandom::fill(&mut nonce)?;
     key.seal(&place, secret, nonce);

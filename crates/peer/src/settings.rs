@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::ClusterUuid;
-use gemel_cluster::versions::Spoken;
+use gemel_cluster::versions::SupportedVersions;
 
 /// Default port between members.
 pub const PEER_PORT: u16 = 3261;
@@ -37,7 +37,7 @@ pub struct PeerSettings {
     pub peers: Vec<PeerAddress>,
     /// The protocol versions that this program supports. Not read from the configuration file.
     #[serde(skip)]
-    pub speaks: Spoken,
+    pub speaks: SupportedVersions,
 }
 
 /// Another member.

@@ -12,7 +12,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::volume::{Redundancy, SectorSize};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
-use gemel_cluster::versions::Spoken;
+use gemel_cluster::versions::SupportedVersions;
 
 const NAMES: [&str; 3] = ["a", "b", "w"];
 const UUID: ClusterUuid = ClusterUuid([5; 16]);
@@ -88,7 +88,7 @@ impl Trio {
                 cluster_uuid: UUID,
                 tls_dir: tls_dir.to_owned(),
                 peers: (0..3).filter(|other| *other != seat).map(peer).collect(),
-                speaks: Spoken::default(),
+                speaks: SupportedVersions::default(),
             },
             listeners: vec![listen(self.addresses[seat])],
             services: None,

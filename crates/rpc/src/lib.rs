@@ -154,7 +154,7 @@ pub const MANAGEMENT_SOCKET: &str = "/run/gemel/gemeld.sock";
 pub const MANAGEMENT_PORT: u16 = 3261;
 /// Metadata key in event responses from a node that honours the request's `node` field. Older releases always return
 /// their own events.
-pub const HEEDS_NODE: &str = "gemel-heeds-node";
+pub const NODE_FILTER_KEY: &str = "gemel-heeds-node";
 
 #[cfg(test)]
 mod tests {

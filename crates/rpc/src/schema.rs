@@ -207,7 +207,7 @@ fn number(name: &str, text: &str) -> Result<u64, gemel_message::Message> {
         return Ok(super::time::parse_duration(text)?.as_secs());
     }
     if name.ends_with("_ms") && !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        let time = super::time::parse(text, super::time::DayMeans::End)?;
+        let time = super::time::parse(text, super::time::DefaultTime::End)?;
         let since = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
         return u64::try_from(since.as_millis()).map_err(gemel_message::Message::plain);
     }
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_do_not() {
+    fn invalid_fields_are_refused() {
         for (name, fields, reason) in [
             ("CreateVolumeRequest", ("size_bytes", "ten"), "not a size"),
             ("CreateVolumeRequest", ("sector_bytes", "4294967296"), "exceeds the maximum of 4294967295"),

@@ -35,7 +35,7 @@ pub fn show_duration(seconds: u64) -> String {
 
 /// The time of day to assume for a date without one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DayMeans {
+pub enum DefaultTime {
     /// 00:00:00.
     Start,
     /// 23:59:59.
@@ -46,14 +46,14 @@ pub enum DayMeans {
 ///
 /// # Errors
 /// A message with an example.
-pub fn parse(text: &str, day: DayMeans) -> Result<SystemTime, String> {
-    moment_of(&text.trim().to_ascii_uppercase(), day)
+pub fn parse(text: &str, day: DefaultTime) -> Result<SystemTime, String> {
+    parse_normalized(&text.trim().to_ascii_uppercase(), day)
         .ok_or_else(|| message!("value-not-a-date", text = text.escape_debug()).into())
 }
 
-fn moment_of(text: &str, day: DayMeans) -> Option<SystemTime> {
+fn parse_normalized(text: &str, day: DefaultTime) -> Option<SystemTime> {
     let text = text.strip_suffix("UTC").or_else(|| text.strip_suffix('Z')).unwrap_or(text).trim_end();
-    let whole_day = if day == DayMeans::Start { "00:00:00" } else { "23:59:59" };
+    let whole_day = if day == DefaultTime::Start { "00:00:00" } else { "23:59:59" };
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, whole_day));
     let (time, offset) = time.split_at(time.find(['+', '-']).unwrap_or(time.len()));
     let two_digits = |parts: &str, separators: &[char]| -> Vec<String> {
@@ -84,7 +84,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{DayMeans, parse, parse_duration};
+    use super::{DefaultTime, parse, parse_duration};
 
     #[test]
     fn dates_are_read_as_people_type_them() {
@@ -97,9 +97,9 @@ mod tests {
             "2027-03-01 7:00 -0500",
             "2027-03-01T14:00:00+02",
         ] {
-            assert_eq!(parse(text, DayMeans::Start), Ok(noon), "{text}");
+            assert_eq!(parse(text, DefaultTime::Start), Ok(noon), "{text}");
         }
-        assert_eq!(parse("2027-03-01", DayMeans::End), parse("2027-03-01 23:59:59", DayMeans::Start));
+        assert_eq!(parse("2027-03-01", DefaultTime::End), parse("2027-03-01 23:59:59", DefaultTime::Start));
     }
 
     #[test]
@@ -107,7 +107,7 @@ mod tests {
         for text in
             ["", "01/03/2027", "2027-02-30", "2027-03-01 12", "2027-03-01 12:00 CET", "2027-03-01 12:00+1"]
         {
-            assert!(parse(text, DayMeans::Start).unwrap_err().contains("2030-12-31 12:00"), "{text}");
+            assert!(parse(text, DefaultTime::Start).unwrap_err().contains("2030-12-31 12:00"), "{text}");
         }
         assert!(parse_duration("5").unwrap_err().contains("15min"));
         assert_eq!(parse_duration("7 Days"), parse_duration("7d"));

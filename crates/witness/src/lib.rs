@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::config::Config;
 use gemel_cluster::quorum::SeatKind;
-use gemel_cluster::versions::Claim;
+use gemel_cluster::versions::VersionOverride;
 use gemel_peer::quorum::{QuorumHandle, QuorumSetup, start};
 use gemel_service::listen::listen;
 use gemel_service::logging;
@@ -34,7 +34,7 @@ struct Arguments {
     config: PathBuf,
     /// For mixed-release cluster tests: advertise these versions of a cluster protocol instead of the supported ones.
     #[arg(long, hide = true, value_name = "PROTOCOL=OLDEST..NEWEST")]
-    claim_protocol: Vec<Claim>,
+    claim_protocol: Vec<VersionOverride>,
     /// Print the manual page.
     #[arg(long, hide = true)]
     man: bool,

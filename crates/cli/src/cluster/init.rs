@@ -13,7 +13,7 @@ use crate::error::CliError;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState};
-use gemel_cluster::versions::Spoken;
+use gemel_cluster::versions::SupportedVersions;
 use gemel_peer::authority::{Authority, write_secret};
 use gemel_peer::joining::book::DEFAULT_VALIDITY;
 use gemel_peer::joining::desk::{Desk, DeskSetup};
@@ -187,7 +187,7 @@ fn settings(
         cluster_uuid,
         tls_dir: places.tls_dir.clone(),
         peers: peers.to_vec(),
-        speaks: Spoken::default(),
+        speaks: SupportedVersions::default(),
     })
 }
 

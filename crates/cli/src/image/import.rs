@@ -17,7 +17,7 @@ use super::{ImageFormat, local, pieces, refused};
 use crate::args::{Sector, sector};
 use crate::commands::Output;
 use crate::error::CliError;
-use gemel_cluster::state::volume::SMALLEST_VOLUME_BYTES;
+use gemel_cluster::state::volume::MIN_VOLUME_BYTES;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{CreateVolumeRequest, DeleteVolumeRequest, GetVolumeRequest, WriteVolumeRequest};
 use gemel_rpc::size::show as show_size;
@@ -183,7 +183,7 @@ async fn create(
     };
     let request = CreateVolumeRequest {
         name: volume.clone(),
-        size_bytes: size_bytes.max(SMALLEST_VOLUME_BYTES),
+        size_bytes: size_bytes.max(MIN_VOLUME_BYTES),
         sector_bytes: arguments.sector.bytes,
         physical_sector_bytes: arguments.sector.physical_bytes,
         local: arguments.local,

@@ -1,16 +1,16 @@
 //! Members that run different releases, during an upgrade or for too long.
 
 use super::*;
-use gemel_cluster::versions::Spoken;
+use gemel_cluster::versions::SupportedVersions;
 
 /// A release that supports `versions` of both the control protocol and the mirror protocol.
-fn release(versions: &str) -> Spoken {
+fn release(versions: &str) -> SupportedVersions {
     let claim = |protocol: &str| format!("{protocol}={versions}").parse().unwrap();
-    Spoken::default().with(&["control", "mirror"].map(claim))
+    SupportedVersions::default().with(&["control", "mirror"].map(claim))
 }
 
 /// Restarts a member with another release.
-fn install(cluster: &Rc<Cluster>, member: usize, speaks: Spoken) {
+fn install(cluster: &Rc<Cluster>, member: usize, speaks: SupportedVersions) {
     cluster.kill(member);
     cluster.network.install(member, speaks);
     cluster.start(member).unwrap();
@@ -51,7 +51,7 @@ fn scenario_30_a_rolling_upgrade_meets_a_crash_and_is_rolled_back() {
         drop(in_flight);
         // The upgrade is abandoned: the old release is reinstalled, also on the serving node.
         for (number, member) in [S, WITNESS].into_iter().enumerate() {
-            install(&cluster, member, Spoken::default());
+            install(&cluster, member, SupportedVersions::default());
             work(&cluster, &host, 5 + number as u64).await;
             until(&cluster, "both are in sync again", || cluster.in_sync(VOLUME) == 2).await;
         }
@@ -105,7 +105,7 @@ fn a_resync_that_its_source_could_not_end_is_tried_again() {
         for medium in &cluster.rooms[P].media[..2] {
             medium.rot(1 << 20..medium.size_bytes() - (1 << 20));
         }
-        cluster.network.install(S, Spoken::default().with(&["mirror=2..2".parse().unwrap()]));
+        cluster.network.install(S, SupportedVersions::default().with(&["mirror=2..2".parse().unwrap()]));
         cluster.start(S).unwrap();
         pass(&cluster, 400).await;
         assert_eq!(cluster.in_sync(VOLUME), 1);

@@ -12,7 +12,7 @@ use crate::{Cluster, NAMES, micros};
 use gemel_base::clocks::{Clocks, ExpiryCutoff, SteadyTime};
 use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
-use gemel_cluster::rotation::{self, Taken};
+use gemel_cluster::rotation::{self, ListedSnapshot};
 use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 
@@ -67,14 +67,17 @@ impl Cluster {
         let node = self.server(volume)?;
         let clocks = self.clocks(node)?;
         let steady = self.snapshots.schedules.steady[node].get()?.1;
-        let may_go: Vec<Taken> = {
+        let may_go: Vec<ListedSnapshot> = {
             let mut pasts = self.snapshots.schedules.pasts.borrow_mut();
             let (of, past) = pasts.entry(volume).or_default();
             if *of != turn {
                 (*of, *past) = (turn, ExpiryCutoff::default());
             }
             let time_for = |record: &SnapshotRecord| steady.since(record.taken_unix_ms);
-            rotation::superfluous(&schedules, &taken, (past, clocks), time_for).into_iter().cloned().collect()
+            rotation::expired_snapshots(&schedules, &taken, (past, clocks), time_for)
+                .into_iter()
+                .cloned()
+                .collect()
         };
         let mut left = taken.iter().filter(|(_, record)| every(record).is_some()).count();
         for (version, record) in &may_go {
@@ -106,7 +109,7 @@ impl Cluster {
     }
 
     /// The volume's snapshots, and the service period in which they were listed.
-    async fn listed(&self, volume: VolumeId) -> Option<(Vec<Taken>, u64)> {
+    async fn listed(&self, volume: VolumeId) -> Option<(Vec<ListedSnapshot>, u64)> {
         // This settles the snapshots that are in doubt.
         if !self.check_list(volume).await {
             return None;
@@ -119,7 +122,7 @@ impl Cluster {
     }
 
     /// The expiry oracle. `taken` lists all snapshots of the volume, oldest first.
-    fn check_may_go(&self, taken: &[Taken], record: &SnapshotRecord) {
+    fn check_may_go(&self, taken: &[ListedSnapshot], record: &SnapshotRecord) {
         let name = &record.name;
         let Some((taken_ms, schedule)) = self.snapshots.schedules.taken.borrow().get(name).copied() else {
             return self.fail(format!("a schedule drops snapshot {name}, which no schedule took"));

@@ -216,7 +216,7 @@ fn every_seeded_bug_is_found() {
 }
 
 #[test]
-fn a_stuck_store_does_not_renew_and_a_give_back_is_at_once() {
+fn a_stuck_store_does_not_renew_and_a_release_is_immediate() {
     let mut node = Holder::new(LeaseTerms::LAN, 7);
     let request = node.poll_request(100, true).unwrap();
     assert_eq!(node.poll_request(399, true), None, "a renewal every 300 ms");

@@ -24,7 +24,7 @@ impl Lease {
 }
 
 /// This node's own lease.
-pub(super) struct Holding {
+pub(super) struct HolderState {
     holder: Holder,
     is_store_healthy: bool,
     /// A grant that waits until this member has applied the log through the given index.
@@ -35,7 +35,7 @@ pub(super) struct Holding {
     published: Lease,
 }
 
-impl Holding {
+impl HolderState {
     pub(super) fn new(setup: &Setup) -> Self {
         Self {
             holder: Holder::new(setup.terms, setup.life),
@@ -88,7 +88,7 @@ impl<M: Medium> Quorum<M> {
     }
 
     /// Activates a grant once everything decided before it has been applied here.
-    pub(super) fn count_grant(&mut self) {
+    pub(super) fn activate_grant(&mut self) {
         let holding = &mut self.holding;
         if let Some((request, from_index)) = holding.granted
             && self.state.applied_index() >= from_index

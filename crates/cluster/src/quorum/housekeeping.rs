@@ -12,20 +12,20 @@ use crate::state::node::Description;
 
 impl<M: Medium> Quorum<M> {
     /// On the leader, makes new members voters and adds their names to the control state.
-    pub(super) fn keep_house(&mut self) {
+    pub(super) fn run_housekeeping(&mut self) {
         if self.leading.is_none() || self.member.is_changing_voters() {
             return;
         }
         let voters = self.member.voters();
         let vacant = self.peers.iter().find(|(name, peer)| {
             let has_no_seat = voters.values().all(|seat| seat != name.as_str());
-            self.knows_format(peer) && !voters.contains_key(&peer.member) && has_no_seat
+            self.supports_format(peer) && !voters.contains_key(&peer.member) && has_no_seat
         });
         let own_is_known = self.is_in_state(&self.setup.name, self.setup.kind);
         if let Some((name, peer)) = vacant.filter(|_| own_is_known) {
             let seat = (peer.member, name.to_string());
             let changed = self.member.change_voters(Some(seat), None).map(drop);
-            return self.note(changed);
+            return self.record_failure(changed);
         }
         if self.housekeeping.is_some_and(|number| self.proposals.is_open(number)) {
             return;
@@ -48,33 +48,33 @@ impl<M: Medium> Quorum<M> {
     /// link to the witness gets no lease, and its peer does not take over because the node looks healthy. A leading
     /// node, in contrast, can replace a peer that it cannot reach. While the nodes are partitioned from each other, the
     /// witness is preferred: otherwise one node would have no leader and could not start volumes that only it has.
-    pub(super) fn hand_over_lead(&mut self) {
-        let (now_ms, are_apart) = (self.now_ms, self.are_nodes_apart());
+    pub(super) fn transfer_to_preferred_leader(&mut self) {
+        let (now_ms, are_apart) = (self.now_ms, self.are_nodes_partitioned());
         let Some(leading) = &mut self.leading else { return };
         let is_witness = self.setup.kind == SeatKind::Witness;
-        let is_wrong = if is_witness { !are_apart } else { leading.have_been_apart(now_ms, are_apart) };
+        let is_wrong = if is_witness { !are_apart } else { leading.has_partition_lasted(now_ms, are_apart) };
         if !is_wrong || self.member.is_changing_voters() || !leading.may_hand_over(now_ms) {
             return;
         }
         let fit = self.peers.iter().filter(|(name, peer)| match peer.kind {
-            SeatKind::Node => is_witness && leading.is_well(now_ms, name),
+            SeatKind::Node => is_witness && leading.is_requesting_leases(now_ms, name),
             SeatKind::Witness => !is_witness,
         });
         let able: Vec<MemberId> =
             fit.map(|(_, peer)| peer.member).filter(|member| self.member.is_level_with(*member)).collect();
         if let Some(successor) = leading.choose_successor(now_ms, &able) {
             let handed = self.member.transfer_leadership(successor);
-            self.note(handed);
+            self.record_failure(handed);
         }
     }
 
     /// Whether the nodes have no link to each other while the witness has a link to both. False if any member runs an
     /// older release that does not report its links, so that a node leads. An older node led by the witness would
     /// consider its peer lost, because it ignores the witness's report that the peer is up.
-    fn are_nodes_apart(&self) -> bool {
+    fn are_nodes_partitioned(&self) -> bool {
         let said_by = |kind: SeatKind| -> Vec<Option<bool>> {
             let others = self.peers.iter().filter(|(_, peer)| peer.kind == kind);
-            others.map(|(name, _)| self.sights.get(name).copied()).collect()
+            others.map(|(name, _)| self.reported_links.get(name).copied()).collect()
         };
         let nodes = said_by(SeatKind::Node);
         match self.setup.kind {
@@ -83,7 +83,7 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    fn knows_format(&self, peer: &PeerInfo) -> bool {
+    fn supports_format(&self, peer: &PeerInfo) -> bool {
         peer.newest_format >= self.state.format()
     }
 
@@ -113,12 +113,12 @@ impl<M: Medium> Quorum<M> {
 
     /// Replaces the lost identity of the member named `seat` with its current one.
     pub(super) fn replace(&mut self, seat: &NodeName) {
-        let newcomer = self.peers.get(seat).filter(|peer| self.knows_format(peer));
+        let newcomer = self.peers.get(seat).filter(|peer| self.supports_format(peer));
         let Some(present) = newcomer.map(|peer| peer.member) else { return };
         let lost = self.voter_of(seat);
         if self.leading.is_some() && lost.is_some_and(|lost| lost != present) {
             let changed = self.member.change_voters(Some((present, seat.to_string())), lost).map(drop);
-            self.note(changed);
+            self.record_failure(changed);
         }
     }
 
@@ -128,7 +128,7 @@ impl<M: Medium> Quorum<M> {
         let is_there = self.peers.contains_key(seat) || *seat == self.setup.name;
         if self.leading.is_some() && lost.is_some() && !is_there {
             let changed = self.member.change_voters(None, lost).map(drop);
-            self.note(changed);
+            self.record_failure(changed);
         }
     }
 
@@ -143,7 +143,7 @@ impl<M: Medium> Quorum<M> {
         if compacted.is_ok() {
             (self.bytes_since_snapshot, self.is_snapshot_due) = (0, false);
         }
-        self.note(compacted);
+        self.record_failure(compacted);
     }
 }
 

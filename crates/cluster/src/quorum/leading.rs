@@ -16,7 +16,7 @@ use crate::state::volume::Transition;
 use crate::state::{Command, ControlState};
 
 /// The state of a leader that may decide.
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     pub(super) granter: Granter,
     since_ms: u64,
     terms: LeaseTerms,
@@ -51,7 +51,7 @@ impl Deposition {
 }
 
 /// What to do with a proposal.
-pub(super) enum Answer {
+pub(super) enum ProposalAction {
     /// It was already accepted.
     Ignore,
     /// It cannot be accepted now, or by this member.
@@ -62,7 +62,7 @@ pub(super) enum Answer {
     Depose(NodeName),
 }
 
-impl Leading {
+impl LeaderState {
     pub(super) fn new(
         term: u64,
         voters: BTreeSet<MemberId>,
@@ -92,35 +92,35 @@ impl Leading {
         state: &ControlState,
         proposal: ProposalId,
         command: &Command,
-    ) -> Answer {
+    ) -> ProposalAction {
         if self.taken.contains(&proposal) || self.depositions.contains_key(&proposal) {
-            return Answer::Ignore;
+            return ProposalAction::Ignore;
         }
         if is_ahead(state, command) {
-            return Answer::Refuse;
+            return ProposalAction::Refuse;
         }
-        let Some(holder) = deposed_by(state, command) else { return Answer::Propose };
+        let Some(holder) = deposed_by(state, command) else { return ProposalAction::Propose };
         // A node that requests leases is healthy and is not deposed.
-        let is_early = now_ms < self.since_ms + self.patience_ms();
-        let is_well = self.is_well(now_ms, &holder);
+        let is_early = now_ms < self.since_ms + self.request_timeout_ms();
+        let is_well = self.is_requesting_leases(now_ms, &holder);
         let is_released = self.asked_ms.get(&holder) == Some(&0);
         if mutant::is(Mutant::DeposeAtOnce) {
-            return Answer::Propose;
+            return ProposalAction::Propose;
         }
         if self.depositions.len() >= MOST_DEPOSITIONS || (!is_released && (is_early || is_well)) {
-            Answer::Refuse
+            ProposalAction::Refuse
         } else {
-            Answer::Depose(holder)
+            ProposalAction::Depose(holder)
         }
     }
 
-    fn patience_ms(&self) -> u64 {
+    fn request_timeout_ms(&self) -> u64 {
         2 * self.terms.renewal_ms
     }
 
     /// Whether a node is requesting leases. If so, it reaches this leader and is able to serve.
-    pub(super) fn is_well(&self, now_ms: u64, holder: &NodeName) -> bool {
-        self.asked_ms.get(holder).is_some_and(|asked_ms| now_ms < asked_ms + self.patience_ms())
+    pub(super) fn is_requesting_leases(&self, now_ms: u64, holder: &NodeName) -> bool {
+        self.asked_ms.get(holder).is_some_and(|asked_ms| now_ms < asked_ms + self.request_timeout_ms())
     }
 
     /// Whether leadership can be transferred without delaying a failover: leases of earlier terms have expired, and no
@@ -131,10 +131,10 @@ impl Leading {
 
     /// Whether the partition has lasted longer than a starting node needs to open its second link, or the witness needs
     /// to notice that a node is down.
-    pub(super) fn have_been_apart(&mut self, now_ms: u64, are_apart: bool) -> bool {
+    pub(super) fn has_partition_lasted(&mut self, now_ms: u64, are_apart: bool) -> bool {
         let since_ms = self.apart_since_ms.unwrap_or(now_ms);
         self.apart_since_ms = are_apart.then_some(since_ms);
-        are_apart && now_ms >= since_ms + APART_MS
+        are_apart && now_ms >= since_ms + PARTITION_DELAY_MS
     }
 
     /// Chooses the next leader, preferring a different member than last time.
@@ -180,7 +180,7 @@ impl Leading {
     ) -> (BTreeSet<NodeName>, Vec<(MemberId, ProposalId)>) {
         let mut given_up = Vec::new();
         self.depositions.retain(|proposal, deposition| {
-            let is_over = !deposition.is_proposed && now_ms >= deposition.since_ms + PATIENCE_MS;
+            let is_over = !deposition.is_proposed && now_ms >= deposition.since_ms + DEPOSITION_TIMEOUT_MS;
             given_up.extend(is_over.then(|| (deposition.proposer, *proposal, deposition.holder.clone())));
             !is_over
         });
@@ -265,9 +265,9 @@ fn is_ahead(state: &ControlState, command: &Command) -> bool {
 }
 
 /// Shorter than the failover timeout, so that the other node gets a lease from the witness and keeps its volumes.
-const APART_MS: u64 = 1_000;
+const PARTITION_DELAY_MS: u64 = 1_000;
 /// The leader times out before the proposer does, so that the proposer learns the outcome.
-const PATIENCE_MS: u64 = 8_000;
+const DEPOSITION_TIMEOUT_MS: u64 = 8_000;
 /// Matches the maximum number of pending proposals of a node.
 const MOST_DEPOSITIONS: usize = MOST_PROPOSALS;
 const MOST_TAKEN: usize = MOST_PROPOSALS;

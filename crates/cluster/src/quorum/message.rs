@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_the_same_for_ever() {
+    fn the_entry_encoding_is_stable() {
         let command = Command::AddNode { name: "a".parse().unwrap() };
         let bytes = encode_entry(ProposalId { life: 1, number: 2 }, &command);
         let expected =

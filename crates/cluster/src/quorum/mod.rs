@@ -26,9 +26,9 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use self::holding::Holding;
+use self::holding::HolderState;
 pub use self::holding::Lease;
-use self::leading::{Answer, Leading};
+use self::leading::{LeaderState, ProposalAction};
 use self::message::Message;
 use self::proposals::Proposals;
 use super::lease::{LeaseTerms, StoreHealth, Voter};
@@ -52,13 +52,13 @@ pub struct Quorum<M: Medium> {
     /// The other members that are currently connected.
     peers: BTreeMap<NodeName, PeerInfo>,
     /// Whether each of them has a link to a node other than this member, if it reports that.
-    sights: BTreeMap<NodeName, bool>,
+    reported_links: BTreeMap<NodeName, bool>,
     leadership: Leadership,
     proposals: Proposals,
     voter: Voter,
-    holding: Holding,
+    holding: HolderState,
     /// The leader's state, while this member may decide.
-    leading: Option<Leading>,
+    leading: Option<LeaderState>,
     /// Messages from this member to itself.
     inbox: VecDeque<Message>,
     effects: VecDeque<Effect>,
@@ -210,7 +210,7 @@ impl<M: Medium> Quorum<M> {
     /// Wraps a Raft member that was just opened, joined or founded.
     pub fn new(member: Member<M>, setup: Setup, now_ms: u64) -> Self {
         let leadership = member.leadership();
-        let holding = Holding::new(&setup);
+        let holding = HolderState::new(&setup);
         let mut quorum = Self {
             voter: Voter::new(setup.terms, now_ms, leadership.term),
             proposals: Proposals::new(setup.life),
@@ -218,7 +218,7 @@ impl<M: Medium> Quorum<M> {
             setup,
             state: Arc::new(ControlState::new()),
             peers: BTreeMap::new(),
-            sights: BTreeMap::new(),
+            reported_links: BTreeMap::new(),
             leadership,
             holding,
             leading: None,
@@ -240,12 +240,12 @@ impl<M: Medium> Quorum<M> {
         self.now_ms = now_ms;
         if self.failure.is_none() {
             let ticked = self.member.handle_tick();
-            self.note(ticked);
+            self.record_failure(ticked);
             self.settle();
             self.renew_lease();
             self.ask_bound_voters();
-            self.keep_house();
-            self.hand_over_lead();
+            self.run_housekeeping();
+            self.transfer_to_preferred_leader();
         }
         self.proposals.expire(now_ms, self.failure.as_ref(), &mut self.effects);
         self.settle();
@@ -254,7 +254,7 @@ impl<M: Medium> Quorum<M> {
     /// Records that the link to another member is up (`Some`) or down (`None`).
     pub fn handle_peer(&mut self, name: NodeName, info: Option<PeerInfo>) {
         if info.is_none() {
-            self.sights.remove(&name);
+            self.reported_links.remove(&name);
         }
         match info {
             Some(info) => self.peers.insert(name, info),
@@ -270,8 +270,8 @@ impl<M: Medium> Quorum<M> {
     pub fn sees_node_beside(&self, beside: &NodeName) -> bool {
         let counts = |name: &NodeName| match (self.setup.kind, &self.leading) {
             (SeatKind::Node, _) => true,
-            (SeatKind::Witness, Some(leading)) => leading.is_well(self.now_ms, name),
-            (SeatKind::Witness, None) => self.sights.contains_key(name),
+            (SeatKind::Witness, Some(leading)) => leading.is_requesting_leases(self.now_ms, name),
+            (SeatKind::Witness, None) => self.reported_links.contains_key(name),
         };
         let mut others = self.peers.iter().filter(|(name, _)| *name != beside);
         others.any(|(name, peer)| peer.kind == SeatKind::Node && counts(name))
@@ -281,15 +281,17 @@ impl<M: Medium> Quorum<M> {
         let leader = self.leadership.leader;
         let is_leading_witness =
             |peer: &PeerInfo| peer.kind == SeatKind::Witness && Some(peer.member) == leader;
-        self.sights.iter().any(|(name, sees)| *sees && self.peers.get(name).is_some_and(is_leading_witness))
+        self.reported_links
+            .iter()
+            .any(|(name, sees)| *sees && self.peers.get(name).is_some_and(is_leading_witness))
     }
 
     /// Records another member's report of [`Self::sees_node_beside`]. `None` comes from older releases, which transfer
     /// leadership by other rules.
     pub fn handle_sight(&mut self, name: &NodeName, sees_other_node: Option<bool>) {
         match sees_other_node.filter(|_| self.peers.contains_key(name)) {
-            Some(sees) => self.sights.insert(name.clone(), sees),
-            None => self.sights.remove(name),
+            Some(sees) => self.reported_links.insert(name.clone(), sees),
+            None => self.reported_links.remove(name),
         };
     }
 
@@ -401,7 +403,7 @@ impl<M: Medium> Quorum<M> {
                 let _ = self.take(self.setup.name.clone(), self.own(), message);
             } else if !self.send_proposals() {
                 let synced = self.member.sync();
-                self.note(synced);
+                self.record_failure(synced);
                 match self.member.poll_effect() {
                     Some(effect) => self.handle_effect(effect),
                     None if self.failure.is_none() => break,
@@ -413,7 +415,7 @@ impl<M: Medium> Quorum<M> {
             // The new state must come before the decisions that produced it.
             self.effects.insert(begin, Effect::StateChanged(self.state.clone()));
         }
-        self.count_grant();
+        self.activate_grant();
         self.compact();
     }
 
@@ -443,7 +445,7 @@ impl<M: Medium> Quorum<M> {
         }
     }
 
-    fn apply(&mut self, place: raft::Place, entry: &[u8]) {
+    fn apply(&mut self, place: raft::LogPosition, entry: &[u8]) {
         self.bytes_since_snapshot += entry.len();
         let known = message::decode_entry(entry).map_err(gemel_message::Message::plain);
         let known = known.and_then(|(proposal, command)| match command.format() {
@@ -485,7 +487,8 @@ impl<M: Medium> Quorum<M> {
         } else if !is_known {
             let voters = self.member.voters().keys().copied().collect();
             let index = self.state.applied_index();
-            self.leading = Some(Leading::new(leadership.term, voters, self.now_ms, index, self.setup.terms));
+            self.leading =
+                Some(LeaderState::new(leadership.term, voters, self.now_ms, index, self.setup.terms));
         }
     }
 
@@ -500,7 +503,7 @@ impl<M: Medium> Quorum<M> {
         match message {
             Message::Raft(bytes) => match self.member.handle_message(&bytes) {
                 Err(ConsensusError::BadMessage(error)) => return Err(error),
-                handled => self.note(handled),
+                handled => self.record_failure(handled),
             },
             Message::Propose { entry } => self.take_proposal(member, entry),
             Message::NotProposed { proposal } => self.proposals.handle_not_proposed(now_ms, proposal, member),
@@ -532,7 +535,7 @@ impl<M: Medium> Quorum<M> {
             }
             Message::LeaseGrant { request, from_index } => {
                 self.holding.granted = Some((request, from_index));
-                self.count_grant();
+                self.activate_grant();
             }
             Message::LeaseGivenBack(given_back) => {
                 self.voter.release(&from, given_back);
@@ -560,20 +563,20 @@ impl<M: Medium> Quorum<M> {
         let Ok((proposal, command)) = message::decode_entry(&entry) else { return };
         let answer = match &mut self.leading {
             Some(leading) => leading.handle_proposal(self.now_ms, &self.state, proposal, &command),
-            None => Answer::Refuse,
+            None => ProposalAction::Refuse,
         };
         match answer {
-            Answer::Ignore => {}
-            Answer::Refuse => self.send(member, Message::NotProposed { proposal }),
-            Answer::Depose(holder) => {
-                let begin = |leading: &mut Leading| {
+            ProposalAction::Ignore => {}
+            ProposalAction::Refuse => self.send(member, Message::NotProposed { proposal }),
+            ProposalAction::Depose(holder) => {
+                let begin = |leading: &mut LeaderState| {
                     leading.begin_deposition(self.now_ms, proposal, member, holder, entry)
                 };
                 if self.leading.as_mut().is_some_and(begin) {
                     self.ask_bound_voters();
                 }
             }
-            Answer::Propose => match self.member.propose(entry) {
+            ProposalAction::Propose => match self.member.propose(entry) {
                 Ok(place) => {
                     if let Some(leading) = &mut self.leading {
                         leading.remember(proposal);
@@ -583,7 +586,7 @@ impl<M: Medium> Quorum<M> {
                     }
                 }
                 Err(error) => {
-                    self.note(Err(error));
+                    self.record_failure(Err(error));
                     self.send(member, Message::NotProposed { proposal });
                 }
             },
@@ -601,7 +604,7 @@ impl<M: Medium> Quorum<M> {
                     }
                 }
                 // If Raft was only busy, the next tick retries.
-                Err(error) => return self.note(Err(error)),
+                Err(error) => return self.record_failure(Err(error)),
             }
         }
     }
@@ -660,7 +663,7 @@ impl<M: Medium> Quorum<M> {
     }
 
     /// Records a log failure, which is permanent. Other consensus errors are ignored; the operation is retried later.
-    fn note(&mut self, result: Result<(), ConsensusError>) {
+    fn record_failure(&mut self, result: Result<(), ConsensusError>) {
         if let Err(ConsensusError::Failed(error)) = result {
             self.failure = Some(error.to_message());
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::message::{ProposalId, encode_entry};
 use super::{Effect, MOST_PROPOSALS, ProposalError};
-use crate::raft::{Leadership, MOST_ENTRY_BYTES, MemberId, Place};
+use crate::raft::{Leadership, LogPosition, MOST_ENTRY_BYTES, MemberId};
 use crate::state::{Command, Outcome, Rejection};
 use gemel_message::Message;
 
@@ -15,12 +15,12 @@ use gemel_message::Message;
 pub(super) struct Proposals {
     life: u64,
     last_number: u64,
-    open: BTreeMap<u64, Open>,
+    open: BTreeMap<u64, PendingProposal>,
     /// Log index and number of each proposal that this member appended to its own log as leader.
     placed: BTreeSet<(u64, u64)>,
 }
 
-struct Open {
+struct PendingProposal {
     entry: Vec<u8>,
     is_repeatable: bool,
     deadline_ms: u64,
@@ -37,7 +37,7 @@ enum Phase {
     /// Sent to this leader.
     Sent(MemberId),
     /// Appended to this member's log while it was leader.
-    Placed(Place),
+    Placed(LogPosition),
 }
 
 impl Proposals {
@@ -55,10 +55,10 @@ impl Proposals {
         } else if self.open.len() >= MOST_PROPOSALS {
             refuse(ProposalError::NotProposed);
         } else {
-            let open = Open {
+            let open = PendingProposal {
                 entry,
                 is_repeatable: is_repeatable(command),
-                deadline_ms: now_ms + PATIENCE_MS,
+                deadline_ms: now_ms + PROPOSAL_TIMEOUT_MS,
                 not_before_ms: now_ms,
                 phase: Phase::Waiting,
                 handed_out: 0,
@@ -82,8 +82,9 @@ impl Proposals {
 
     /// The entries to send to this leader.
     pub(super) fn send_due(&mut self, now_ms: u64, leader: MemberId) -> Vec<Vec<u8>> {
-        let is_due = |open: &&mut Open| open.phase == Phase::Waiting && open.not_before_ms <= now_ms;
-        let send = |open: &mut Open| {
+        let is_due =
+            |open: &&mut PendingProposal| open.phase == Phase::Waiting && open.not_before_ms <= now_ms;
+        let send = |open: &mut PendingProposal| {
             open.phase = Phase::Sent(leader);
             open.handed_out += 1;
             open.entry.clone()
@@ -100,7 +101,7 @@ impl Proposals {
         open.not_before_ms = now_ms + RETRY_MS;
     }
 
-    pub(super) fn handle_placed(&mut self, proposal: ProposalId, place: Place) {
+    pub(super) fn handle_placed(&mut self, proposal: ProposalId, place: LogPosition) {
         if let Some(open) = self.open.get_mut(&proposal.number) {
             open.phase = Phase::Placed(place);
             self.placed.insert((place.index, proposal.number));
@@ -116,7 +117,7 @@ impl Proposals {
     pub(super) fn handle_applied(
         &mut self,
         proposal: ProposalId,
-        place: Place,
+        place: LogPosition,
         result: Result<Outcome, Rejection>,
         effects: &mut VecDeque<Effect>,
     ) {
@@ -150,7 +151,7 @@ impl Proposals {
 
     /// Fails the proposals that have timed out, or all of them after a log failure.
     pub(super) fn expire(&mut self, now_ms: u64, failure: Option<&Message>, effects: &mut VecDeque<Effect>) {
-        let is_over = |open: &Open| failure.is_some() || now_ms >= open.deadline_ms;
+        let is_over = |open: &PendingProposal| failure.is_some() || now_ms >= open.deadline_ms;
         let over = self.open.iter().filter(|(_, open)| is_over(open)).map(|(number, _)| *number);
         for number in over.collect::<Vec<_>>() {
             let Some(open) = self.open.remove(&number) else { continue };
@@ -185,6 +186,6 @@ fn is_repeatable(command: &Command) -> bool {
 }
 
 /// Covers an election, a lease period and a margin.
-const PATIENCE_MS: u64 = 10_000;
+const PROPOSAL_TIMEOUT_MS: u64 = 10_000;
 /// Delay before retrying with a leader that refused a proposal.
 const RETRY_MS: u64 = 100;

@@ -420,7 +420,7 @@ fn proposals_that_come_together_share_one_sync() {
 }
 
 #[test]
-fn a_lease_given_back_is_not_waited_for() {
+fn a_released_lease_is_not_waited_for() {
     let mut world = World::new(3);
     world.decide(0, &create("v", "a")).unwrap();
     world.decide(0, &begin(Transition::Restart, 0, "a", &["a", "b"])).unwrap();
@@ -488,7 +488,7 @@ fn leader_dies_under_a_proposal(seed: u64) -> Option<bool> {
 }
 
 #[test]
-fn a_forwarded_proposal_survives_its_leader_or_is_not_known_to() {
+fn a_forwarded_proposal_survives_its_leader_or_has_an_unknown_outcome() {
     let runs: Vec<_> = (0..60).map(leader_dies_under_a_proposal).collect();
     let count = |outcome| runs.iter().filter(|run| **run == outcome).count();
     let (done, unknown) = (count(Some(true)), count(None));

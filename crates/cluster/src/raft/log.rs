@@ -94,12 +94,12 @@ pub enum Recovered<M> {
     /// There is no log. The member must join with a new identity.
     Blank(M),
     /// An intact log.
-    Whole(Log<M>, Image),
+    Whole(Log<M>, LogImage),
 }
 
 /// The contents of the log in memory, in the form that the `raft` crate reads.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Image {
+pub struct LogImage {
     /// The log's owner.
     pub identity: Identity,
     pub(super) hard_state: HardState,
@@ -127,7 +127,7 @@ pub fn recover<M: Medium>(mut medium: M) -> Result<Recovered<M>, LogError> {
         return Ok(Recovered::Blank(medium));
     }
     let (identity, first_sequence, written_whole, records) = take_header(&bytes)?;
-    let mut image = Image::empty(identity);
+    let mut image = LogImage::empty(identity);
     let mut sequence = first_sequence;
     let mut rest = records;
     while !rest.is_empty() {
@@ -164,7 +164,7 @@ impl<M: Medium> Log<M> {
     ///
     /// # Errors
     /// [`LogError::Medium`].
-    pub(super) fn create(medium: M, image: &Image) -> Result<Self, LogError> {
+    pub(super) fn create(medium: M, image: &LogImage) -> Result<Self, LogError> {
         let mut log = Self {
             medium,
             member: image.identity.member,
@@ -213,7 +213,7 @@ impl<M: Medium> Log<M> {
     }
 
     /// Rewrites the log from the image, dropping compacted entries.
-    pub(super) fn rewrite(&mut self, image: &Image) -> Result<(), LogError> {
+    pub(super) fn rewrite(&mut self, image: &LogImage) -> Result<(), LogError> {
         let first_sequence = self.next_sequence;
         let last_sequence = first_sequence + image.entries.len() as u64 + 1;
         let mut bytes = header(image.identity, first_sequence, last_sequence);
@@ -244,7 +244,7 @@ impl<M: Medium> Log<M> {
     }
 }
 
-impl Image {
+impl LogImage {
     /// An empty log.
     pub(super) fn empty(identity: Identity) -> Self {
         Self {
@@ -310,7 +310,7 @@ impl Image {
     }
 }
 
-impl raft::Storage for Image {
+impl raft::Storage for LogImage {
     fn initial_state(&self) -> raft::Result<RaftState> {
         let mut hard_state = self.hard_state.clone();
         // The commit index is written with other records but never triggers a sync itself.

@@ -12,9 +12,9 @@ use raft::eraftpb::{
 };
 use raft::{Config, RawNode, SnapshotStatus, SoftState, StateRole};
 
-use super::log::{Identity, Image, Log, LogError, Medium};
+use super::log::{Identity, Log, LogError, LogImage, Medium};
 use super::wire::{self, WireError};
-use super::{Consensus, ConsensusError, Effect, Leadership, MOST_ENTRY_BYTES, MemberId, Place, Voters};
+use super::{Consensus, ConsensusError, Effect, Leadership, LogPosition, MOST_ENTRY_BYTES, MemberId, Voters};
 use crate::mutant::{self, Mutant};
 use gemel_base::codec::{Reader, Writer};
 
@@ -31,17 +31,17 @@ pub struct Timing {
 pub struct Member<M: Medium> {
     identity: Identity,
     log: Log<M>,
-    node: RawNode<Image>,
+    node: RawNode<LogImage>,
     /// The voters according to the entries applied so far.
     voters: Voters,
     members: ConfState,
-    applied: Place,
+    applied: LogPosition,
     leadership: Leadership,
     /// Pending read barriers: the index that must be delivered first, and the token.
     barriers: Vec<(u64, u64)>,
     /// Ticks since a snapshot was sent to each member. Nothing else is sent to that member until it has the snapshot.
     snapshots_sent: BTreeMap<u64, usize>,
-    patience_ticks: usize,
+    snapshot_timeout_ticks: usize,
     effects: VecDeque<Effect>,
     failure: Option<LogError>,
 }
@@ -58,7 +58,7 @@ impl<M: Medium> Member<M> {
         state: &[u8],
         timing: Timing,
     ) -> Result<Self, ConsensusError> {
-        let mut image = Image::empty(identity);
+        let mut image = LogImage::empty(identity);
         let voters = Voters::from([(identity.member, seat.to_owned())]);
         let metadata = image.snapshot.mut_metadata();
         (metadata.index, metadata.term) = (1, 1);
@@ -74,7 +74,7 @@ impl<M: Medium> Member<M> {
     /// # Errors
     /// [`ConsensusError::Failed`].
     pub fn join(medium: M, identity: Identity, timing: Timing) -> Result<Self, ConsensusError> {
-        let image = Image::empty(identity);
+        let image = LogImage::empty(identity);
         let log = Log::create(medium, &image).map_err(ConsensusError::Failed)?;
         Self::open(log, image, timing)
     }
@@ -83,7 +83,7 @@ impl<M: Medium> Member<M> {
     ///
     /// # Errors
     /// [`ConsensusError::Failed`].
-    pub fn open(log: Log<M>, image: Image, timing: Timing) -> Result<Self, ConsensusError> {
+    pub fn open(log: Log<M>, image: LogImage, timing: Timing) -> Result<Self, ConsensusError> {
         let identity = image.identity;
         let (snapshot, term) = (image.snapshot.clone(), image.hard_state.term);
         let metadata = snapshot.get_metadata();
@@ -111,11 +111,11 @@ impl<M: Medium> Member<M> {
             node,
             voters: Voters::new(),
             members: metadata.get_conf_state().clone(),
-            applied: Place { index: metadata.index, term: metadata.term },
+            applied: LogPosition { index: metadata.index, term: metadata.term },
             leadership: Leadership { term, leader: None, may_decide: false },
             barriers: Vec::new(),
             snapshots_sent: BTreeMap::new(),
-            patience_ticks: 2 * timing.election_ticks,
+            snapshot_timeout_ticks: 2 * timing.election_ticks,
             effects: VecDeque::new(),
             failure: None,
         };
@@ -243,9 +243,9 @@ impl<M: Medium> Member<M> {
     }
 
     /// Treats a snapshot that is not acknowledged in time as lost, so that it is sent again.
-    fn give_up_snapshots(&mut self) {
+    fn expire_sent_snapshots(&mut self) {
         self.snapshots_sent.values_mut().for_each(|ticks| *ticks += 1);
-        let patience = self.patience_ticks;
+        let patience = self.snapshot_timeout_ticks;
         let node = &mut self.node;
         self.snapshots_sent.retain(|member, ticks| {
             let is_lost = *ticks > patience;
@@ -258,7 +258,7 @@ impl<M: Medium> Member<M> {
 
     fn apply(&mut self, entries: Vec<Entry>) -> Result<(), LogError> {
         for entry in entries {
-            self.applied = Place { index: entry.index, term: entry.term };
+            self.applied = LogPosition { index: entry.index, term: entry.term };
             match entry.get_entry_type() {
                 EntryType::EntryNormal if entry.data.is_empty() => {}
                 EntryType::EntryNormal => {
@@ -288,7 +288,7 @@ impl<M: Medium> Member<M> {
         let (voters, state) = decode_state(&snapshot.data)?;
         self.voters = voters;
         self.members = metadata.get_conf_state().clone();
-        self.applied = Place { index: metadata.index, term: metadata.term };
+        self.applied = LogPosition { index: metadata.index, term: metadata.term };
         self.effects.push_back(Effect::Restored { index: metadata.index, snapshot: state });
         self.effects.push_back(Effect::VotersChanged(self.voters.clone()));
         Ok(())
@@ -357,8 +357,8 @@ impl<M: Medium> Member<M> {
         ConsensusError::Failed(error)
     }
 
-    fn last_place(&self) -> Place {
-        Place { index: self.node.raft.raft_log.last_index(), term: self.node.raft.term }
+    fn last_place(&self) -> LogPosition {
+        LogPosition { index: self.node.raft.raft_log.last_index(), term: self.node.raft.term }
     }
 }
 
@@ -369,7 +369,7 @@ impl<M: Medium> Consensus for Member<M> {
             return Err(self.fail(error));
         }
         self.node.tick();
-        self.give_up_snapshots();
+        self.expire_sent_snapshots();
         self.pump()
     }
 
@@ -388,7 +388,7 @@ impl<M: Medium> Consensus for Member<M> {
         Ok(())
     }
 
-    fn propose(&mut self, entry: Vec<u8>) -> Result<Place, ConsensusError> {
+    fn propose(&mut self, entry: Vec<u8>) -> Result<LogPosition, ConsensusError> {
         self.check_alive()?;
         self.check_leader()?;
         if entry.len() > MOST_ENTRY_BYTES || entry.is_empty() {
@@ -414,7 +414,7 @@ impl<M: Medium> Consensus for Member<M> {
         &mut self,
         add: Option<(MemberId, String)>,
         remove: Option<MemberId>,
-    ) -> Result<Place, ConsensusError> {
+    ) -> Result<LogPosition, ConsensusError> {
         self.check_alive()?;
         self.check_leader()?;
         let mut after = self.voters.clone();

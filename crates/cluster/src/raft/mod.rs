@@ -46,7 +46,7 @@ pub trait Consensus {
     /// # Errors
     /// [`ConsensusError::NotLeader`], [`ConsensusError::Busy`], [`ConsensusError::TooLarge`],
     /// [`ConsensusError::Failed`].
-    fn propose(&mut self, entry: Vec<u8>) -> Result<Place, ConsensusError>;
+    fn propose(&mut self, entry: Vec<u8>) -> Result<LogPosition, ConsensusError>;
 
     /// Makes everything proposed and received durable with a single sync (group commit), and produces the resulting
     /// effects. A tick does the same.
@@ -71,7 +71,7 @@ pub trait Consensus {
         &mut self,
         add: Option<(MemberId, String)>,
         remove: Option<MemberId>,
-    ) -> Result<Place, ConsensusError>;
+    ) -> Result<LogPosition, ConsensusError>;
 
     /// Transfers leadership to another voter. The transfer may fail, and nothing can be proposed while it is in
     /// progress.
@@ -106,7 +106,7 @@ pub enum Effect {
     /// Apply an entry.
     Committed {
         /// Its position in the log.
-        place: Place,
+        place: LogPosition,
         /// The proposed entry.
         entry: Vec<u8>,
     },
@@ -130,7 +130,7 @@ pub enum Effect {
 
 /// The position of an entry in the log. Two different entries with the same index have different terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct LogPosition {
     /// Index, starting at one.
     pub index: u64,
     /// Term of the leader that proposed it.

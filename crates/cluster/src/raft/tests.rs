@@ -96,7 +96,7 @@ struct Seat {
     applied_index: u64,
     state: u64,
     /// Proposals of this run whose outcome is open.
-    proposed: BTreeSet<Place>,
+    proposed: BTreeSet<LogPosition>,
     /// Barriers asked for, and the greatest index known committed then.
     barriers: BTreeMap<u64, u64>,
 }
@@ -108,8 +108,8 @@ struct World {
     network: Vec<(usize, MemberId, Vec<u8>)>,
     cut: Option<usize>,
     /// What is committed at each index, and the state after it.
-    chosen: BTreeMap<u64, (Place, Vec<u8>, u64)>,
-    acknowledged: BTreeSet<Place>,
+    chosen: BTreeMap<u64, (LogPosition, Vec<u8>, u64)>,
+    acknowledged: BTreeSet<LogPosition>,
     next_number: u64,
     lost_lives: u32,
     sometimes: BTreeSet<&'static str>,
@@ -139,7 +139,7 @@ impl World {
             trace: DefaultHasher::new(),
         };
         let identity = world.begin_life(0);
-        world.chosen.insert(1, (Place { index: 1, term: 1 }, Vec::new(), 0));
+        world.chosen.insert(1, (LogPosition { index: 1, term: 1 }, Vec::new(), 0));
         let medium = world.seats[0].medium.clone();
         let founder = Member::found(medium, identity, SEATS[0], &0u64.to_le_bytes(), timing(0)).unwrap();
         world.seats[0].member = Some(founder);
@@ -259,7 +259,7 @@ impl World {
         }
     }
 
-    fn committed(&mut self, seat: usize, place: Place, entry: Vec<u8>) -> Result<(), String> {
+    fn committed(&mut self, seat: usize, place: LogPosition, entry: Vec<u8>) -> Result<(), String> {
         let own = &mut self.seats[seat];
         if place.index <= own.applied_index {
             return Err(format!("entry {} given out twice", place.index));
@@ -509,7 +509,7 @@ fn recovered(bytes: &[u8]) -> Result<Recovered<SimulatedMedium>, LogError> {
 }
 
 #[test]
-fn a_log_cut_anywhere_is_whole_up_to_there_or_refused() {
+fn a_log_truncated_anywhere_is_intact_up_to_there_or_refused() {
     let (bytes, _) = small_log();
     let Ok(Recovered::Whole(_, whole)) = recovered(&bytes) else { panic!("the log is whole") };
     let mut accepted = 0;
@@ -541,7 +541,7 @@ fn damage_before_the_last_record_is_never_taken_for_a_torn_end() {
 }
 
 #[test]
-fn a_log_of_another_life_or_version_is_refused() {
+fn a_log_of_another_incarnation_or_version_is_refused() {
     let (bytes, _) = small_log();
     let mut newer = bytes.clone();
     newer[8] = 9;
@@ -563,7 +563,7 @@ fn a_log_of_another_life_or_version_is_refused() {
 }
 
 #[test]
-fn no_bytes_of_the_network_do_harm() {
+fn arbitrary_network_input_is_harmless() {
     let (_, medium) = small_log();
     let Ok(Recovered::Whole(log, image)) = recover(medium) else { panic!("the log is whole") };
     let mut member = Member::open(log, image, timing(0)).unwrap();

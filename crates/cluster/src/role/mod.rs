@@ -44,7 +44,7 @@ pub struct Proposed {
 
 /// What a new record means for this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum RoleChange {
     /// No change.
     Stay,
     /// Start serving this epoch. If it is not settled, each block is reconciled with the peer before it is read or
@@ -78,7 +78,7 @@ pub struct Durable {
 
 /// Preconditions of a proposal that the record does not show.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Circumstances {
+pub struct Preconditions {
     /// No write is in flight, and no block is unsettled.
     pub is_drained: bool,
     /// The resyncing peer has every block, and all later writes are mirrored.
@@ -98,10 +98,10 @@ impl Role {
     }
 
     /// Handles a committed record. Records older than the last one are ignored.
-    pub fn handle_record(&mut self, record: &VolumeRecord) -> Turn {
+    pub fn handle_record(&mut self, record: &VolumeRecord) -> RoleChange {
         let known = self.view.as_ref().map(|view| view.epoch);
         if known.is_some_and(|known| record.epoch <= known) {
-            return Turn::Stay;
+            return RoleChange::Stay;
         }
         let is_of_this_life = record.proposer_life == self.life || mutant::is(Mutant::ForeignEpochTaken);
         let is_own = is_of_this_life && self.undecided.iter().any(|proposed| proposed.is(record));
@@ -116,9 +116,9 @@ impl Role {
         let may_serve = record.primary == self.own && !is_stopped && (is_own || is_handed_over);
         self.serving = may_serve.then_some(epoch);
         match (may_serve, was_serving && is_own) {
-            (true, true) => Turn::Continue { epoch },
-            (true, false) => Turn::Begin { epoch, is_settled: record.is_settled() },
-            (false, _) => Turn::Follow { epoch },
+            (true, true) => RoleChange::Continue { epoch },
+            (true, false) => RoleChange::Begin { epoch, is_settled: record.is_settled() },
+            (false, _) => RoleChange::Follow { epoch },
         }
     }
 
@@ -161,13 +161,13 @@ impl Role {
         &mut self,
         transition: Transition,
         peer: &NodeName,
-        circumstances: Circumstances,
+        circumstances: Preconditions,
     ) -> Option<Proposed> {
         let view = self.view.as_ref()?;
         let is_member = view.in_sync.contains(&self.own);
         let (is_primary, is_serving) = (view.primary == self.own, self.serving.is_some());
         let is_both = view.in_sync.len() == 2;
-        let Circumstances { is_drained, is_peer_complete, is_peer_ahead } = circumstances;
+        let Preconditions { is_drained, is_peer_complete, is_peer_ahead } = circumstances;
         let is_allowed = match transition {
             Transition::Yield => is_primary && !is_serving && is_both,
             Transition::Restart => {

@@ -23,7 +23,7 @@ const ALL: [Transition; 8] = [
     Transition::Stop,
     Transition::Start,
 ];
-const READY: Circumstances = Circumstances { is_drained: true, is_peer_complete: true, is_peer_ahead: false };
+const READY: Preconditions = Preconditions { is_drained: true, is_peer_complete: true, is_peer_ahead: false };
 
 struct World {
     state: ControlState,
@@ -110,22 +110,24 @@ impl World {
         is_applied
     }
 
-    fn learn(&mut self, node: usize) -> Turn {
+    fn learn(&mut self, node: usize) -> RoleChange {
         self.learn_epoch(node, self.records.len() - 1, true)
     }
 
     /// Handles the record of an epoch. A primary that continues may crash before its promise is saved.
-    fn learn_epoch(&mut self, node: usize, epoch: usize, is_saved: bool) -> Turn {
+    fn learn_epoch(&mut self, node: usize, epoch: usize, is_saved: bool) -> RoleChange {
         let turn = self.roles[node].handle_record(&self.records[epoch]);
-        if let Turn::Begin { epoch, .. } | Turn::Continue { epoch } = turn {
+        if let RoleChange::Begin { epoch, .. } | RoleChange::Continue { epoch } = turn {
             let life = self.roles[node].life;
             let first = *self.served.entry(epoch).or_insert((node, life));
             assert_eq!(first, (node, life), "epoch {epoch} is served twice (I8)");
         }
         let promised = match turn {
-            Turn::Stay => 0,
-            Turn::Continue { .. } if !is_saved => 0,
-            Turn::Begin { epoch, .. } | Turn::Continue { epoch } | Turn::Follow { epoch } => epoch,
+            RoleChange::Stay => 0,
+            RoleChange::Continue { .. } if !is_saved => 0,
+            RoleChange::Begin { epoch, .. }
+            | RoleChange::Continue { epoch }
+            | RoleChange::Follow { epoch } => epoch,
         };
         self.promised[node] = self.promised[node].max(promised);
         turn
@@ -148,14 +150,14 @@ fn role(name: &str, life: u64) -> Role {
 const HERE: Durable = Durable { is_local: true, at_peer_in_epoch: None };
 
 #[test]
-fn a_life_of_a_volume() {
+fn lifecycle_of_a_volume() {
     let mut world = World::new();
-    assert_eq!(world.learn(0), Turn::Follow { epoch: 0 });
+    assert_eq!(world.learn(0), RoleChange::Follow { epoch: 0 });
     assert!(world.propose(0, Transition::Restart) && !world.roles[0].may_serve(true));
     let first = world.open[0].clone();
     assert!(world.commit(first));
-    assert_eq!(world.learn(0), Turn::Begin { epoch: 1, is_settled: false });
-    assert_eq!(world.learn(1), Turn::Follow { epoch: 1 });
+    assert_eq!(world.learn(0), RoleChange::Begin { epoch: 1, is_settled: false });
+    assert_eq!(world.learn(1), RoleChange::Follow { epoch: 1 });
     assert!(world.roles[0].may_serve(true) && !world.roles[0].may_serve(false));
     let at_both = |epoch| Durable { is_local: true, at_peer_in_epoch: Some(epoch) };
     assert!(world.roles[0].may_acknowledge(at_both(1)) && !world.roles[0].may_acknowledge(at_both(0)));
@@ -163,49 +165,49 @@ fn a_life_of_a_volume() {
     assert!(world.propose(0, Transition::Shrink) && !world.roles[0].may_acknowledge(HERE));
     let shrink = world.open[1].clone();
     assert!(world.commit(shrink));
-    assert_eq!(world.learn(0), Turn::Continue { epoch: 2 });
+    assert_eq!(world.learn(0), RoleChange::Continue { epoch: 2 });
     assert!(world.roles[0].may_acknowledge(HERE) && world.roles[0].may_serve(false));
     // It returns: from the proposal on, both are needed, and a lease.
-    assert!(world.learn(1) == Turn::Follow { epoch: 2 } && !world.propose(1, Transition::TakeOver));
+    assert!(world.learn(1) == RoleChange::Follow { epoch: 2 } && !world.propose(1, Transition::TakeOver));
     assert!(world.propose(0, Transition::Expand));
     assert!(!world.roles[0].may_acknowledge(HERE) && !world.roles[0].may_serve(false));
     // That proposal hangs; another one for the same epoch settles it.
     assert!(world.propose(0, Transition::Restart));
     let (expand, restart) = (world.open[2].clone(), world.open[3].clone());
     assert!(world.commit(restart) && !world.commit(expand));
-    assert_eq!(world.learn(0), Turn::Continue { epoch: 3 });
+    assert_eq!(world.learn(0), RoleChange::Continue { epoch: 3 });
     assert!(world.roles[0].may_acknowledge(HERE));
     // After a restart the old epoch is not served again.
     world.restart(0);
-    assert_eq!(world.learn(0), Turn::Follow { epoch: 3 });
+    assert_eq!(world.learn(0), RoleChange::Follow { epoch: 3 });
     assert!(!world.roles[0].may_serve(true) && !world.roles[0].may_acknowledge(HERE));
 }
 
 #[test]
-fn a_primary_alone_begins_an_epoch_that_its_peer_takes() {
+fn a_solo_primary_begins_an_epoch_that_its_peer_accepts() {
     let mut world = World::new();
-    let ahead = Circumstances { is_peer_ahead: true, ..Circumstances::default() };
+    let ahead = Preconditions { is_peer_ahead: true, ..Preconditions::default() };
     let restart = |role: &mut Role| role.propose(Transition::Restart, &name(1), ahead);
     world.learn(0);
     assert!(world.propose(0, Transition::Restart));
     let first = world.open[0].clone();
     assert!(world.commit(first));
-    assert_eq!(world.learn(0), Turn::Begin { epoch: 1, is_settled: false });
+    assert_eq!(world.learn(0), RoleChange::Begin { epoch: 1, is_settled: false });
     assert_eq!(restart(&mut world.roles[0]), None, "with both in the set it shrinks");
     assert!(world.propose(0, Transition::Shrink));
     let shrink = world.open[1].clone();
     assert!(world.commit(shrink));
-    assert_eq!(world.learn(0), Turn::Continue { epoch: 2 });
+    assert_eq!(world.learn(0), RoleChange::Continue { epoch: 2 });
     assert!(!world.propose(0, Transition::Restart), "nothing asks for it");
     let proposed = restart(&mut world.roles[0]).unwrap();
     assert!(world.roles[0].may_acknowledge(HERE) && world.roles[0].may_serve(true));
     assert!(world.commit((1, proposed)));
-    assert_eq!(world.learn(0), Turn::Continue { epoch: 3 });
+    assert_eq!(world.learn(0), RoleChange::Continue { epoch: 3 });
     assert!(world.roles[0].may_acknowledge(HERE) && world.roles[0].may_serve(false));
 }
 
 #[test]
-fn random_lives_never_have_two_servers() {
+fn random_runs_never_have_two_servers() {
     let (alone, moved, started) = live(1000);
     assert!(alone > 1000 && moved > 50 && started > 15, "{alone} alone, {moved} moved, {started} started");
 }
@@ -263,38 +265,38 @@ fn live(seeds: u64) -> (u32, u32, u32) {
 
 /// A process ends and the next one knows an older state; then it learns of the epoch that the first one has served.
 #[test]
-fn an_epoch_is_served_by_one_life() {
+fn an_epoch_is_served_by_one_incarnation() {
     // Both incarnations made an identical proposal.
     let mut world = World::new();
     world.learn(0);
     assert!(world.propose(0, Transition::Restart));
     let first = world.open[0].clone();
     assert!(world.commit(first));
-    assert_eq!(world.learn(0), Turn::Begin { epoch: 1, is_settled: false });
+    assert_eq!(world.learn(0), RoleChange::Begin { epoch: 1, is_settled: false });
     world.restart(0);
-    assert_eq!(world.learn_epoch(0, 0, true), Turn::Follow { epoch: 0 });
+    assert_eq!(world.learn_epoch(0, 0, true), RoleChange::Follow { epoch: 0 });
     assert!(world.propose(0, Transition::Restart));
     assert_eq!(world.open[0].1, world.open[1].1);
-    assert_eq!(world.learn(0), Turn::Follow { epoch: 1 });
+    assert_eq!(world.learn(0), RoleChange::Follow { epoch: 1 });
     // It continues with an epoch of its own.
     assert!(world.propose(0, Transition::Restart));
     let own = world.open[2].clone();
     assert!(world.commit(own));
-    assert_eq!(world.learn(0), Turn::Begin { epoch: 2, is_settled: false });
+    assert_eq!(world.learn(0), RoleChange::Begin { epoch: 2, is_settled: false });
 
     // It was handed over to the first incarnation.
-    assert_eq!(world.learn(1), Turn::Follow { epoch: 2 });
+    assert_eq!(world.learn(1), RoleChange::Follow { epoch: 2 });
     assert!(world.propose(0, Transition::Move));
     let moved = world.open[3].clone();
     assert!(world.commit(moved));
-    assert_eq!(world.learn(1), Turn::Begin { epoch: 3, is_settled: true });
+    assert_eq!(world.learn(1), RoleChange::Begin { epoch: 3, is_settled: true });
     world.restart(1);
-    assert_eq!(world.learn_epoch(1, 2, true), Turn::Follow { epoch: 2 });
-    assert_eq!(world.learn(1), Turn::Follow { epoch: 3 });
+    assert_eq!(world.learn_epoch(1, 2, true), RoleChange::Follow { epoch: 2 });
+    assert_eq!(world.learn(1), RoleChange::Follow { epoch: 3 });
 }
 
 #[test]
-fn lives_that_take_an_epoch_of_earlier_ones_are_found() {
+fn serving_the_epoch_of_an_earlier_incarnation_is_detected() {
     live(1000);
     for mutant in [Mutant::ForeignEpochTaken, Mutant::HandedOverTwice] {
         let found = mutant::with(mutant, || std::panic::catch_unwind(|| live(1000)).is_err());

@@ -108,7 +108,7 @@ impl AlertTarget {
     fn check(&self) -> Result<(), Rejection> {
         let is_text = |text: &str| (1..=LONGEST_TEXT).contains(&text.len()) && text.chars().all(is_printable);
         let is_short = |secret: &Secret| secret.wrong_length(0..=LONGEST_TEXT).is_none();
-        let is_sound = match &self.channel {
+        let is_valid = match &self.channel {
             Channel::Mail { server, port, from, to, credentials, .. } => {
                 let has_user =
                     credentials.as_ref().is_none_or(|(user, secret)| is_text(user) && is_short(secret));
@@ -127,8 +127,8 @@ impl AlertTarget {
             }
         };
         let is_in_time = self.repeat_hours <= MOST_REPEAT_HOURS
-            && self.summary_minute.is_none_or(|minute| minute < MINUTES_A_DAY);
-        if is_sound && is_in_time { Ok(()) } else { Err(Rejection::BadAlert) }
+            && self.summary_minute.is_none_or(|minute| minute < MINUTES_PER_DAY);
+        if is_valid && is_in_time { Ok(()) } else { Err(Rejection::BadAlert) }
     }
 }
 
@@ -166,14 +166,14 @@ const MOST_RECIPIENTS: usize = 32;
 const MOST_ALERTS: usize = 32;
 const MOST_REPEAT_HOURS: u32 = 24 * 366;
 /// Minutes in a day.
-pub const MINUTES_A_DAY: u32 = 24 * 60;
+pub const MINUTES_PER_DAY: u32 = 24 * 60;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_scheme_and_host_of_a_webhook_are_told() {
+    fn only_scheme_and_host_of_a_webhook_are_shown() {
         for (url, told) in [
             ("https://hooks.example.org/services/T0/B0/secret", "https://hooks.example.org"),
             ("https://anne:secret@[::1]:8443/?key=secret", "https://[::1]:8443"),

@@ -36,7 +36,7 @@ impl Origin {
     }
 
     /// Whether the volume `clone` may have this origin among `volumes`.
-    pub(super) fn is_sound_for(
+    pub(super) fn is_valid_for(
         &self,
         clone: VolumeId,
         volumes: &BTreeMap<VolumeId, Arc<VolumeRecord>>,
@@ -111,7 +111,7 @@ impl ControlState {
 }
 
 /// The keyword of the clone invariant that is violated, if any.
-pub(super) fn flaw(volumes: &BTreeMap<VolumeId, Arc<VolumeRecord>>) -> Option<&'static str> {
+pub(super) fn violated_invariant(volumes: &BTreeMap<VolumeId, Arc<VolumeRecord>>) -> Option<&'static str> {
     volumes.values().find_map(|record| {
         let origin = record.origin.as_ref()?;
         if origin.volume >= record.id || !volumes.contains_key(&origin.volume) {

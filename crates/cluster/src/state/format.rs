@@ -120,11 +120,11 @@ impl Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::versions::{Protocol, Spoken};
+    use crate::versions::{Protocol, SupportedVersions};
 
     #[test]
-    fn what_a_program_speaks_says_which_format_it_knows() {
-        let newest = Spoken::default().of(Protocol::Control).newest();
+    fn the_control_version_determines_the_format() {
+        let newest = SupportedVersions::default().of(Protocol::Control).newest();
         assert_eq!(of_version(newest), NEWEST_FORMAT);
         assert_eq!(version_of(NEWEST_FORMAT), newest);
         assert_eq!((of_version(1), version_of(1), version_of(8)), (8, 1, 1));

@@ -207,14 +207,14 @@ impl ControlState {
         }
         let mut state: Self = serde_json::from_slice(bytes).map_err(DecodeError::malformed)?;
         state.format = Self::kept_format(format);
-        match state.flaw() {
+        match state.violated_invariant() {
             None => Ok(state),
             Some(flaw) => Err(DecodeError::Inconsistent { flaw }),
         }
     }
 
     /// The keyword of the invariant that the state violates, if any. Every command preserves the invariants.
-    fn flaw(&self) -> Option<&'static str> {
+    fn violated_invariant(&self) -> Option<&'static str> {
         let is_empty = self.nodes.is_empty() && self.volumes.is_empty() && self.tombstones.is_empty();
         let names: BTreeSet<_> = self.volumes.values().map(|record| &record.name).collect();
         let greatest = self.volumes.keys().chain(self.tombstones.keys()).max();
@@ -229,14 +229,16 @@ impl ControlState {
             Some("duplicate-number")
         } else if self.lacks_host_group() {
             Some("missing-host-group")
-        } else if !self.nodes.values().all(|node| portals::are_sound(&node.portals)) {
+        } else if !self.nodes.values().all(|node| portals::are_valid(&node.portals)) {
             Some("portals")
-        } else if let Some(flaw) = clone::flaw(&self.volumes) {
+        } else if let Some(flaw) = clone::violated_invariant(&self.volumes) {
             Some(flaw)
         } else {
             let descriptions = self.nodes.values().map(|node| &node.description).chain(&self.witness);
-            let mut flaws = descriptions.filter_map(Description::flaw);
-            flaws.next().or_else(|| self.volumes.values().find_map(|record| record.flaw(&self.nodes)))
+            let mut flaws = descriptions.filter_map(Description::violated_invariant);
+            flaws
+                .next()
+                .or_else(|| self.volumes.values().find_map(|record| record.violated_invariant(&self.nodes)))
         }
     }
 

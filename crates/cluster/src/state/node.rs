@@ -55,7 +55,7 @@ impl KeyFingerprint {
         !self.0.is_empty()
     }
 
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         [0, 32].contains(&self.0.len())
     }
 }
@@ -82,14 +82,14 @@ impl ToMessage for KeyRefused {
 impl Description {
     fn check(&self) -> Result<(), Rejection> {
         let fits = |text: &String| text.len() <= LONGEST_TEXT_BYTES && !text.chars().any(char::is_control);
-        let is_sound = self.addresses.len() <= MOST_ADDRESSES
+        let is_valid = self.addresses.len() <= MOST_ADDRESSES
             && self.addresses.iter().all(|address| fits(address) && !address.is_empty())
             && fits(&self.room)
-            && self.key.is_sound();
-        if is_sound { Ok(()) } else { Err(Rejection::BadDescription) }
+            && self.key.is_valid();
+        if is_valid { Ok(()) } else { Err(Rejection::BadDescription) }
     }
 
-    pub(super) fn flaw(&self) -> Option<&'static str> {
+    pub(super) fn violated_invariant(&self) -> Option<&'static str> {
         self.check().err().map(|_| "node-description")
     }
 }
@@ -203,7 +203,7 @@ impl ControlState {
         key: KeyFingerprint,
         is_first: bool,
     ) -> Result<Outcome, Rejection> {
-        if !key.is_known() || !key.is_sound() {
+        if !key.is_known() || !key.is_valid() {
             return Err(Rejection::BadDescription);
         }
         if self.void_keys.contains(&key) {
@@ -223,17 +223,17 @@ impl ControlState {
             return Ok(Outcome::Unchanged);
         }
         let before = std::mem::replace(&mut description.key, key);
-        self.make_void(before);
+        self.revoke_key(before);
         Ok(Outcome::Changed)
     }
 
     pub(super) fn remove_witness(&mut self) -> Outcome {
         let Some(witness) = self.witness.take() else { return Outcome::Unchanged };
-        self.make_void(witness.key);
+        self.revoke_key(witness.key);
         Outcome::Changed
     }
 
-    fn make_void(&mut self, key: KeyFingerprint) {
+    fn revoke_key(&mut self, key: KeyFingerprint) {
         if key.is_known() {
             self.void_keys.insert(key);
         }
@@ -249,7 +249,7 @@ impl ControlState {
             return Err(Rejection::NodeInUse { node: name.clone(), volume: record.name.clone() });
         }
         if let Some(removed) = self.nodes.remove(name) {
-            self.make_void(removed.description.key);
+            self.revoke_key(removed.description.key);
         }
         for record in self.volumes.values_mut().map(std::sync::Arc::make_mut) {
             record.home = record.home.take().filter(|home| home != name);

@@ -24,7 +24,7 @@ pub struct NodePortal {
 }
 
 impl NodePortal {
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let Self { address, prefix } = self;
         let is_text =
             (1..=LONGEST_ADDRESS_BYTES).contains(&address.len()) && !address.contains(char::is_control);
@@ -33,8 +33,8 @@ impl NodePortal {
 }
 
 /// Whether this is a valid list of portals for one node.
-pub(super) fn are_sound(portals: &[NodePortal]) -> bool {
-    portals.len() <= MOST_PORTALS && portals.iter().all(NodePortal::is_sound)
+pub(super) fn are_valid(portals: &[NodePortal]) -> bool {
+    portals.len() <= MOST_PORTALS && portals.iter().all(NodePortal::is_valid)
 }
 
 impl ControlState {
@@ -43,7 +43,7 @@ impl ControlState {
         name: NodeName,
         portals: Vec<NodePortal>,
     ) -> Result<Outcome, Rejection> {
-        if !are_sound(&portals) {
+        if !are_valid(&portals) {
             return Err(Rejection::BadPortals { limit: MOST_PORTALS });
         }
         let node = self.nodes.get_mut(&name).ok_or(Rejection::NoSuchNode(name))?;

@@ -263,7 +263,7 @@ impl ControlState {
         for copy in copies.values() {
             // Never shrink: a label may lag behind a resize.
             record.size_bytes =
-                record.size_bytes.max(copy.size_bytes.min(super::volume::LARGEST_VOLUME_BYTES) & !0xfff);
+                record.size_bytes.max(copy.size_bytes.min(super::volume::MAX_VOLUME_BYTES) & !0xfff);
             record.revision = record.revision.max(copy.revision);
         }
         let Some((node, copy)) = best else {
@@ -291,7 +291,7 @@ impl ControlState {
         (record.epoch, record.began_by, record.proposer_life) = (epoch, Some(transition), 0);
         (record.primary, record.in_sync) = (node.clone(), BTreeSet::from([node.clone()]));
         record.watermark = Watermark::default();
-        record.origin = copy.origin.clone().filter(|origin| origin.is_sound_for(record.id, &self.volumes));
+        record.origin = copy.origin.clone().filter(|origin| origin.is_valid_for(record.id, &self.volumes));
     }
 }
 

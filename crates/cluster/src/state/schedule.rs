@@ -156,27 +156,27 @@ impl SnapshotSchedules {
 /// The encoded form of a volume's schedules.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Written {
+enum EncodedSchedules {
     One(SnapshotSchedule),
     Several(Vec<SnapshotSchedule>),
 }
 
-impl From<Option<Written>> for SnapshotSchedules {
-    fn from(written: Option<Written>) -> Self {
+impl From<Option<EncodedSchedules>> for SnapshotSchedules {
+    fn from(written: Option<EncodedSchedules>) -> Self {
         Self(match written {
             None => Vec::new(),
-            Some(Written::One(schedule)) => vec![schedule],
-            Some(Written::Several(schedules)) => schedules,
+            Some(EncodedSchedules::One(schedule)) => vec![schedule],
+            Some(EncodedSchedules::Several(schedules)) => schedules,
         })
     }
 }
 
-impl From<SnapshotSchedules> for Option<Written> {
+impl From<SnapshotSchedules> for Option<EncodedSchedules> {
     fn from(schedules: SnapshotSchedules) -> Self {
         match schedules.0[..] {
             [] => None,
-            [schedule] => Some(Written::One(schedule)),
-            _ => Some(Written::Several(schedules.0)),
+            [schedule] => Some(EncodedSchedules::One(schedule)),
+            _ => Some(EncodedSchedules::Several(schedules.0)),
         }
     }
 }
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_ahead_holds_up_none() {
+    fn a_clock_that_was_ahead_delays_no_snapshot() {
         let hourly = schedule(HOUR_S, 24, 0);
         assert!(
             hourly.is_due(Some(9 * HOUR_MS), 5 * HOUR_MS)

@@ -25,7 +25,7 @@ use crate::name::{AlertName, InitiatorName};
 pub enum Secret {
     /// Unencrypted.
     Clear(String),
-    /// Sealed for one [`Place`]. Since format 10.
+    /// Sealed for one [`SecretContext`]. Since format 10.
     Sealed {
         /// The sealed secret as text.
         sealed: String,
@@ -73,9 +73,9 @@ impl fmt::Debug for Secret {
 /// The context of a secret: a unique encoding of its purpose and owner. A sealed secret opens only in its own context,
 /// so it cannot be reassigned without the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place(Vec<u8>);
+pub struct SecretContext(Vec<u8>);
 
-impl Place {
+impl SecretContext {
     fn new(parts: &[&str]) -> Self {
         // Length prefixes keep the encoding unambiguous.
         let part = |part: &&str| [&(part.len() as u64).to_be_bytes(), part.as_bytes()].concat();
@@ -90,11 +90,11 @@ impl Place {
 }
 
 /// A mutable secret with its context.
-pub type Placed<'a> = (Place, &'a mut Secret);
+pub type SecretWithContext<'a> = (SecretContext, &'a mut Secret);
 
 impl InitiatorChap {
     /// The secrets with their contexts. `initiator` owns these credentials.
-    pub fn secrets_mut(&mut self, initiator: &InitiatorName) -> Vec<Placed<'_>> {
+    pub fn secrets_mut(&mut self, initiator: &InitiatorName) -> Vec<SecretWithContext<'_>> {
         chap_secrets(initiator, &mut self.incoming, self.mutual.as_mut())
     }
 
@@ -113,7 +113,7 @@ impl AlertTarget {
         &mut self,
         name: &AlertName,
         format: u32,
-        mut change: impl FnMut(Placed<'_>) -> Result<(), E>,
+        mut change: impl FnMut(SecretWithContext<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         // The context includes the destination and its encryption, because anyone who could change those could learn
         // the password or token.
@@ -121,10 +121,10 @@ impl AlertTarget {
             Channel::Mail { server, port, security, credentials, .. } => {
                 let Some((user, secret)) = credentials else { return Ok(()) };
                 let way = format!("{port} {security:?}");
-                change((Place::new(&["mail", name.as_str(), server, &way, user]), secret))
+                change((SecretContext::new(&["mail", name.as_str(), server, &way, user]), secret))
             }
             Channel::Webhook { url, token } => {
-                let place = Place::new(&["webhook-url", name.as_str()]);
+                let place = SecretContext::new(&["webhook-url", name.as_str()]);
                 // The token's context contains the URL, so the URL is opened first and sealed last.
                 let was_sealed = url.is_sealed();
                 if was_sealed {
@@ -132,7 +132,7 @@ impl AlertTarget {
                 }
                 if let Some(token) = token {
                     let url = url.clear().unwrap_or_default();
-                    change((Place::new(&["webhook", name.as_str(), url]), token))?;
+                    change((SecretContext::new(&["webhook", name.as_str(), url]), token))?;
                 }
                 if !was_sealed && format >= URL_SEALING_FORMAT {
                     change((place, url))?;
@@ -171,7 +171,7 @@ impl Command {
     pub fn seal_secrets<E>(
         &mut self,
         format: u32,
-        seal: impl FnMut(Placed<'_>) -> Result<(), E>,
+        seal: impl FnMut(SecretWithContext<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         match self {
             Self::SetChap { initiator, incoming, mutual } => {
@@ -186,7 +186,7 @@ impl Command {
 impl ControlState {
     /// A copy with transformed secrets, for reading them or for founding a cluster.
     #[must_use]
-    pub fn with_secrets(&self, mut change: impl FnMut(Placed<'_>)) -> Self {
+    pub fn with_secrets(&self, mut change: impl FnMut(SecretWithContext<'_>)) -> Self {
         let mut copy = self.clone();
         let chap = copy.chap.iter_mut().flat_map(|(initiator, chap)| chap.secrets_mut(initiator));
         chap.for_each(&mut change);
@@ -211,7 +211,10 @@ impl ControlState {
     ///
     /// # Errors
     /// The first error of `seal`.
-    pub fn seal_secrets<E>(&self, mut seal: impl FnMut(Placed<'_>) -> Result<(), E>) -> Result<Command, E> {
+    pub fn seal_secrets<E>(
+        &self,
+        mut seal: impl FnMut(SecretWithContext<'_>) -> Result<(), E>,
+    ) -> Result<Command, E> {
         let clear = self.chap.iter().filter(|(_, chap)| !chap.is_sealed());
         let mut chap: BTreeMap<_, _> =
             clear.take(MOST_SEALED_AT_ONCE).map(|(name, chap)| (name.clone(), chap.clone())).collect();
@@ -266,9 +269,9 @@ fn chap_secrets<'a>(
     initiator: &InitiatorName,
     incoming: &'a mut ChapCredentials,
     mutual: Option<&'a mut ChapCredentials>,
-) -> Vec<Placed<'a>> {
+) -> Vec<SecretWithContext<'a>> {
     let placed = |(direction, credentials): (&str, &'a mut ChapCredentials)| {
-        let place = Place::new(&["chap", direction, initiator.as_str(), &credentials.user]);
+        let place = SecretContext::new(&["chap", direction, initiator.as_str(), &credentials.user]);
         (place, &mut credentials.secret)
     };
     let mutual = mutual.map(|mutual| ("mutual", mutual));

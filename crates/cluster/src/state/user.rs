@@ -28,9 +28,9 @@ pub enum Role {
 /// An unknown role name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.to_message())]
-pub struct NoRole(String);
+pub struct UnknownRole(String);
 
-impl ToMessage for NoRole {
+impl ToMessage for UnknownRole {
     fn to_message(&self) -> Message {
         message!("user-role-unknown", role = self.0.escape_debug())
     }
@@ -68,9 +68,9 @@ impl ToMessage for Role {
 }
 
 impl FromStr for Role {
-    type Err = NoRole;
-    fn from_str(text: &str) -> Result<Self, NoRole> {
-        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| NoRole(text.to_owned()))
+    type Err = UnknownRole;
+    fn from_str(text: &str) -> Result<Self, UnknownRole> {
+        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| UnknownRole(text.to_owned()))
     }
 }
 
@@ -108,8 +108,8 @@ impl PasswordHash {
 
     fn check(&self) -> Result<(), Rejection> {
         // A hash of any other algorithm must never reach the password check.
-        let is_sound = self.0.starts_with("$argon2id$") && self.0.len() <= LONGEST_HASH;
-        if is_sound && self.0.bytes().all(|byte| byte.is_ascii_graphic()) {
+        let is_valid = self.0.starts_with("$argon2id$") && self.0.len() <= LONGEST_HASH;
+        if is_valid && self.0.bytes().all(|byte| byte.is_ascii_graphic()) {
             Ok(())
         } else {
             Err(Rejection::BadUser)

@@ -26,9 +26,9 @@ use crate::name::{NodeName, VolumeName};
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 
 /// Smallest volume: 1 MiB.
-pub const SMALLEST_VOLUME_BYTES: u64 = 1 << 20;
+pub const MIN_VOLUME_BYTES: u64 = 1 << 20;
 /// Largest volume: 64 TiB, the largest that every supported hypervisor can use.
-pub const LARGEST_VOLUME_BYTES: u64 = 64 << 40;
+pub const MAX_VOLUME_BYTES: u64 = 64 << 40;
 
 /// A volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -478,7 +478,7 @@ impl ControlState {
 
 impl VolumeRecord {
     /// The keyword of the invariant that the record violates, if any, given the existing nodes.
-    pub(super) fn flaw(&self, nodes: &BTreeMap<NodeName, Node>) -> Option<&'static str> {
+    pub(super) fn violated_invariant(&self, nodes: &BTreeMap<NodeName, Node>) -> Option<&'static str> {
         let last_epoch = self.epoch_starts.keys().next_back().copied().unwrap_or(0);
         if check_size(self.size_bytes).is_err() {
             Some("volume-size")
@@ -632,7 +632,7 @@ impl VolumeRecord {
 pub const LONGEST_REASON: usize = 400;
 
 fn check_size(size_bytes: u64) -> Result<(), Rejection> {
-    let is_in_range = (SMALLEST_VOLUME_BYTES..=LARGEST_VOLUME_BYTES).contains(&size_bytes);
+    let is_in_range = (MIN_VOLUME_BYTES..=MAX_VOLUME_BYTES).contains(&size_bytes);
     if is_in_range && size_bytes.is_multiple_of(BLOCK_SIZE as u64) {
         Ok(())
     } else {

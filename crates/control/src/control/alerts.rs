@@ -5,7 +5,7 @@ use super::{Control, Refusal};
 use crate::alerts::severity;
 use gemel_cluster::name::AlertName;
 use gemel_cluster::state::Command;
-use gemel_cluster::state::alert::{AlertTarget, Channel, Level, MINUTES_A_DAY, MailSecurity};
+use gemel_cluster::state::alert::{AlertTarget, Channel, Level, MINUTES_PER_DAY, MailSecurity};
 use gemel_cluster::state::secret::Secret;
 use gemel_message::{Message, message};
 use gemel_rpc::management as messages;
@@ -111,7 +111,7 @@ fn minute(text: &str) -> Option<u32> {
         number(&format!("{hours:0>2}")).filter(|_| !hours.is_empty())?,
         number(minutes).filter(|minutes| *minutes < 60)?,
     );
-    Some(hours * 60 + minutes).filter(|minute| *minute < MINUTES_A_DAY)
+    Some(hours * 60 + minutes).filter(|minute| *minute < MINUTES_PER_DAY)
 }
 
 /// The protocol message for an alert recipient, without its secrets.

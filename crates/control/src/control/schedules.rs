@@ -9,7 +9,7 @@ use super::{Control, Refusal, now_ms};
 use gemel_base::clocks::{Clocks, ExpiryCutoff};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
-use gemel_cluster::rotation::{self, Taken};
+use gemel_cluster::rotation::{self, ListedSnapshot};
 use gemel_cluster::state::schedule::{ScheduleChange, SnapshotSchedule, SnapshotSchedules};
 use gemel_message::{Message, message};
 use gemel_node::engine::VolumeSnapshot;
@@ -124,7 +124,8 @@ impl Control {
     ) -> Result<(), Refusal> {
         let Followed { schedules, past, .. } = followed;
         let listed = self.list(id, volume).await?.into_iter();
-        let mut taken: Vec<Taken> = listed.map(|snapshot| (snapshot.version, snapshot.record)).collect();
+        let mut taken: Vec<ListedSnapshot> =
+            listed.map(|snapshot| (snapshot.version, snapshot.record)).collect();
         let due = rotation::due(schedules, &taken, looked_ms);
         if !due.is_empty() {
             let names: Vec<String> =
@@ -144,7 +145,7 @@ impl Control {
         }
         let clocks = Clocks { unix_ms: now_ms(), steady_ms: self.protection_now_ms(), uptime_ms: clock_ms() };
         let superfluous =
-            rotation::superfluous(schedules, &taken, (past, clocks), |record| self.time_for(record));
+            rotation::expired_snapshots(schedules, &taken, (past, clocks), |record| self.time_for(record));
         for (version, record) in superfluous {
             let snapshot = VolumeSnapshot { volume: id, version: *version, record: record.clone() };
             if !self.is_cloned(&snapshot) {

@@ -13,10 +13,10 @@ use super::volumes::changed;
 use super::{Control, Refusal, random_failed};
 use gemel_cluster::name::AlertName;
 use gemel_cluster::name::InitiatorName;
-use gemel_cluster::sealing::{NotOpened, SealingKey};
+use gemel_cluster::sealing::{SealingKey, UnsealError};
 use gemel_cluster::state::access::{ChapCredentials, InitiatorChap};
 use gemel_cluster::state::alert::AlertTarget;
-use gemel_cluster::state::secret::{Placed, SEALING_FORMAT};
+use gemel_cluster::state::secret::{SEALING_FORMAT, SecretWithContext};
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::{Message, message};
 use gemel_node::engine::{ChapRule, ChapSecrets};
@@ -52,15 +52,15 @@ impl Secrets {
         self.key.get()
     }
 
-    fn open(&self, (place, secret): Placed<'_>) -> Result<(), NotOpened> {
+    fn open(&self, (place, secret): SecretWithContext<'_>) -> Result<(), UnsealError> {
         match self.key() {
             Some(key) => key.open(&place, secret),
-            None if secret.is_sealed() => Err(NotOpened),
+            None if secret.is_sealed() => Err(UnsealError),
             None => Ok(()),
         }
     }
 
-    fn seal(&self, placed: Placed<'_>) -> Result<(), Refusal> {
+    fn seal(&self, placed: SecretWithContext<'_>) -> Result<(), Refusal> {
         let Some(key) = self.key() else {
             return Err(Refusal::Broken(
                 message!("secrets-cannot-encrypt", reason = self.missing_key()).into(),
@@ -84,7 +84,7 @@ impl Control {
         if self.machine.quorum().is_some() && format >= SEALING_FORMAT {
             // Sealed secrets cannot be compared, so validate the command here, on a copy of the state with all secrets
             // opened.
-            let open = |placed: Placed<'_>| {
+            let open = |placed: SecretWithContext<'_>| {
                 // A secret that cannot be opened differs from every other one.
                 let _ = self.secrets.open(placed);
             };

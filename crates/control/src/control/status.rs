@@ -16,7 +16,7 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_node::disks::Priority;
 use gemel_node::engine::{DiskReport, DiskState, EngineReport, PoolReport};
 use gemel_node::{own_addresses, unused_disks};
-use gemel_pair::PartState;
+use gemel_pair::ReplicaState;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::{Health, NodeState, PoolState, Severity, VolumeState, WitnessState};
 use gemel_rpc::text::encode;
@@ -177,7 +177,7 @@ impl Control {
         let served = report.volume(record.id);
         let part = served.and_then(|served| served.part.as_ref());
         let is_served =
-            part.map_or(record.redundancy == Redundancy::Local, |part| part.state == PartState::Serving);
+            part.map_or(record.redundancy == Redundancy::Local, |part| part.state == ReplicaState::Serving);
         let is_online = match record.primary == self.node {
             _ if record.recovery.is_some() => false,
             true => served.is_some() && is_served && !report.pool.offline,

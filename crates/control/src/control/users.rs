@@ -8,7 +8,7 @@ use super::{Control, Refusal, now_ms, random_failed};
 use crate::accounts::key::{self, Key};
 use crate::accounts::password::{self, PasswordError};
 use gemel_cluster::name::{TokenName, UserName};
-use gemel_cluster::state::user::{ApiToken, Invitation, NoRole, PasswordHash, Role, User};
+use gemel_cluster::state::user::{ApiToken, Invitation, PasswordHash, Role, UnknownRole, User};
 use gemel_cluster::state::{Command, Rejection};
 use gemel_message::{Message, argument, message};
 use gemel_rpc::management as messages;
@@ -275,8 +275,8 @@ impl From<PasswordError> for Refusal {
     }
 }
 
-impl From<NoRole> for Refusal {
-    fn from(error: NoRole) -> Self {
+impl From<UnknownRole> for Refusal {
+    fn from(error: UnknownRole) -> Self {
         Self::Invalid(argument!(error).into())
     }
 }

@@ -204,7 +204,7 @@ impl Control {
         let record = self.machine.read(|state| state.volume_by_id(id).cloned());
         let mut limits = record.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?.limits;
         for bytes in [request.quota_bytes, request.reserved_bytes].into_iter().flatten() {
-            if (1..gemel_cluster::state::volume::SMALLEST_VOLUME_BYTES).contains(&bytes) {
+            if (1..gemel_cluster::state::volume::MIN_VOLUME_BYTES).contains(&bytes) {
                 return Err(Refusal::Invalid(message!("quota-or-reservation-too-small", bytes).into()));
             }
         }

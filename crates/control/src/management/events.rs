@@ -6,12 +6,12 @@ use tonic::{Response, Status};
 
 use super::Events;
 use gemel_node::event_log::EventLog;
-use gemel_rpc::{HEEDS_NODE, management as messages};
+use gemel_rpc::{NODE_FILTER_KEY, management as messages};
 
 /// A response marked to show that the events are those of the requested node.
 pub(super) fn heeding_node(events: Events) -> Response<Events> {
     let mut response = Response::new(events);
-    response.metadata_mut().insert(HEEDS_NODE, MetadataValue::from_static("1"));
+    response.metadata_mut().insert(NODE_FILTER_KEY, MetadataValue::from_static("1"));
     response
 }
 

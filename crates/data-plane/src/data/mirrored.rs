@@ -38,7 +38,7 @@ use gemel_node::engine::VolumeSpec;
 use gemel_node::event_log::EventReporter;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
-use gemel_pair::{Node, NodeServices, Patience};
+use gemel_pair::{Node, NodeServices, Timeouts};
 use gemel_peer::hello::Introduction;
 use gemel_peer::quorum::{LeaseView, QuorumHandle, clock_ms};
 use gemel_peer::settings::PeerSettings;
@@ -65,7 +65,7 @@ pub struct PairSetup {
     /// Whether hosts may move volumes.
     pub explicit_alua: bool,
     /// The timeouts.
-    pub patience: Patience,
+    pub patience: Timeouts,
 }
 
 /// The mirrored volumes of a node.
@@ -81,7 +81,7 @@ pub struct Mirrored<P: Pool> {
     quorum: QuorumHandle,
     spec: fn(&ControlState, &VolumeRecord) -> VolumeSpec,
     explicit_alua: bool,
-    patience: Patience,
+    patience: Timeouts,
     /// The index of the last control state that the replicas have received.
     seen_index: Rc<Cell<u64>>,
     /// The health of the store at the last check.
@@ -274,7 +274,7 @@ impl<P: Pool> Mirrored<P> {
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
                 changed = statuses.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(Patience::LAN.tick) => {}
+                () = tokio::time::sleep(Timeouts::LAN.tick) => {}
             }
         }
     }
@@ -584,7 +584,7 @@ const WATERMARK_PERIOD: Duration = Duration::from_secs(1);
 async fn say_alive(lease: LeaseView) {
     loop {
         lease.set_alive(clock_ms());
-        tokio::time::sleep(Patience::LAN.tick).await;
+        tokio::time::sleep(Timeouts::LAN.tick).await;
     }
 }
 

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use super::pool::Pool;
-use gemel_pair::Patience;
+use gemel_pair::Timeouts;
 use gemel_peer::quorum::QuorumHandle;
 use gemel_store_api::space::Room;
 
@@ -25,7 +25,7 @@ pub(super) async fn exchange<P: Pool>(pool: Rc<P>, quorum: QuorumHandle) {
                 pool.set_peer_room(room.map(without_margin));
             }
         }
-        tokio::time::sleep(Patience::LAN.tick).await;
+        tokio::time::sleep(Timeouts::LAN.tick).await;
     }
     pool.set_peer_room(None);
 }

@@ -15,10 +15,10 @@ use gemel_cluster::state::volume::VolumeRecord;
 use gemel_message::message;
 use gemel_node::event_log::EventReporter;
 use gemel_node::state_directory::StateDirectory;
-use gemel_pair::Surroundings;
+use gemel_pair::ClusterContext;
 use gemel_peer::quorum::{QuorumHandle, clock_ms, unix_ms};
 
-/// Implements [`Surroundings`] for a running node.
+/// Implements [`ClusterContext`] for a running node.
 pub(super) struct Around {
     pub(super) own: NodeName,
     pub(super) peer: NodeName,
@@ -30,7 +30,7 @@ pub(super) struct Around {
     pub(super) events: EventReporter,
 }
 
-impl Surroundings for Around {
+impl ClusterContext for Around {
     fn propose(&self, mut command: Command) {
         let (quorum, own) = (self.quorum.clone(), self.own.clone());
         if let Command::ForcePrimary { forced_unix_ms, .. } = &mut command {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::Bounded;
-use gemel_pair::Patience;
+use gemel_pair::Timeouts;
 
 /// `[timeouts]`
 #[derive(Clone, Debug, Deserialize)]
@@ -20,9 +20,9 @@ pub struct TimeoutsConfig {
 impl TimeoutsConfig {
     /// These timeouts, combined with those that are not configurable.
     #[must_use]
-    pub fn patience(&self) -> Patience {
+    pub fn patience(&self) -> Timeouts {
         let [replica, primary] = [self.replica_ms.get(), self.takeover_ms.get()].map(Duration::from_millis);
-        Patience { replica, primary, ..Patience::LAN }
+        Timeouts { replica, primary, ..Timeouts::LAN }
     }
 
     /// Describes a conflict between the two timeouts, if there is one.
@@ -39,7 +39,7 @@ impl TimeoutsConfig {
 
 impl Default for TimeoutsConfig {
     fn default() -> Self {
-        let Patience { replica, primary, .. } = Patience::LAN;
+        let Timeouts { replica, primary, .. } = Timeouts::LAN;
         Self {
             replica_ms: Bounded::new(replica.as_millis() as u64),
             takeover_ms: Bounded::new(primary.as_millis() as u64),

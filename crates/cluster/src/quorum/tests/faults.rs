@@ -113,7 +113,7 @@ impl World {
 }
 
 #[test]
-fn nothing_comes_twice_and_no_deposed_node_serves() {
+fn nothing_is_applied_twice_and_no_deposed_node_serves() {
     let runs: Vec<(u32, usize)> = (0..200).map(run_with_faults).collect();
     let taken_over = runs.iter().filter(|(epoch, _)| *epoch > 3).count();
     let decided: usize = runs.iter().map(|(_, decided)| decided).sum();

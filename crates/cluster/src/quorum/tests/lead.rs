@@ -106,7 +106,7 @@ fn an_older_witness_is_not_given_the_lead() {
 
 /// An older node led by the witness would repeatedly consider its peer lost.
 #[test]
-fn beside_an_older_node_the_witness_has_no_lead() {
+fn the_witness_does_not_lead_an_older_node() {
     for older in 0..2 {
         let mut world = led_by_the_witness(&[0, 1]);
         world.say[older] = false;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn access_is_by_list_and_everyone_is_said_aloud() {
+fn access_is_by_list_and_opening_to_everyone_is_reported() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
     let volume: VolumeName = "x".parse().unwrap();
@@ -32,7 +32,7 @@ fn access_is_by_list_and_everyone_is_said_aloud() {
 }
 
 #[test]
-fn a_host_group_lets_its_hosts_in_and_stays_while_it_is_on_a_list() {
+fn a_host_group_grants_access_and_stays_while_it_is_on_a_list() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
     let volume: VolumeName = "x".parse().unwrap();

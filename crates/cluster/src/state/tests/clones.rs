@@ -47,7 +47,7 @@ fn a_clone_is_where_its_origin_is_in_sync() {
 }
 
 #[test]
-fn what_a_clone_is_made_of_stays_as_long_as_it_does() {
+fn an_origin_cannot_be_deleted_before_its_clones() {
     let mut machine = machine();
     machine.must(clone("c", 1, 1));
     let (origin, at) = (VolumeId(1), Version { epoch: 1, sequence: 7 });
@@ -69,7 +69,7 @@ fn what_a_clone_is_made_of_stays_as_long_as_it_does() {
 }
 
 #[test]
-fn clones_of_clones_go_so_far() {
+fn clone_chains_have_a_maximum_depth() {
     let mut machine = machine();
     for depth in 1..=MAX_ANCESTORS as u32 {
         let (of, expected) = (depth, u32::from(depth == 1));

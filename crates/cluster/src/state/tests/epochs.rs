@@ -125,7 +125,7 @@ fn a_force_is_a_fork_of_the_history() {
 }
 
 #[test]
-fn a_replica_that_was_away_gives_up_what_nobody_else_has() {
+fn a_returning_replica_discards_divergent_writes() {
     let mut machine = Machine::with_nodes(&["a", "b"]);
     machine.must(create("x", 1 << 30, Redundancy::Mirrored, "a"));
     machine.must(epoch(1, 0, Transition::Restart, "a", &["a", "b"]));
@@ -144,7 +144,7 @@ fn a_replica_that_was_away_gives_up_what_nobody_else_has() {
 }
 
 #[test]
-fn a_take_over_in_the_middle_of_a_settling_gives_up_what_was_in_flight_before() {
+fn a_failover_while_unsettled_discards_older_writes_in_flight() {
     let mut machine = Machine::with_nodes(&["a", "b"]);
     machine.must(create("x", 1 << 30, Redundancy::Mirrored, "a"));
     machine.must(epoch(1, 0, Transition::Restart, "a", &["a", "b"]));

@@ -166,7 +166,7 @@ fn format_16_is_still_read() {
 }
 
 #[test]
-fn a_format_is_gone_over_to_once_and_never_back() {
+fn a_format_is_raised_once_and_never_lowered() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.state.format = 8;
     let newest = Settings { space_error_percent: Some(95), ..Settings::default() };

@@ -16,9 +16,7 @@ use super::access::{AllowedInitiator, ChapCredentials};
 use super::node::{KeyRefused, ROOMS_FORMAT};
 use super::portals::{MOST_PORTALS, NodePortal, PORTALS_FORMAT};
 use super::secret::Secret;
-use super::volume::{
-    LARGEST_VOLUME_BYTES, Redundancy, SMALLEST_VOLUME_BYTES, SectorSize, Transition, Watermark,
-};
+use super::volume::{MAX_VOLUME_BYTES, MIN_VOLUME_BYTES, Redundancy, SectorSize, Transition, Watermark};
 use super::*;
 
 /// A state and the log that made it.
@@ -55,7 +53,7 @@ impl Machine {
             }
             Ok(_) => assert_ne!(without_index, before),
         }
-        assert_eq!(self.state.flaw(), None);
+        assert_eq!(self.state.violated_invariant(), None);
         result
     }
 

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::state::alert::{AlertTarget, Channel, Level};
-use crate::state::secret::{Placed, SEALING_FORMAT, URL_SEALING_FORMAT};
+use crate::state::secret::{SEALING_FORMAT, SecretWithContext, URL_SEALING_FORMAT};
 
 const HOST: &str = "iqn.2026-01.org:host";
 const OTHER: &str = "iqn.2026-01.org:other";
 
 /// A stand-in for sealing, which is enough because the state never opens secrets.
-fn seal((_, secret): Placed<'_>) -> Result<(), std::convert::Infallible> {
+fn seal((_, secret): SecretWithContext<'_>) -> Result<(), std::convert::Infallible> {
     let text = secret.clear().map(|text| text.chars().rev().collect());
     if let Some(sealed) = text {
         *secret = Secret::Sealed { sealed };
@@ -97,7 +97,7 @@ fn urls_are_sealed_once_the_format_has_that() {
 }
 
 #[test]
-fn what_was_set_or_removed_meanwhile_stays_so() {
+fn sealing_keeps_concurrent_changes() {
     let mut machine = with_clear_secrets();
     machine.must(Command::RaiseFormat { format: SEALING_FORMAT });
     let command = sealing(&machine);
@@ -119,7 +119,7 @@ fn sealed_text_has_a_limit_of_its_own() {
     let mut machine = Machine::with_nodes(&["a"]);
     let with_length = |length: usize| {
         let mut command = chap(HOST, "long enough 1", None);
-        let set = |(_, secret): Placed<'_>| {
+        let set = |(_, secret): SecretWithContext<'_>| {
             *secret = Secret::Sealed { sealed: "s".repeat(length) };
             Ok::<_, std::convert::Infallible>(())
         };

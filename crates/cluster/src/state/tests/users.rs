@@ -25,7 +25,7 @@ fn user(machine: &Machine) -> &User {
 }
 
 #[test]
-fn a_link_sets_one_password_in_its_time() {
+fn a_link_sets_one_password_before_it_expires() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(add("anne", Some(link(1, 100))));
     assert!(matches!(machine.apply(add("anne", None)), Err(Rejection::UserExists(_))));
@@ -76,7 +76,7 @@ fn tokens_have_names_and_leave_with_their_user() {
 }
 
 #[test]
-fn what_is_no_hash_is_refused_and_nothing_is_shown() {
+fn invalid_hashes_are_refused_and_hashes_are_hidden() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(add("anne", None));
     for wrong in ["hunter2", "$argon2id$ ", "$2b$12$x", &format!("$argon2id${}", "x".repeat(512))] {

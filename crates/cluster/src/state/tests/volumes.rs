@@ -7,20 +7,18 @@ use crate::state::schedule::{SCHEDULES_FORMAT, ScheduleChange, SnapshotSchedule}
 #[test]
 fn sizes_have_limits_and_shrinking_must_be_asked_for() {
     let mut machine = Machine::with_nodes(&["a"]);
-    for size_bytes in
-        [0, SMALLEST_VOLUME_BYTES - 4096, (1 << 30) + 512, LARGEST_VOLUME_BYTES + 4096, u64::MAX]
-    {
+    for size_bytes in [0, MIN_VOLUME_BYTES - 4096, (1 << 30) + 512, MAX_VOLUME_BYTES + 4096, u64::MAX] {
         let refused = machine.apply(create("x", size_bytes, Redundancy::Local, "a"));
         assert_eq!(refused, Err(Rejection::BadSize { size_bytes }));
     }
-    machine.must(create("x", SMALLEST_VOLUME_BYTES, Redundancy::Local, "a"));
-    machine.must(resize("x", LARGEST_VOLUME_BYTES, false));
-    assert_eq!(machine.apply(resize("x", LARGEST_VOLUME_BYTES, false)), Ok(Outcome::Unchanged));
+    machine.must(create("x", MIN_VOLUME_BYTES, Redundancy::Local, "a"));
+    machine.must(resize("x", MAX_VOLUME_BYTES, false));
+    assert_eq!(machine.apply(resize("x", MAX_VOLUME_BYTES, false)), Ok(Outcome::Unchanged));
     assert_eq!(
         machine.apply(resize("x", 1 << 30, false)),
         Err(Rejection::WouldShrink {
             volume: "x".parse().unwrap(),
-            from_bytes: LARGEST_VOLUME_BYTES,
+            from_bytes: MAX_VOLUME_BYTES,
             to_bytes: 1 << 30
         })
     );
@@ -30,7 +28,7 @@ fn sizes_have_limits_and_shrinking_must_be_asked_for() {
 }
 
 #[test]
-fn limits_are_such_that_hosts_live_with_them() {
+fn limits_that_would_time_out_hosts_are_refused() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
     let set = |name: &str, iops, bytes_per_second| Command::SetVolumeLimits {
@@ -105,7 +103,7 @@ fn a_reserved_volume_is_deleted_by_force_only() {
 }
 
 #[test]
-fn who_serves_decides_on_in_the_epoch_that_it_has_begun_without_its_replica() {
+fn a_primary_keeps_deciding_in_the_solo_epoch_that_it_began() {
     use Transition::{Expand, Restart, Shrink, TakeOver};
     let [a, b]: [NodeName; 2] = ["a", "b"].map(|node| node.parse().unwrap());
     let (own, other) = (Some(7), Some(8));
@@ -198,7 +196,7 @@ fn schedules_are_told_apart_by_their_intervals() {
 
 /// One member runs an older release that supports one schedule per volume.
 #[test]
-fn a_single_schedule_is_set_as_ever_until_all_members_know_several() {
+fn a_single_schedule_uses_the_old_command_until_all_members_support_several() {
     let mut machine = Machine::with_nodes(&["a"]);
     machine.must(create("x", 1 << 30, Redundancy::Local, "a"));
     machine.state.format = SCHEDULES_FORMAT - 1;

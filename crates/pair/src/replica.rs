@@ -3,7 +3,7 @@
 //! One task per volume takes the newest record from the control state, does what the role decides, and checks what to
 //! propose (`proposals`). A *promise* is a durable commitment to accept no writes of older epochs.
 //!
-//! Invariants: the lock `turn` is held from the end of one serving mode to the start of the next, so a promise that
+//! Invariants: the lock `transition_lock` is held from the end of one serving mode to the start of the next, so a promise that
 //! arrives with a stream waits for both. `promised` is raised before anything is drained for it, and is saved before
 //! anything is accepted or served in its epoch.
 
@@ -22,7 +22,7 @@ use gemel_base::runtime::{Instant, RuntimeHandle, yield_now};
 use gemel_base::signal::Signal;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
-use gemel_cluster::role::{Role, Turn};
+use gemel_cluster::role::{Role, RoleChange};
 use gemel_cluster::state::volume::{Transition, VolumeRecord, Watermark};
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::{
@@ -36,7 +36,7 @@ use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::{Volume, VolumeParameters, VolumeServices};
 
 /// A node's replica of a volume.
-pub(super) struct Part<S: SnapshotStore + 'static> {
+pub(super) struct LocalReplica<S: SnapshotStore + 'static> {
     pub(super) id: VolumeId,
     pub(super) node: Weak<Shared<S>>,
     pub(super) runtime: RuntimeHandle,
@@ -47,7 +47,7 @@ pub(super) struct Part<S: SnapshotStore + 'static> {
     pub(super) saved_promise: Cell<u32>,
     /// The newest version in the store when the node started.
     pub(super) recovered: Version,
-    pub(super) turn: Mutex<()>,
+    pub(super) transition_lock: Mutex<()>,
     pub(super) changed: Signal,
     pub(super) proposed_at: Cell<Option<Instant>>,
     pub(super) peer_missed_since: Cell<Option<Instant>>,
@@ -60,7 +60,7 @@ pub(super) struct Part<S: SnapshotStore + 'static> {
     /// Whether the problem is that its disks lost writes that they had confirmed.
     pub(super) has_lost_writes: Cell<bool>,
     pub(super) has_ended: Cell<bool>,
-    pub(super) told_settled_at: Cell<Instant>,
+    pub(super) settled_reported_at: Cell<Instant>,
     /// Why the replica refused the last resync. The same reason is reported once.
     pub(super) resync_refusal: RefCell<Option<ReplicaFailure>>,
 }
@@ -97,7 +97,7 @@ pub(super) struct Serving<S: SnapshotStore + 'static> {
 pub(super) struct Refused {
     pub(super) at: Instant,
     /// The failure, if the refusal is final.
-    pub(super) last_word: Option<ReplicaFailure>,
+    pub(super) failure: Option<ReplicaFailure>,
     /// Since when the replica has accepted only newer epochs, across any number of streams.
     pub(super) fenced_since: Option<Instant>,
 }
@@ -112,9 +112,9 @@ pub(super) struct HandOver {
 
 /// The status of a volume on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PartReport {
+pub struct ReplicaReport {
     /// The state of the node's replica.
-    pub state: PartState,
+    pub state: ReplicaState,
     /// The epoch that the node has last seen.
     pub epoch: u32,
     /// Progress of the peer's resync, while one is running.
@@ -157,7 +157,7 @@ impl ToMessage for ForceRefused {
 
 /// The state of a node's replica of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PartState {
+pub enum ReplicaState {
     /// The node serves the volume.
     Serving,
     /// The node is primary, and waits for its lease or for the peer before it attaches hosts.
@@ -168,7 +168,7 @@ pub enum PartState {
     Behind,
 }
 
-impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
+impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
     /// Creates the replica and starts its task.
     pub(super) fn start(node: &Rc<Shared<S>>, record: &Arc<VolumeRecord>) -> Rc<Self> {
         let services = &node.services;
@@ -183,7 +183,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             promised: Cell::new(promised),
             saved_promise: Cell::new(promised),
             recovered: (services.newest)(record.id),
-            turn: Mutex::default(),
+            transition_lock: Mutex::default(),
             changed: Signal::default(),
             proposed_at: Cell::new(None),
             peer_missed_since: Cell::new(None),
@@ -192,7 +192,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             problem: RefCell::default(),
             has_lost_writes: Cell::default(),
             has_ended: Cell::new(false),
-            told_settled_at: Cell::new(services.runtime.now()),
+            settled_reported_at: Cell::new(services.runtime.now()),
             resync_refusal: RefCell::new(None),
         });
         services.runtime.spawn(Box::pin(part.clone().run()));
@@ -205,22 +205,24 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             let Some(node) = self.node.upgrade() else { return };
             let record = self.record.borrow().clone();
             let role_change = self.role.borrow_mut().handle_record(&record);
-            if role_change != Turn::Stay {
+            if role_change != RoleChange::Stay {
                 self.proposed_at.set(None);
                 self.problem.take();
             }
             match role_change {
-                Turn::Stay => {}
-                Turn::Begin { epoch, is_settled } => self.begin(&node, &record, epoch, is_settled).await,
-                Turn::Continue { epoch } => self.go_on(&node, &record, epoch).await,
-                Turn::Follow { epoch } => self.follow(epoch).await,
+                RoleChange::Stay => {}
+                RoleChange::Begin { epoch, is_settled } => {
+                    self.begin(&node, &record, epoch, is_settled).await
+                }
+                RoleChange::Continue { epoch } => self.continue_serving(&node, &record, epoch).await,
+                RoleChange::Follow { epoch } => self.follow(epoch).await,
             }
-            self.let_hosts_in(&node).await;
+            self.attach_hosts(&node).await;
             self.tell_settled(&node);
             self.decide(&node).await;
             let patience = node.services.patience;
             // Wake early enough to notice in time a write that starts now and gets no reply.
-            let pause = if self.is_at_rest(&node) { patience.replica / 2 } else { patience.tick };
+            let pause = if self.is_idle(&node) { patience.replica / 2 } else { patience.tick };
             drop(node);
             select(changed, self.runtime.sleep(pause)).await;
             // Let other tasks run, even if changes keep arriving.
@@ -230,7 +232,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
 
     /// Whether the replica is idle: there is nothing to do until the record, the link or the cluster context changes,
     /// or a host writes. With thousands of volumes, nearly all are idle.
-    fn is_at_rest(&self, node: &Shared<S>) -> bool {
+    fn is_idle(&self, node: &Shared<S>) -> bool {
         let (record, own) = (self.record.borrow(), &node.services.own);
         let is_asked = self.proposed_at.get().is_some() || self.hand_over.borrow().is_some();
         let is_settled = match &*self.serving.borrow() {
@@ -240,7 +242,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             }
             Some(serving) => serving.is_attached && node.link().is_none(),
             None if record.in_sync.contains(own) => {
-                record.primary != *own && self.peer_missed_since.get().is_none() && node.was_peer_well()
+                record.primary != *own && self.peer_missed_since.get().is_none() && node.was_peer_healthy()
             }
             None => true,
         };
@@ -260,12 +262,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     pub(super) fn look_again(&self) {
-        self.let_hosts_look();
+        self.wake_waiting_commands();
         self.changed.notify();
     }
 
     /// Wakes the commands that are waiting for the right to serve.
-    pub(super) fn let_hosts_look(&self) {
+    pub(super) fn wake_waiting_commands(&self) {
         let is_permitted = self.serving.borrow().as_ref().is_some_and(|serving| {
             serving.permit.look_again();
             serving.is_attached && serving.permit.is_given()
@@ -307,11 +309,11 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
                         // Sacrifice a retention window rather than redundancy.
                         serving.volume.want_space();
                     }
-                    Some(Refused { at, last_word: Some(reason), fenced_since: None })
+                    Some(Refused { at, failure: Some(reason), fenced_since: None })
                 }
                 // This node may have been deposed, or may learn of its own next epoch later than the replica did.
                 MirrorEvent::Fenced { .. } => {
-                    Some(Refused { at, last_word: None, fenced_since: fenced_since.or(Some(at)) })
+                    Some(Refused { at, failure: None, fenced_since: fenced_since.or(Some(at)) })
                 }
                 MirrorEvent::Streaming | MirrorEvent::Behind | MirrorEvent::Whole => None,
             };
@@ -350,24 +352,24 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
 
     /// Shuts the replica down after the volume was deleted.
     pub(super) async fn end(&self) {
-        let _turn = self.turn.lock().await;
+        let _guard = self.transition_lock.lock().await;
         self.stop_serving().await;
         self.has_ended.set(true);
         self.changed.notify();
     }
 
-    pub(super) fn report(&self) -> PartReport {
+    pub(super) fn report(&self) -> ReplicaReport {
         let record = self.record.borrow();
         let serving = self.serving.borrow();
         let own = self.node.upgrade().map(|node| node.services.own.clone());
         let state = match &*serving {
-            Some(_) if self.may_serve() => PartState::Serving,
-            Some(_) => PartState::Waiting,
-            None if own.is_some_and(|own| record.in_sync.contains(&own)) => PartState::InSync,
-            None => PartState::Behind,
+            Some(_) if self.may_serve() => ReplicaState::Serving,
+            Some(_) => ReplicaState::Waiting,
+            None if own.is_some_and(|own| record.in_sync.contains(&own)) => ReplicaState::InSync,
+            None => ReplicaState::Behind,
         };
         let resync = serving.as_ref().filter(|serving| serving.is_resyncing.get());
-        PartReport {
+        ReplicaReport {
             state,
             epoch: record.epoch,
             resync: resync.map(|serving| serving.resync.progress()),
@@ -392,7 +394,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     /// Describes the acknowledged writes that this node's disks have lost, if any.
-    pub(super) fn lost_tail(&self, record: &VolumeRecord, held: StoredVersions) -> Option<Message> {
+    pub(super) fn lost_writes(&self, record: &VolumeRecord, held: StoredVersions) -> Option<Message> {
         let mark = Version::from(record.watermark);
         if held.latest >= mark {
             return None;
@@ -415,7 +417,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     /// Ends this node's activity in epochs before `epoch`, and saves the promise.
     pub(super) async fn promise(&self, epoch: u32) -> bool {
         self.raise_promise(epoch);
-        let _turn = self.turn.lock().await;
+        let _guard = self.transition_lock.lock().await;
         let serves_older = self.role.borrow().serving().is_none_or(|serving| serving < epoch);
         if serves_older && !mutant::is(Mutant::ServeAfterFollow) {
             self.stop_serving().await;
@@ -464,13 +466,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
 
     /// Opens the volume in a new epoch.
     async fn begin(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, epoch: u32, is_settled: bool) {
-        let _turn = self.turn.lock().await;
+        let _guard = self.transition_lock.lock().await;
         self.raise_promise(epoch);
         self.stop_serving().await;
         if self.promised.get() > epoch {
             return; // a newer epoch is about to arrive
         }
-        let refuse = |why: Message| self.complain(node, record, &why);
+        let refuse = |why: Message| self.report_problem(node, record, &why);
         if !self.save_promise().await {
             return refuse(message!("replica-epoch-not-saved"));
         }
@@ -479,7 +481,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         };
         let is_whole = node.services.records.coverage(self.id) == Coverage::Whole;
         let is_forced = record.began_by == Some(Transition::Force);
-        if let Some(lost) = self.lost_tail(record, held) {
+        if let Some(lost) = self.lost_writes(record, held) {
             return refuse(lost);
         }
         let may_go_on = is_whole || (is_forced && node.replicas.adopt(self.id).await);
@@ -540,7 +542,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     /// Records why this node cannot serve the volume, and logs each reason once.
-    pub(super) fn complain(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, why: &Message) {
+    pub(super) fn report_problem(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, why: &Message) {
         self.has_lost_writes.set(false);
         if self.problem.replace(Some(why.clone())).as_ref() != Some(why) {
             let message =
@@ -550,7 +552,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     /// Continues serving in a newer epoch.
-    async fn go_on(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, epoch: u32) {
+    async fn continue_serving(&self, node: &Rc<Shared<S>>, record: &VolumeRecord, epoch: u32) {
         let is_both = record.in_sync.len() == 2;
         let needs_both = is_both && !mutant::is(Mutant::GoOnAlone);
         let requirement = if needs_both { Requirement::Both } else { Requirement::Local };
@@ -566,7 +568,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
             }
             serving.permit.look_again();
         }
-        let _turn = self.turn.lock().await;
+        let _guard = self.transition_lock.lock().await;
         if !self.save_promise().await {
             self.stop_serving().await; // the state directory has failed: the peer must serve
         }
@@ -575,7 +577,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     /// Stops serving. This node's writes in flight complete before any newer write is accepted (I7).
     async fn follow(&self, epoch: u32) {
         self.raise_promise(epoch);
-        let _turn = self.turn.lock().await;
+        let _guard = self.transition_lock.lock().await;
         if !mutant::is(Mutant::ServeAfterFollow) {
             self.stop_serving().await;
         }
@@ -583,7 +585,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
         let _ = self.save_promise().await;
     }
 
-    /// Stops serving, and waits until no write is in flight to the disks. The caller holds `turn`.
+    /// Stops serving, and waits until no write is in flight to the disks. The caller holds `transition_lock`.
     pub(super) async fn stop_serving(&self) {
         let Some(node) = self.node.upgrade() else { return };
         let ended = self.serving.borrow_mut().take();
@@ -604,9 +606,9 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     }
 
     /// Attaches hosts as soon as that is allowed.
-    async fn let_hosts_in(&self, node: &Rc<Shared<S>>) {
+    async fn attach_hosts(&self, node: &Rc<Shared<S>>) {
         // A concurrent promise must wait; otherwise it would try to detach hosts that are not attached yet.
-        let _turn = self.turn.lock().await;
+        let _guard = self.transition_lock.lock().await;
         let volume = match &*self.serving.borrow() {
             Some(serving)
                 if !serving.is_attached
@@ -629,7 +631,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
                 true
             }
             Err(why) => {
-                self.complain(node, &record, &Message::from(why));
+                self.report_problem(node, &record, &Message::from(why));
                 false
             }
         };
@@ -645,10 +647,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> Part<S> {
     /// Lets both stores forget the holes that both of them have.
     fn tell_settled(&self, node: &Rc<Shared<S>>) {
         let now = self.runtime.now();
-        if now.since(self.told_settled_at.get()) < node.services.patience.settled {
+        if now.since(self.settled_reported_at.get()) < node.services.patience.settled {
             return;
         }
-        self.told_settled_at.set(now);
+        self.settled_reported_at.set(now);
         let settled = self.serving.borrow().as_ref().and_then(|serving| {
             let latest = serving.volume.latest_version();
             serving.mirror.tell_settled().or(mutant::is(Mutant::SettledTooEarly).then_some(latest))
