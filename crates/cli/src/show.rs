@@ -106,7 +106,7 @@ fn window_of(volume: &Volume) -> String {
         (0, _) => String::new(),
         (_, None) => format!("{}, no recovery points yet", show_duration(seconds)),
         (_, Some(since)) => {
-            let steps = match gemel_volume::seconds_between_moments(seconds) {
+            let steps = match gemel_volume::recovery_point_interval_seconds(seconds) {
                 1 => String::new(),
                 step => format!(", one every {step} seconds (windows up to 8h have one every second)"),
             };

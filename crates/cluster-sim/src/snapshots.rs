@@ -28,7 +28,7 @@ use gemel_store::Store;
 use gemel_store_api::{ChangeLog, SnapshotStore};
 use gemel_testkit::linearizability::{Action, Event};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
-use gemel_volume::{SnapshotError, Surplus, Volume};
+use gemel_volume::{PruneRule, SnapshotError, Volume};
 
 /// All snapshots that were ever requested.
 #[derive(Default)]
@@ -494,7 +494,7 @@ async fn do_something(cluster: &Cluster, volume: VolumeId) {
                 cluster.take_moment(volume).await;
             } else {
                 let since_ms = (cluster.clock.now().0 / 1000).saturating_sub(random.below(100_000));
-                let surplus = if random.below(8) > 0 { Surplus::Before(since_ms) } else { Surplus::All };
+                let surplus = if random.below(8) > 0 { PruneRule::Before(since_ms) } else { PruneRule::All };
                 cluster.drop_moments(volume, surplus).await;
             }
         }

@@ -26,7 +26,7 @@ use gemel_scsi::logical_unit::{LogicalUnit, Services};
 use gemel_scsi::reservation::{PersistedReservations, ReservationStore, SaveFailed};
 use gemel_scsi::space::{PoolSpace, Space};
 use gemel_store::Store;
-use gemel_store_api::space::{Room, Rooms};
+use gemel_store_api::space::{Headroom, SpaceLimits};
 use gemel_volume::Volume;
 use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 
@@ -264,8 +264,12 @@ struct Ample;
 
 impl PoolSpace for Ample {
     fn space(&self) -> Space {
-        let pool = Room { capacity_bytes: 1 << 30, free_bytes: 1 << 30 };
-        Space { rooms: Rooms { pool, ..Rooms::default() }, volume_used_bytes: 0, threshold_percent: 1 }
+        let pool = Headroom { capacity_bytes: 1 << 30, free_bytes: 1 << 30 };
+        Space {
+            rooms: SpaceLimits { pool, ..SpaceLimits::default() },
+            volume_used_bytes: 0,
+            threshold_percent: 1,
+        }
     }
 }
 

@@ -64,7 +64,7 @@ pub fn accept_pool(path: &Path, confirm: &str) -> Result<String, Failure> {
         .into());
     }
     let _locked = StateDirectory::open(&config.state_dir)?;
-    data::disk_book::DiskBook::accept_older_pool(&config.state_dir)?;
+    data::disk_registry::DiskRegistry::accept_older_pool(&config.state_dir)?;
     Ok("the next start will accept an older copy of this node's pool".to_owned())
 }
 
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pool_of_a_pair_goes_only_for_who_names_it() {
+    fn formatting_in_a_pair_needs_the_node_name() {
         let node: NodeName = "b".parse().unwrap();
         let refused = allow(&node, None, "demo/b", "").unwrap_err();
         assert!(refused.ends_with("--confirm demo/b"), "{refused}");
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_copy_goes_only_for_who_says_that_it_is_one() {
+    fn destroying_the_only_copy_needs_explicit_confirmation() {
         let node: NodeName = "b".parse().unwrap();
         let only_here = || Some("node b alone has all data of volume mail".to_owned());
         let refused = allow(&node, only_here(), "demo/b", "demo/b").unwrap_err();

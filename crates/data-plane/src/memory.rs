@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn too_little_for_commands_counts_as_enough_and_too_much_is_told() {
+    fn a_low_limit_is_raised_and_a_high_one_is_reported() {
         let of = |map: &str, commands: &str| {
             parse(&format!("{SMALLEST}map_memory = \"{map}\"\n[iscsi]\nmemory = \"{commands}\"\n"))
         };

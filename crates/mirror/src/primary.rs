@@ -43,7 +43,7 @@ use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, Prepared, Reach, SharedBlocks, SnapshotStore, StoreError,
+    BlockRun, BlockStore, BlockWrite, Prepared, SharedBlocks, SnapshotStore, StoreError, WriteScope,
 };
 
 /// The outgoing connection to the replica. Sending never blocks. A message that the stream loses is resent after the
@@ -307,16 +307,16 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
         self.shared.local.share(source, from, count).await
     }
 
-    fn reach(&self) -> Reach {
+    fn reach(&self) -> WriteScope {
         let shared = &self.shared;
         match (shared.requirement(), &*shared.stream.borrow()) {
-            _ if shared.local.reach() == Reach::Unequal => Reach::Unequal,
-            (Requirement::Local, Stream::None) => Reach::Here,
+            _ if shared.local.reach() == WriteScope::Unequal => WriteScope::Unequal,
+            (Requirement::Local, Stream::None) => WriteScope::Here,
             (_, Stream::Streaming { link, .. }) if link.knows_every_write() && self.is_replica_whole() => {
-                Reach::Both
+                WriteScope::Both
             }
             // This includes a replica that is waiting to join: it will receive the appends then in flight.
-            _ => Reach::Unequal,
+            _ => WriteScope::Unequal,
         }
     }
 

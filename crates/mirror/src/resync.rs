@@ -47,7 +47,7 @@ use gemel_base::runtime::{Instant, RuntimeHandle, yield_now};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Reach, SnapshotStore, StoreError,
+    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, SnapshotStore, StoreError, WriteScope,
 };
 use gemel_volume::{HOLE_BLOCKS, Volume};
 
@@ -592,7 +592,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
             progress.first_unreadable.get_or_insert(address);
         });
         // The block also must not be marked until every member runs a release that can still open the pool afterwards.
-        if !self.joiner.knows_unreadable() || self.resync.local.reach() == Reach::Unequal {
+        if !self.joiner.knows_unreadable() || self.resync.local.reach() == WriteScope::Unequal {
             self.first_unreported.get_or_insert(address);
             return Ok(None);
         }

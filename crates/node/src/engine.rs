@@ -25,7 +25,7 @@ use gemel_store_api::space::SpaceRule;
 use gemel_volume::device::DeviceError;
 use gemel_volume::snapshot::SnapshotRecord;
 use gemel_volume::statistics::VolumeStatistics;
-use gemel_volume::{InStep, Moment, SnapshotError, Surplus};
+use gemel_volume::{GroupParticipant, PruneRule, RecoveryPoint, SnapshotError};
 
 /// Capacity of the request queue.
 pub const QUEUE: usize = 64;
@@ -124,7 +124,7 @@ pub enum Request {
     /// Snapshot these volumes, served by this node, at one consistent point in time. That point may be shared with
     /// volumes that the other node serves. The records are stored as given; their names must be new within their
     /// volumes.
-    TakeSnapshots(Vec<(VolumeId, SnapshotRecord)>, Option<InStep>, Reply<Vec<VolumeSnapshot>>),
+    TakeSnapshots(Vec<(VolumeId, SnapshotRecord)>, Option<GroupParticipant>, Reply<Vec<VolumeSnapshot>>),
     /// Delete a snapshot, identified by its version, of a volume that this node serves. Its protection is checked
     /// against the given time.
     DropSnapshot(VolumeId, Version, u64, Reply<()>),
@@ -133,9 +133,9 @@ pub enum Request {
     /// no space for recovery points or a write has been refused for lack of space since the last request.
     TakeMoment(VolumeId, Option<u64>, Vec<Version>, Reply<bool>),
     /// Delete surplus recovery points, except for the given versions. Returns how many were deleted.
-    DropMoments(VolumeId, Surplus, Vec<Version>, Reply<usize>),
+    DropMoments(VolumeId, PruneRule, Vec<Version>, Reply<usize>),
     /// List the recovery points in the retention window of a volume that this node serves, oldest first.
-    ListMoments(VolumeId, Reply<Vec<Moment>>),
+    ListMoments(VolumeId, Reply<Vec<RecoveryPoint>>),
     /// Roll a volume that this node serves back to a snapshot, identified by its version. The contents before the
     /// rollback are kept as a new snapshot with the given record.
     RollBack(VolumeId, Version, SnapshotRecord, Reply<VolumeSnapshot>),

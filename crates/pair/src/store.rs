@@ -13,8 +13,8 @@ use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_mirror::Mirror;
 use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, Changes, Prepared, Reach, SharedBlocks, SnapshotEntry, SnapshotStore,
-    StoreError,
+    BlockRun, BlockStore, BlockWrite, Changes, Prepared, SharedBlocks, SnapshotEntry, SnapshotStore,
+    StoreError, WriteScope,
 };
 
 /// Where the blocks of a served volume are stored.
@@ -118,7 +118,7 @@ impl<S: SnapshotStore + 'static> BlockStore for ServedStore<S> {
         }
     }
 
-    fn reach(&self) -> Reach {
+    fn reach(&self) -> WriteScope {
         match self {
             Self::Local(store) => store.reach(),
             Self::Mirrored(mirror, _) => mirror.reach(),

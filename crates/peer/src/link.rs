@@ -33,7 +33,7 @@ use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::message::Message;
 use gemel_cluster::versions::Protocol;
 use gemel_message::message;
-use gemel_store_api::space::Room;
+use gemel_store_api::space::Headroom;
 
 /// An event that a link reports to the quorum thread.
 pub enum LinkEvent {
@@ -123,7 +123,7 @@ pub enum Heard {
         /// Whether the sender has a link to a node other than this member. Older releases do not report it.
         sees_other_node: Option<bool>,
         /// The capacity and free space of the sender's pool, if reported.
-        room: Option<Room>,
+        room: Option<Headroom>,
     },
 }
 
@@ -144,7 +144,7 @@ impl Link {
 
     /// Sends a keepalive with the store's health, whether this member has a link to a node other than the receiver, and
     /// the pool's free space.
-    pub fn ping(&self, store: StoreHealth, sees_other_node: bool, room: Option<Room>) {
+    pub fn ping(&self, store: StoreHealth, sees_other_node: bool, room: Option<Headroom>) {
         let store = match store {
             StoreHealth::Well => messages::StoreHealth::Well,
             StoreHealth::Stuck => messages::StoreHealth::Stuck,
@@ -373,8 +373,8 @@ fn store_of(ping: &Ping) -> StoreHealth {
     }
 }
 
-fn room_of(ping: &Ping) -> Option<Room> {
-    let room = Room { capacity_bytes: ping.pool_capacity_bytes, free_bytes: ping.pool_free_bytes };
+fn room_of(ping: &Ping) -> Option<Headroom> {
+    let room = Headroom { capacity_bytes: ping.pool_capacity_bytes, free_bytes: ping.pool_free_bytes };
     (room.capacity_bytes > 0).then_some(room)
 }
 

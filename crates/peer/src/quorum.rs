@@ -31,7 +31,7 @@ use gemel_cluster::raft::{ConsensusError, MemberId};
 use gemel_cluster::state::format::NEWEST_FORMAT;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome};
 use gemel_message::{Message, ToMessage, message};
-use gemel_store_api::space::Room;
+use gemel_store_api::space::Headroom;
 
 /// The directory of a node's consensus log, within its state directory.
 pub const NODE_DIRECTORY: &str = "quorum";
@@ -99,7 +99,7 @@ pub struct QuorumHandle {
     inputs: mpsc::Sender<Input>,
     state: watch::Receiver<Arc<ControlState>>,
     status: watch::Receiver<Arc<QuorumStatus>>,
-    peer_room: watch::Receiver<Option<Room>>,
+    peer_room: watch::Receiver<Option<Headroom>>,
     lease: LeaseView,
     life: u64,
 }
@@ -186,7 +186,7 @@ impl LeaseView {
     }
 
     /// Reports the pool's capacity and free space, for the other node.
-    pub fn set_room(&self, room: Option<Room>) {
+    pub fn set_room(&self, room: Option<Headroom>) {
         if let Some(room) = room {
             self.shared.pool_free.store(room.free_bytes, Ordering::Release);
         }
@@ -195,10 +195,10 @@ impl LeaseView {
         self.shared.pool_capacity.store(capacity, Ordering::Release);
     }
 
-    fn room(&self) -> Option<Room> {
+    fn room(&self) -> Option<Headroom> {
         let capacity_bytes = self.shared.pool_capacity.load(Ordering::Acquire);
         let free_bytes = self.shared.pool_free.load(Ordering::Acquire);
-        (capacity_bytes > 0).then_some(Room { capacity_bytes, free_bytes })
+        (capacity_bytes > 0).then_some(Headroom { capacity_bytes, free_bytes })
     }
 
     /// Records a heartbeat of the data thread. After the first call, heartbeats must continue: if they stop, the store
@@ -273,7 +273,7 @@ impl QuorumHandle {
     /// Watches the free space that the other node reports several times a second; `None` while it reports nothing.
     /// Every report marks the value as changed, even if it is the same.
     #[must_use]
-    pub fn watch_peer_room(&self) -> watch::Receiver<Option<Room>> {
+    pub fn watch_peer_room(&self) -> watch::Receiver<Option<Headroom>> {
         self.peer_room.clone()
     }
 

@@ -22,7 +22,7 @@ use super::space::{PoolSpace, Space};
 use super::target;
 use super::task_set::TaskAttribute;
 use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
-use gemel_store_api::space::{Room, Rooms};
+use gemel_store_api::space::{Headroom, SpaceLimits};
 use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 
 /// Executes a sequence of commands: each is 16 bytes of CDB, two bytes of data-out length, the data.
@@ -70,8 +70,12 @@ struct EmptyPool;
 
 impl PoolSpace for EmptyPool {
     fn space(&self) -> Space {
-        let pool = Room { capacity_bytes: 1 << 40, free_bytes: 1 << 40 };
-        Space { rooms: Rooms { pool, ..Rooms::default() }, volume_used_bytes: 0, threshold_percent: 0 }
+        let pool = Headroom { capacity_bytes: 1 << 40, free_bytes: 1 << 40 };
+        Space {
+            rooms: SpaceLimits { pool, ..SpaceLimits::default() },
+            volume_used_bytes: 0,
+            threshold_percent: 0,
+        }
     }
 }
 

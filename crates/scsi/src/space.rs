@@ -11,7 +11,7 @@ use std::cell::Cell;
 
 use super::logical_unit::LogicalUnit;
 use super::sense::AdditionalSense;
-use gemel_store_api::space::{Room, Rooms};
+use gemel_store_api::space::{Headroom, SpaceLimits};
 use gemel_volume::device::BlockDevice;
 
 /// Reports the available space.
@@ -24,7 +24,7 @@ pub trait PoolSpace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// The pools and quota that limit the volume.
-    pub rooms: Rooms,
+    pub rooms: SpaceLimits,
     /// Space used by the logical unit's own volume, in bytes.
     pub volume_used_bytes: u64,
     /// Hosts are warned when the free space of any of these limits falls to this percentage.
@@ -33,11 +33,11 @@ pub struct Space {
 
 impl Space {
     /// The limit with the least free space.
-    fn tightest(&self) -> Room {
+    fn tightest(&self) -> Headroom {
         self.rooms.all().min_by_key(|room| room.free_bytes).unwrap_or_default()
     }
 
-    fn threshold_bytes(&self, room: Room) -> u64 {
+    fn threshold_bytes(&self, room: Headroom) -> u64 {
         room.capacity_bytes / 100 * self.threshold_percent
     }
 
@@ -47,7 +47,7 @@ impl Space {
 
     /// Whether free space is far enough above the threshold to re-arm the warning.
     fn is_ample(&self) -> bool {
-        let is_ample = |room: Room| {
+        let is_ample = |room: Headroom| {
             room.free_bytes > self.threshold_bytes(room).saturating_add(room.capacity_bytes / 64)
         };
         self.rooms.all().all(is_ample)
@@ -129,8 +129,8 @@ mod tests {
 
     fn set(bench: &Bench, available_mib: u64) {
         let space = bench.space.get();
-        let pool = Room { free_bytes: available_mib << 20, ..space.rooms.pool };
-        bench.space.set(Space { rooms: Rooms { pool, ..space.rooms }, ..space });
+        let pool = Headroom { free_bytes: available_mib << 20, ..space.rooms.pool };
+        bench.space.set(Space { rooms: SpaceLimits { pool, ..space.rooms }, ..space });
     }
 
     /// Sends commands until the unit has checked its space again, and counts the warnings that `nexus` gets.
@@ -178,11 +178,11 @@ mod tests {
     fn a_quota_and_the_other_pool_warn_as_the_pool_does() {
         let bench = Bench::new();
         let room = |capacity_mib: u64, free_mib: u64| {
-            Some(Room { capacity_bytes: capacity_mib << 20, free_bytes: free_mib << 20 })
+            Some(Headroom { capacity_bytes: capacity_mib << 20, free_bytes: free_mib << 20 })
         };
-        let set = |peer: Option<Room>, quota: Option<Room>| {
+        let set = |peer: Option<Headroom>, quota: Option<Headroom>| {
             let space = bench.space.get();
-            bench.space.set(Space { rooms: Rooms { peer, quota, ..space.rooms }, ..space });
+            bench.space.set(Space { rooms: SpaceLimits { peer, quota, ..space.rooms }, ..space });
         };
         let available = || good(&bench.send(&LOG_SENSE))[8..12].to_vec();
         set(None, room(100, 21));

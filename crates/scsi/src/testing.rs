@@ -21,7 +21,7 @@ use super::reservation::{PersistedReservations, ReservationStore, Volatile};
 use super::space::{PoolSpace, Space};
 use super::task_set::TaskAttribute;
 use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime, yield_now};
-use gemel_store_api::space::{Room, Rooms};
+use gemel_store_api::space::{Headroom, SpaceLimits};
 use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceError, DeviceGeometry};
 use gemel_volume::watch::{Watch, Watches};
 
@@ -251,8 +251,8 @@ impl AccessAuthority for Cluster {
 
 /// A pool of 1000 MiB with a threshold at 200 MiB.
 pub(super) const AMPLE: Space = Space {
-    rooms: Rooms {
-        pool: Room { capacity_bytes: 1000 << 20, free_bytes: 1000 << 20 },
+    rooms: SpaceLimits {
+        pool: Headroom { capacity_bytes: 1000 << 20, free_bytes: 1000 << 20 },
         peer: None,
         quota: None,
     },

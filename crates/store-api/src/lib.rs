@@ -70,8 +70,8 @@ pub trait BlockStore {
         Ok(None)
     }
     /// Which stores receive the appends to the served volume.
-    fn reach(&self) -> Reach {
-        Reach::Here
+    fn reach(&self) -> WriteScope {
+        WriteScope::Here
     }
     /// Whether another node may have a copy of data that is unreadable here.
     fn may_be_elsewhere(&self) -> bool {
@@ -326,8 +326,8 @@ const SET_ASIDE: u8 = 4;
 /// The record of a *recovery point*: an automatic snapshot, taken about once a second and dropped when it expires. The
 /// record holds only timestamps.
 #[must_use]
-pub fn moment_record(times: MomentTimes) -> Vec<u8> {
-    let mut record = vec![MOMENT];
+pub fn recovery_point_record(times: RecoveryPointTimes) -> Vec<u8> {
+    let mut record = vec![RECOVERY_POINT];
     record.extend(times.taken_unix_ms.to_le_bytes());
     record.extend(times.kept_since_unix_ms.to_le_bytes());
     record
@@ -335,16 +335,16 @@ pub fn moment_record(times: MomentTimes) -> Vec<u8> {
 
 /// The timestamps in a recovery point's record. `None` for any other record.
 #[must_use]
-pub fn moment_of(record: &[u8]) -> Option<MomentTimes> {
+pub fn recovery_point_of(record: &[u8]) -> Option<RecoveryPointTimes> {
     let (head, rest) = record.split_first_chunk::<9>()?;
-    let [MOMENT, taken @ ..] = *head else { return None };
+    let [RECOVERY_POINT, taken @ ..] = *head else { return None };
     let kept_since = u64::from_le_bytes(rest.try_into().ok()?);
-    Some(MomentTimes { taken_unix_ms: u64::from_le_bytes(taken), kept_since_unix_ms: kept_since })
+    Some(RecoveryPointTimes { taken_unix_ms: u64::from_le_bytes(taken), kept_since_unix_ms: kept_since })
 }
 
 /// The timestamps of a recovery point, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MomentTimes {
+pub struct RecoveryPointTimes {
     /// When it was taken.
     pub taken_unix_ms: u64,
     /// The start of the retention window when this point was taken. Older points may exist as origins of clones, but
@@ -352,7 +352,7 @@ pub struct MomentTimes {
     pub kept_since_unix_ms: u64,
 }
 
-impl MomentTimes {
+impl RecoveryPointTimes {
     /// Whether the time from this recovery point to the next one is not recoverable.
     #[must_use]
     pub fn begins_gap(&self) -> bool {
@@ -363,7 +363,7 @@ impl MomentTimes {
 /// The start of the retention window in Unix milliseconds, given the existing recovery points in version order. The
 /// start that the newest point records may have been dropped since.
 #[must_use]
-pub fn kept_since(moments: impl DoubleEndedIterator<Item = MomentTimes> + Clone) -> Option<u64> {
+pub fn kept_since(moments: impl DoubleEndedIterator<Item = RecoveryPointTimes> + Clone) -> Option<u64> {
     let newest = moments.clone().rev().find(|times| !times.begins_gap())?;
     let is_kept = |taken: &u64| (newest.kept_since_unix_ms..=newest.taken_unix_ms).contains(taken);
     moments.map(|times| times.taken_unix_ms).find(is_kept)
@@ -381,7 +381,7 @@ pub struct SnapshotSummary {
 }
 
 /// First byte of the record of a recovery point.
-const MOMENT: u8 = 3;
+const RECOVERY_POINT: u8 = 3;
 
 /// Maximum size of a snapshot's record.
 pub const MAX_SNAPSHOT_RECORD_BYTES: usize = BLOCK_SIZE;
@@ -392,8 +392,8 @@ pub const MAX_ANCESTORS: usize = 8;
 /// Maximum number of snapshots per volume, excluding recovery points.
 pub const MAX_SNAPSHOTS: usize = 4096;
 
-/// Maximum number of recovery points per volume ([`moment_record`]).
-pub const MAX_MOMENTS: usize = 1 << 15;
+/// Maximum number of recovery points per volume ([`recovery_point_record`]).
+pub const MAX_RECOVERY_POINTS: usize = 1 << 15;
 
 /// Whether any snapshot shows a block's entry, that is, lies in `entry..next`, where `next` is the version of the
 /// block's next entry. `snapshots` must be in ascending order.
@@ -482,7 +482,7 @@ impl Prepared {
 
 /// Which stores receive the appends to a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub enum WriteScope {
     /// Only this store.
     Here,
     /// Both stores of a pair, which are in sync.

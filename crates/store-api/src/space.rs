@@ -11,7 +11,7 @@ pub struct SpaceRule {
 
 /// The capacity and free space of a pool or quota, excluding parity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Room {
+pub struct Headroom {
     /// Total, in bytes.
     pub capacity_bytes: u64,
     /// Free, in bytes.
@@ -20,16 +20,16 @@ pub struct Room {
 
 /// All limits on the space of one volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rooms {
+pub struct SpaceLimits {
     /// The pool.
-    pub pool: Room,
+    pub pool: Headroom,
     /// The other node's pool, if the volume is on both nodes.
-    pub peer: Option<Room>,
+    pub peer: Option<Headroom>,
     /// The volume's quota.
-    pub quota: Option<Room>,
+    pub quota: Option<Headroom>,
 }
 
-impl Room {
+impl Headroom {
     /// The margin that a node leaves free in the other node's pool, because that pool's usage is reported with a delay.
     #[must_use]
     pub fn margin_bytes(self) -> u64 {
@@ -43,9 +43,9 @@ impl Room {
     }
 }
 
-impl Rooms {
+impl SpaceLimits {
     /// All limits that apply.
-    pub fn all(&self) -> impl Iterator<Item = Room> + use<> {
+    pub fn all(&self) -> impl Iterator<Item = Headroom> + use<> {
         [Some(self.pool), self.peer, self.quota].into_iter().flatten()
     }
 }

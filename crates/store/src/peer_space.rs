@@ -21,12 +21,12 @@ use gemel_base::runtime::Instant;
 use gemel_base::signal::Signal;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_store_api::BlockWrite;
-use gemel_store_api::space::Room;
+use gemel_store_api::space::Headroom;
 
 /// The known state of the peer's pool.
 #[derive(Default)]
 pub(super) struct PeerSpace {
-    last_report: Cell<Option<Room>>,
+    last_report: Cell<Option<Headroom>>,
     /// Blocks allocated here for mirrored volumes: since the last report, and between the two last reports.
     taken: [Cell<u64>; 2],
     /// The volumes that are in sync on both nodes.
@@ -39,7 +39,7 @@ pub(super) struct PeerSpace {
 
 impl Store {
     /// Records the peer's report of its free space; `None` while it sends no reports.
-    pub fn set_peer_room(&self, room: Option<Room>) {
+    pub fn set_peer_room(&self, room: Option<Headroom>) {
         let peer = &self.shared().space.peer;
         peer.last_report.set(room);
         peer.taken[1].set(peer.taken[0].take());
@@ -55,13 +55,13 @@ impl Store {
     /// The free space to report to the peer. `None` while the disks accept no writes, because refusing only allocating
     /// writes would not help then.
     #[must_use]
-    pub fn room(&self) -> Option<Room> {
+    pub fn room(&self) -> Option<Headroom> {
         let shared = self.shared();
         if self.is_offline() || shared.array.is_starved() {
             return None;
         }
         let contents = shared.contents.borrow();
-        let room = Room {
+        let room = Headroom {
             capacity_bytes: shared.usable_blocks() * BLOCK_SIZE as u64,
             free_bytes: shared.free_blocks(&contents) * BLOCK_SIZE as u64,
         };
@@ -99,7 +99,7 @@ impl Store {
 
 impl PeerSpace {
     /// The peer's last report, if it applies to `volume`.
-    pub(super) fn room_for(&self, volume: VolumeId) -> Option<Room> {
+    pub(super) fn room_for(&self, volume: VolumeId) -> Option<Headroom> {
         self.last_report.get().filter(|_| self.volumes.borrow().contains(&volume))
     }
 

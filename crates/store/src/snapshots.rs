@@ -10,8 +10,8 @@ use super::Store;
 use super::space::SpaceVerdict;
 use gemel_array::mutant::{self, Mutant};
 use gemel_store_api::{
-    MAX_MOMENTS, MAX_SNAPSHOTS, SnapshotEntry, SnapshotSummary, kept_since, moment_of, rollback_of,
-    set_aside_of,
+    MAX_RECOVERY_POINTS, MAX_SNAPSHOTS, SnapshotEntry, SnapshotSummary, kept_since, recovery_point_of,
+    rollback_of, set_aside_of,
 };
 
 impl Store {
@@ -109,7 +109,9 @@ impl Snapshots {
         SnapshotSummary {
             records: self.others.iter().filter_map(|version| self.record(*version)).collect(),
             moment_count: self.versions.len() - self.others.len(),
-            kept_since_unix_ms: kept_since(self.records.iter().filter_map(|record| moment_of(record))),
+            kept_since_unix_ms: kept_since(
+                self.records.iter().filter_map(|record| recovery_point_of(record)),
+            ),
         }
     }
 
@@ -123,8 +125,8 @@ impl Snapshots {
         if self.contains(snapshot) {
             return true;
         }
-        let (count, most) = match moment_of(record) {
-            Some(_) => (self.versions.len() - self.others.len(), MAX_MOMENTS),
+        let (count, most) = match recovery_point_of(record) {
+            Some(_) => (self.versions.len() - self.others.len(), MAX_RECOVERY_POINTS),
             None => (self.others.len(), MAX_SNAPSHOTS),
         };
         count + self.pending.len() < most
@@ -164,7 +166,7 @@ impl Snapshots {
             self.aside.push(snapshot);
             self.aside.sort_unstable();
         }
-        match (self.others.binary_search(&snapshot), moment_of(&record)) {
+        match (self.others.binary_search(&snapshot), recovery_point_of(&record)) {
             (Err(index), None) => self.others.insert(index, snapshot),
             (Ok(index), Some(_)) => {
                 self.others.remove(index);

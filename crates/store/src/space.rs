@@ -17,7 +17,7 @@ use super::map::Map;
 use super::peer_space::PeerSpace;
 use super::shared::{Contents, Shared};
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
-use gemel_store_api::space::{Room, Rooms, SpaceRule};
+use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 
 /// Whether a volume may allocate new space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,11 +62,11 @@ impl Store {
 
     /// The space limits of a volume that this node serves.
     #[must_use]
-    pub fn rooms(&self, volume: VolumeId) -> Rooms {
+    pub fn rooms(&self, volume: VolumeId) -> SpaceLimits {
         let (usage, rules) = (self.usage(), &self.shared().space);
         let free_bytes = usage.capacity_bytes.saturating_sub(usage.used_bytes);
-        Rooms {
-            pool: Room { capacity_bytes: usage.capacity_bytes, free_bytes },
+        SpaceLimits {
+            pool: Headroom { capacity_bytes: usage.capacity_bytes, free_bytes },
             peer: rules.peer.room_for(volume),
             quota: rules.quota(&self.shared().contents.borrow(), volume),
         }
@@ -100,12 +100,12 @@ impl SpaceRules {
         is_within && blocks + rules.iter().map(kept).sum::<u64>() <= free_blocks
     }
 
-    fn quota(&self, contents: &Contents, volume: VolumeId) -> Option<Room> {
+    fn quota(&self, contents: &Contents, volume: VolumeId) -> Option<Headroom> {
         let rules = self.of_volumes.borrow();
         let rule = rules.get(&volume).filter(|rule| rule.rule.quota_bytes > 0)?;
         let (capacity_bytes, taken) = (rule.rule.quota_bytes, rule.taken(contents, volume));
         let free_bytes = capacity_bytes.saturating_sub(taken * BLOCK_SIZE as u64);
-        Some(Room { capacity_bytes, free_bytes })
+        Some(Headroom { capacity_bytes, free_bytes })
     }
 
     fn change_promised(&self, volume: VolumeId, change: impl FnOnce(u64) -> u64) {

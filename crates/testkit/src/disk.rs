@@ -125,7 +125,7 @@ impl Disk for SimulatedDisk {
             handle.check_present(&context)?;
             match strike.effect {
                 Some(Effect::Fail(kind)) => {
-                    marks.iter().for_each(|(mark, member)| member.flush_in_vain(*mark));
+                    marks.iter().for_each(|(mark, member)| member.fail_flush(*mark));
                     return Err(handle.error(&context, kind));
                 }
                 Some(Effect::Phantom) => handle.medium.count(|counters| counters.phantom_flushes += 1),
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn failed_operations_say_so_and_strike_as_often_as_told() {
+    fn faults_fail_operations_as_often_as_configured() {
         let rig = Rig::new(1);
         rig.write(0, 1);
         let io = DiskErrorKind::Io(libc::EIO);

@@ -79,7 +79,7 @@ pub fn first_contradiction<A: Step>(initial: A::State, events: &[Event<A>]) -> O
         moments.push((event.ended, true, index));
     }
     moments.sort_unstable();
-    let mut worlds = Worlds::new(initial);
+    let mut worlds = PossibleStates::new(initial);
     for (_, is_end, index) in moments {
         if !is_end {
             worlds.open(index, events[index].is_optional);
@@ -91,7 +91,7 @@ pub fn first_contradiction<A: Step>(initial: A::State, events: &[Event<A>]) -> O
 }
 
 /// All states that are possible at one point in the history.
-struct Worlds<S> {
+struct PossibleStates<S> {
     /// Key: the mandatory open operations that have taken effect (a bit per slot of `open`), and the state. Value: the
     /// sets of optional operations that can lead there. Only minimal sets are kept: an optional operation may still
     /// take effect later or never, so a superset explains nothing that its subset does not.
@@ -105,7 +105,7 @@ struct Worlds<S> {
     untried: u128,
 }
 
-impl<S: Clone + Eq + Hash> Worlds<S> {
+impl<S: Clone + Eq + Hash> PossibleStates<S> {
     fn new(initial: S) -> Self {
         let explained = HashMap::from([((0, initial), vec![0])]);
         Self { explained, open: Vec::new(), optional: 0, untried: 0 }

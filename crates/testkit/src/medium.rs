@@ -344,7 +344,7 @@ impl SimulatedMedium {
     }
 
     /// A failed flush: each page version that it would have covered is either persisted or lost immediately.
-    pub(super) fn flush_in_vain(&self, mark: u64) {
+    pub(super) fn fail_flush(&self, mark: u64) {
         let state = &mut *self.state.borrow_mut();
         state.drain_covered(mark, |stable, number, version| {
             if self.random.coin() {

@@ -24,8 +24,8 @@ use gemel_base::checksum::Crc32;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, MAX_MOMENTS, MAX_SNAPSHOTS, Prepared,
-    Reach, SharedBlocks, SnapshotEntry, SnapshotStore, StoreError, set_aside_of,
+    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, MAX_RECOVERY_POINTS, MAX_SNAPSHOTS,
+    Prepared, SharedBlocks, SnapshotEntry, SnapshotStore, StoreError, WriteScope, set_aside_of,
 };
 
 /// An in-memory store. Every volume exists in it, initially empty, until it is removed.
@@ -53,11 +53,11 @@ impl MemoryStore {
                 unreadable: RefCell::default(),
                 is_offline: Cell::new(false),
                 capacity_blocks: Cell::new(u64::MAX),
-                most_snapshots: Cell::new(MAX_SNAPSHOTS + MAX_MOMENTS),
+                max_snapshots: Cell::new(MAX_SNAPSHOTS + MAX_RECOVERY_POINTS),
                 learned: RefCell::default(),
                 found: RefCell::default(),
                 is_prepared: Cell::new(false),
-                reach: Cell::new(Reach::Here),
+                reach: Cell::new(WriteScope::Here),
                 remembers_all_holes: Cell::new(false),
                 look_count: Cell::new(0),
                 append_count: Cell::new(0),
@@ -82,11 +82,11 @@ impl MemoryStore {
 
     /// Limits the snapshots of each volume.
     pub fn limit_snapshots(&self, most: usize) {
-        self.shared.most_snapshots.set(most);
+        self.shared.max_snapshots.set(most);
     }
 
     /// Sets the result of [`BlockStore::reach`].
-    pub fn set_reach(&self, reach: Reach) {
+    pub fn set_reach(&self, reach: WriteScope) {
         self.shared.reach.set(reach);
     }
 
@@ -224,7 +224,7 @@ impl BlockStore for MemoryStore {
         self.shared.start_append(volume, version, writes)
     }
 
-    fn reach(&self) -> Reach {
+    fn reach(&self) -> WriteScope {
         self.shared.reach.get()
     }
 
@@ -446,13 +446,13 @@ struct Shared {
     unreadable: RefCell<BTreeMap<(VolumeId, BlockAddress, Version), bool>>,
     is_offline: Cell<bool>,
     capacity_blocks: Cell<u64>,
-    most_snapshots: Cell<usize>,
+    max_snapshots: Cell<usize>,
     /// Blocks that the next append may overwrite without using new space.
     learned: RefCell<BTreeSet<(VolumeId, BlockAddress)>>,
     found: RefCell<Vec<Weak<FoundBlocks>>>,
     /// Whether the next out-of-order snapshot is accepted.
     is_prepared: Cell<bool>,
-    reach: Cell<Reach>,
+    reach: Cell<WriteScope>,
     remembers_all_holes: Cell<bool>,
     look_count: Cell<u64>,
     append_count: Cell<u64>,

@@ -16,7 +16,7 @@ pub const HOLE_BLOCKS: u64 = 1 << 16;
 /// Quiesced blocks: no write to them is in flight, and none starts until this is dropped.
 #[derive(Debug)]
 #[must_use = "dropping it allows writes again"]
-pub struct HeldBlocks {
+pub struct QuiescedBlocks {
     _alone: RangeGuard,
     _operation: Operation,
 }
@@ -33,10 +33,10 @@ impl<S: BlockStore + 'static> Volume<S> {
 
     /// Waits until no write to the non-empty range `blocks` is in flight, and blocks new ones. `None` if the volume is
     /// closed.
-    pub async fn hold(&self, blocks: Range<u64>) -> Option<HeldBlocks> {
+    pub async fn hold(&self, blocks: Range<u64>) -> Option<QuiescedBlocks> {
         let operation = self.shared.gate.enter()?;
         let alone = self.shared.locks.acquire(blocks, LockMode::Exclusive).await;
-        Some(HeldBlocks { _alone: alone, _operation: operation })
+        Some(QuiescedBlocks { _alone: alone, _operation: operation })
     }
 
     /// Skips all sequence numbers up to and including `sequence`.

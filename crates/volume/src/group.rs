@@ -2,7 +2,7 @@
 //! every write that was acknowledged before that write began.
 //!
 //! A node snapshots all of its volumes in one step of its thread, with no host command in between, so no I/O has to be
-//! delayed. If two nodes serve the volumes, each snapshots its own and synchronizes with the other through [`InStep`].
+//! delayed. If two nodes serve the volumes, each snapshots its own and synchronizes with the other through [`GroupParticipant`].
 //! Neither node acknowledges anything from before the first snapshot until after the last one. So if write A was
 //! acknowledged before write B began, either A was acknowledged before the freeze and is in the snapshots, or B began
 //! after all of them were taken.
@@ -28,14 +28,14 @@ use gemel_store_api::SnapshotStore;
 /// A participant's end of the barrier that synchronizes a group snapshot across nodes. A participant that loses its
 /// coordinator drops its snapshots.
 #[derive(Debug)]
-pub struct InStep {
+pub struct GroupParticipant {
     arrived: mpsc::UnboundedSender<()>,
     go_on: mpsc::UnboundedReceiver<()>,
 }
 
 /// The coordinator's end of the barrier.
 #[derive(Debug)]
-pub struct Lead {
+pub struct GroupCoordinator {
     /// Signals each time the participant finishes a step.
     pub arrived: mpsc::UnboundedReceiver<()>,
     /// Starts the participant's next step.
@@ -44,16 +44,16 @@ pub struct Lead {
 
 /// Creates both ends of the barrier for one participant.
 #[must_use]
-pub fn in_step() -> (InStep, Lead) {
+pub fn group_barrier() -> (GroupParticipant, GroupCoordinator) {
     let ((arrived, arrivals), (go_on, goings)) = (mpsc::unbounded(), mpsc::unbounded());
-    (InStep { arrived, go_on: goings }, Lead { arrived: arrivals, go_on })
+    (GroupParticipant { arrived, go_on: goings }, GroupCoordinator { arrived: arrivals, go_on })
 }
 
-impl InStep {
+impl GroupParticipant {
     /// Reports that this participant has finished a step, and waits for all others.
-    async fn pass(&mut self, runtime: &RuntimeHandle, patience: Duration) -> Result<(), SnapshotError> {
+    async fn pass(&mut self, runtime: &RuntimeHandle, timeout: Duration) -> Result<(), SnapshotError> {
         let _ = self.arrived.unbounded_send(()); // a coordinator that is gone shows as a closed channel below
-        match select(self.go_on.next(), runtime.sleep(patience)).await {
+        match select(self.go_on.next(), runtime.sleep(timeout)).await {
             Either::Left((Some(()), _)) => Ok(()),
             Either::Left((None, _)) | Either::Right(_) => Err(SnapshotError::NotInStep),
         }
@@ -65,7 +65,7 @@ impl InStep {
 ///
 /// # Errors
 /// If a participant has aborted.
-pub async fn lead_group(parts: &mut [Lead]) -> Result<(), SnapshotError> {
+pub async fn coordinate_group(parts: &mut [GroupCoordinator]) -> Result<(), SnapshotError> {
     for step in 1..=STEPS {
         for part in &mut *parts {
             part.arrived.next().await.ok_or(SnapshotError::NotInStep)?;
@@ -77,42 +77,42 @@ pub async fn lead_group(parts: &mut [Lead]) -> Result<(), SnapshotError> {
     Ok(())
 }
 
-/// Takes a crash-consistent snapshot of all `members`, synchronized with other nodes through `in_step`. Returns the
-/// versions in the same order. If a snapshot fails, or not all are durable within `patience`, those already taken are
+/// Takes a crash-consistent snapshot of all `members`, synchronized with other nodes through `group_barrier`. Returns the
+/// versions in the same order. If a snapshot fails, or not all are durable within `timeout`, those already taken are
 /// dropped.
 ///
 /// # Errors
 /// The first [`SnapshotError`] that occurred.
 pub async fn take_group_snapshot<S: SnapshotStore + 'static>(
     members: &[(Volume<S>, SnapshotRecord)],
-    mut in_step: Option<InStep>,
+    mut in_step: Option<GroupParticipant>,
     runtime: &RuntimeHandle,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Vec<Version>, SnapshotError> {
     let mut in_order: Vec<usize> = (0..members.len()).collect();
     // Lock in a fixed order, so that two groups cannot deadlock.
     in_order.sort_by_key(|index| members[*index].0.id());
-    let mut turns = Vec::new();
+    let mut locks_held = Vec::new();
     for (volume, record) in in_order.iter().map(|index| &members[*index]) {
         volume.check_new(record)?;
         let operation = volume.shared.gate.enter().ok_or(SnapshotError::Closed)?;
-        turns.push((operation, volume.shared.snapshot_turn.acquire(0..1, LockMode::Shared).await));
+        locks_held.push((operation, volume.shared.snapshot_lock.acquire(0..1, LockMode::Shared).await));
     }
     let mut held: Vec<Freeze> = Vec::new();
     if let Some(others) = &mut in_step {
         // A planned move of a volume waits for this.
-        others.pass(runtime, LONGEST_HOLD).await?;
+        others.pass(runtime, STEP_TIMEOUT).await?;
         if !mutant::is(Mutant::GroupNotHeld) {
             held.extend(members.iter().map(|(volume, _)| volume.freeze()));
         }
-        others.pass(runtime, LONGEST_HOLD).await?;
+        others.pass(runtime, STEP_TIMEOUT).await?;
     }
     for (volume, record) in members {
         volume.check_new(record)?;
     }
     let mut versions = vec![Version::default(); members.len()];
     let mut durable = Vec::new();
-    for (index, (operation, guard)) in in_order.into_iter().zip(turns) {
+    for (index, (operation, guard)) in in_order.into_iter().zip(locks_held) {
         let (volume, record) = &members[index];
         let (version, taken) = volume.start_snapshot(record, guard);
         versions[index] = version;
@@ -123,23 +123,23 @@ pub async fn take_group_snapshot<S: SnapshotStore + 'static>(
     }
     let all_durable = async {
         if let Some(others) = &mut in_step {
-            others.pass(runtime, LONGEST_HOLD).await?;
+            others.pass(runtime, STEP_TIMEOUT).await?;
         }
         drop(held);
         join_all(durable).await.into_iter().collect::<Result<Vec<()>, _>>()?;
         match &mut in_step {
-            Some(others) => others.pass(runtime, patience).await,
+            Some(others) => others.pass(runtime, timeout).await,
             None => Ok(()),
         }
     };
-    let outcome = match select(Box::pin(all_durable), runtime.sleep(patience)).await {
+    let outcome = match select(Box::pin(all_durable), runtime.sleep(timeout)).await {
         Either::Left((outcome, _)) => outcome,
         Either::Right(_) => Err(SnapshotError::TimedOut),
     };
     if let Err(error) = outcome {
         for ((volume, _), snapshot) in members.iter().zip(versions) {
             let volume = volume.clone();
-            runtime.spawn(Box::pin(async move { volume.take_back(snapshot).await }));
+            runtime.spawn(Box::pin(async move { volume.abort_snapshot(snapshot).await }));
         }
         return Err(error);
     }
@@ -149,4 +149,4 @@ pub async fn take_group_snapshot<S: SnapshotStore + 'static>(
 /// The steps: all locks are held; acknowledgements are frozen; all snapshots are taken; all are durable.
 pub const STEPS: usize = 4;
 /// Timeout of a step during which hosts may have to wait.
-const LONGEST_HOLD: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,7 +4,7 @@
 //! that was acknowledged before it was requested, and no write that began after it was acknowledged. Of the concurrent
 //! writes, it contains those with lower versions.
 //!
-//! Taking or dropping a snapshot holds `snapshot_turn` in shared mode, from before the append until it is durable on
+//! Taking or dropping a snapshot holds `snapshot_lock` in shared mode, from before the append until it is durable on
 //! all required replicas. With that lock held exclusively, no such operation is in flight, so the store's snapshot list
 //! is the volume's list and does not change.
 
@@ -24,7 +24,7 @@ use super::snapshot::SnapshotRecord;
 use gemel_base::units::{BlockAddress, Version};
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{
-    BlockRun, BlockWrite, ChangedRun, SnapshotEntry, SnapshotStore, StoreError, moment_of,
+    BlockRun, BlockWrite, ChangedRun, SnapshotEntry, SnapshotStore, StoreError, recovery_point_of,
 };
 
 /// Why a snapshot operation failed.
@@ -70,7 +70,7 @@ impl ToMessage for SnapshotError {
 /// An exclusive lock on the snapshot list.
 #[derive(Debug)]
 #[must_use = "dropping it lets snapshots be taken again"]
-pub struct HeldSnapshots {
+pub struct SnapshotListGuard {
     _alone: RangeGuard,
     _operation: Operation,
 }
@@ -87,7 +87,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     pub async fn take_snapshot(&self, record: &SnapshotRecord) -> Result<Version, SnapshotError> {
         self.check_new(record)?;
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
-        let guard = self.shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
+        let guard = self.shared.snapshot_lock.acquire(0..1, LockMode::Shared).await;
         self.check_new(record)?;
         let (version, durable) = self.start_snapshot(record, guard);
         durable.await?;
@@ -100,7 +100,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     /// See [`SnapshotError`].
     pub async fn drop_snapshot(&self, snapshot: Version, now_unix_ms: u64) -> Result<(), SnapshotError> {
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
-        let guard = self.shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
+        let guard = self.shared.snapshot_lock.acquire(0..1, LockMode::Shared).await;
         let record = self.record_of(snapshot)?;
         if let Some(until_unix_ms) =
             record.protected_until_unix_ms.filter(|_| record.is_protected(now_unix_ms))
@@ -125,7 +125,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         self.shared.gate.thawed().await;
         let decoded =
             |entry: SnapshotEntry| Some((entry.version, SnapshotRecord::decode(&entry.record).ok()?));
-        let is_listed = |entry: &SnapshotEntry| moment_of(&entry.record).is_none();
+        let is_listed = |entry: &SnapshotEntry| recovery_point_of(&entry.record).is_none();
         Ok(entries.into_iter().filter(is_listed).filter_map(decoded).collect())
     }
 
@@ -196,23 +196,23 @@ impl<S: SnapshotStore + 'static> Volume<S> {
 
     /// Waits until no snapshot is being taken or dropped, and blocks new such operations. `None` if the volume is
     /// closed.
-    pub async fn hold_snapshots(&self) -> Option<HeldSnapshots> {
+    pub async fn hold_snapshots(&self) -> Option<SnapshotListGuard> {
         let operation = self.shared.gate.enter()?;
-        let alone = self.shared.snapshot_turn.acquire(0..1, LockMode::Exclusive).await;
-        Some(HeldSnapshots { _alone: alone, _operation: operation })
+        let alone = self.shared.snapshot_lock.acquire(0..1, LockMode::Exclusive).await;
+        Some(SnapshotListGuard { _alone: alone, _operation: operation })
     }
 
     /// Appends the snapshot's log record immediately.
     pub(super) fn start_snapshot(&self, record: &SnapshotRecord, guard: RangeGuard) -> Taken {
-        let statement = BlockWrite::Snapshot { record: record.encode().into() };
-        let durable = self.settle(vec![statement], guard);
+        let log_record = BlockWrite::Snapshot { record: record.encode().into() };
+        let durable = self.settle(vec![log_record], guard);
         (self.latest_version(), Box::pin(durable))
     }
 
     /// Drops a snapshot of an incomplete group.
-    pub(super) async fn take_back(&self, snapshot: Version) {
+    pub(super) async fn abort_snapshot(&self, snapshot: Version) {
         let Some(_operation) = self.shared.gate.enter() else { return };
-        let guard = self.shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
+        let guard = self.shared.snapshot_lock.acquire(0..1, LockMode::Shared).await;
         // After an error the volume is no longer served.
         let _ = self.settle(vec![BlockWrite::SnapshotDropped { snapshot }], guard).await;
     }
@@ -224,7 +224,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         }
         let known = self.shared.services.store.snapshots(self.shared.id)?;
         let has_name = |entry: &SnapshotEntry| {
-            moment_of(&entry.record).is_none()
+            recovery_point_of(&entry.record).is_none()
                 && SnapshotRecord::decode(&entry.record).is_ok_and(|known| known.name == record.name)
         };
         match known.iter().any(has_name) {

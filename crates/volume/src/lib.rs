@@ -22,10 +22,10 @@ pub mod digest;
 mod gate;
 mod group;
 mod history;
-mod moments;
 pub mod mutant;
 mod operations;
 pub mod range_lock;
+mod recovery_points;
 mod resize;
 mod rollback;
 mod sharing;
@@ -37,12 +37,15 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 
-pub use self::copying::{HOLE_BLOCKS, HeldBlocks};
+pub use self::copying::{HOLE_BLOCKS, QuiescedBlocks};
 pub use self::gate::Freeze;
-pub use self::group::{InStep, Lead, in_step, lead_group, take_group_snapshot};
-pub use self::history::{HeldSnapshots, SnapshotError};
-pub use self::moments::{
-    Moment, Surplus, moment_at, newer_half_since, seconds_between_moments, shown_before_clock_was_put_back,
+pub use self::group::{
+    GroupCoordinator, GroupParticipant, coordinate_group, group_barrier, take_group_snapshot,
+};
+pub use self::history::{SnapshotError, SnapshotListGuard};
+pub use self::recovery_points::{
+    PruneRule, RecoveryPoint, ambiguous_recovery_point, newer_half_since, recovery_point_at,
+    recovery_point_interval_seconds,
 };
 pub use self::resize::{ResizeError, Shrinking};
 pub use self::rollback::Rollback;
@@ -92,9 +95,9 @@ impl<S: BlockStore + 'static> Volume<S> {
                 locks: Rc::default(),
                 watches: Watches::default(),
                 resizing: Rc::default(),
-                snapshot_turn: Rc::default(),
+                snapshot_lock: Rc::default(),
                 last_change: Cell::new(Version { epoch, sequence: next_sequence.saturating_sub(1) }),
-                last_moment: Cell::new(None),
+                last_point: Cell::new(None),
                 is_window_closed: Cell::new(false),
                 may_be_rolled_back: Cell::new(true),
                 wants_space: Cell::new(false),
@@ -219,11 +222,11 @@ struct Shared<S> {
     /// Serializes resizes.
     resizing: Rc<RangeLock>,
     /// Held in shared mode to take or drop snapshots, and exclusively to keep the snapshot list stable.
-    snapshot_turn: Rc<RangeLock>,
+    snapshot_lock: Rc<RangeLock>,
     /// The version of the latest write, or a newer one.
     last_change: Cell<Version>,
     /// The newest recovery point, cached on first use, with the current start of the retention window.
-    last_moment: Cell<Option<Moment>>,
+    last_point: Cell<Option<RecoveryPoint>>,
     /// All recovery points were dropped: the next one starts a new window.
     is_window_closed: Cell<bool>,
     /// A rollback marker exists, or this has not been checked yet.

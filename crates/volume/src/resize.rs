@@ -73,7 +73,7 @@ impl<S: BlockStore + 'static> Volume<S> {
         if size_bytes == 0 || !size_bytes.is_multiple_of(BLOCK_BYTES) {
             return Err(ResizeError::NotWholeBlocks { size_bytes });
         }
-        let _turn = shared.resizing.acquire(0..1, LockMode::Exclusive).await;
+        let _lock = shared.resizing.acquire(0..1, LockMode::Exclusive).await;
         // The rollback would restore data beyond the new end.
         if shared.is_restoring.get() {
             return Err(ResizeError::RollingBack);
@@ -105,7 +105,7 @@ impl<S: BlockStore + 'static> Volume<S> {
     pub async fn prepare_growth(&self, size_bytes: u64) -> Result<(), ResizeError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(DeviceError::Gone)?;
-        let _turn = shared.resizing.acquire(0..1, LockMode::Exclusive).await;
+        let _lock = shared.resizing.acquire(0..1, LockMode::Exclusive).await;
         if shared.is_restoring.get() {
             return Err(ResizeError::RollingBack);
         }
@@ -152,7 +152,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     pub async fn is_cut_off(&self, snapshot: Version, end: u64) -> Result<bool, SnapshotError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
-        let _turn = shared.resizing.acquire(0..1, LockMode::Shared).await;
+        let _lock = shared.resizing.acquire(0..1, LockMode::Shared).await;
         let (store, id) = (&shared.services.store, shared.id);
         let is_mapped = |runs: Vec<BlockRun>| runs.first().is_some_and(|run| run.mapped);
         let mut first = BlockAddress(end);

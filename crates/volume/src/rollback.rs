@@ -32,7 +32,7 @@ use super::range_lock::LockMode;
 use super::snapshot::{SnapshotKind, SnapshotRecord};
 use super::{HOLE_BLOCKS, Shared, Volume};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
-use gemel_store_api::{BlockWrite, Reach, SnapshotEntry, SnapshotStore, StoreError, rollback_of};
+use gemel_store_api::{BlockWrite, SnapshotEntry, SnapshotStore, StoreError, WriteScope, rollback_of};
 
 /// A rollback in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     /// See [`SnapshotError`]. Like any write, the rollback may still take effect after a store error.
     pub async fn roll_back(&self, to: Version, before: &SnapshotRecord) -> Result<Version, SnapshotError> {
         let _operation = self.shared.gate.enter().ok_or(SnapshotError::Closed)?;
-        let turn = self.shared.snapshot_turn.acquire(0..1, LockMode::Exclusive).await;
+        let lock = self.shared.snapshot_lock.acquire(0..1, LockMode::Exclusive).await;
         let target = self.record_of(to)?;
         self.check_new(before)?;
         // A store that keeps no versions cannot roll back, and fails here.
@@ -59,7 +59,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         store.changed_between(id, Version::default(), to, BlockAddress(0), 1).await?;
         // No acknowledged write may lie between the two snapshots.
         let blocks = self.shared.locks.acquire(0..u64::MAX, LockMode::Exclusive).await;
-        let kept = self.settle(vec![statement(before)], ());
+        let kept = self.settle(vec![log_record(before)], ());
         let version = self.latest_version();
         kept.await?;
         let mark = SnapshotRecord {
@@ -71,7 +71,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             group: None,
         };
         self.shared.may_be_rolled_back.set(true);
-        let marked = self.settle(vec![statement(&mark)], (turn, blocks));
+        let marked = self.settle(vec![log_record(&mark)], (lock, blocks));
         // Start the task even if the caller is dropped. It proceeds when the marker releases the snapshot lock.
         self.start_restoring();
         marked.await?;
@@ -124,7 +124,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     async fn restore_once(shared: &Weak<Shared<S>>, unreadable_rounds: &mut u32) -> Option<Duration> {
         let volume = Self { shared: shared.upgrade()? };
         // Never mark blocks unreadable for a node that is out of sync or may run an older release.
-        let knows_lost = volume.shared.services.store.reach() != Reach::Unequal;
+        let knows_lost = volume.shared.services.store.reach() != WriteScope::Unequal;
         match volume.restore(knows_lost && *unreadable_rounds >= MOST_UNREADABLE_ROUNDS).await {
             Ok(Restored::All) => Some(Duration::ZERO),
             Ok(Restored::Nothing) | Err(SnapshotError::Closed) => None,
@@ -138,13 +138,13 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     }
 
     /// Rewrites the rolled-back blocks and ends the rollback. Unreadable blocks are marked as lost if
-    /// `gives_up_unreadable`; otherwise the rollback does not end.
-    async fn restore(&self, gives_up_unreadable: bool) -> Result<Restored, SnapshotError> {
+    /// `marks_unreadable`; otherwise the rollback does not end.
+    async fn restore(&self, marks_unreadable: bool) -> Result<Restored, SnapshotError> {
         let shared = &self.shared;
         let (id, store) = (shared.id, &shared.services.store);
         let rollback = {
             let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
-            let _turn = shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
+            let _lock = shared.snapshot_lock.acquire(0..1, LockMode::Shared).await;
             let rollback = self.rollback()?;
             // A new rollback checks this flag while it holds the snapshot lock exclusively.
             shared.is_restoring.set(rollback.is_some());
@@ -167,21 +167,21 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                         rest = 0..0;
                         break;
                     };
-                    let start = self.put_back_holes(run.clone()).await?;
+                    let start = self.rewrite_holes(run.clone()).await?;
                     let piece = start..run.end.min(start + PIECE_BLOCKS);
                     rest = piece.end..run.end;
                     pieces.extend(Some(piece).filter(|piece| !piece.is_empty()));
                 }
                 let pieces =
                     pieces.into_iter().step_by(if mutant::is(Mutant::MarkDroppedEarly) { 2 } else { 1 });
-                for put_back in
-                    join_all(pieces.map(|blocks| self.put_back(blocks, mark, gives_up_unreadable))).await
+                for rewrite in
+                    join_all(pieces.map(|blocks| self.rewrite(blocks, mark, marks_unreadable))).await
                 {
-                    match put_back {
+                    match rewrite {
                         Err(SnapshotError::Store(error @ StoreError::Medium { .. })) => {
                             unreadable = Some(error)
                         }
-                        put_back => put_back?,
+                        rewrite => rewrite?,
                     }
                 }
             }
@@ -190,17 +190,17 @@ impl<S: SnapshotStore + 'static> Volume<S> {
             return Err(error.into());
         }
         let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
-        let turn = Rc::new(shared.snapshot_turn.acquire(0..1, LockMode::Shared).await);
+        let lock = Rc::new(shared.snapshot_lock.acquire(0..1, LockMode::Shared).await);
         let gap = self.gap_since(mark)?;
-        let ended = self.settle(vec![BlockWrite::SnapshotDropped { snapshot: mark }], turn.clone());
-        let (ended, noted) = join(ended, self.note_gap(gap, turn)).await;
+        let ended = self.settle(vec![BlockWrite::SnapshotDropped { snapshot: mark }], lock.clone());
+        let (ended, noted) = join(ended, self.record_gap(gap, lock)).await;
         ended.and(noted)?;
         Ok(Restored::All)
     }
 
     /// Writes the leading unmapped part of `blocks` as holes if it is longer than a piece, because a host may have
     /// unmapped terabytes. Returns the first remaining block.
-    async fn put_back_holes(&self, mut blocks: Range<u64>) -> Result<u64, SnapshotError> {
+    async fn rewrite_holes(&self, mut blocks: Range<u64>) -> Result<u64, SnapshotError> {
         let shared = &self.shared;
         let unmapped = async |first: u64, count: u64| {
             let runs = shared.services.store.allocation(shared.id, BlockAddress(first), count, 1).await;
@@ -229,11 +229,11 @@ impl<S: SnapshotStore + 'static> Volume<S> {
 
     /// Rewrites blocks with the data that the volume shows. Readable blocks are rewritten even if others are
     /// unreadable; those are marked as lost if allowed.
-    async fn put_back(
+    async fn rewrite(
         &self,
         blocks: Range<u64>,
         mark: Version,
-        gives_up_unreadable: bool,
+        marks_unreadable: bool,
     ) -> Result<(), SnapshotError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
@@ -248,7 +248,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                     match self.read_blocks_of(block..block + 1).await {
                         Ok(data) => data.into_iter().for_each(|data| builder.push(block, data)),
                         Err(StoreError::Medium { .. })
-                            if gives_up_unreadable && !shared.services.store.may_be_elsewhere() =>
+                            if marks_unreadable && !shared.services.store.may_be_elsewhere() =>
                         {
                             builder.push_unreadable(block)
                         }
@@ -312,7 +312,7 @@ enum Restored {
     Nothing,
 }
 
-fn statement(record: &SnapshotRecord) -> BlockWrite {
+fn log_record(record: &SnapshotRecord) -> BlockWrite {
     BlockWrite::Snapshot { record: record.encode().into() }
 }
 
@@ -367,13 +367,13 @@ mod tests {
                 volume.write(address, block(2)).await.unwrap();
             }
             store.spoil(VolumeId(5), BlockAddress(3));
-            store.set_reach(Reach::Unequal);
+            store.set_reach(WriteScope::Unequal);
             volume.roll_back(to, &record("before", 2)).await.unwrap();
             runtime.sleep(UNREADABLE_PAUSE * (MOST_UNREADABLE_ROUNDS - 1)).await;
             assert!(volume.rollback().unwrap().is_some(), "a disk may still come back");
             runtime.sleep(UNREADABLE_PAUSE * 2).await;
             assert!(volume.rollback().unwrap().is_some(), "an older release could not open the pool");
-            store.set_reach(Reach::Here);
+            store.set_reach(WriteScope::Here);
             runtime.sleep(UNREADABLE_PAUSE * 2).await;
             assert_eq!(volume.rollback(), Ok(None));
             for address in 0..8 {

@@ -9,7 +9,7 @@ use super::device::DeviceError;
 use super::range_lock::LockMode;
 use super::statistics::OperationKind;
 use gemel_base::units::BlockAddress;
-use gemel_store_api::{BlockStore, BlockWrite, MAX_SHARED_BLOCKS, Reach, StoreError};
+use gemel_store_api::{BlockStore, BlockWrite, MAX_SHARED_BLOCKS, StoreError, WriteScope};
 
 impl<S: BlockStore + 'static> Volume<S> {
     /// See [`super::device::BlockDevice::share`].
@@ -69,8 +69,8 @@ impl<S: BlockStore + 'static> Volume<S> {
     /// Whether the source is identical on every store that receives this volume's appends.
     fn may_share(&self, source: &Self) -> bool {
         match (self.shared.services.store.reach(), source.shared.services.store.reach()) {
-            (Reach::Here, _) | (Reach::Both, Reach::Both) => true,
-            (Reach::Both | Reach::Unequal, _) => false,
+            (WriteScope::Here, _) | (WriteScope::Both, WriteScope::Both) => true,
+            (WriteScope::Both | WriteScope::Unequal, _) => false,
         }
     }
 }

@@ -8,13 +8,14 @@
 //!   an earlier release took it).
 //! - Format 2, a rollback marker: format, epoch (u32) and sequence number (u64) of the target snapshot, then a record
 //!   of format 1. The store also reads this format ([`rollback_of`]).
-//! - Format 3, a recovery point: only timestamps ([`moment_of`]).
+//! - Format 3, a recovery point: only timestamps ([`recovery_point_of`]).
 
 use gemel_base::codec::{CutShort, Reader, Writer};
 use gemel_base::units::Version;
 use gemel_message::{Message, ToMessage, message};
 use gemel_store_api::{
-    MomentTimes, moment_of, moment_record, rollback_of, rollback_record, set_aside_of, set_aside_record,
+    RecoveryPointTimes, recovery_point_of, recovery_point_record, rollback_of, rollback_record, set_aside_of,
+    set_aside_record,
 };
 
 /// The metadata of a snapshot.
@@ -116,7 +117,10 @@ impl SnapshotRecord {
                 return rollback_record(to, &Self { kind: SnapshotKind::Manual, ..self.clone() }.encode());
             }
             SnapshotKind::Moment { kept_since_unix_ms } => {
-                return moment_record(MomentTimes { taken_unix_ms: self.taken_unix_ms, kept_since_unix_ms });
+                return recovery_point_record(RecoveryPointTimes {
+                    taken_unix_ms: self.taken_unix_ms,
+                    kept_since_unix_ms,
+                });
             }
         };
         let mut bytes = vec![FORMAT, kind, self.name.len() as u8];
@@ -140,7 +144,7 @@ impl SnapshotRecord {
             };
             return Ok(Self { kind: SnapshotKind::Rollback { to }, ..about });
         }
-        if let Some(MomentTimes { taken_unix_ms, kept_since_unix_ms }) = moment_of(bytes) {
+        if let Some(RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms }) = recovery_point_of(bytes) {
             return Ok(Self {
                 id: taken_unix_ms.max(1),
                 name: format!("moment-{taken_unix_ms}"),
@@ -200,7 +204,7 @@ impl SnapshotRecord {
     pub fn is_hidden(bytes: &[u8]) -> bool {
         let is_hidden =
             |record: Self| matches!(record.kind, SnapshotKind::BeforeResync | SnapshotKind::Rollback { .. });
-        moment_of(bytes).is_some()
+        recovery_point_of(bytes).is_some()
             || set_aside_of(bytes).is_some()
             || Self::decode(bytes).is_ok_and(is_hidden)
     }
@@ -298,9 +302,10 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_says_when_it_was_taken_and_nothing_else() {
-        let times = MomentTimes { taken_unix_ms: 1_795_000_000_123, kept_since_unix_ms: 1_794_000_000_000 };
-        let bytes = moment_record(times);
+    fn a_recovery_point_has_only_timestamps() {
+        let times =
+            RecoveryPointTimes { taken_unix_ms: 1_795_000_000_123, kept_since_unix_ms: 1_794_000_000_000 };
+        let bytes = recovery_point_record(times);
         let moment = SnapshotRecord::decode(&bytes).unwrap();
         let kind = SnapshotKind::Moment { kept_since_unix_ms: times.kept_since_unix_ms };
         assert_eq!((moment.kind, moment.taken_unix_ms), (kind, times.taken_unix_ms));

@@ -8,7 +8,7 @@ use gemel_base::units::Version;
 use gemel_pair::ServedStore;
 use gemel_store::Store;
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
-use gemel_volume::{Lead, Volume, in_step, lead_group, take_group_snapshot};
+use gemel_volume::{GroupCoordinator, Volume, coordinate_group, group_barrier, take_group_snapshot};
 
 /// A host writes to the two volumes alternately, each time after the previous write was acknowledged. Either one node
 /// serves both volumes, or each node serves one.
@@ -92,7 +92,7 @@ async fn take_apart(
     cluster: &Rc<Cluster>,
     members: &[(Volume<ServedStore<Store>>, SnapshotRecord); 2],
 ) -> Vec<Version> {
-    let ((here, near), (there, mut far)) = (in_step(), in_step());
+    let ((here, near), (there, mut far)) = (group_barrier(), group_barrier());
     let ((arrived, arrivals), (go_on, mut goings)) = (unbounded(), unbounded());
     // Longer than one write to each volume takes.
     let delay = || cluster.clock.sleep(micros(3000 + cluster.clock.random() % 3000));
@@ -109,8 +109,8 @@ async fn take_apart(
         }
     };
     let leading = async move {
-        let mut parts = [near, Lead { arrived: arrivals, go_on }];
-        lead_group(&mut parts).await.unwrap();
+        let mut parts = [near, GroupCoordinator { arrived: arrivals, go_on }];
+        coordinate_group(&mut parts).await.unwrap();
         parts.iter().for_each(|part| part.go_on.unbounded_send(()).unwrap());
     };
     let runtime = cluster.clock.clone() as _;

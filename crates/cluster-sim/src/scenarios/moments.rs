@@ -5,10 +5,10 @@
 use super::snapshots::{count, heals_with_snapshots};
 use super::*;
 use gemel_base::units::Version;
-use gemel_volume::{Moment, Surplus, moment_at};
+use gemel_volume::{PruneRule, RecoveryPoint, recovery_point_at};
 
 /// Writes a block and takes a recovery point, `moments` times.
-async fn keep(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u64) -> Vec<Moment> {
+async fn keep(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u64) -> Vec<RecoveryPoint> {
     let mut kept = Vec::new();
     for index in 0..moments {
         assert!(host.write(node, sectors(index % 12)).await);
@@ -18,14 +18,16 @@ async fn keep(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u64) -> 
 }
 
 /// For the time of each given recovery point, the point that the serving node resolves that time to.
-async fn told(cluster: &Rc<Cluster>, at: &[Moment]) -> Vec<Option<Version>> {
+async fn told(cluster: &Rc<Cluster>, at: &[RecoveryPoint]) -> Vec<Option<Version>> {
     until(cluster, "it is served", || cluster.served(VOLUME).is_some()).await;
     let window = cluster.served(VOLUME).unwrap().volume.window().unwrap();
-    let told = |moment: &Moment| moment_at(&window, moment.times.taken_unix_ms).map(|told| told.version);
+    let told = |moment: &RecoveryPoint| {
+        recovery_point_at(&window, moment.times.taken_unix_ms).map(|told| told.version)
+    };
     at.iter().map(told).collect()
 }
 
-fn versions(moments: &[Moment]) -> Vec<Option<Version>> {
+fn versions(moments: &[RecoveryPoint]) -> Vec<Option<Version>> {
     moments.iter().map(|moment| Some(moment.version)).collect()
 }
 
@@ -74,7 +76,7 @@ fn a_replica_that_was_away_for_long_gets_a_coarser_window() {
         cluster.start(S).unwrap();
         let common = || cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME)?.resync?.common);
         until(&cluster, "it is known what the replica lacks", || common().is_some()).await;
-        let lacked = Surplus::Lacked { common: common().unwrap(), most: 64 };
+        let lacked = PruneRule::Lacked { common: common().unwrap(), most: 64 };
         let left = kept.len() - cluster.drop_moments(VOLUME, lacked).await.unwrap();
         assert!((40 + 16..=40 + 33).contains(&left), "{left} are left");
         heals_with_snapshots(&cluster).await;
@@ -82,8 +84,9 @@ fn a_replica_that_was_away_for_long_gets_a_coarser_window() {
         cluster.crash(P);
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         let mut told = told(&cluster, &kept).await;
-        let is_not_younger =
-            |(told, moment): (&Option<Version>, &Moment)| told.is_some_and(|told| told <= moment.version);
+        let is_not_younger = |(told, moment): (&Option<Version>, &RecoveryPoint)| {
+            told.is_some_and(|told| told <= moment.version)
+        };
         assert!(told.iter().zip(&kept).all(is_not_younger), "the window reaches as far back");
         assert_eq!(told[..40], versions(&kept[..40]), "the common part is not thinned");
         told.dedup();
@@ -99,7 +102,7 @@ pub(in super::super) async fn a_crash_while_moments_are_dropped(cluster: Rc<Clus
     // More than a volume drops in one batch.
     let kept = keep(&cluster, &one, P, 600).await;
     let past = 588;
-    let surplus = Surplus::Before(kept[past].times.taken_unix_ms);
+    let surplus = PruneRule::Before(kept[past].times.taken_unix_ms);
     let keeper = cluster.clone();
     cluster.clock.spawn(Box::pin(async move {
         keeper.drop_moments(VOLUME, surplus).await;
@@ -136,7 +139,7 @@ fn a_window_that_is_switched_off_leaves_no_moment_on_either_node() {
             }
             kept.extend(keep(&cluster, &one, P, 6).await);
             assert!(cluster.take_snapshot(VOLUME).await.is_some());
-            assert_eq!(cluster.drop_moments(VOLUME, Surplus::All).await, Some(12));
+            assert_eq!(cluster.drop_moments(VOLUME, PruneRule::All).await, Some(12));
             assert_eq!(told(&cluster, &kept).await, [None; 12]);
             heals_with_snapshots(&cluster).await;
             assert_eq!((count(&cluster, P), count(&cluster, S)), (1, 1), "the snapshot stays");

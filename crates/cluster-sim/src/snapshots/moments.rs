@@ -8,13 +8,13 @@ use super::{Known, State, UnderWay};
 use crate::Cluster;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{Version, VolumeId};
-use gemel_store_api::{SnapshotStore, moment_record};
+use gemel_store_api::{SnapshotStore, recovery_point_record};
 use gemel_volume::snapshot::SnapshotRecord;
-use gemel_volume::{Moment, SnapshotError, Surplus, Volume};
+use gemel_volume::{PruneRule, RecoveryPoint, SnapshotError, Volume};
 
 impl Cluster {
     /// Takes a recovery point if the volume has changed. Returns the point if it was acknowledged.
-    pub(in super::super) async fn take_moment(&self, volume: VolumeId) -> Option<Moment> {
+    pub(in super::super) async fn take_moment(&self, volume: VolumeId) -> Option<RecoveryPoint> {
         let served = self.served(volume)?;
         let (asked, now_ms) = (self.oracle.tick(), self.clock.now().0 / 1000);
         let taking = self.with_served(&served, move |volume| async move {
@@ -43,7 +43,7 @@ impl Cluster {
     }
 
     /// Drops recovery points that no clone needs. Returns their number if the request was acknowledged.
-    pub(in super::super) async fn drop_moments(&self, volume: VolumeId, surplus: Surplus) -> Option<usize> {
+    pub(in super::super) async fn drop_moments(&self, volume: VolumeId, surplus: PruneRule) -> Option<usize> {
         let served = self.served(volume)?;
         let all = self.snapshots.known.borrow().clone();
         let own = || all.iter().filter(|known| known.volume == volume);
@@ -87,6 +87,6 @@ pub(super) async fn list<S: SnapshotStore + 'static>(
     Ok(all)
 }
 
-fn record(moment: Moment) -> SnapshotRecord {
-    SnapshotRecord::decode(&moment_record(moment.times)).expect("a valid recovery point record")
+fn record(moment: RecoveryPoint) -> SnapshotRecord {
+    SnapshotRecord::decode(&recovery_point_record(moment.times)).expect("a valid recovery point record")
 }

@@ -36,7 +36,7 @@ impl Control {
         }
         let is_taken = request.snapshot.is_empty() && request.at_ms.is_none();
         let snapshot = match request.snapshot.as_str() {
-            "" if let Some(at_ms) = request.at_ms => self.moment_at(id, &volume, at_ms).await?,
+            "" if let Some(at_ms) = request.at_ms => self.recovery_point_at(id, &volume, at_ms).await?,
             "" => {
                 let snapshot = format!("clone-{name}");
                 self.take(id, &volume, &snapshot, (SnapshotKind::Manual, None)).await?

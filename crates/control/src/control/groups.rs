@@ -1,5 +1,5 @@
 //! Group snapshots: snapshots of several volumes at the same point in time. If both nodes serve some of the volumes,
-//! one node leads, and each takes its own snapshots in lockstep with the other ([`gemel_volume::InStep`]).
+//! one node leads, and each takes its own snapshots in lockstep with the other ([`gemel_volume::GroupParticipant`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use gemel_rpc::management::{
     Snapshot,
 };
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
-use gemel_volume::{InStep, Lead, SnapshotError, in_step, lead_group};
+use gemel_volume::{GroupCoordinator, GroupParticipant, SnapshotError, coordinate_group, group_barrier};
 
 /// A volume of a group, with its primary and epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,7 +108,7 @@ impl Control {
         let (sender, receiver) = mpsc::channel(1);
         let control = self.clone();
         tokio::spawn(async move {
-            let (in_step, mut own) = in_step();
+            let (in_step, mut own) = group_barrier();
             let taking = control.take_part(&seats, &group, first.number, Some(in_step));
             let stepping = async {
                 while own.arrived.next().await.is_some() && control.has_stayed(&seats) {
@@ -150,7 +150,7 @@ impl Control {
         let joining = tokio::time::timeout(LONGEST_JOIN, client.join_snapshot_group(passed_on(done)));
         let joined = joining.await.map_err(|_| self.not_in_time(other))?;
         let mut answers = joined.map_err(|status| of_other(other, &status))?.into_inner();
-        let (in_step, own) = in_step();
+        let (in_step, own) = group_barrier();
         let ours = self.take_part(seats, &group, number, Some(in_step));
         let theirs = async move {
             loop {
@@ -167,8 +167,8 @@ impl Control {
             }
         };
         let leading = async move {
-            let mut parts = [own, Lead { arrived: arrivals, go_on }];
-            lead_group(&mut parts).await.ok().filter(|()| self.has_stayed(seats))?;
+            let mut parts = [own, GroupCoordinator { arrived: arrivals, go_on }];
+            coordinate_group(&mut parts).await.ok().filter(|()| self.has_stayed(seats))?;
             let [own, theirs] = parts;
             theirs.go_on.unbounded_send(()).ok()?;
             // Keep the request stream open until the other node's snapshots have arrived.
@@ -211,7 +211,7 @@ impl Control {
         seats: &[Seat],
         group: &CreateSnapshotGroupRequest,
         number: u64,
-        in_step: Option<InStep>,
+        in_step: Option<GroupParticipant>,
     ) -> Result<Vec<Snapshot>, EngineError> {
         let own: Vec<&Seat> = seats.iter().filter(|seat| seat.node == self.node).collect();
         let record = |seat: &&Seat| {

@@ -28,10 +28,11 @@ use gemel_node::engine::{EngineReport, Request, VolumeSnapshot};
 use gemel_peer::quorum::clock_ms;
 use gemel_rpc::management as messages;
 use gemel_rpc::time::{show as show_time, show_duration, show_seconds};
-use gemel_store_api::{MomentTimes, kept_since};
+use gemel_store_api::{RecoveryPointTimes, kept_since};
 use gemel_volume::snapshot::{SnapshotKind, SnapshotRecord};
 use gemel_volume::{
-    Moment, Surplus, moment_at, newer_half_since, seconds_between_moments, shown_before_clock_was_put_back,
+    PruneRule, RecoveryPoint, ambiguous_recovery_point, newer_half_since, recovery_point_at,
+    recovery_point_interval_seconds,
 };
 
 /// A volume that this node serves, and its window.
@@ -73,7 +74,7 @@ impl Control {
     }
 
     /// The recovery point for a given time, of a volume that this node serves.
-    pub(super) async fn moment_at(
+    pub(super) async fn recovery_point_at(
         &self,
         id: VolumeId,
         volume: &VolumeName,
@@ -92,8 +93,8 @@ impl Control {
             .machine
             .read(|state| state.volume(volume).is_some_and(|record| record.retention_seconds.is_some()));
         let moments = if has_window { moments } else { Vec::new() };
-        let Moment { version, times } = shown_at(volume, &moments, at_ms, now_ms)?;
-        let MomentTimes { taken_unix_ms, kept_since_unix_ms } = times;
+        let RecoveryPoint { version, times } = shown_at(volume, &moments, at_ms, now_ms)?;
+        let RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms } = times;
         let record = SnapshotRecord {
             id: taken_unix_ms.max(1),
             name: format!("moment-{}", show_seconds(taken_unix_ms)),
@@ -143,7 +144,7 @@ impl Control {
         if let Some(common) = resync.and_then(|resync| resync.common)
             && volume.moments > MOST_FOR_REPLICA as u64
         {
-            self.drop_moments(kept, Surplus::Lacked { common, most: MOST_FOR_REPLICA }).await;
+            self.drop_moments(kept, PruneRule::Lacked { common, most: MOST_FOR_REPLICA }).await;
         }
         let (is_short, used_bytes) = (self.is_short_of_space(kept, report), report.pool.used_bytes);
         let look = Look { window_ms: kept.window_ms, moments: volume.moments, is_short, used_bytes };
@@ -183,7 +184,7 @@ impl Control {
         match asked.map_err(|error| refusal(volume, "", error)) {
             Ok(true) => {
                 if progress.lacked_room(clocks) {
-                    self.drop_moments(kept, Surplus::All).await;
+                    self.drop_moments(kept, PruneRule::All).await;
                     self.events.log_warning(
                         "window-closed",
                         message!("retention-window-closed", volume),
@@ -215,12 +216,12 @@ impl Control {
     async fn shorten(&self, kept: &Kept) -> Option<u64> {
         let moments = self.engine.ask(|reply| Request::ListMoments(kept.id, reply)).await.ok()?;
         let since_ms = newer_half_since(&moments)?;
-        self.drop_moments(kept, Surplus::Before(since_ms)).await.filter(|dropped| *dropped > 0)?;
+        self.drop_moments(kept, PruneRule::Before(since_ms)).await.filter(|dropped| *dropped > 0)?;
         Some(since_ms)
     }
 
     /// Drops recovery points that no clone needs. Returns how many, or `None` on failure.
-    async fn drop_moments(&self, kept: &Kept, surplus: Surplus) -> Option<usize> {
+    async fn drop_moments(&self, kept: &Kept, surplus: PruneRule) -> Option<usize> {
         // The lock keeps them from being cloned meanwhile.
         let _turn = self.turn().await;
         let needed = self.cloned_snapshots(kept.id);
@@ -245,7 +246,7 @@ impl Control {
 impl Kept {
     fn new(record: &VolumeRecord) -> Self {
         let window_ms = record.retention_seconds.map_or(0, |seconds| u64::from(seconds.get()) * 1000);
-        let pace_ms = seconds_between_moments(window_ms / 1000) * 1000 - SLACK_MS;
+        let pace_ms = recovery_point_interval_seconds(window_ms / 1000) * 1000 - SLACK_MS;
         Self {
             id: record.id,
             name: record.name.clone(),
@@ -258,16 +259,21 @@ impl Kept {
 }
 
 /// Selects the recovery point that shows the volume as it was at `at_ms`.
-fn shown_at(volume: &VolumeName, moments: &[Moment], at_ms: u64, now_ms: u64) -> Result<Moment, Refusal> {
+fn shown_at(
+    volume: &VolumeName,
+    moments: &[RecoveryPoint],
+    at_ms: u64,
+    now_ms: u64,
+) -> Result<RecoveryPoint, Refusal> {
     let Some(since_ms) = kept_since(moments.iter().map(|moment| moment.times)) else {
         return Err(Refusal::NotFound(message!("retention-window-empty", volume).into()));
     };
-    let mut shown = moment_at(moments, at_ms).ok_or_else(|| {
+    let mut shown = recovery_point_at(moments, at_ms).ok_or_else(|| {
         Refusal::NotFound(
             message!("recovery-time-before-window", volume, since = show_seconds(since_ms)).into(),
         )
     })?;
-    if let Some(other) = shown_before_clock_was_put_back(moments, shown, at_ms, now_ms) {
+    if let Some(other) = ambiguous_recovery_point(moments, shown, at_ms, now_ms) {
         shown = named(moments, at_ms).ok_or_else(|| two_shown(volume, at_ms, other, shown))?;
     }
     if !shown.times.begins_gap() {
@@ -287,13 +293,13 @@ fn shown_at(volume: &VolumeName, moments: &[Moment], at_ms: u64, now_ms: u64) ->
 
 /// The one recovery point that was taken at exactly this millisecond. A whole second is treated as an approximate time,
 /// and matches none.
-fn named(moments: &[Moment], at_ms: u64) -> Option<Moment> {
+fn named(moments: &[RecoveryPoint], at_ms: u64) -> Option<RecoveryPoint> {
     let mut named =
         moments.iter().filter(|moment| moment.times.taken_unix_ms == at_ms && !at_ms.is_multiple_of(1000));
     named.next().filter(|_| named.next().is_none()).copied()
 }
 
-fn two_shown(volume: &VolumeName, at_ms: u64, first: Moment, second: Moment) -> Refusal {
+fn two_shown(volume: &VolumeName, at_ms: u64, first: RecoveryPoint, second: RecoveryPoint) -> Refusal {
     let (first, second) = (show_time(first.times.taken_unix_ms), show_time(second.times.taken_unix_ms));
     let time = show_seconds(at_ms);
     Refusal::Impossible(message!("recovery-time-ambiguous", volume, time, first, second).into())
@@ -315,14 +321,14 @@ mod tests {
 
     #[test]
     fn what_was_during_a_rollback_is_not_told() {
-        let moment = |sequence, taken_unix_ms, kept_since_unix_ms| Moment {
+        let moment = |sequence, taken_unix_ms, kept_since_unix_ms| RecoveryPoint {
             version: Version { epoch: 1, sequence },
-            times: MomentTimes { taken_unix_ms, kept_since_unix_ms },
+            times: RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms },
         };
         let volume = "v".parse().unwrap();
         let gap = moment(4, 30_000, u64::MAX);
         let moments = [moment(1, 10_000, 10_000), moment(2, 20_000, 10_000), gap, moment(5, 50_000, 10_000)];
-        let shown = |moments: &[Moment], at_ms| {
+        let shown = |moments: &[RecoveryPoint], at_ms| {
             shown_at(&volume, moments, at_ms, 60_000)
                 .map(|moment| moment.version.sequence)
                 .map_err(|why| why.to_string())
@@ -339,15 +345,15 @@ mod tests {
     #[test]
     fn a_time_that_the_clock_has_shown_twice_is_asked_for_again() {
         let dates = [10_001, 20_002, 30_003, 40_004, 15_005, 16_006, 50_007];
-        let moments: Vec<Moment> = (1..)
+        let moments: Vec<RecoveryPoint> = (1..)
             .zip(dates)
-            .map(|(sequence, taken_unix_ms)| Moment {
+            .map(|(sequence, taken_unix_ms)| RecoveryPoint {
                 version: Version { epoch: 1, sequence },
-                times: MomentTimes { taken_unix_ms, kept_since_unix_ms: 10_001 },
+                times: RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms: 10_001 },
             })
             .collect();
         let volume = "v".parse().unwrap();
-        let shown = |moments: &[Moment], at_ms, now_ms| {
+        let shown = |moments: &[RecoveryPoint], at_ms, now_ms| {
             shown_at(&volume, moments, at_ms, now_ms)
                 .map(|moment| moment.version.sequence)
                 .map_err(|why| why.to_string())

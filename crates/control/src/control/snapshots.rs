@@ -76,7 +76,7 @@ impl Control {
         let volume: VolumeName = request.volume.parse()?;
         let (id, _) = self.find(&volume)?;
         let wanted = match request.at_ms {
-            Some(at_ms) => self.moment_at(id, &volume, at_ms).await?,
+            Some(at_ms) => self.recovery_point_at(id, &volume, at_ms).await?,
             None => self.snapshot_named(id, &volume, &request.name).await?,
         };
         if sessions > 0 && !request.force {

@@ -21,7 +21,7 @@ use gemel_rpc::management as messages;
 use gemel_rpc::management::{Health, NodeState, PoolState, Severity, VolumeState, WitnessState};
 use gemel_rpc::text::encode;
 use gemel_rpc::time::show_duration;
-use gemel_store_api::space::Room;
+use gemel_store_api::space::Headroom;
 
 impl Control {
     /// The status page: overall health, active alerts, and the nodes, volumes and pool.
@@ -408,7 +408,7 @@ fn attention_to_full_pool(
     percent: u8,
 ) -> (Message, Message) {
     let free_bytes = pool.capacity_bytes.saturating_sub(pool.used_bytes);
-    if !(Room { capacity_bytes: pool.capacity_bytes, free_bytes }).is_nearly_full() {
+    if !(Headroom { capacity_bytes: pool.capacity_bytes, free_bytes }).is_nearly_full() {
         return (message!("status-pool-filling", node, percent), message!("action-free-space-soon"));
     }
     let message = match state.nodes().count() > 1 {

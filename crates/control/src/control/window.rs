@@ -5,8 +5,8 @@
 //! others: carrying out the decisions ([`super::retention`]).
 
 use gemel_base::clocks::{Clocks, ExpiryCutoff};
-use gemel_store_api::MAX_MOMENTS;
-use gemel_volume::Surplus;
+use gemel_store_api::MAX_RECOVERY_POINTS;
+use gemel_volume::PruneRule;
 
 /// The current state of a window and of the pool's space.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ pub(super) enum Due {
     Nothing,
     /// Drop the older half, because space is low.
     Shorten,
-    Drop(Surplus),
+    Drop(PruneRule),
 }
 
 /// The work done so far for a window. Times are on the [`Clocks::uptime_ms`] scale.
@@ -131,7 +131,7 @@ impl Progress {
         };
         if look.window_ms == 0 || self.is_closed {
             return match is_past(self.dropped_ms, BETWEEN_DROPS_OF_ALL_MS) {
-                true => Due::Drop(Surplus::All),
+                true => Due::Drop(PruneRule::All),
                 false => Due::Nothing,
             };
         }
@@ -143,10 +143,10 @@ impl Progress {
             return Due::Shorten;
         }
         if look.moments >= MOST_MOMENTS {
-            return Due::Drop(Surplus::EverySecond);
+            return Due::Drop(PruneRule::EverySecond);
         }
         match is_past(self.dropped_ms, (look.window_ms / DROPS_A_WINDOW).min(LONGEST_BETWEEN_DROPS_MS)) {
-            true => Due::Drop(Surplus::Before(oldest_ms)),
+            true => Due::Drop(PruneRule::Before(oldest_ms)),
             false => Due::Nothing,
         }
     }
@@ -154,7 +154,7 @@ impl Progress {
 
 /// The count at which recovery points are thinned out. It is more than a window normally holds, and leaves headroom for
 /// new ones during the thinning.
-const MOST_MOMENTS: u64 = MAX_MOMENTS as u64 * 15 / 16;
+const MOST_MOMENTS: u64 = MAX_RECOVERY_POINTS as u64 * 15 / 16;
 /// Maximum recovery points that a resync copies: redundancy matters more than a fine-grained window.
 pub(super) const MOST_FOR_REPLICA: usize = 1024;
 /// How long the other node may be down before recovery points are taken less often. Enough for a server to reboot.
@@ -207,7 +207,7 @@ mod tests {
         assert!(!progress.lacked_room(clocks(5000, 0)), "the window is already closed");
         assert!(!progress.is_moment_due(clocks(4000 + PAUSE_MS, 0), 900));
         // Recovery points that could not be dropped at once are dropped later.
-        assert_eq!(progress.due(clocks(6000, 0), look()), Due::Drop(Surplus::All));
+        assert_eq!(progress.due(clocks(6000, 0), look()), Due::Drop(PruneRule::All));
         assert!(progress.is_moment_due(clocks(5000 + PAUSE_MS, 0), 900));
         assert!(progress.taken(clocks(5000 + PAUSE_MS, 0)), "a new window");
         // If space runs out again soon, the pause is longer.
@@ -243,11 +243,11 @@ mod tests {
     fn there_is_always_room_for_a_moment() {
         let mut progress = Progress::default();
         let look = Look { window_ms: 720 * HOUR, moments: MOST_MOMENTS, ..look() };
-        assert_eq!(progress.due(clocks(0, 0), look), Due::Drop(Surplus::EverySecond));
-        assert!(MOST_MOMENTS < MAX_MOMENTS as u64 - 1000);
+        assert_eq!(progress.due(clocks(0, 0), look), Due::Drop(PruneRule::EverySecond));
+        assert!(MOST_MOMENTS < MAX_RECOVERY_POINTS as u64 - 1000);
         for (hours, step) in [(1, 1), (8, 1), (9, 2), (24, 3), (168, 21), (720, 90)] {
             let seconds = hours * 3600;
-            assert_eq!(gemel_volume::seconds_between_moments(seconds), step);
+            assert_eq!(gemel_volume::recovery_point_interval_seconds(seconds), step);
             assert!(
                 (seconds + seconds / DROPS_A_WINDOW) / step < MOST_MOMENTS,
                 "a normal window is not thinned"

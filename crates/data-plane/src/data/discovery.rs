@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::disk_book::{DiskBook, Pages};
+use super::disk_registry::{DiskRegistry, RegistryContents};
 use super::driver::{DrivenDisk, Kick};
 use super::encryption::{Encryption, Refusal};
 use gemel_array::superblock::Cause;
@@ -37,7 +37,7 @@ pub(super) struct Found {
 impl Discovery {
     /// Opens the disks in the configuration and in the disk registry. While the pool is incomplete and a path does not
     /// exist, waits for up to `pool.wait_for_disks_s`.
-    pub(super) async fn find(&self, config: &PoolConfig, known: &Pages) -> Result<Found, Message> {
+    pub(super) async fn find(&self, config: &PoolConfig, known: &RegistryContents) -> Result<Found, Message> {
         let added = known.disks.iter().filter(|path| !config.disks.contains(path));
         // A former member may have become a spare.
         let others = config.disks.iter().chain(added).filter(|path| !known.spares.contains(path));
@@ -115,7 +115,12 @@ impl Discovery {
     }
 
     /// Readmits a missing disk as soon as it reappears at a known path. Runs while the pool is online.
-    pub(super) async fn await_returns(self, store: Store, book: Rc<DiskBook>, configured: Vec<PathBuf>) {
+    pub(super) async fn await_returns(
+        self,
+        store: Store,
+        registry: Rc<DiskRegistry>,
+        configured: Vec<PathBuf>,
+    ) {
         // Each device is opened once for each time that it appears: opening it makes udev probe it.
         let mut tried: BTreeMap<PathBuf, (u64, u64)> = BTreeMap::new();
         while !store.is_offline() {
@@ -128,7 +133,8 @@ impl Discovery {
             let live = store.array().live();
             let members = store.array().status().into_iter().filter(|disk| live.contains(disk.slot));
             let in_use: Vec<PathBuf> = members.filter_map(|disk| disk.path).map(PathBuf::from).collect();
-            for path in configured.iter().chain(&book.pages().disks).filter(|path| !in_use.contains(path)) {
+            for path in configured.iter().chain(&registry.pages().disks).filter(|path| !in_use.contains(path))
+            {
                 let at = path.clone();
                 let found =
                     tokio::task::spawn_blocking(move || std::fs::metadata(at).ok()).await.ok().flatten();

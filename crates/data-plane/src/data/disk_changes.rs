@@ -29,7 +29,10 @@ impl DiskPool {
             DiskChange::RemoveSpare(path) => self.remove_spare(&path).await,
             DiskChange::SetPriority(priority) => {
                 self.store.set_rebuild_priority(priority.into());
-                self.book.change(|pages| pages.rebuild_priority = priority).await.map_err(PoolError::Failed)
+                self.registry
+                    .change(|pages| pages.rebuild_priority = priority)
+                    .await
+                    .map_err(PoolError::Failed)
             }
             DiskChange::StartScrub => self.scrubber.start().await.map_err(PoolError::Failed),
             DiskChange::StopScrub => self.scrubber.stop().await.map_err(PoolError::Failed),
@@ -76,22 +79,22 @@ impl DiskPool {
         let array = self.store.array();
         let slot = match disk {
             Some(disk) => self.find(disk)?.slot,
-            None => self.empty_place()?,
+            None => self.empty_slot()?,
         };
         let before = array.status()[slot.index()].path.clone().map(PathBuf::from);
         if array.live().contains(slot) {
-            self.change_over(slot, &path, force).await?;
+            self.replace_online(slot, &path, force).await?;
         } else {
             // The path may hold the original disk again, or a different one.
             array.let_go(slot);
-            let is_known = self.configured.contains(&path) || self.book.pages().disks.contains(&path);
+            let is_known = self.configured.contains(&path) || self.registry.pages().disks.contains(&path);
             if !(is_known && self.discovery.readmit(&self.store, &path).await) {
                 self.join(slot, &path, force).await?;
             }
         }
         // Forget the old path: it may be used for something else by the next start.
         if let Some(before) = before.filter(|before| *before != path) {
-            let forgotten = self.book.change(|pages| pages.disks.retain(|known| *known != before)).await;
+            let forgotten = self.registry.change(|pages| pages.disks.retain(|known| *known != before)).await;
             forgotten.map_err(PoolError::Failed)?;
             if self.configured.contains(&before) {
                 let message =
@@ -103,7 +106,7 @@ impl DiskPool {
     }
 
     /// Replaces a working disk with the one at `path`. The old disk is still read until the rebuild is complete.
-    async fn change_over(&self, slot: Slot, path: &Path, force: bool) -> Result<(), PoolError> {
+    async fn replace_online(&self, slot: Slot, path: &Path, force: bool) -> Result<(), PoolError> {
         let array = self.store.array();
         if !array.is_whole() {
             return Err(message!("disk-replace-while-degraded").into());
@@ -122,11 +125,11 @@ impl DiskPool {
             self.remove_spare(path).await?;
             return Err(refused.into());
         }
-        for _ in 0..JOINING.as_millis() / BETWEEN_LOOKS.as_millis() {
+        for _ in 0..JOIN_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
             if array.status()[slot.index()].path.as_ref() == Some(&new) {
                 return Ok(());
             }
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(message!("disk-replacement-did-not-join", new).into())
     }
@@ -137,9 +140,9 @@ impl DiskPool {
         let (disk, uuid) = (self.open_disk(path, force).await?, new_uuid()?);
         let is_encrypted = disk.properties().is_encrypted;
         let is_in = |paths: &[PathBuf]| paths.iter().any(|known| known == path);
-        let known = self.book.pages();
+        let known = self.registry.pages();
         let (is_known, was_spare) = (is_in(&self.configured) || is_in(&known.disks), is_in(&known.spares));
-        let written = self.book.change(|pages| {
+        let written = self.registry.change(|pages| {
             pages.spares.retain(|spare| spare != path);
             pages.disks.extend((!is_known).then(|| path.to_owned()));
         });
@@ -147,7 +150,7 @@ impl DiskPool {
         let Err(error) = self.store.array().replace(slot, disk, uuid, force).await else { return Ok(()) };
         // A disk that failed while joining has this pool's superblock, and the other disks may list it as a member.
         if !matches!(error, ReplaceError::Array) {
-            let forgotten = self.book.change(|pages| {
+            let forgotten = self.registry.change(|pages| {
                 pages.disks.retain(|disk| is_known || disk != path);
                 pages.spares.extend(was_spare.then(|| path.to_owned()));
             });
@@ -156,7 +159,7 @@ impl DiskPool {
         Err(with_hint(&error, is_encrypted))
     }
 
-    fn empty_place(&self) -> Result<Slot, PoolError> {
+    fn empty_slot(&self) -> Result<Slot, PoolError> {
         let status = self.store.array().status();
         let is_empty = |status: &&DiskStatus| matches!(status.state, DiskState::Failed | DiskState::Missing);
         let slot = status.iter().find(is_empty).map(|status| status.slot);
@@ -167,14 +170,14 @@ impl DiskPool {
         let disk = self.open_disk(&path, force).await?;
         let is_encrypted = disk.properties().is_encrypted;
         // Record it first: a spare can join the pool at any time.
-        let written = self.book.change(|pages| {
+        let written = self.registry.change(|pages| {
             pages.spares.retain(|spare| *spare != path);
             pages.spares.push(path.clone());
         });
         written.await.map_err(PoolError::Failed)?;
         let added = self.store.array().add_spare(disk, new_uuid()?, force).await;
         if added.is_err() {
-            let forgotten = self.book.change(|pages| pages.spares.retain(|spare| *spare != path)).await;
+            let forgotten = self.registry.change(|pages| pages.spares.retain(|spare| *spare != path)).await;
             forgotten.map_err(PoolError::Failed)?;
         }
         added.map_err(|error| with_hint(&error, is_encrypted))
@@ -186,11 +189,14 @@ impl DiskPool {
         if !was_kept && members.map(PathBuf::from).any(|member| member == path) {
             return Err(message!("disk-is-not-a-spare", path = path.display()).into());
         }
-        let was_known = self.book.pages().spares.iter().any(|spare| spare == path);
+        let was_known = self.registry.pages().spares.iter().any(|spare| spare == path);
         if !was_kept && !was_known {
             return Err(PoolError::NoSuchDisk(path.display().to_string()));
         }
-        self.book.change(|pages| pages.spares.retain(|spare| spare != path)).await.map_err(PoolError::Failed)
+        self.registry
+            .change(|pages| pages.spares.retain(|spare| spare != path))
+            .await
+            .map_err(PoolError::Failed)
     }
 
     async fn open_disk(&self, path: &Path, force: bool) -> Result<Rc<dyn Disk>, PoolError> {
@@ -226,8 +232,8 @@ impl DiskPool {
 }
 
 /// Maximum time for a disk to join the pool.
-const JOINING: Duration = Duration::from_secs(10);
-const BETWEEN_LOOKS: Duration = Duration::from_millis(20);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Explains why a disk was rejected. In a pool that was created unencrypted, a disk of equal size may be too small once
 /// it is encrypted.

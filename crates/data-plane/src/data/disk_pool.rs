@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 use super::discovery::{Discovery, Found};
-use super::disk_book::{DiskBook, Pages};
 use super::disk_changes::new_uuid;
+use super::disk_registry::{DiskRegistry, RegistryContents};
 use super::driver::Kick;
 use super::encryption::Encryption;
 pub use super::new_pool::format;
@@ -38,10 +38,10 @@ use gemel_node::disks::DiskChange;
 use gemel_node::engine::{DiskReport, DiskState as ReportedState, PoolReport, RebuildReport};
 use gemel_node::event_log::EventReporter;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
-use gemel_store_api::space::{Room, Rooms, SpaceRule};
+use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, Reach, SharedBlocks,
-    SnapshotEntry, SnapshotStore, SnapshotSummary, StoreError,
+    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, SharedBlocks, SnapshotEntry,
+    SnapshotStore, SnapshotSummary, StoreError, WriteScope,
 };
 
 /// A store on disks.
@@ -51,7 +51,7 @@ pub struct DiskPool {
     pub(super) events: EventReporter,
     /// The disks in the configuration. Others are in the disk registry.
     pub(super) configured: Vec<PathBuf>,
-    pub(super) book: Rc<DiskBook>,
+    pub(super) registry: Rc<DiskRegistry>,
     pub(super) scrubber: Rc<Scrubber>,
     pub(super) encryption: Rc<Encryption>,
     /// Whether blocks may be shared or marked unreadable. Older releases cannot open a pool that has such blocks.
@@ -64,7 +64,7 @@ pub struct DiskPool {
 
 /// Why a pool cannot be opened. The message says what to do.
 #[derive(Debug, thiserror::Error)]
-pub enum Unopened {
+pub enum PoolOpenError {
     /// More disks are missing than parity covers, and the node is part of a pair.
     #[error("{0}")]
     TooFew(String),
@@ -73,13 +73,13 @@ pub enum Unopened {
     Other(String),
 }
 
-impl From<String> for Unopened {
+impl From<String> for PoolOpenError {
     fn from(reason: String) -> Self {
         Self::Other(reason)
     }
 }
 
-impl From<Message> for Unopened {
+impl From<Message> for PoolOpenError {
     fn from(reason: Message) -> Self {
         Self::Other(reason.into())
     }
@@ -94,7 +94,7 @@ impl DiskPool {
         runtime: RuntimeHandle,
         buffers: BufferPool,
         events: &EventReporter,
-    ) -> Result<Self, Unopened> {
+    ) -> Result<Self, PoolOpenError> {
         Self::open_for(&ControlState::new(), (engine, kick), config, runtime, buffers, events).await
     }
 
@@ -107,10 +107,10 @@ impl DiskPool {
         runtime: RuntimeHandle,
         buffers: BufferPool,
         events: &EventReporter,
-    ) -> Result<Self, Unopened> {
+    ) -> Result<Self, PoolOpenError> {
         let (has_peer, config) = (node.pair.is_some(), &node.pool);
-        let book = DiskBook::open(&node.state_dir)?;
-        let known = book.pages();
+        let registry = DiskRegistry::open(&node.state_dir)?;
+        let known = registry.pages();
         let encryption = Encryption::load(config.key_file.as_deref(), buffers.clone());
         let encryption = Rc::new(encryption.map_err(|error| error.to_message())?);
         let (engine, kick) = (engine.clone(), kick.clone());
@@ -123,7 +123,7 @@ impl DiskPool {
         let (array, found) = Array::open(disks, runtime.clone(), buffers, sink.clone())
             .await
             .map_err(|error| with_hint(&error, has_peer))?;
-        let verified = ownership::verify(&array, &book, node, state).await?;
+        let verified = ownership::verify(&array, &registry, node, state).await?;
         array.set_stall_limit(Duration::from_secs(config.disk_timeout_s.get()));
         for (path, reason) in found.unused {
             match returned.iter().find(|disk| disk.properties().path == path) {
@@ -168,7 +168,7 @@ impl DiskPool {
                 events.log_warning("spare-unusable", message!("pool-spare-unusable", path, error), &[]);
             }
         }
-        let book = Rc::new(book);
+        let registry = Rc::new(registry);
         let interval = (config.scrub_interval_days.get() > 0)
             .then(|| Duration::from_secs(config.scrub_interval_days.get() * 24 * 3600));
         let mut paths = store.array().status().into_iter().filter_map(|disk| disk.path);
@@ -176,8 +176,8 @@ impl DiskPool {
             discovery,
             events: events.clone(),
             configured: config.disks.clone(),
-            scrubber: Scrubber::new(store.clone(), book.clone(), events.clone(), interval),
-            book,
+            scrubber: Scrubber::new(store.clone(), registry.clone(), events.clone(), interval),
+            registry,
             encryption,
             // In a pair, the cluster's format decides.
             may_share: Cell::new(!has_peer),
@@ -217,16 +217,16 @@ impl DiskPool {
     }
 
     fn start_tasks(&self) {
-        let Self { store, book, configured, events, .. } = self;
+        let Self { store, registry, configured, events, .. } = self;
         tokio::task::spawn_local(follow_members(
             store.array().clone(),
-            book.clone(),
+            registry.clone(),
             configured.clone(),
             events.clone(),
         ));
         tokio::task::spawn_local(self.discovery.clone().await_returns(
             store.clone(),
-            book.clone(),
+            registry.clone(),
             configured.clone(),
         ));
         tokio::task::spawn_local(self.scrubber.clone().run());
@@ -254,11 +254,16 @@ async fn split_by_pool(
 }
 
 /// Keeps the registry's list of members current while the pool is online, because spares join automatically.
-async fn follow_members(array: Array, book: Rc<DiskBook>, configured: Vec<PathBuf>, events: EventReporter) {
+async fn follow_members(
+    array: Array,
+    registry: Rc<DiskRegistry>,
+    configured: Vec<PathBuf>,
+    events: EventReporter,
+) {
     let mut has_failed = false;
     while !array.is_offline() {
         let changed = array.changed().wait();
-        let change = |pages: &mut Pages| {
+        let change = |pages: &mut RegistryContents| {
             let disks = array.status().into_iter();
             let disks: Vec<_> =
                 disks.map(|disk| (disk.uuid.to_string(), disk.path.map(PathBuf::from))).collect();
@@ -266,7 +271,7 @@ async fn follow_members(array: Array, book: Rc<DiskBook>, configured: Vec<PathBu
             pages.note_paths(disks);
             ownership::note_generation(&array, pages);
         };
-        let noted = book.change(change).await;
+        let noted = registry.change(change).await;
         if let (Err(error), false) = (&noted, has_failed) {
             events.log_warning("disk-book", message!("disk-registry-members-not-saved", error), &[]);
         }
@@ -275,10 +280,10 @@ async fn follow_members(array: Array, book: Rc<DiskBook>, configured: Vec<PathBu
     }
 }
 
-fn with_hint(error: &gemel_array::OpenError, has_peer: bool) -> Unopened {
+fn with_hint(error: &gemel_array::OpenError, has_peer: bool) -> PoolOpenError {
     match error {
         gemel_array::OpenError::TooFew { .. } if has_peer => {
-            Unopened::TooFew(message!("pool-too-few-disks-in-pair", error).into())
+            PoolOpenError::TooFew(message!("pool-too-few-disks-in-pair", error).into())
         }
         gemel_array::OpenError::NoPool(_) => message!("pool-needs-format", error).into(),
         _ => error.to_message().into(),
@@ -317,8 +322,8 @@ impl BlockStore for DiskPool {
         if self.may_share.get() { self.store.share(source, from, count).await } else { Ok(None) }
     }
 
-    fn reach(&self) -> Reach {
-        if self.may_share.get() { Reach::Here } else { Reach::Unequal }
+    fn reach(&self) -> WriteScope {
+        if self.may_share.get() { WriteScope::Here } else { WriteScope::Unequal }
     }
 
     async fn read(
@@ -460,7 +465,7 @@ impl Pool for DiskPool {
         let (usage, statistics) = (self.store.usage(), self.store.statistics());
         let array = self.store.array();
         let disk_count = array.geometry().disk_count;
-        let pages = self.book.pages();
+        let pages = self.registry.pages();
         PoolReport {
             id: array.pool().to_string(),
             offline: self.store.is_offline(),
@@ -482,7 +487,7 @@ impl Pool for DiskPool {
     fn health(&self) -> StoreHealth {
         if self.store.is_offline() {
             StoreHealth::Gone
-        } else if self.store.array().stalled_for() >= LONGEST_SILENCE {
+        } else if self.store.array().stalled_for() >= STALL_TIMEOUT {
             StoreHealth::Stuck
         } else {
             StoreHealth::Well
@@ -583,15 +588,15 @@ impl Pool for DiskPool {
         self.store.set_on_both(volume, is_on_both);
     }
 
-    fn room(&self) -> Option<Room> {
+    fn room(&self) -> Option<Headroom> {
         self.store.room()
     }
 
-    fn set_peer_room(&self, room: Option<Room>) {
+    fn set_peer_room(&self, room: Option<Headroom>) {
         self.store.set_peer_room(room);
     }
 
-    fn rooms(&self, volume: VolumeId) -> Rooms {
+    fn rooms(&self, volume: VolumeId) -> SpaceLimits {
         self.store.rooms(volume)
     }
 
@@ -610,13 +615,13 @@ impl Pool for DiskPool {
     }
 
     fn awaited(&self) -> BTreeSet<(VolumeId, BlockAddress)> {
-        let awaited = self.book.pages().awaited.into_iter();
+        let awaited = self.registry.pages().awaited.into_iter();
         awaited.map(|(volume, address)| (VolumeId(volume), BlockAddress(address))).collect()
     }
 
     async fn note_awaited(&self, blocks: &BTreeSet<(VolumeId, BlockAddress)>) -> Result<(), String> {
         let blocks = blocks.iter().map(|(volume, address)| (volume.0, address.0)).collect();
-        self.book.change(|pages| pages.awaited = blocks).await
+        self.registry.change(|pages| pages.awaited = blocks).await
     }
 
     async fn change_disks(&self, change: DiskChange) -> Result<(), PoolError> {
@@ -626,7 +631,7 @@ impl Pool for DiskPool {
     async fn close(&self) -> Result<(), PoolError> {
         self.store.close().await;
         // A failure here loses no data. A very recent copy of the pool would just not be detected as stale.
-        let _ = self.book.change(|pages| ownership::note_generation(self.store.array(), pages)).await;
+        let _ = self.registry.change(|pages| ownership::note_generation(self.store.array(), pages)).await;
         Ok(())
     }
 }
@@ -662,7 +667,7 @@ impl DiskPool {
         let mut disks: Vec<DiskReport> =
             members.iter().map(|status| self.disk(status)).chain(spares).collect();
         for missing in (0..disks.len()).filter(|disk| disks[*disk].path.is_empty()).collect::<Vec<_>>() {
-            let last = self.book.pages().last_paths.remove(&disks[missing].id);
+            let last = self.registry.pages().last_paths.remove(&disks[missing].id);
             let last = last.map_or_else(String::new, |path| path.display().to_string());
             // If another disk has that path now, the path refers to that disk.
             if disks.iter().all(|disk| disk.path != last) {
@@ -704,4 +709,4 @@ impl DiskPool {
 }
 
 /// How long a disk may stall before the other node may take over. Only a node with a working store renews its lease.
-const LONGEST_SILENCE: Duration = Duration::from_secs(1);
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -34,11 +34,11 @@ pub struct Encryption {
     keys: RefCell<Option<PoolKeys>>,
     buffers: BufferPool,
     /// The open encrypted disks, for key rotation.
-    disks: RefCell<Vec<Known>>,
+    disks: RefCell<Vec<OpenDisk>>,
 }
 
 /// An open encrypted disk. The reference is weak, so its user decides when it is closed.
-struct Known {
+struct OpenDisk {
     disk: Weak<EncryptedDisk>,
     /// The key with which rewrapping its header failed. It is not retried, because such a disk must be replaced.
     given_up: Option<KeyName>,
@@ -189,8 +189,8 @@ impl Encryption {
                 events.log_warning("pool-key-trouble", message!("key-file-unusable", problem), &[]);
             }
             trouble = problem;
-            self.rewrap(&events, LONGEST_REWRAP).await;
-            tokio::time::sleep(LOOK_EVERY).await;
+            self.rewrap(&events, REWRAP_TIMEOUT).await;
+            tokio::time::sleep(KEY_POLL_INTERVAL).await;
         }
     }
 
@@ -211,7 +211,7 @@ impl Encryption {
         let mut left = Vec::new();
         for (disk, result) in disks.iter().zip(results) {
             let Err(error) = result else { continue };
-            self.give_up(disk, name);
+            self.mark_rewrap_failed(disk, name);
             left.push(message!("key-rewrap-disk-error", path = disk.properties().path, error));
         }
         if !left.is_empty() {
@@ -230,7 +230,7 @@ impl Encryption {
         tried.filter_map(|known| known.disk.upgrade()).filter(|disk| !disk.is_under(key)).collect()
     }
 
-    fn give_up(&self, disk: &Rc<EncryptedDisk>, key: KeyName) {
+    fn mark_rewrap_failed(&self, disk: &Rc<EncryptedDisk>, key: KeyName) {
         let disk = Rc::downgrade(disk);
         for known in self.disks.borrow_mut().iter_mut().filter(|known| known.disk.ptr_eq(&disk)) {
             known.given_up = Some(key);
@@ -246,7 +246,7 @@ impl Encryption {
         let disk = Rc::new(disk);
         let mut disks = self.disks.borrow_mut();
         disks.retain(|known| known.disk.strong_count() > 0);
-        disks.push(Known { disk: Rc::downgrade(&disk), given_up: None });
+        disks.push(OpenDisk { disk: Rc::downgrade(&disk), given_up: None });
         disk
     }
 
@@ -268,11 +268,11 @@ async fn looks_blank(disk: &Rc<dyn Disk>) -> bool {
     }
     let blocks = disk.properties().size_bytes / BLOCK_SIZE as u64;
     let look = async |place: u64| {
-        let offset = blocks * place / PLACES * BLOCK_SIZE as u64;
+        let offset = blocks * place / SAMPLED_BLOCKS * BLOCK_SIZE as u64;
         let block = disk.read(offset, AlignedBuf::zeroed(BLOCK_SIZE)).await;
         block.is_ok_and(|block| block.iter().all(|byte| *byte == 0))
     };
-    join_all((0..PLACES).map(look)).await.into_iter().all(|is_blank| is_blank)
+    join_all((0..SAMPLED_BLOCKS).map(look)).await.into_iter().all(|is_blank| is_blank)
 }
 
 /// Destroys the encryption headers of disks. Does nothing if any disk is in use. Returns the number of destroyed keys,
@@ -323,13 +323,13 @@ fn nonce() -> Result<[u8; 12], Refusal> {
 }
 
 /// How often the key file is checked.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const KEY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long to wait for a disk to write its header. The write continues after the timeout.
-const LONGEST_REWRAP: Duration = Duration::from_secs(30);
+const REWRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The number of blocks sampled to decide whether a disk was used.
-const PLACES: u64 = 128;
+const SAMPLED_BLOCKS: u64 = 128;
 
 #[cfg(test)]
 mod tests;

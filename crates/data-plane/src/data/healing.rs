@@ -48,15 +48,15 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
             }
             (noted, is_told) = (Some(Instant::now()), written.is_err());
         }
-        for _ in 0..TURN {
+        for _ in 0..BATCH_BLOCKS {
             let Some((volume, address)) = damaged.pop_first() else { break };
-            if !mirrored.node().heal(volume, address).await && left.len() < MOST_LEFT {
+            if !mirrored.node().heal(volume, address).await && left.len() < MAX_PENDING {
                 left.insert((volume, address));
             }
         }
         if !damaged.is_empty() {
             // Host I/O has priority.
-            tokio::time::sleep(BETWEEN_TURNS).await;
+            tokio::time::sleep(BATCH_PAUSE).await;
             continue;
         }
         tokio::time::sleep(PERIOD).await;
@@ -65,13 +65,13 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
             // The counters restart with each new mirror.
             let before = known.get(volume).copied().unwrap_or_default();
             let before = if before.0 <= *came && before.1 <= *went { before } else { (0, 0) };
-            tell(&events, *volume, came - before.0, went - before.1);
+            report_repairs(&events, *volume, came - before.0, went - before.1);
         }
         known = healed;
     }
 }
 
-fn tell(events: &EventReporter, volume: VolumeId, came: u64, went: u64) {
+fn report_repairs(events: &EventReporter, volume: VolumeId, came: u64, went: u64) {
     if came > 0 {
         let message = message!("blocks-repaired-from-peer", count = came, volume = volume.0);
         events.log_warning("block-from-peer", message, &[]);
@@ -90,7 +90,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 const SHORTEST_PAUSE: Duration = Duration::from_secs(60);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 /// Maximum number of blocks to retry: as many as the store reports.
-const MOST_LEFT: usize = 1 << 16;
+const MAX_PENDING: usize = 1 << 16;
 /// Blocks repaired between pauses.
-const TURN: u32 = 64;
-const BETWEEN_TURNS: Duration = Duration::from_millis(20);
+const BATCH_BLOCKS: u32 = 64;
+const BATCH_PAUSE: Duration = Duration::from_millis(20);

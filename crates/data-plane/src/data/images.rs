@@ -12,7 +12,7 @@ use gemel_volume::device::BlockDevice;
 
 impl<P: Pool> DataThread<P> {
     /// Runs of blocks in a view of a volume.
-    pub(super) async fn look_at_ranges(&self, wanted: RangesWanted) -> Result<RangesFound, EngineError> {
+    pub(super) async fn list_ranges(&self, wanted: RangesWanted) -> Result<RangesFound, EngineError> {
         let volume = self.device(wanted.volume)?;
         Ok(volume.ranges(wanted.at, wanted.since, wanted.blocks).await?)
     }

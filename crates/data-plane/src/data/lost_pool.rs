@@ -10,7 +10,7 @@
 //!   late decisions.
 //!
 //! The disk registry records that a recreation has begun. If a power failure or a disk failure interrupts it, the next
-//! start finishes it ([`PoolMaker::finish`]).
+//! start finishes it ([`PoolRecreator::finish`]).
 //!
 //! `mirrored` ensures that a node with a new pool serves nothing until it is resynced, as after `gemeld format`.
 //! `pool_renewal` decides when a damaged pool is recreated.
@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 
 use super::discovery::open_failed;
-use super::disk_book::{DiskBook, Pages};
 use super::disk_changes::new_uuid;
+use super::disk_registry::{DiskRegistry, RegistryContents};
 use super::driver::{DrivenDisk, Kick};
 use super::encryption::Encryption;
 use super::mirrored::PairSetup;
@@ -46,18 +46,18 @@ use gemel_peer::tls::Keys;
 use gemel_rpc::management::{Status, VolumeState};
 
 /// Recreates this node's pool.
-pub(super) struct PoolMaker<'a> {
+pub(super) struct PoolRecreator<'a> {
     engine: &'a Engine,
     kick: &'a Kick,
     config: &'a Config,
     pair: &'a PairSetup,
     events: &'a EventReporter,
     encryption: Encryption,
-    book: DiskBook,
+    registry: DiskRegistry,
 }
 
 /// The pool that is being replaced.
-struct Former {
+struct OldPool {
     /// The pools that the disks may hold parts of.
     pools: Vec<String>,
     /// Why it is being replaced: a variant of the message `pool-recreation-started`.
@@ -65,15 +65,15 @@ struct Former {
     /// The disks of the new pool. They stay open, and thus locked, until it exists.
     disks: Vec<Rc<dyn Disk>>,
     /// The registry contents for the new pool.
-    pages: Pages,
+    pages: RegistryContents,
     /// The check that the other node must pass.
-    check_other: CheckOther,
+    check_other: PeerCheck,
 }
 
 /// Checks the other node's status. An error says why this node's data is still needed.
-type CheckOther = fn(&NodeName, &Status) -> Result<(), String>;
+type PeerCheck = fn(&NodeName, &Status) -> Result<(), String>;
 
-impl<'a> PoolMaker<'a> {
+impl<'a> PoolRecreator<'a> {
     /// Prepares to recreate the pool on the disks in the configuration and the disk registry.
     ///
     /// # Errors
@@ -86,8 +86,8 @@ impl<'a> PoolMaker<'a> {
     ) -> Result<Self, Message> {
         let encryption = Encryption::load(config.pool.key_file.as_deref(), BufferPool::new(0));
         let encryption = encryption.map_err(|error| error.to_message())?;
-        let book = DiskBook::open(&config.state_dir)?;
-        Ok(Self { engine, kick, config, pair, events, encryption, book })
+        let registry = DiskRegistry::open(&config.state_dir)?;
+        Ok(Self { engine, kick, config, pair, events, encryption, registry })
     }
 
     /// Recreates a pool that cannot be opened because too many disks are missing.
@@ -95,7 +95,7 @@ impl<'a> PoolMaker<'a> {
     /// # Errors
     /// The reason why nothing was changed.
     pub async fn replace(&self) -> Result<(), Message> {
-        let known = self.book.pages();
+        let known = self.registry.pages();
         // A disk that was removed from the configuration may still be at its last path.
         let last = known.last_paths.values().filter(|path| path.exists());
         // A disk may have several paths, but can be opened only once.
@@ -113,11 +113,11 @@ impl<'a> PoolMaker<'a> {
         if !its_disks.iter().any(|disk| known.last_paths.contains_key(&disk.to_string())) {
             return Err(message!("pool-recreation-foreign-pool", pool = lost));
         }
-        self.make(Former {
+        self.make(OldPool {
             pools: vec![lost.to_string()],
             trouble: "lost",
             disks,
-            pages: Pages::default(),
+            pages: RegistryContents::default(),
             check_other: pool_renewal::check_readable,
         })
         .await
@@ -134,11 +134,11 @@ impl<'a> PoolMaker<'a> {
                 return Err(message!("pool-recreation-foreign-disk", path = disk.properties().path, pool));
             }
         }
-        if disks.len() != self.book.pages().last_paths.len() {
+        if disks.len() != self.registry.pages().last_paths.len() {
             return Err(message!("pool-recreation-disk-count-changed"));
         }
         let made = self
-            .make(Former {
+            .make(OldPool {
                 pools: vec![pool.to_owned()],
                 trouble: "damaged",
                 disks,
@@ -156,36 +156,36 @@ impl<'a> PoolMaker<'a> {
     /// # Errors
     /// The reason why it still cannot finish.
     pub async fn finish(&self) -> Result<(), Message> {
-        let pools = self.book.pages().being_made;
+        let pools = self.registry.pages().being_made;
         if pools.is_empty() {
             return Ok(());
         }
-        let finished = self.go_on(pools).await;
+        let finished = self.resume(pools).await;
         finished.map_err(|reason| message!("pool-recreation-interrupted", node = self.pair.own, reason))
     }
 
-    async fn go_on(&self, pools: Vec<String>) -> Result<(), Message> {
+    async fn resume(&self, pools: Vec<String>) -> Result<(), Message> {
         let (disks, pages) = self.own_disks()?;
         let found = join_all(self.unlocked(&disks).await?.iter().map(pool_of)).await;
         let found: Vec<String> = found.into_iter().flatten().map(|pool| pool.to_string()).collect();
         let count = |pool: Option<&String>| found.iter().filter(|found| Some(*found) == pool).count();
         if count(pools.last()) == disks.len() {
-            return self.book.change(|old| *old = pages).await.map_err(Message::from);
+            return self.registry.change(|old| *old = pages).await.map_err(Message::from);
         }
         let left = count(pools.first());
         if left == disks.len() {
             // Nothing was written yet, and the old pool may hold data that the other node can no longer read.
-            return self.book.change(|old| old.being_made.clear()).await.map_err(Message::from);
+            return self.registry.change(|old| old.being_made.clear()).await.map_err(Message::from);
         }
         // Parity can reconstruct one disk.
         let is_readable = left + 1 == disks.len();
-        let check_other: CheckOther = if is_readable { pool_renewal::check_readable } else { |_, _| Ok(()) };
-        self.make(Former { pools, trouble: "interrupted", disks, pages, check_other }).await
+        let check_other: PeerCheck = if is_readable { pool_renewal::check_readable } else { |_, _| Ok(()) };
+        self.make(OldPool { pools, trouble: "interrupted", disks, pages, check_other }).await
     }
 
     /// Creates the new pool as soon as that cannot lose data.
-    async fn make(&self, former: Former) -> Result<(), Message> {
-        let Former { mut pools, trouble, disks: places, pages, check_other } = former;
+    async fn make(&self, former: OldPool) -> Result<(), Message> {
+        let OldPool { mut pools, trouble, disks: places, pages, check_other } = former;
         let lease = self.pair.quorum.lease();
         // When the other node learns this, it takes over or suspends mirroring.
         lease.set_store_health(StoreHealth::Gone);
@@ -211,23 +211,26 @@ impl<'a> PoolMaker<'a> {
         let pool = new_uuid().map_err(|error| error.to_message())?;
         pools.push(pool.to_string());
         // Other disks in the registry belong to the old pool. Their last paths are kept until the new pool exists.
-        let begin = |old: &mut Pages| {
+        let begin = |old: &mut RegistryContents| {
             (old.disks, old.spares) = (pages.disks.clone(), pages.spares.clone());
             old.being_made = pools;
         };
-        self.book.change(begin).await?;
+        self.registry.change(begin).await?;
         make_pool(&disks, pool, &self.encryption, true).await?;
-        self.book.change(|old| *old = pages).await?;
+        self.registry.change(|old| *old = pages).await?;
         lease.set_store_health(StoreHealth::Well);
         Ok(())
     }
 
     /// The disks of this node's pool, without spares, and the registry contents for a new pool on them.
-    fn own_disks(&self) -> Result<(Vec<Rc<dyn Disk>>, Pages), Message> {
-        let Pages { disks: added, spares, rebuild_priority, .. } = self.book.pages();
+    fn own_disks(&self) -> Result<(Vec<Rc<dyn Disk>>, RegistryContents), Message> {
+        let RegistryContents { disks: added, spares, rebuild_priority, .. } = self.registry.pages();
         let known = self.config.pool.disks.iter().chain(&added).filter(|path| !spares.contains(path));
         let disks = self.open(known.collect::<BTreeSet<_>>())?;
-        Ok((disks, Pages { disks: added, spares, rebuild_priority, ..Pages::default() }))
+        Ok((
+            disks,
+            RegistryContents { disks: added, spares, rebuild_priority, ..RegistryContents::default() },
+        ))
     }
 
     fn open<'p>(&self, paths: impl IntoIterator<Item = &'p PathBuf>) -> Result<Vec<Rc<dyn Disk>>, Message> {
@@ -257,7 +260,7 @@ async fn refuse_unless_of(pools: &[String], disk: &Rc<dyn Disk>) -> Result<(), M
 }
 
 /// Waits until the other node has all data and serves it. An error says why this node's data is still needed.
-async fn until_not_needed(config: &Config, pair: &PairSetup, check_other: CheckOther) -> Result<(), Message> {
+async fn until_not_needed(config: &Config, pair: &PairSetup, check_other: PeerCheck) -> Result<(), Message> {
     let settings = config.pair.as_ref().ok_or_else(|| message!("pool-recreation-single-node"))?;
     let keys = Keys::load(&settings.tls_dir, settings.cluster_uuid).map_err(|error| argument!(error))?;
     let others = Others::new(settings, keys.knowing(pair.quorum.watch()));
@@ -266,10 +269,10 @@ async fn until_not_needed(config: &Config, pair: &PairSetup, check_other: CheckO
         // A no-op as a read barrier: once it is committed and applied here, the local state is current.
         let nothing = Command::RecordWatermarks { watermarks: BTreeMap::new() };
         if let Err(error) = pair.quorum.apply(nothing).await {
-            if since.elapsed() >= PATIENCE {
+            if since.elapsed() >= SOLO_TIMEOUT {
                 return Err(error.to_message());
             }
-            tokio::time::sleep(BETWEEN_LOOKS).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
         let state = pair.quorum.state();
@@ -278,8 +281,8 @@ async fn until_not_needed(config: &Config, pair: &PairSetup, check_other: CheckO
         }
         match why_needed(&state, pair, &others, check_other).await {
             None => return Ok(()),
-            Some(reason) if since.elapsed() >= PATIENCE => return Err(reason),
-            Some(_) => tokio::time::sleep(BETWEEN_LOOKS).await,
+            Some(reason) if since.elapsed() >= SOLO_TIMEOUT => return Err(reason),
+            Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -289,7 +292,7 @@ async fn why_needed(
     state: &ControlState,
     pair: &PairSetup,
     others: &Others,
-    check_other: CheckOther,
+    check_other: PeerCheck,
 ) -> Option<Message> {
     let peer = &pair.peer;
     if let Some(record) = state.volumes().find(|record| record.in_sync.contains(&pair.own)) {
@@ -314,6 +317,6 @@ async fn why_needed(
 }
 
 /// How long to wait for the other node to run solo: a lease, an election, and a margin.
-const PATIENCE: Duration = Duration::from_secs(20);
+const SOLO_TIMEOUT: Duration = Duration::from_secs(20);
 /// The polling interval.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);

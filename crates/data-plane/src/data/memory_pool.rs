@@ -13,10 +13,10 @@ use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_message::ToMessage;
 use gemel_node::engine::{DiskChange, PoolReport};
-use gemel_store_api::space::{Room, Rooms, SpaceRule};
+use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, SnapshotEntry, SnapshotStore,
-    SnapshotSummary, StoreError, kept_since, moment_of,
+    SnapshotSummary, StoreError, kept_since, recovery_point_of,
 };
 use gemel_testkit::memory_store::MemoryStore;
 
@@ -169,11 +169,15 @@ impl Pool for MemoryPool {
     fn snapshot_summary(&self, volume: VolumeId) -> SnapshotSummary {
         let snapshots = self.store.snapshots(volume).unwrap_or_default();
         let records: Vec<&Bytes> = snapshots.iter().map(|entry| &entry.record).collect();
-        let moments = records.iter().filter_map(|record| moment_of(record));
+        let moments = records.iter().filter_map(|record| recovery_point_of(record));
         SnapshotSummary {
             moment_count: moments.clone().count(),
             kept_since_unix_ms: kept_since(moments),
-            records: records.into_iter().filter(|record| moment_of(record).is_none()).cloned().collect(),
+            records: records
+                .into_iter()
+                .filter(|record| recovery_point_of(record).is_none())
+                .cloned()
+                .collect(),
         }
     }
 
@@ -230,15 +234,15 @@ impl Pool for MemoryPool {
 
     fn set_on_both(&self, _: VolumeId, _: bool) {}
 
-    fn room(&self) -> Option<Room> {
+    fn room(&self) -> Option<Headroom> {
         None
     }
 
-    fn set_peer_room(&self, _: Option<Room>) {}
+    fn set_peer_room(&self, _: Option<Headroom>) {}
 
-    fn rooms(&self, _: VolumeId) -> Rooms {
-        let pool = Room { capacity_bytes: self.capacity_bytes, free_bytes: self.free_bytes() };
-        Rooms { pool, ..Rooms::default() }
+    fn rooms(&self, _: VolumeId) -> SpaceLimits {
+        let pool = Headroom { capacity_bytes: self.capacity_bytes, free_bytes: self.free_bytes() };
+        SpaceLimits { pool, ..SpaceLimits::default() }
     }
 
     async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError> {

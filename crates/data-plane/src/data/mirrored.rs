@@ -14,12 +14,12 @@ use std::time::{Duration, Instant};
 
 use futures::future::LocalBoxFuture;
 
-use super::faces::{Face, Faces, Presented, reservations};
-use super::peer_room;
+use super::cluster_context::NodeContext;
+use super::luns::{ExportedLun, ExportedLuns, HostAccess, reservations};
+use super::peer_space;
 use super::pool::{Pool, PoolError};
 use super::promises::PromiseSaver;
-use super::replica_records::{Kept, recorded_coverage};
-use super::surroundings::Around;
+use super::replica_records::{ReplicaRecords, recorded_coverage};
 use super::volumes::Volumes;
 use crate::floating::{FloatingAddresses, is_chosen};
 use gemel_base::buffer::BufferPool;
@@ -88,14 +88,14 @@ pub struct Mirrored<P: Pool> {
     health: Rc<Cell<StoreHealth>>,
     /// The node is about to stop: its store counts as gone.
     is_leaving: Cell<bool>,
-    has_given_back: Cell<bool>,
+    has_released_lease: Cell<bool>,
     /// The highest ID of a volume that predates this node's state directory, once known.
     older_volumes: Cell<Option<u32>>,
     /// Volumes that the control state lists as in sync on this node, but whose data was missing at startup.
     lost: RefCell<BTreeSet<VolumeId>>,
     /// Volumes that could not be exported yet, such as clones that wait for their origin.
     awaited: RefCell<BTreeSet<VolumeId>>,
-    faces: Rc<Faces<P>>,
+    luns: Rc<ExportedLuns<P>>,
     floating: RefCell<Option<Floating>>,
 }
 
@@ -124,8 +124,8 @@ impl<P: Pool> Mirrored<P> {
         let pool = volumes.pool().clone();
         let seen_index = Rc::new(Cell::new(0));
         let health = Rc::new(Cell::new(StoreHealth::Well));
-        let faces = Faces::new(own.clone(), runtime.clone());
-        let around = Around {
+        let luns = ExportedLuns::new(own.clone(), runtime.clone());
+        let around = NodeContext {
             own: own.clone(),
             peer: peer.clone(),
             quorum: quorum.clone(),
@@ -140,7 +140,7 @@ impl<P: Pool> Mirrored<P> {
             let pool = pool.clone();
             move |id| pool.newest(id)
         };
-        let kept = Kept {
+        let kept = ReplicaRecords {
             own: own.clone(),
             pool: pool.clone(),
             quorum: quorum.clone(),
@@ -157,7 +157,7 @@ impl<P: Pool> Mirrored<P> {
             runtime,
             buffers,
             surroundings: Rc::new(around),
-            hosts: Rc::new(Presented { faces: faces.clone(), pool: pool.clone() }),
+            hosts: Rc::new(HostAccess { luns: luns.clone(), pool: pool.clone() }),
             patience,
         });
         let is_leaving = Cell::new(false);
@@ -177,11 +177,11 @@ impl<P: Pool> Mirrored<P> {
             seen_index,
             health,
             is_leaving,
-            has_given_back: Cell::new(false),
+            has_released_lease: Cell::new(false),
             older_volumes: Cell::new(None),
             lost: RefCell::default(),
             awaited: RefCell::default(),
-            faces,
+            luns,
             floating: RefCell::default(),
         })
     }
@@ -215,7 +215,7 @@ impl<P: Pool> Mirrored<P> {
             listeners: listeners.collect::<Result<_, _>>()?,
             tell_refused,
         };
-        let forwards = Rc::new((self.faces.front.clone(), self.faces.service.clone()));
+        let forwards = Rc::new((self.luns.front.clone(), self.luns.service.clone()));
         MirrorConnections::with_timeout(
             setup,
             Rc::new(self.node.clone()),
@@ -228,7 +228,7 @@ impl<P: Pool> Mirrored<P> {
     /// Stops forwarding at shutdown, so that no command waits for the other node.
     pub fn stop_forwarding(&self) {
         self.floating.take();
-        self.faces.front.close();
+        self.luns.front.close();
     }
 
     /// The node's replicas.
@@ -245,8 +245,8 @@ impl<P: Pool> Mirrored<P> {
 
     /// Follows the control state, the lease and the reachability of the peer until the quorum has ended.
     pub async fn follow(self: Rc<Self>) {
-        tokio::task::spawn_local(say_alive(self.quorum.lease()));
-        let exchange = peer_room::exchange(self.pool.clone(), self.quorum.clone());
+        tokio::task::spawn_local(heartbeat(self.quorum.lease()));
+        let exchange = peer_space::exchange(self.pool.clone(), self.quorum.clone());
         tokio::task::spawn_local(exchange);
         let mut told_at = tokio::time::Instant::now();
         let mut lease_seen_at = told_at;
@@ -256,12 +256,12 @@ impl<P: Pool> Mirrored<P> {
             if state.applied_index() > self.seen_index.get() || !self.awaited.borrow().is_empty() {
                 self.take_state(&state).await;
             }
-            self.tell_health().await;
+            self.publish_health().await;
             if self.quorum.lease().is_held(clock_ms(), self.seen_index.get()) {
                 lease_seen_at = tokio::time::Instant::now();
             }
             // Set this before the replicas detach their devices, so that hosts are directed to the other node.
-            self.faces
+            self.luns
                 .is_isolated
                 .set(lease_seen_at.elapsed() >= self.patience.isolation() - self.patience.tick * 4);
             self.node.look_again();
@@ -269,7 +269,7 @@ impl<P: Pool> Mirrored<P> {
                 told_at = tokio::time::Instant::now();
                 self.record_watermarks();
             }
-            self.faces.tell_all();
+            self.luns.update_all_states();
             self.tick_floating(&state);
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
@@ -299,7 +299,7 @@ impl<P: Pool> Mirrored<P> {
 
     fn tick_floating(&self, state: &ControlState) {
         if let Some(floating) = &mut *self.floating.borrow_mut() {
-            let serves = || self.faces.known.borrow().keys().any(|volume| self.node.may_serve(*volume));
+            let serves = || self.luns.known.borrow().keys().any(|volume| self.node.may_serve(*volume));
             // A node that may not serve may have a stale state, in which case the other node may be the chosen one.
             let has_right = self.quorum.lease().is_held(clock_ms(), self.seen_index.get()) || serves();
             let may_hold = has_right && !self.is_leaving.get() && is_chosen(state, &self.own);
@@ -309,7 +309,7 @@ impl<P: Pool> Mirrored<P> {
                     (floating.refuse_at)(&floating.addresses.addresses());
                     Instant::now()
                 });
-                if refusing_since.elapsed() < FAREWELL {
+                if refusing_since.elapsed() < RELEASE_DELAY {
                     return;
                 }
             }
@@ -322,7 +322,7 @@ impl<P: Pool> Mirrored<P> {
 
     /// Publishes the health of the store. If the store is gone, releases the lease, so that the peer need not wait for
     /// it to expire.
-    async fn tell_health(&self) {
+    async fn publish_health(&self) {
         let of_pool = self.pool.health();
         let is_ending = self.is_leaving.get() || of_pool == StoreHealth::Gone;
         // A node that has lost data also counts as gone. It is resynced once the peer runs solo.
@@ -334,7 +334,7 @@ impl<P: Pool> Mirrored<P> {
             self.quorum.lease().set_store_health(health);
         }
         // The lease is released until the node restarts.
-        if is_ending && !self.has_given_back.replace(true) {
+        if is_ending && !self.has_released_lease.replace(true) {
             self.quorum.give_back().await;
         }
     }
@@ -354,7 +354,7 @@ impl<P: Pool> Mirrored<P> {
             state.nodes().map(|(name, node)| (name.clone(), node.portal_group_tag)).collect();
         let records = state.shared_volumes().filter(|record| record.redundancy == Redundancy::Mirrored);
         for record in records.filter(|record| record.recovery.is_none()) {
-            let is_known = self.faces.known.borrow().contains_key(&record.id);
+            let is_known = self.luns.known.borrow().contains_key(&record.id);
             if !is_known && let Err(error) = self.present(state, record).await {
                 if self.awaited.borrow_mut().insert(record.id) {
                     tracing::error!(volume = %record.name, error, "cannot export the volume");
@@ -365,13 +365,13 @@ impl<P: Pool> Mirrored<P> {
             self.update(state, record, &groups);
         }
         let gone: Vec<VolumeId> = {
-            let faces = self.faces.known.borrow();
-            faces.keys().copied().filter(|id| state.volume_by_id(*id).is_none()).collect()
+            let luns = self.luns.known.borrow();
+            luns.keys().copied().filter(|id| state.volume_by_id(*id).is_none()).collect()
         };
         for id in gone {
-            self.faces.front.remove(id);
-            self.faces.service.stop(id);
-            self.faces.known.borrow_mut().remove(&id);
+            self.luns.front.remove(id);
+            self.luns.service.stop(id);
+            self.luns.known.borrow_mut().remove(&id);
         }
         self.awaited.borrow_mut().retain(|id| state.volume_by_id(*id).is_some());
         self.lost
@@ -406,14 +406,14 @@ impl<P: Pool> Mirrored<P> {
         let coverage = if is_new { Coverage::Whole } else { Coverage::through(Version::default()) };
         // A replica that an administrator forced to become primary counts as complete, although its record here may not
         // say so yet.
-        let is_decreed =
+        let is_forced =
             self.pool.volume_record(record.id).is_some() && record.began_by == Some(Transition::Force);
         let created = match self.origin(state, record) {
             Ok(origin) => self.pool.create_replica(record.id, &coverage.encode(), origin).await,
             Err(why) => Err(PoolError::from(why)),
         };
         let is_whole = recorded_coverage(&*self.pool, record.id) == Coverage::Whole;
-        if !is_whole && is_member && !is_decreed && self.lost.borrow_mut().insert(record.id) {
+        if !is_whole && is_member && !is_forced && self.lost.borrow_mut().insert(record.id) {
             tracing::warn!(volume = %record.name, "the replica was in sync, but its data is not in the pool");
         }
         created.map_err(|error| error.to_string())?;
@@ -429,17 +429,17 @@ impl<P: Pool> Mirrored<P> {
         }
         let unit = self.volumes.present(spec, saver_epoch.clone(), Rc::new(authority));
         let forwarding: Rc<dyn ForwardingUnit> = unit.clone();
-        self.faces.front.add(record.id, Rc::downgrade(&forwarding));
-        let face = Face {
+        self.luns.front.add(record.id, Rc::downgrade(&forwarding));
+        let lun = ExportedLun {
             unit,
             saver_epoch,
             record: record.clone(),
             had_device: false,
             groups: Vec::new(),
-            told: Vec::new(),
+            reported: Vec::new(),
             unreached: Instant::now(),
         };
-        self.faces.known.borrow_mut().insert(record.id, face);
+        self.luns.known.borrow_mut().insert(record.id, lun);
         Ok(())
     }
 
@@ -463,48 +463,48 @@ impl<P: Pool> Mirrored<P> {
     /// Applies a changed volume record to its unit.
     fn update(&self, state: &ControlState, record: &Arc<VolumeRecord>, groups: &[(NodeName, u16)]) {
         {
-            let mut faces = self.faces.known.borrow_mut();
-            let Some(face) = faces.get_mut(&record.id) else { return };
-            if face.record == *record && face.groups == groups && face.had_device == face.unit.has_device() {
+            let mut luns = self.luns.known.borrow_mut();
+            let Some(lun) = luns.get_mut(&record.id) else { return };
+            if lun.record == *record && lun.groups == groups && lun.had_device == lun.unit.has_device() {
                 return;
             }
-            (face.groups, face.had_device) = (groups.to_vec(), face.unit.has_device());
-            face.saver_epoch.set(record.epoch);
-            if face.record.primary != record.primary {
-                face.unreached = Instant::now();
+            (lun.groups, lun.had_device) = (groups.to_vec(), lun.unit.has_device());
+            lun.saver_epoch.set(record.epoch);
+            if lun.record.primary != record.primary {
+                lun.unreached = Instant::now();
             }
-            face.record = record.clone();
+            lun.record = record.clone();
             let spec = (self.spec)(state, record);
             if let Some(label) = spec.label {
                 let (pool, id) = (self.pool.clone(), record.id);
                 // This fails only if the pool fails or the volume is deleted.
                 tokio::task::spawn_local(async move { pool.set_label(id, label).await });
             }
-            face.unit.rate_limiter().set(spec.limits);
+            lun.unit.rate_limiter().set(spec.limits);
             self.pool.set_space_rule(record.id, spec.space);
             self.pool.set_on_both(record.id, record.in_sync.len() == 2);
-            if !face.unit.has_device() {
-                face.unit.set_geometry(DeviceGeometry::of_bytes(record.size_bytes, record.sector.bytes()));
+            if !lun.unit.has_device() {
+                lun.unit.set_geometry(DeviceGeometry::of_bytes(record.size_bytes, record.sector.bytes()));
                 if let Ok(saved) = reservations(record)
-                    && let Err(error) = face.unit.learn_reservations(&saved)
+                    && let Err(error) = lun.unit.learn_reservations(&saved)
                 {
                     tracing::error!(volume = %record.name, %error, "reservations cannot be read");
                 }
             }
         }
-        self.faces.tell(record.id);
+        self.luns.update_states(record.id);
     }
 
     /// Prepares for shutdown, within a time limit: moves the volumes that are in sync to the other node, and lets that
     /// node run solo with the rest. Hosts then need not wait for a lease to expire or for this node to time out.
     pub async fn leave(&self) {
-        let volumes: Vec<VolumeId> = self.faces.known.borrow().keys().copied().collect();
+        let volumes: Vec<VolumeId> = self.luns.known.borrow().keys().copied().collect();
         let reason = String::from(message!("move-reason-node-stopping", node = self.own));
         let leaving: Vec<VolumeId> =
             volumes.iter().copied().filter(|id| self.node.hand_over(*id, &reason)).collect();
         self.until_none(&leaving, |record| record.primary == self.own).await;
         self.is_leaving.set(true);
-        self.tell_health().await;
+        self.publish_health().await;
         let awaits_peer = |record: &VolumeRecord| {
             !record.is_certified() && record.primary != self.own && record.in_sync.contains(&self.own)
         };
@@ -569,7 +569,7 @@ impl<P: Pool> AccessAuthority for Authority<P> {
                 let record = state.volume_by_id(self.volume);
                 record.is_none_or(|record| record.primary != mirrored.own)
             };
-            match mirrored.quorum.state_becomes(LONGEST_MOVE, moved).await {
+            match mirrored.quorum.state_becomes(MOVE_TIMEOUT, moved).await {
                 true => Ok(()),
                 false => failed(message!("activation-timed-out")),
             }
@@ -581,7 +581,7 @@ impl<P: Pool> AccessAuthority for Authority<P> {
 const WATERMARK_PERIOD: Duration = Duration::from_secs(1);
 
 /// Sends the data plane's heartbeat. It is a separate task, because the others may wait for disks.
-async fn say_alive(lease: LeaseView) {
+async fn heartbeat(lease: LeaseView) {
     loop {
         lease.set_alive(clock_ms());
         tokio::time::sleep(Timeouts::LAN.tick).await;
@@ -593,7 +593,7 @@ const LEAVE_TICK: Duration = Duration::from_millis(10);
 const LONGEST_LEAVE_TICKS: u32 = 100;
 
 /// How long floating addresses stay up for the last packets to hosts.
-const FAREWELL: Duration = Duration::from_millis(20);
+const RELEASE_DELAY: Duration = Duration::from_millis(20);
 
 /// How long a host waits for a move that it has requested.
-const LONGEST_MOVE: Duration = Duration::from_secs(10);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,22 +4,23 @@
 //! request order. Only reports and requests for snapshots or volume data can overtake them.
 
 pub mod access;
+mod cluster_context;
 mod discovery;
-pub mod disk_book;
 pub mod disk_changes;
 pub mod disk_pool;
+pub mod disk_registry;
 pub mod driver;
 mod encryption;
-mod faces;
 pub mod healing;
 mod images;
 mod lost_pool;
+mod luns;
 #[cfg(feature = "memory-pool")]
 pub mod memory_pool;
 pub mod mirrored;
 mod new_pool;
 mod ownership;
-mod peer_room;
+mod peer_space;
 pub mod pool;
 mod promises;
 mod replica_records;
@@ -27,7 +28,6 @@ pub mod reservations;
 pub mod runtime;
 pub mod scrubber;
 mod snapshots;
-mod surroundings;
 mod volume_records;
 pub mod volumes;
 
@@ -42,7 +42,7 @@ use tokio::task::LocalSet;
 use super::iscsi_server::{IscsiServer, OtherNode};
 use super::memory::KEPT_BUFFER_BYTES;
 use access::Access;
-use disk_pool::{DiskPool, Unopened};
+use disk_pool::{DiskPool, PoolOpenError};
 use driver::Kick;
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
@@ -58,7 +58,7 @@ use gemel_node::event_log::EventReporter;
 use gemel_node::pool_renewal;
 use gemel_pair::ForceRefused;
 use gemel_service::notify;
-use lost_pool::PoolMaker;
+use lost_pool::PoolRecreator;
 use mirrored::{Mirrored, PairSetup};
 use pool::Pool;
 use runtime::TokioRuntime;
@@ -162,8 +162,10 @@ async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static 
         let (runtime, buffers) = (world.runtime.clone(), world.buffers.clone());
         DiskPool::open_for(&setup.state, (&engine, &kick), &setup.config, runtime, buffers, &setup.events)
     };
-    let maker =
-        setup.pair.as_ref().map(|pair| PoolMaker::new((&engine, &kick), &setup.config, pair, &setup.events));
+    let maker = setup
+        .pair
+        .as_ref()
+        .map(|pair| PoolRecreator::new((&engine, &kick), &setup.config, pair, &setup.events));
     let maker = maker.transpose()?;
     if let Some(maker) = &maker {
         if let Some(pool) = &setup.renewal
@@ -174,7 +176,7 @@ async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static 
         maker.finish().await?;
     }
     let pool = match (open().await, &maker) {
-        (Err(Unopened::TooFew(why)), Some(maker)) => {
+        (Err(PoolOpenError::TooFew(why)), Some(maker)) => {
             let replaced = maker.replace().await;
             replaced.map_err(|reason| message!("pool-recreation-not-done", why, reason))?;
             open().await
@@ -195,7 +197,7 @@ async fn run_on<P: Pool>(
         Ok((thread, requests)) => {
             // The receiver is gone if the control thread has aborted the start.
             let _ = started.send(Ok(()));
-            tokio::task::spawn_local(say_alive());
+            tokio::task::spawn_local(heartbeat());
             thread.serve(requests).await;
         }
         Err(error) => drop(started.send(Err(error))),
@@ -204,7 +206,7 @@ async fn run_on<P: Pool>(
 
 /// Pings the service manager's watchdog. This task waits for no disk, host or node, so the pings stop only if the whole
 /// thread is stalled and serves no host.
-async fn say_alive() {
+async fn heartbeat() {
     let Some(period) = notify::watchdog_period() else { return };
     loop {
         tokio::time::sleep(period).await;
@@ -236,7 +238,7 @@ struct DataThread<P: Pool> {
     drain_timeout: Duration,
     runtime: RuntimeHandle,
     /// Serializes taking and dropping snapshots.
-    snapshot_turn: tokio::sync::Mutex<()>,
+    snapshot_lock: tokio::sync::Mutex<()>,
 }
 
 impl<P: Pool> DataThread<P> {
@@ -329,7 +331,7 @@ impl<P: Pool> DataThread<P> {
                 engine,
                 drain_timeout,
                 runtime,
-                snapshot_turn: tokio::sync::Mutex::default(),
+                snapshot_lock: tokio::sync::Mutex::default(),
             }),
             requests,
         ))
@@ -346,7 +348,7 @@ impl<P: Pool> DataThread<P> {
                 Request::Inventory(reply) => answer(reply, Ok(self.pool.inventory())),
                 Request::SetLabels(labels, reply) => {
                     let pool = self.pool.clone();
-                    self.beside(reply, async move {
+                    self.spawn_request(reply, async move {
                         try_join_all(labels.into_iter().map(|(id, label)| pool.set_label(id, label))).await?;
                         Ok(())
                     });
@@ -357,28 +359,33 @@ impl<P: Pool> DataThread<P> {
                 }
                 Request::TakeSnapshots(wanted, in_step, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.take_snapshots(wanted, in_step).await });
+                    self.spawn_request(reply, async move { thread.take_snapshots(wanted, in_step).await });
                 }
                 Request::DropSnapshot(id, snapshot, now_unix_ms, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.drop_snapshot(id, snapshot, now_unix_ms).await });
+                    self.spawn_request(reply, async move {
+                        thread.drop_snapshot(id, snapshot, now_unix_ms).await
+                    });
                 }
                 Request::TakeMoment(id, due_unix_ms, cloned, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.take_moment(id, due_unix_ms, &cloned).await });
+                    self.spawn_request(
+                        reply,
+                        async move { thread.take_moment(id, due_unix_ms, &cloned).await },
+                    );
                 }
                 Request::DropMoments(id, surplus, needed, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.drop_moments(id, surplus, &needed).await });
+                    self.spawn_request(reply, async move { thread.drop_moments(id, surplus, &needed).await });
                 }
                 Request::ListMoments(id, reply) => answer(reply, self.moments(id)),
                 Request::RollBack(id, to, before, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.roll_back(id, to, before).await });
+                    self.spawn_request(reply, async move { thread.roll_back(id, to, before).await });
                 }
                 Request::ListSnapshots(id, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.snapshots(id).await });
+                    self.spawn_request(reply, async move { thread.snapshots(id).await });
                 }
                 Request::SnapshotRecords(id, reply) => {
                     answer(reply, Ok(self.pool.snapshot_summary(id).records));
@@ -386,27 +393,30 @@ impl<P: Pool> DataThread<P> {
                 Request::SetAside(id, reply) => answer(reply, Ok(self.set_aside(id))),
                 Request::DropSetAside(id, version, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.drop_set_aside(id, version).await });
+                    self.spawn_request(reply, async move { thread.drop_set_aside(id, version).await });
                 }
                 Request::LookAtRanges(wanted, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.look_at_ranges(wanted).await });
+                    self.spawn_request(reply, async move { thread.list_ranges(wanted).await });
                 }
                 Request::IsCutOff(id, snapshot, end, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.is_cut_off(id, snapshot, end).await });
+                    self.spawn_request(reply, async move { thread.is_cut_off(id, snapshot, end).await });
                 }
                 Request::Digest(id, at, blocks, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { Ok(thread.device(id)?.digest(at, blocks).await?) });
+                    self.spawn_request(
+                        reply,
+                        async move { Ok(thread.device(id)?.digest(at, blocks).await?) },
+                    );
                 }
                 Request::ReadSnapshot(id, at, blocks, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.read_snapshot(id, at, blocks).await });
+                    self.spawn_request(reply, async move { thread.read_snapshot(id, at, blocks).await });
                 }
                 Request::Fill(id, block, filling, reply) => {
                     let thread = self.clone();
-                    self.beside(reply, async move { thread.fill(id, block, filling).await });
+                    self.spawn_request(reply, async move { thread.fill(id, block, filling).await });
                 }
                 // Handled here, so that a slow disk or another queued change cannot delay it.
                 Request::StopVolumes(how_long, reply) => {
@@ -431,7 +441,7 @@ impl<P: Pool> DataThread<P> {
     }
 
     /// Handles a request in a background task.
-    fn beside<T: 'static>(
+    fn spawn_request<T: 'static>(
         &self,
         reply: Reply<T>,
         work: impl Future<Output = Result<T, EngineError>> + 'static,
@@ -555,5 +565,5 @@ pub fn format(config: &Config, force: bool) -> Result<(), StartError> {
     let engine = start_engine(config)?;
     disk_pool::format(&engine, &config.pool, force).map_err(StartError)?;
     // Disks that were added to the old pool do not belong to the new one.
-    disk_book::DiskBook::begin_anew(&config.state_dir).map_err(StartError)
+    disk_registry::DiskRegistry::begin_anew(&config.state_dir).map_err(StartError)
 }

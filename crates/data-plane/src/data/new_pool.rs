@@ -93,14 +93,14 @@ pub(super) async fn make_pool(
     let formatted = Array::format(disks, &options, pool, LogKey(log_key)).await;
     formatted.map_err(|error| error.to_message())?;
     if encryption.is_wanted() {
-        forget_former_contents(disks).await;
+        discard_old_contents(disks).await;
     }
     Ok(())
 }
 
 /// Discards the old contents of block devices that support it, because unencrypted data could otherwise remain for a
 /// long time. Files keep their allocation.
-async fn forget_former_contents(disks: &[Rc<dyn Disk>]) {
+async fn discard_old_contents(disks: &[Rc<dyn Disk>]) {
     let is_device =
         |path: &str| std::fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device());
     let devices =

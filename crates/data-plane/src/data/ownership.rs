@@ -3,7 +3,7 @@
 //! Guarantees: nothing is written to another node's pool. An older copy of the node's own pool is opened only if the
 //! other node has every volume, or after `gemeld accept-pool`; its replicas are resynced before they count.
 
-use super::disk_book::{DiskBook, PoolSeen};
+use super::disk_registry::{DiskRegistry, PoolSeen};
 use gemel_array::Array;
 use gemel_array::owner::{Expected, Owner, Verdict};
 use gemel_array::superblock::Uuid;
@@ -22,11 +22,11 @@ pub(super) struct Verified {
 /// Compares the pool on `array` with the disk registry and the control state. An error says what to do.
 pub(super) async fn verify(
     array: &Array,
-    book: &DiskBook,
+    registry: &DiskRegistry,
     config: &Config,
     state: &ControlState,
 ) -> Result<Verified, String> {
-    let (node, cluster, pages) = (&config.node, &config.cluster, book.pages());
+    let (node, cluster, pages) = (&config.node, &config.cluster, registry.pages());
     let owner = Owner {
         cluster_uuid: Uuid(state.cluster().map_or([0; 16], |cluster| cluster.uuid.0)),
         cluster: cluster.to_string(),
@@ -64,7 +64,7 @@ pub(super) async fn verify(
     // A stale pool stays stale, whatever generation it reaches, until its replicas are marked.
     let generation = if staleness.is_some() { u64::MAX } else { array.confirmed_generation() };
     let seen = PoolSeen { id: array.pool().to_string(), generation };
-    let recorded = book.change(|pages| pages.pool = Some(seen)).await;
+    let recorded = registry.change(|pages| pages.pool = Some(seen)).await;
     if staleness.is_some() {
         recorded?;
     }
@@ -72,7 +72,7 @@ pub(super) async fn verify(
 }
 
 /// Records the pool's generation, so that an older copy of it is detected.
-pub(super) fn note_generation(array: &Array, pages: &mut super::disk_book::Pages) {
+pub(super) fn note_generation(array: &Array, pages: &mut super::disk_registry::RegistryContents) {
     pages.pool = Some(PoolSeen { id: array.pool().to_string(), generation: array.confirmed_generation() });
     pages.accepts_older_pool = false;
 }

@@ -9,7 +9,7 @@ use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::engine::{DiskChange, PoolReport};
-use gemel_store_api::space::{Room, Rooms, SpaceRule};
+use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 use gemel_store_api::{ChangeLog, SnapshotStore, SnapshotSummary};
 
 /// A block store with the management operations that the daemon needs.
@@ -86,11 +86,11 @@ pub trait Pool: SnapshotStore + ChangeLog + 'static {
     /// Sets whether a volume is in sync on the other node, whose pool then also limits its space.
     fn set_on_both(&self, volume: VolumeId, is_on_both: bool);
     /// The space available for the other node's writes to such volumes; `None` while unknown.
-    fn room(&self) -> Option<Room>;
+    fn room(&self) -> Option<Headroom>;
     /// Sets the space that the other node reports for its pool.
-    fn set_peer_room(&self, room: Option<Room>);
+    fn set_peer_room(&self, room: Option<Headroom>);
     /// All limits on a volume's space.
-    fn rooms(&self, volume: VolumeId) -> Rooms;
+    fn rooms(&self, volume: VolumeId) -> SpaceLimits;
     /// Frees all space of a volume that is no longer in use. An unknown volume is not an error.
     async fn delete_volume(&self, volume: VolumeId) -> Result<(), PoolError>;
     /// The blocks found since the last call that parity cannot repair.

@@ -16,7 +16,7 @@ use gemel_peer::quorum::{QuorumHandle, clock_ms, unix_ms};
 use gemel_volume::snapshot::SnapshotRecord;
 
 /// Implements [`ReplicaMetadata`] on the pool.
-pub(super) struct Kept<P: Pool> {
+pub(super) struct ReplicaRecords<P: Pool> {
     pub(super) own: NodeName,
     pub(super) pool: Rc<P>,
     pub(super) quorum: QuorumHandle,
@@ -31,7 +31,7 @@ pub(super) fn recorded_coverage(pool: &impl Pool, volume: VolumeId) -> Coverage 
     coverage.unwrap_or_else(|| Coverage::through(Version::default()))
 }
 
-impl<P: Pool> ReplicaMetadata for Kept<P> {
+impl<P: Pool> ReplicaMetadata for ReplicaRecords<P> {
     fn coverage(&self, volume: VolumeId) -> Coverage {
         recorded_coverage(&*self.pool, volume)
     }

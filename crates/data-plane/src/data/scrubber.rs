@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::Notify;
 
-use super::disk_book::{DiskBook, Pages};
+use super::disk_registry::{DiskRegistry, RegistryContents};
 use gemel_array::SegmentIndex;
 use gemel_message::{ToMessage, message};
 use gemel_node::disks::ScrubPages;
@@ -18,7 +18,7 @@ use gemel_store::{ScrubReport, Store};
 /// Scrubs a pool.
 pub struct Scrubber {
     store: Store,
-    book: Rc<DiskBook>,
+    registry: Rc<DiskRegistry>,
     events: EventReporter,
     /// The interval between scheduled scrubs; `None` disables them.
     interval: Option<Duration>,
@@ -29,11 +29,11 @@ impl Scrubber {
     /// A scrubber that resumes at the position in the disk registry.
     pub fn new(
         store: Store,
-        book: Rc<DiskBook>,
+        registry: Rc<DiskRegistry>,
         events: EventReporter,
         interval: Option<Duration>,
     ) -> Rc<Self> {
-        Rc::new(Self { store, book, events, interval, wake: Notify::new() })
+        Rc::new(Self { store, registry, events, interval, wake: Notify::new() })
     }
 
     /// Starts a scrub, unless one is running.
@@ -50,20 +50,20 @@ impl Scrubber {
                 };
             }
         };
-        self.book.change(|pages| begin(&mut pages.scrub)).await?;
+        self.registry.change(|pages| begin(&mut pages.scrub)).await?;
         self.wake.notify_one();
         Ok(())
     }
 
     /// Stops the running scrub. Its results so far are kept.
     pub async fn stop(&self) -> Result<(), String> {
-        self.book.change(|pages| pages.scrub.is_running = false).await
+        self.registry.change(|pages| pages.scrub.is_running = false).await
     }
 
     /// Runs scrubs when they are due, while the pool is online.
     pub async fn run(self: Rc<Self>) {
         while !self.store.is_offline() {
-            let worked = if self.book.pages().scrub.is_running {
+            let worked = if self.registry.pages().scrub.is_running {
                 self.scrub_some().await
             } else {
                 self.wait_until_due().await
@@ -77,13 +77,13 @@ impl Scrubber {
     }
 
     async fn wait_until_due(&self) -> Result<(), String> {
-        let scrub = self.book.pages().scrub;
+        let scrub = self.registry.pages().scrub;
         let Some(interval) = self.interval else {
             self.wake.notified().await;
             return Ok(());
         };
         let Some(since) = scrub.started_unix_ms.or(scrub.first_seen_unix_ms) else {
-            return self.book.change(|pages| pages.scrub.first_seen_unix_ms = Some(now_ms())).await;
+            return self.registry.change(|pages| pages.scrub.first_seen_unix_ms = Some(now_ms())).await;
         };
         let passed = Duration::from_millis(now_ms().saturating_sub(since));
         if passed >= interval {
@@ -97,22 +97,22 @@ impl Scrubber {
 
     /// Scrubs until it is time to save the progress.
     async fn scrub_some(&self) -> Result<(), String> {
-        let ScrubPages { next_segment: mut next, started_unix_ms, .. } = self.book.pages().scrub;
+        let ScrubPages { next_segment: mut next, started_unix_ms, .. } = self.registry.pages().scrub;
         let count = self.store.array().geometry().segment_count;
         if next >= count {
             return self.finish(started_unix_ms).await;
         }
         let (mut report, began) = (ScrubReport::default(), tokio::time::Instant::now());
-        while next < count && began.elapsed() < SAVE_AFTER && self.book.pages().scrub.is_running {
+        while next < count && began.elapsed() < SAVE_AFTER && self.registry.pages().scrub.is_running {
             let work = tokio::time::Instant::now();
             let found =
                 self.store.scrub_segment(SegmentIndex(next)).await.map_err(|error| error.to_message())?;
-            let pauses = if found.found > 0 { PAUSES_IN_ROT } else { PAUSES };
+            let pauses = if found.found > 0 { PAUSES_AFTER_DAMAGE } else { PAUSES };
             report.add(found);
             next += 1;
             tokio::time::sleep((work.elapsed() * pauses).min(LONGEST_PAUSE)).await;
         }
-        self.book
+        self.registry
             .change(|pages| {
                 let scrub = &mut pages.scrub;
                 if scrub.started_unix_ms != started_unix_ms {
@@ -124,7 +124,7 @@ impl Scrubber {
                 scrub.repaired += report.repaired;
                 scrub.unrecoverable += report.unrecoverable.len() as u64;
                 for (volume, address) in &report.unrecoverable {
-                    if scrub.first_unrecoverable.len() < MOST_NAMED {
+                    if scrub.first_unrecoverable.len() < MAX_LISTED {
                         scrub.first_unrecoverable.push((volume.0, address.0));
                     }
                 }
@@ -137,7 +137,7 @@ impl Scrubber {
         // A restart must not depend on unreadable data, and the scrub does not see all the data that a restart reads.
         self.store.renew_checkpoint().await.map_err(|error| error.to_message())?;
         let mut has_ended = false;
-        let end = |pages: &mut Pages| {
+        let end = |pages: &mut RegistryContents| {
             let scrub = &mut pages.scrub;
             has_ended = scrub.is_running && scrub.started_unix_ms == started_unix_ms;
             if has_ended {
@@ -145,15 +145,15 @@ impl Scrubber {
                 scrub.finished_unix_ms = Some(now_ms());
             }
         };
-        self.book.change(end).await?;
+        self.registry.change(end).await?;
         if has_ended {
-            self.tell_the_end();
+            self.report_finished();
         }
         Ok(())
     }
 
-    fn tell_the_end(&self) {
-        let scrub = self.book.pages().scrub;
+    fn report_finished(&self) {
+        let scrub = self.registry.pages().scrub;
         let message = message!(
             "pool-scrub-finished",
             checked = scrub.checked_blocks,
@@ -176,11 +176,11 @@ fn now_ms() -> u64 {
 /// The ratio of idle time to working time.
 const PAUSES: u32 = 3;
 /// The ratio after finding damage: there may be more, and the next disk failure would make it permanent.
-const PAUSES_IN_ROT: u32 = 1;
+const PAUSES_AFTER_DAMAGE: u32 = 1;
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// How often the progress is saved.
 const SAVE_AFTER: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(10);
 const LONGEST_WAIT: Duration = Duration::from_secs(3600);
 /// Maximum number of unrecoverable blocks that are listed.
-const MOST_NAMED: usize = 32;
+const MAX_LISTED: usize = 32;

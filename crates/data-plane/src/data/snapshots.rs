@@ -12,19 +12,19 @@ use gemel_node::engine::{EngineError, VolumeSnapshot};
 use gemel_pair::ServedStore;
 use gemel_store_api::{BlockWrite, SnapshotEntry};
 use gemel_volume::snapshot::SnapshotRecord;
-use gemel_volume::{InStep, Moment, SnapshotError, Surplus, Volume, take_group_snapshot};
+use gemel_volume::{GroupParticipant, PruneRule, RecoveryPoint, SnapshotError, Volume, take_group_snapshot};
 
 impl<P: Pool> DataThread<P> {
     /// Takes a crash-consistent snapshot of these volumes, synchronized with the other node if `in_step` is given.
     pub(super) async fn take_snapshots(
         &self,
         wanted: Vec<(VolumeId, SnapshotRecord)>,
-        in_step: Option<InStep>,
+        in_step: Option<GroupParticipant>,
     ) -> Result<Vec<VolumeSnapshot>, EngineError> {
-        let _turn = self.snapshot_turn.lock().await;
+        let _lock = self.snapshot_lock.lock().await;
         let member = |(id, record): (VolumeId, SnapshotRecord)| Ok((self.device(id)?, record));
         let members: Vec<_> = wanted.into_iter().map(member).collect::<Result<_, EngineError>>()?;
-        let versions = take_group_snapshot(&members, in_step, &self.runtime, PATIENCE).await?;
+        let versions = take_group_snapshot(&members, in_step, &self.runtime, SNAPSHOT_TIMEOUT).await?;
         let taken = members.into_iter().zip(versions);
         Ok(taken
             .map(|((volume, record), version)| VolumeSnapshot { volume: volume.id(), version, record })
@@ -38,9 +38,9 @@ impl<P: Pool> DataThread<P> {
         snapshot: Version,
         now_unix_ms: u64,
     ) -> Result<(), EngineError> {
-        let _turn = self.snapshot_turn.lock().await;
+        let _lock = self.snapshot_lock.lock().await;
         let volume = self.device(id)?;
-        within_patience(volume.drop_snapshot(snapshot, now_unix_ms)).await
+        with_snapshot_timeout(volume.drop_snapshot(snapshot, now_unix_ms)).await
     }
 
     /// Takes a recovery point if one is due and there is enough space. Returns whether space is short, or a write has
@@ -53,12 +53,12 @@ impl<P: Pool> DataThread<P> {
     ) -> Result<bool, EngineError> {
         let volume = self.device(id)?;
         // After a recovery point, each overwritten block needs new space once. Allow for that until the next check.
-        let room_bytes = (self.pool.used_bytes(id) / ROOM_SHARE).min(MOST_ROOM_BYTES);
+        let room_bytes = (self.pool.used_bytes(id) / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES);
         if volume.take_want_of_space() || !self.pool.has_room(id, room_bytes) {
             return Ok(true);
         }
         if let Some(now_unix_ms) = due_unix_ms {
-            within_patience(volume.take_moment(now_unix_ms, cloned)).await?;
+            with_snapshot_timeout(volume.take_moment(now_unix_ms, cloned)).await?;
         }
         Ok(false)
     }
@@ -67,15 +67,15 @@ impl<P: Pool> DataThread<P> {
     pub(super) async fn drop_moments(
         &self,
         id: VolumeId,
-        surplus: Surplus,
+        surplus: PruneRule,
         needed: &[Version],
     ) -> Result<usize, EngineError> {
         let volume = self.device(id)?;
-        within_patience(volume.drop_moments(surplus, needed)).await
+        with_snapshot_timeout(volume.drop_moments(surplus, needed)).await
     }
 
     /// The recovery points in a volume's retention window, oldest first.
-    pub(super) fn moments(&self, id: VolumeId) -> Result<Vec<Moment>, EngineError> {
+    pub(super) fn moments(&self, id: VolumeId) -> Result<Vec<RecoveryPoint>, EngineError> {
         Ok(self.device(id)?.window().map_err(SnapshotError::from)?)
     }
 
@@ -86,9 +86,9 @@ impl<P: Pool> DataThread<P> {
         to: Version,
         before: SnapshotRecord,
     ) -> Result<VolumeSnapshot, EngineError> {
-        let _turn = self.snapshot_turn.lock().await;
+        let _lock = self.snapshot_lock.lock().await;
         let volume = self.device(id)?;
-        let rolled_back = within_patience(volume.roll_back(to, &before)).await;
+        let rolled_back = with_snapshot_timeout(volume.roll_back(to, &before)).await;
         // The rollback may have taken effect despite an error.
         if let Some(served) = self.volumes.get(id) {
             served.unit.contents_changed();
@@ -99,7 +99,7 @@ impl<P: Pool> DataThread<P> {
     /// The snapshots of a volume, ascending.
     pub(super) async fn snapshots(&self, id: VolumeId) -> Result<Vec<VolumeSnapshot>, EngineError> {
         let volume = self.device(id)?;
-        let snapshots = within_patience(volume.snapshots()).await?;
+        let snapshots = with_snapshot_timeout(volume.snapshots()).await?;
         let snapshots = snapshots.into_iter();
         Ok(snapshots.map(|(version, record)| VolumeSnapshot { volume: id, version, record }).collect())
     }
@@ -132,13 +132,15 @@ impl<P: Pool> DataThread<P> {
     }
 }
 
-async fn within_patience<T>(work: impl Future<Output = Result<T, SnapshotError>>) -> Result<T, EngineError> {
-    let outcome = tokio::time::timeout(PATIENCE, work).await;
+async fn with_snapshot_timeout<T>(
+    work: impl Future<Output = Result<T, SnapshotError>>,
+) -> Result<T, EngineError> {
+    let outcome = tokio::time::timeout(SNAPSHOT_TIMEOUT, work).await;
     Ok(outcome.unwrap_or(Err(SnapshotError::TimedOut))?)
 }
 
 /// How long to wait for both replicas: longer than a failover.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// A recovery point needs free space for this fraction of the volume's data, up to [`MOST_ROOM_BYTES`].
-const ROOM_SHARE: u64 = 16;
-const MOST_ROOM_BYTES: u64 = 4 << 30;
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A recovery point needs free space for this fraction of the volume's data, up to [`MAX_HEADROOM_BYTES`].
+const HEADROOM_DIVISOR: u64 = 16;
+const MAX_HEADROOM_BYTES: u64 = 4 << 30;

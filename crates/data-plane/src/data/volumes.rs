@@ -191,7 +191,7 @@ impl<P: Pool> Volumes<P> {
             runtime: self.runtime.clone(),
             reservations: Rc::new(ReservationSaver::new(spec.id, epoch, self.control.clone())),
             copies: Rc::new(Resolver { volumes: Rc::downgrade(self) }),
-            space: Rc::new(SpaceOf {
+            space: Rc::new(VolumeSpace {
                 pool: self.pool.clone(),
                 volume: spec.id,
                 soft_threshold_percent: self.soft_threshold_percent,
@@ -362,13 +362,13 @@ impl<P: Pool> CopyResolver<Volume<ServedStore<P>>> for Resolver<P> {
 }
 
 /// The space available to a volume: in its pool, in the other node's pool, and under its quota.
-struct SpaceOf<P: Pool> {
+struct VolumeSpace<P: Pool> {
     pool: Rc<P>,
     volume: VolumeId,
     soft_threshold_percent: u64,
 }
 
-impl<P: Pool> PoolSpace for SpaceOf<P> {
+impl<P: Pool> PoolSpace for VolumeSpace<P> {
     fn space(&self) -> Space {
         Space {
             rooms: self.pool.rooms(self.volume),

@@ -83,7 +83,7 @@ impl FloatingAddresses {
                 }
                 self.renewed = Some(now);
             }
-            self.say(result);
+            self.log_result(result);
         } else if !may_hold && is_held {
             self.give_up();
             tracing::info!(addresses = ?self.config.addresses, "floating addresses released");
@@ -98,7 +98,7 @@ impl FloatingAddresses {
             let remove = |address| netlink::remove(interface.index, address);
             self.config.addresses.iter().copied().try_for_each(remove).map_err(|error| error.to_string())
         });
-        self.say(result);
+        self.log_result(result);
     }
 
     fn renew(&mut self) -> Result<(), String> {
@@ -115,7 +115,7 @@ impl FloatingAddresses {
         Ok(())
     }
 
-    fn say(&mut self, result: Result<(), String>) {
+    fn log_result(&mut self, result: Result<(), String>) {
         let error = result.err();
         if self.said != error {
             if let Some(error) = &error {

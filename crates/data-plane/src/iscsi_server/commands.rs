@@ -70,7 +70,7 @@ fn result_of(response: Response, writes: bool) -> ScsiResult {
 
 /// The effect of a task management function beyond aborting tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Aftermath {
+pub enum SideEffect {
     /// Nothing.
     None,
     /// TARGET COLD RESET ends all sessions of the target.
@@ -81,21 +81,21 @@ pub enum Aftermath {
 pub fn manage<P: Pool>(
     attachment: &Attachment<P>,
     request: TaskManagement,
-) -> LocalBoxFuture<'static, (ManagementId, TaskManagementResult, Aftermath)> {
+) -> LocalBoxFuture<'static, (ManagementId, TaskManagementResult, SideEffect)> {
     let TaskManagement { id, function, lun, task } = request;
     let begun = begin(attachment, function, lun, task);
     let aftermath = match function {
-        TaskManagementFunction::TargetColdReset => Aftermath::EndSessions,
-        _ => Aftermath::None,
+        TaskManagementFunction::TargetColdReset => SideEffect::EndSessions,
+        _ => SideEffect::None,
     };
     Box::pin(async move {
         match begun {
             Ok(managed) => match managed.await {
                 true => (id, TaskManagementResult::Complete, aftermath),
                 // The primary has not confirmed it, so the initiator must retry.
-                false => (id, TaskManagementResult::Rejected, Aftermath::None),
+                false => (id, TaskManagementResult::Rejected, SideEffect::None),
             },
-            Err(result) => (id, result, Aftermath::None),
+            Err(result) => (id, result, SideEffect::None),
         }
     })
 }

@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
 use super::IscsiServer;
-use super::commands::{Aftermath, Attachment, Done, execute, manage};
+use super::commands::{Attachment, Done, SideEffect, execute, manage};
 use super::mailbox::{Mailbox, Message};
 use crate::data::pool::Pool;
 use crate::data::volumes::target_port;
@@ -34,7 +34,7 @@ use gemel_scsi::forward::Management;
 use gemel_scsi::identity::{InitiatorPort, Nexus};
 
 /// Iterations before yielding to other tasks.
-const TURNS: usize = 4;
+const MAX_ITERATIONS: usize = 4;
 /// Pieces of one vectored send.
 const SLICES: usize = 128;
 
@@ -47,7 +47,7 @@ pub async fn run<P: Pool>(
     machine: Connection,
     mailbox: Mailbox,
 ) {
-    let (now, standstills) = (server.now(), server.standstills());
+    let (now, stalls) = (server.now(), server.stalls());
     let mut task = ConnectionTask {
         timer: Box::pin(tokio::time::sleep(Duration::MAX)),
         timer_at: None,
@@ -57,7 +57,7 @@ pub async fn run<P: Pool>(
         drain: None,
         is_logged_in: false,
         is_over: false,
-        standstills,
+        stalls,
         server,
         id,
         stream,
@@ -93,14 +93,14 @@ struct ConnectionTask<P: Pool> {
     attachment: Option<Attachment<P>>,
     /// The session that a login has requested, until it is admitted.
     requested: Option<Box<SessionRequest>>,
-    managements: FuturesUnordered<LocalBoxFuture<'static, (ManagementId, TaskManagementResult, Aftermath)>>,
+    managements: FuturesUnordered<LocalBoxFuture<'static, (ManagementId, TaskManagementResult, SideEffect)>>,
     /// Drains the nexus after the connection has ended.
     drain: Option<LocalBoxFuture<'static, ()>>,
     is_logged_in: bool,
     /// The state machine has closed the connection.
     is_over: bool,
     /// The node's stall count when the connection began.
-    standstills: u64,
+    stalls: u64,
 }
 
 impl<P: Pool> ConnectionTask<P> {
@@ -111,9 +111,9 @@ impl<P: Pool> ConnectionTask<P> {
         executions: &mut FuturesUnordered<F>,
         start: impl Fn(Rc<crate::data::volumes::Unit<P>>, gemel_scsi::identity::NexusId, Command) -> F,
     ) -> Poll<()> {
-        for _ in 0..TURNS {
+        for _ in 0..MAX_ITERATIONS {
             self.now = self.server.now();
-            let mut is_busy = self.drop_after_standstill();
+            let mut is_busy = self.drop_after_stall();
             if self.mailbox.take_poke(context.waker()) {
                 self.read_mail();
                 is_busy = true;
@@ -143,9 +143,9 @@ impl<P: Pool> ConnectionTask<P> {
 
     /// Drops the connection after this node has stalled, before anything is read or executed, because its host may have
     /// failed over to another path.
-    fn drop_after_standstill(&mut self) -> bool {
-        let standstills = self.server.standstills();
-        let is_stale = std::mem::replace(&mut self.standstills, standstills) != standstills && !self.is_over;
+    fn drop_after_stall(&mut self) -> bool {
+        let stalls = self.server.stalls();
+        let is_stale = std::mem::replace(&mut self.stalls, stalls) != stalls && !self.is_over;
         if is_stale {
             self.machine.drop_connection(CloseReason::Dropped, self.now);
         }
@@ -263,7 +263,7 @@ impl<P: Pool> ConnectionTask<P> {
         while let Poll::Ready(Some((id, result, aftermath))) = self.managements.poll_next_unpin(context) {
             any = true;
             self.machine.complete_task_management(id, result, self.now);
-            if let (Aftermath::EndSessions, Some(attachment)) = (aftermath, &self.attachment) {
+            if let (SideEffect::EndSessions, Some(attachment)) = (aftermath, &self.attachment) {
                 self.server.drop_sessions_of(attachment.volume.id);
             }
         }

@@ -30,11 +30,11 @@ pub struct Lingering {
 
 impl Lingering {
     /// Reserves a slot for one more socket, if one is free.
-    pub fn enter(&self) -> Option<Place<'_>> {
+    pub fn enter(&self) -> Option<Slot<'_>> {
         let count = self.count.get();
         (count < SOCKETS).then(|| {
             self.count.set(count + 1);
-            Place { lingering: self }
+            Slot { lingering: self }
         })
     }
 
@@ -47,11 +47,11 @@ impl Lingering {
 }
 
 /// A slot for a lingering socket.
-pub struct Place<'a> {
+pub struct Slot<'a> {
     lingering: &'a Lingering,
 }
 
-impl Place<'_> {
+impl Slot<'_> {
     /// Closes `stream` so that the data already sent arrives.
     pub async fn close(self, mut stream: TcpStream) {
         // A timeout or an error makes no difference here.
@@ -60,7 +60,7 @@ impl Place<'_> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for Slot<'_> {
     fn drop(&mut self) {
         self.lingering.count.set(self.lingering.count.get() - 1);
         self.lingering.ended.notify_waiters();

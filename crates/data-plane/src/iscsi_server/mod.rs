@@ -9,8 +9,8 @@ mod linger;
 mod mailbox;
 mod policy;
 mod portals;
-mod pulse;
 mod refusals;
+mod stall_detector;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
@@ -47,16 +47,16 @@ use mailbox::{Mailbox, Message};
 use policy::Policy;
 pub use portals::OtherNode;
 use portals::Portals;
-use pulse::Pulse;
 use refusals::{Cause, Refusals};
+use stall_detector::StallDetector;
 
 /// The memory guaranteed to each connection's commands: enough for a read or write of 64 KiB.
 const GUARANTEE_BYTES: u64 = 128 << 10;
 /// How long an initiator may leave sent data unacknowledged before its connection is dropped. Its read data occupies
 /// shared memory meanwhile.
-const LONGEST_UNTAKEN: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check whether this node has stalled.
-const PULSE_PERIOD: Duration = Duration::from_millis(100);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a listener pauses when the system is out of file descriptors or memory.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -86,7 +86,7 @@ pub struct IscsiServer<P: Pool> {
     /// Addresses at which new sessions are rejected.
     leaving: RefCell<Vec<IpAddr>>,
     /// Only in a pair, where hosts fail over to another path while this node is stalled.
-    pulse: Option<Pulse>,
+    stall_detector: Option<StallDetector>,
     counters: Counters,
     refusals: Rc<Refusals>,
 }
@@ -133,7 +133,7 @@ impl<P: Pool> IscsiServer<P> {
             lingering: Lingering::default(),
             is_stopping: Cell::new(false),
             leaving: RefCell::default(),
-            pulse: config.pair.is_some().then(Pulse::new),
+            stall_detector: config.pair.is_some().then(StallDetector::new),
             counters: Counters::default(),
         })
     }
@@ -163,14 +163,14 @@ impl<P: Pool> IscsiServer<P> {
             self.refusals.clone(),
             random,
         ));
-        if self.pulse.is_some() {
+        if self.stall_detector.is_some() {
             let server = Rc::downgrade(self);
             tokio::task::spawn_local(async move {
                 while let Some(server) = server.upgrade() {
-                    server.standstills();
+                    server.stalls();
                     server.end_stranded();
                     drop(server);
-                    tokio::time::sleep(PULSE_PERIOD).await;
+                    tokio::time::sleep(STALL_CHECK_INTERVAL).await;
                 }
             });
         }
@@ -182,8 +182,8 @@ impl<P: Pool> IscsiServer<P> {
     }
 
     /// How often this node has stalled. Always zero on a single node.
-    fn standstills(&self) -> u64 {
-        self.pulse.as_ref().map_or(0, Pulse::standstills)
+    fn stalls(&self) -> u64 {
+        self.stall_detector.as_ref().map_or(0, StallDetector::stalls)
     }
 
     async fn accept(self: Rc<Self>, listener: TcpListener, policy: Rc<dyn LoginPolicy>) {
@@ -213,7 +213,7 @@ impl<P: Pool> IscsiServer<P> {
             return Ok(());
         }
         stream.set_nodelay(true)?;
-        SockRef::from(&stream).set_tcp_user_timeout(Some(LONGEST_UNTAKEN))?;
+        SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT))?;
         if let Some(algorithm) = &self.config.congestion_control {
             SockRef::from(&stream).set_tcp_congestion(algorithm.as_bytes())?;
         }
@@ -424,7 +424,7 @@ impl<P: Pool> IscsiServer<P> {
         let chap = self.access.chap(claim.initiator.as_str());
         let volume = volume.as_ref().map(|volume| volume.name.as_str());
         if let Some(cause) = Cause::of(failure, volume, chap.as_ref()) {
-            self.refusals.tell_login(claim, peer, &cause);
+            self.refusals.report_login(claim, peer, &cause);
         }
     }
 

@@ -92,7 +92,7 @@ impl<P: Pool> LoginPolicy for Policy<P> {
         };
         let targets: Vec<_> = found.into_values().filter_map(target).collect();
         if targets.is_empty() {
-            self.refusals.tell_empty_discovery(initiator, &portal.address);
+            self.refusals.report_empty_discovery(initiator, &portal.address);
         }
         targets
     }

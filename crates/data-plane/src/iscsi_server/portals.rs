@@ -42,7 +42,7 @@ impl OtherNode {
 
 /// The portals and targets of the other node.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Elsewhere {
+pub struct PeerPortals {
     /// The portals that the host can reach.
     pub portals: Vec<Portal>,
     /// The targets that the other node exports.
@@ -101,12 +101,12 @@ impl Portals {
     }
 
     /// The other node's portals and targets for an initiator at `connected`. Empty for a host without multipath.
-    pub fn elsewhere(&self, connected: &Portal) -> Elsewhere {
+    pub fn elsewhere(&self, connected: &Portal) -> PeerPortals {
         let (Some(other), Ok(reached)) = (&self.other, connected.address.parse::<SocketAddr>()) else {
-            return Elsewhere::default();
+            return PeerPortals::default();
         };
         if other.floating.contains(&reached.ip()) || self.config.redirection_at(reached).is_some() {
-            return Elsewhere::default();
+            return PeerPortals::default();
         }
         let state = other.state.borrow().clone();
         elsewhere(&state, &other.name, reached, &self.own(connected))
@@ -115,13 +115,13 @@ impl Portals {
 
 /// The portals and targets of `other` in the control state, for a host that connected to `reached` and also gets this
 /// node's `own` portals.
-fn elsewhere(state: &ControlState, other: &NodeName, reached: SocketAddr, own: &[Portal]) -> Elsewhere {
+fn elsewhere(state: &ControlState, other: &NodeName, reached: SocketAddr, own: &[Portal]) -> PeerPortals {
     let node = state.nodes().find(|(name, _)| *name == other);
     let mut portals = node.map_or_else(Vec::new, |(_, node)| reachable(node, reached));
     // An address that both machines have, such as that of a container bridge, would lead to this node.
     portals.retain(|portal| own.iter().all(|own| own.address != portal.address));
     if portals.is_empty() {
-        return Elsewhere::default();
+        return PeerPortals::default();
     }
     let target = |record: &VolumeRecord| {
         let is_on_both = record.redundancy == Redundancy::Mirrored;
@@ -129,7 +129,7 @@ fn elsewhere(state: &ControlState, other: &NodeName, reached: SocketAddr, own: &
         let name = state.target_name(&record.name).filter(|_| is_there)?;
         Some(OtherTarget { volume: record.id, name, is_on_both })
     };
-    Elsewhere { portals, targets: state.volumes().filter_map(target).collect() }
+    PeerPortals { portals, targets: state.volumes().filter_map(target).collect() }
 }
 
 /// The other node's portals that a host connected to `reached` can probably reach.
@@ -191,7 +191,7 @@ mod tests {
     }
 
     /// The discovery result of node `a`, which listens on all addresses. `more` extends its configuration.
-    fn found(portals_of_b: &[(&str, Option<u8>)], reached: &str, more: &str) -> Elsewhere {
+    fn found(portals_of_b: &[(&str, Option<u8>)], reached: &str, more: &str) -> PeerPortals {
         let text = format!("node = \"a\"\ncluster = \"demo\"\n[pool]\ndisks = [\"/dev/x\"]\n[iscsi]\n{more}");
         let config = Config::parse("gemeld.toml".as_ref(), &text).unwrap();
         let (_, state) = watch::channel(Arc::new(state(portals_of_b)));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_told_where_it_reaches_the_other_node() {
+    fn discovery_returns_reachable_portals_of_the_other_node() {
         let named = ("198.51.100.2:3260", None);
         let beside = ("192.0.2.2:3260", Some(24));
         let sixth = ("[2001:db8::2]:3260", Some(64));
@@ -230,24 +230,24 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_told_of_the_targets_that_the_other_node_lets_it_in_to() {
+    fn discovery_returns_the_targets_of_the_other_node() {
         let targets = found(&[("192.0.2.2:3260", None)], "192.0.2.1:3260", "").targets;
         let targets: Vec<_> =
             targets.iter().map(|target| (target.name.as_str(), target.is_on_both)).collect();
         let both = "iqn.2026-11.io.gemel:demo:both";
         assert_eq!(targets, [(both, true), ("iqn.2026-11.io.gemel:demo:of-b", false)]);
         // The other node is omitted if the host cannot reach it, or if it runs an older release.
-        assert_eq!(found(&[("192.0.2.2:3260", Some(24))], "198.51.100.1:3260", ""), Elsewhere::default());
-        assert_eq!(found(&[("172.17.0.1:3260", Some(16))], "172.17.0.1:3260", ""), Elsewhere::default());
-        assert_eq!(found(&[], "192.0.2.1:3260", ""), Elsewhere::default());
+        assert_eq!(found(&[("192.0.2.2:3260", Some(24))], "198.51.100.1:3260", ""), PeerPortals::default());
+        assert_eq!(found(&[("172.17.0.1:3260", Some(16))], "172.17.0.1:3260", ""), PeerPortals::default());
+        assert_eq!(found(&[], "192.0.2.1:3260", ""), PeerPortals::default());
     }
 
     #[test]
-    fn a_host_without_multipath_is_told_of_one_path() {
+    fn a_host_without_multipath_gets_one_path() {
         let of_b = [("192.0.2.2:3260", None)];
-        assert_eq!(found(&of_b, "192.0.2.10:3260", ""), Elsewhere::default(), "an address that floats");
+        assert_eq!(found(&of_b, "192.0.2.10:3260", ""), PeerPortals::default(), "an address that floats");
         let redirecting = "redirecting_portals = [\"192.0.2.1:3260\"]\nredirect_to = \"192.0.2.2:3260\"\n";
-        assert_eq!(found(&of_b, "192.0.2.1:3260", redirecting), Elsewhere::default());
+        assert_eq!(found(&of_b, "192.0.2.1:3260", redirecting), PeerPortals::default());
         assert_eq!(found(&of_b, "192.0.2.3:3260", redirecting).portals.len(), 1, "another portal");
     }
 }

@@ -22,7 +22,7 @@ pub struct Refusals {
     events: EventReporter,
     runtime: RuntimeHandle,
     started: Instant,
-    pace: RefCell<Pace>,
+    pace: RefCell<RateLimit>,
     /// Recently rejected initiators, newest last.
     initiators: RefCell<VecDeque<String>>,
 }
@@ -59,8 +59,8 @@ impl Refusals {
     }
 
     /// Reports a rejected login from `peer`.
-    pub fn tell_login(&self, claim: &LoginClaim, peer: SocketAddr, cause: &Cause) {
-        if *cause == Cause::NoTarget && self.is_beginning() {
+    pub fn report_login(&self, claim: &LoginClaim, peer: SocketAddr, cause: &Cause) {
+        if *cause == Cause::NoTarget && self.is_starting() {
             return;
         }
         let initiator = claim.initiator.as_str();
@@ -68,7 +68,7 @@ impl Refusals {
             SessionKind::Normal { target } => target.as_str(),
             SessionKind::Discovery => "",
         };
-        let (reason, action) = cause.told(initiator);
+        let (reason, action) = cause.explain(initiator);
         let Some(is_last) = self.admit(initiator, &format!("{target} {reason}")) else { return };
         let from = peer.ip().to_canonical();
         let message = match &claim.kind {
@@ -87,8 +87,8 @@ impl Refusals {
     }
 
     /// Reports a discovery at `portal` that returned no targets.
-    pub fn tell_empty_discovery(&self, initiator: &IscsiName, portal: &str) {
-        if self.is_beginning() {
+    pub fn report_empty_discovery(&self, initiator: &IscsiName, portal: &str) {
+        if self.is_starting() {
             return;
         }
         let initiator = initiator.as_str();
@@ -105,11 +105,11 @@ impl Refusals {
     }
 
     /// Whether the node may not yet have found all of its volumes.
-    fn is_beginning(&self) -> bool {
-        self.runtime.now().since(self.started) < BEGINNING
+    fn is_starting(&self) -> bool {
+        self.runtime.now().since(self.started) < STARTUP_GRACE
     }
 
-    /// Records the initiator, and returns the result of [`Pace::admit`].
+    /// Records the initiator, and returns the result of [`RateLimit::admit`].
     fn admit(&self, initiator: &str, about: &str) -> Option<bool> {
         let mut initiators = self.initiators.borrow_mut();
         initiators.retain(|known| known != initiator);
@@ -149,7 +149,7 @@ impl Cause {
     }
 
     /// The reason, and what to do about it.
-    fn told(&self, initiator: &str) -> (Message, Message) {
+    fn explain(&self, initiator: &str) -> (Message, Message) {
         match self {
             Self::NotAllowed(volume) => (
                 message!("host-reason-not-allowed", volume),
@@ -185,14 +185,14 @@ fn with_limit_notice(event: Message, is_last: bool) -> Message {
 
 /// The rate limit for rejection events.
 #[derive(Debug, Default)]
-struct Pace {
+struct RateLimit {
     /// When each rejection was last reported, and how long it is suppressed after that.
     told: HashMap<String, (Instant, Duration)>,
     /// The start of the current hour, and the number of events in it.
     hour: (Instant, u32),
 }
 
-impl Pace {
+impl RateLimit {
     /// `None` if the event is suppressed. Otherwise, whether it is the last one allowed in this hour.
     fn admit(&mut self, what: &str, now: Instant) -> Option<bool> {
         self.told.retain(|_, (at, pause)| now.since(*at) < 2 * *pause);
@@ -204,23 +204,23 @@ impl Pace {
         if now.since(self.hour.0) >= HOUR {
             self.hour = (now, 0);
         }
-        if self.hour.1 == MOST_IN_AN_HOUR {
+        if self.hour.1 == MAX_PER_HOUR {
             return None;
         }
         self.hour.1 += 1;
         self.told.insert(what.to_owned(), (now, pause));
-        Some(self.hour.1 == MOST_IN_AN_HOUR)
+        Some(self.hour.1 == MAX_PER_HOUR)
     }
 }
 
 /// How long a node may take to load its volumes after it starts listening. Hosts reconnect sooner than that.
-const BEGINNING: Duration = Duration::from_secs(5);
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
 /// Minimum and maximum delay before the same rejection is reported again.
 const SHORTEST_PAUSE: Duration = Duration::from_secs(10 * 60);
 const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 3600);
 const HOUR: Duration = Duration::from_secs(3600);
 /// Maximum number of events per hour.
-const MOST_IN_AN_HOUR: u32 = 20;
+const MAX_PER_HOUR: u32 = 20;
 /// Maximum number of remembered initiators.
 const MOST_INITIATORS: usize = 32;
 
@@ -234,8 +234,8 @@ mod tests {
     }
 
     #[test]
-    fn the_same_refusal_is_told_ever_more_rarely() {
-        let mut pace = Pace::default();
+    fn repeated_rejections_back_off() {
+        let mut pace = RateLimit::default();
         let day = 0..24 * 60;
         let told: Vec<u64> = day.filter(|minute| pace.admit("a host", after(*minute)).is_some()).collect();
         assert_eq!(told, [0, 10, 30, 70, 150, 310, 630, 1270]);
@@ -247,13 +247,13 @@ mod tests {
 
     #[test]
     fn a_flood_of_names_fills_neither_log_nor_memory() {
-        let mut pace = Pace::default();
+        let mut pace = RateLimit::default();
         let told = (0..100_000).filter_map(|name| pace.admit(&format!("host {name}"), after(name / 1000)));
         let told: Vec<bool> = told.collect();
-        assert_eq!(told.len(), 2 * MOST_IN_AN_HOUR as usize);
+        assert_eq!(told.len(), 2 * MAX_PER_HOUR as usize);
         let event = |index: usize| with_limit_notice(Message::plain("rejected"), told[index]);
         assert!(event(18) == "rejected" && event(19).contains("the service log"));
-        assert!(pace.told.len() <= 2 * MOST_IN_AN_HOUR as usize);
+        assert!(pace.told.len() <= 2 * MAX_PER_HOUR as usize);
     }
 
     #[test]
@@ -278,7 +278,7 @@ mod tests {
             assert_eq!(of(passing, Some("data")), None, "it is transient");
         }
         for cause in [Cause::NoTarget, Cause::NoSecrets, Cause::Fault(LoginFault::KeyRepeated)] {
-            let (reason, action) = cause.told("iqn.a");
+            let (reason, action) = cause.explain("iqn.a");
             assert!(!reason.is_empty() && !action.is_empty());
         }
     }

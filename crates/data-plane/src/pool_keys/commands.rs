@@ -12,7 +12,7 @@ use clap::Subcommand;
 
 use super::PoolKeys;
 use crate::data;
-use crate::data::disk_book::DiskBook;
+use crate::data::disk_registry::DiskRegistry;
 use gemel_disk::encrypted::record::{
     KeyName, RECORD_BYTES, RECORD_OFFSETS, Record, RecordError, StoredRecord,
 };
@@ -139,7 +139,7 @@ pub fn erase(config: &Path, confirm: &str) -> Result<String, Failure> {
 
 /// All disks in the configuration and the disk registry.
 fn disks(config: &Config) -> Result<Vec<PathBuf>, String> {
-    let pages = DiskBook::open(&config.state_dir)?.pages();
+    let pages = DiskRegistry::open(&config.state_dir)?.pages();
     let mut disks = config.pool.disks.clone();
     for disk in pages.disks.into_iter().chain(pages.spares) {
         if !disks.contains(&disk) {

@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_gives_back_its_keys_in_their_order() {
+    fn a_key_file_keeps_the_order_of_its_keys() {
         let place = tempfile::tempdir().unwrap();
         let path = place.path().join("pool.key");
         assert!(matches!(PoolKeys::load(&path), Err(KeyFileError::Missing(_))));
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_others_may_read_is_refused_with_what_to_type() {
+    fn a_key_file_with_open_permissions_is_rejected_with_a_fix() {
         let place = tempfile::tempdir().unwrap();
         let path = place.path().join("pool.key");
         PoolKeys::generate().unwrap().create(&path).unwrap();

@@ -12,7 +12,7 @@ use super::pair::{EPOCH, Pair, VOLUME, block};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
-use gemel_store_api::{BlockStore, Changes, Reach, StoreError};
+use gemel_store_api::{BlockStore, Changes, StoreError, WriteScope};
 use gemel_testkit::memory_store::MemoryStore;
 use gemel_volume::device::BlockDevice;
 
@@ -285,7 +285,7 @@ fn no_block_is_marked_unreadable_while_an_older_release_may_open_the_pools() {
     let data = vec![AlignedBuf::copy_of(&[1; 2 * BLOCK_SIZE]).freeze()];
     pair.run(volume.write(0, data)).unwrap();
     pair.here.spoil(VOLUME, BlockAddress(1));
-    pair.here.set_reach(Reach::Unequal);
+    pair.here.set_reach(WriteScope::Unequal);
     pair.connect();
     pair.executor.run_for(Duration::from_millis(5)).unwrap();
     let joiner = pair.mirror.join().unwrap();

@@ -29,7 +29,7 @@ use gemel_cluster::raft::member::{Member, Timing};
 use gemel_cluster::state::node::KeyFingerprint;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState, Outcome, format};
 use gemel_cluster::versions::Protocol;
-use gemel_store_api::space::Room;
+use gemel_store_api::space::Headroom;
 
 /// The state that the thread owns.
 pub(super) struct Worker {
@@ -42,7 +42,7 @@ pub(super) struct Worker {
     state: watch::Sender<Arc<ControlState>>,
     status: watch::Sender<Arc<QuorumStatus>>,
     /// The free space that the other node reports.
-    peer_room: watch::Sender<Option<Room>>,
+    peer_room: watch::Sender<Option<Headroom>>,
     lease: LeaseView,
     next_ping: u32,
     /// The store health last reported to the other members.

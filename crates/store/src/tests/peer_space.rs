@@ -7,7 +7,7 @@ use crate::StoreOptions;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{BLOCK_SIZE, VolumeId};
 use gemel_store_api::StoreError;
-use gemel_store_api::space::Room;
+use gemel_store_api::space::Headroom;
 
 const BOTH: VolumeId = VolumeId(1);
 const LOCAL: VolumeId = VolumeId(2);
@@ -73,9 +73,9 @@ fn serving() -> Pool {
     pool
 }
 
-fn room(free_blocks: u64) -> Option<Room> {
+fn room(free_blocks: u64) -> Option<Headroom> {
     let bytes = |blocks: u64| blocks * BLOCK_SIZE as u64;
-    Some(Room { capacity_bytes: bytes(4096), free_bytes: bytes(free_blocks) })
+    Some(Headroom { capacity_bytes: bytes(4096), free_bytes: bytes(free_blocks) })
 }
 
 /// Simulates a report from the peer with this many free blocks.

@@ -68,7 +68,7 @@ impl Shared {
                 BlockWrite::Snapshot { record } => {
                     assert!(writes.len() == 1 && record.len() <= MAX_SNAPSHOT_RECORD_BYTES);
                     let snapshots = self.snapshots.borrow();
-                    let most = self.most_snapshots.get();
+                    let most = self.max_snapshots.get();
                     if snapshots.get(&volume).is_some_and(|snapshots| snapshots.len() >= most) {
                         return Err(StoreError::TooManySnapshots(volume));
                     }

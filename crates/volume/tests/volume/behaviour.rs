@@ -171,7 +171,7 @@ fn increments_by_compare_and_write_are_never_lost() {
 }
 
 #[test]
-fn allocation_is_told_in_logical_blocks_of_the_range() {
+fn allocation_is_reported_in_logical_blocks() {
     let rig = Rig::new(7, 512, 800);
     rig.run(async {
         rig.volume.write(80, vec![bytes(4096 * 2, 1)]).await.unwrap();
@@ -354,7 +354,7 @@ fn copies_share_whole_blocks_and_say_when_they_have_to_be_copied() {
 }
 
 #[test]
-fn a_shared_copy_is_of_one_moment() {
+fn a_shared_copy_is_atomic() {
     for seed in 0..300 {
         let rig = Rig::new(seed, 4096, 16);
         rig.run(async {
@@ -381,7 +381,7 @@ fn a_shared_copy_is_of_one_moment() {
 }
 
 #[test]
-fn changes_since_a_snapshot_are_told_as_long_as_it_is_there() {
+fn changes_since_a_snapshot_are_listed_while_it_exists() {
     let rig = Rig::new(1, 4096, 16);
     rig.run(async {
         let volume = &rig.volume;

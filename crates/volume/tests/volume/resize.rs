@@ -15,7 +15,7 @@ fn ones(length: usize) -> Bytes {
 }
 
 #[test]
-fn shrinking_must_be_asked_for_and_gives_space_back() {
+fn shrinking_must_be_requested_and_frees_space() {
     let rig = Rig::new(1, 512, 160);
     rig.run(async {
         rig.volume.write(0, vec![ones(160 * 512)]).await.unwrap();
@@ -166,7 +166,7 @@ fn what_a_shrink_has_cut_off_of_a_snapshot_is_known() {
 }
 
 #[test]
-fn a_snapshot_is_looked_at_in_its_own_size() {
+fn a_snapshot_keeps_its_size() {
     let rig = Rig::new(7, 4096, 20);
     rig.run(async {
         let volume = &rig.volume;

@@ -18,7 +18,7 @@ const VOLUME: VolumeId = VolumeId(5);
 const BLOCKS: u64 = 1 << 18;
 
 #[test]
-fn a_wide_hole_is_put_back_in_few_steps_and_takes_nothing_with_it() {
+fn a_large_hole_is_rolled_back_in_few_appends_without_losing_data() {
     let executor = Executor::new(1);
     let world = executor.world("node");
     let block = |value: u8| vec![Bytes::from(vec![value; 4096])];

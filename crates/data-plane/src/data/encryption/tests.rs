@@ -124,7 +124,7 @@ async fn record_of(disk: &Rc<MemoryDisk>) -> Record {
 }
 
 #[tokio::test]
-async fn a_disk_that_comes_back_gets_a_key_of_its_own_anew() {
+async fn a_returning_disk_gets_a_new_data_key() {
     let (rig, disk) = (Rig::new(), MemoryDisk::new("disk0"));
     drop(rig.join(&disk).await);
     let before = record_of(&disk).await;
@@ -141,7 +141,7 @@ async fn a_disk_that_comes_back_gets_a_key_of_its_own_anew() {
 }
 
 #[tokio::test]
-async fn a_disk_that_held_something_in_the_clear_is_remembered_as_such() {
+async fn the_header_records_old_unencrypted_data() {
     let rig = Rig::new();
     let [blank, used, wiped] = ["blank", "used", "wiped"].map(MemoryDisk::new);
     format(&(used.clone() as Rc<dyn Disk>)).await;
@@ -160,7 +160,7 @@ async fn a_disk_that_held_something_in_the_clear_is_remembered_as_such() {
 }
 
 #[tokio::test]
-async fn a_disk_that_does_not_answer_keeps_no_other_one_from_the_new_key_and_is_named() {
+async fn a_hung_disk_is_reported_and_does_not_block_key_rotation() {
     let rig = Rig::new();
     let [well, dead] = ["/dev/well", "/dev/dead"].map(MemoryDisk::new);
     let _open = (rig.join(&well).await, rig.join(&dead).await);
@@ -177,7 +177,7 @@ async fn a_disk_that_does_not_answer_keeps_no_other_one_from_the_new_key_and_is_
 }
 
 #[tokio::test]
-async fn a_copy_of_a_record_that_is_out_of_date_is_written_anew() {
+async fn an_outdated_header_copy_is_rewritten() {
     let (rig, disk) = (Rig::new(), MemoryDisk::new("disk0"));
     drop(rig.join(&disk).await);
     let old = disk.bytes.borrow()[..RECORD_BYTES].to_vec();
@@ -193,7 +193,7 @@ async fn a_copy_of_a_record_that_is_out_of_date_is_written_anew() {
 }
 
 #[test]
-fn an_erased_disk_that_held_something_in_the_clear_is_named() {
+fn erase_reports_a_disk_with_old_unencrypted_data() {
     let rig = Rig::new();
     let engine = Engine::start(EnginePreference::Threads).unwrap();
     let paths = ["blank.img", "used.img"].map(|name| rig.folder.path().join(name));

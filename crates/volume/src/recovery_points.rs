@@ -22,21 +22,22 @@ use super::mutant::{self, Mutant};
 use super::range_lock::LockMode;
 use gemel_base::units::Version;
 use gemel_store_api::{
-    BlockWrite, MomentTimes, SnapshotEntry, SnapshotStore, StoreError, kept_since, moment_of, moment_record,
+    BlockWrite, RecoveryPointTimes, SnapshotEntry, SnapshotStore, StoreError, kept_since, recovery_point_of,
+    recovery_point_record,
 };
 
 /// A recovery point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment {
+pub struct RecoveryPoint {
     /// Identifies it, like any snapshot.
     pub version: Version,
     /// Timestamps from the clock of the node that served the volume.
-    pub times: MomentTimes,
+    pub times: RecoveryPointTimes,
 }
 
 /// Which recovery points to drop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Surplus {
+pub enum PruneRule {
     /// All: the window is closed.
     All,
     /// Those not needed to recover to this time (Unix milliseconds) or later.
@@ -53,33 +54,33 @@ pub enum Surplus {
 }
 
 /// The interval between recovery points: one second for windows of up to eight hours. That leaves a tenth of
-/// [`MAX_MOMENTS`](gemel_store_api::MAX_MOMENTS) for origins of clones and for points that are dropped late.
+/// [`MAX_RECOVERY_POINTS`](gemel_store_api::MAX_RECOVERY_POINTS) for origins of clones and for points that are dropped late.
 #[must_use]
-pub fn seconds_between_moments(window_seconds: u64) -> u64 {
+pub fn recovery_point_interval_seconds(window_seconds: u64) -> u64 {
     window_seconds.div_ceil(8 * 3600).max(1)
 }
 
 /// The recovery point for a time: the newest one taken at or before it. `moments` is the window, oldest first. `None`
 /// if the time is before the start of the window. If the result begins a gap, the state at that time is unknown.
 #[must_use]
-pub fn moment_at(moments: &[Moment], at_unix_ms: u64) -> Option<Moment> {
+pub fn recovery_point_at(moments: &[RecoveryPoint], at_unix_ms: u64) -> Option<RecoveryPoint> {
     let kept_since = kept_since(moments.iter().map(|moment| moment.times))?;
     let newest = moments.iter().rfind(|moment| moment.times.taken_unix_ms <= at_unix_ms);
     newest.filter(|_| at_unix_ms >= kept_since).copied()
 }
 
 /// Detects an ambiguous time: one that the clock passed twice because it was set back. `shown` is the result of
-/// [`moment_at`]. Returns the recovery point for the earlier occurrence, or the oldest point if that one is no longer
+/// [`recovery_point_at`]. Returns the recovery point for the earlier occurrence, or the oldest point if that one is no longer
 /// kept. `None` if the clock was not set back. Timestamps in the future come from a clock that was ahead, and are
 /// ignored.
 #[must_use]
-pub fn shown_before_clock_was_put_back(
-    moments: &[Moment],
-    shown: Moment,
+pub fn ambiguous_recovery_point(
+    moments: &[RecoveryPoint],
+    shown: RecoveryPoint,
     at_unix_ms: u64,
     now_unix_ms: u64,
-) -> Option<Moment> {
-    let taken_ms = |moment: &Moment| moment.times.taken_unix_ms;
+) -> Option<RecoveryPoint> {
+    let taken_ms = |moment: &RecoveryPoint| moment.times.taken_unix_ms;
     let is_later = |date: u64| taken_ms(&shown) < date && date <= now_unix_ms;
     let last =
         moments.iter().rposition(|moment| moment.version < shown.version && is_later(taken_ms(moment)))?;
@@ -87,13 +88,13 @@ pub fn shown_before_clock_was_put_back(
     not_younger.max_by_key(|moment| taken_ms(moment)).or(moments.first()).copied()
 }
 
-/// The start of the newer half of a window, for dropping the older half with [`Surplus::Before`]. No timestamp in the
+/// The start of the newer half of a window, for dropping the older half with [`PruneRule::Before`]. No timestamp in the
 /// older half is later, except those from a clock that was ahead.
 #[must_use]
-pub fn newer_half_since(moments: &[Moment]) -> Option<u64> {
+pub fn newer_half_since(moments: &[RecoveryPoint]) -> Option<u64> {
     let newest_ms = moments.last()?.times.taken_unix_ms;
     let half = Some(moments.len() / 2).filter(|half| *half > 0)?;
-    let is_right = |moment: &&Moment| moment.times.taken_unix_ms <= newest_ms;
+    let is_right = |moment: &&RecoveryPoint| moment.times.taken_unix_ms <= newest_ms;
     let first = half + moments[half..].iter().position(|moment| is_right(&moment))?;
     moments[..=first].iter().filter(is_right).map(|moment| moment.times.taken_unix_ms).max()
 }
@@ -107,13 +108,13 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     pub async fn take_moment(&self, now_unix_ms: u64, cloned: &[Version]) -> Result<bool, SnapshotError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
-        if !self.is_news(shared.last_moment.get()) {
+        if !self.needs_new_point(shared.last_point.get()) {
             return Ok(false);
         }
-        let turn = shared.snapshot_turn.acquire(0..1, LockMode::Shared).await;
-        let last = self.last_moment(cloned)?;
+        let lock = shared.snapshot_lock.acquire(0..1, LockMode::Shared).await;
+        let last = self.last_point(cloned)?;
         // During a rollback, a snapshot would not match what the volume shows.
-        if !self.is_news(last) || self.is_rolled_back()? {
+        if !self.needs_new_point(last) || self.is_rolled_back()? {
             return Ok(false);
         }
         // A previous point far in the future was dated by a wrong clock.
@@ -123,8 +124,8 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let goes_on = last.filter(|_| !shared.is_window_closed.get());
         let kept_since_unix_ms =
             goes_on.map_or(taken_unix_ms, |last| last.times.kept_since_unix_ms.min(taken_unix_ms));
-        let times = MomentTimes { taken_unix_ms, kept_since_unix_ms };
-        self.append_moment(times, kept_since_unix_ms, turn).await?;
+        let times = RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms };
+        self.append_point(times, kept_since_unix_ms, lock).await?;
         Ok(true)
     }
 
@@ -132,18 +133,18 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     ///
     /// # Errors
     /// As [`Volume::drop_snapshot`].
-    pub async fn drop_moments(&self, surplus: Surplus, needed: &[Version]) -> Result<usize, SnapshotError> {
+    pub async fn drop_moments(&self, surplus: PruneRule, needed: &[Version]) -> Result<usize, SnapshotError> {
         let shared = &self.shared;
         let _operation = shared.gate.enter().ok_or(SnapshotError::Closed)?;
-        let turn = Rc::new(shared.snapshot_turn.acquire(0..1, LockMode::Shared).await);
+        let lock = Rc::new(shared.snapshot_lock.acquire(0..1, LockMode::Shared).await);
         let moments = self.moments()?;
         let past = match surplus {
-            Surplus::All => {
+            PruneRule::All => {
                 shared.is_window_closed.set(true);
-                shared.last_moment.set(None);
+                shared.last_point.set(None);
                 moments
             }
-            Surplus::Before(since) => {
+            PruneRule::Before(since) => {
                 // Points after one inside the window were taken later, even if the clock was set back.
                 let newest_ms = moments.last().map_or(0, |moment| moment.times.taken_unix_ms);
                 let is_inside = |date: u64| since < date && date <= newest_ms;
@@ -151,20 +152,20 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                 let before = &moments[..inside.unwrap_or(moments.len())];
                 // The newest point before the window still gives the state at its start.
                 let first = before.iter().rposition(|moment| moment.times.taken_unix_ms <= since);
-                if let (Some(first), Some(mut last)) = (first, self.last_moment(needed)?) {
+                if let (Some(first), Some(mut last)) = (first, self.last_point(needed)?) {
                     let first_ms = moments[first].times.taken_unix_ms;
                     last.times.kept_since_unix_ms = last.times.kept_since_unix_ms.max(first_ms);
-                    shared.last_moment.set(Some(last));
+                    shared.last_point.set(Some(last));
                 }
                 moments[..first.unwrap_or(0)].to_vec()
             }
-            Surplus::EverySecond => {
+            PruneRule::EverySecond => {
                 let older = moments[..moments.len() / 2].iter().skip(1).step_by(2);
                 older.filter(|moment| !moment.times.begins_gap()).copied().collect()
             }
-            Surplus::Lacked { common, most } => {
-                let is_lacked = |moment: &&Moment| !moment.version.is_covered_by(common);
-                let lacked: Vec<&Moment> = moments.iter().filter(is_lacked).collect();
+            PruneRule::Lacked { common, most } => {
+                let is_lacked = |moment: &&RecoveryPoint| !moment.version.is_covered_by(common);
+                let lacked: Vec<&RecoveryPoint> = moments.iter().filter(is_lacked).collect();
                 let each_is = if lacked.len() > most { (2 * lacked.len()).div_ceil(most.max(1)) } else { 1 };
                 let newest_first = lacked.into_iter().skip(1).rev().enumerate();
                 let fine =
@@ -181,11 +182,11 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         if mutant::is(Mutant::MomentsDroppedNewestFirst) {
             dropped.reverse();
         }
-        for together in dropped.chunks(DROPPED_TOGETHER) {
-            let statements = together.iter().map(|snapshot| {
-                self.settle(vec![BlockWrite::SnapshotDropped { snapshot: *snapshot }], turn.clone())
+        for together in dropped.chunks(DROP_BATCH) {
+            let log_records = together.iter().map(|snapshot| {
+                self.settle(vec![BlockWrite::SnapshotDropped { snapshot: *snapshot }], lock.clone())
             });
-            for outcome in join_all(statements).await {
+            for outcome in join_all(log_records).await {
                 match outcome {
                     // A clone that this node does not know about yet keeps its origin.
                     Ok(()) | Err(StoreError::HasClones { .. }) => {}
@@ -193,7 +194,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
                 }
             }
         }
-        if matches!(surplus, Surplus::Before(_)) && !dropped.is_empty() && dropped.len() < past.len() {
+        if matches!(surplus, PruneRule::Before(_)) && !dropped.is_empty() && dropped.len() < past.len() {
             // A kept point says nothing about the time after it. Take the next point soon, so that the next primary
             // knows where the window starts.
             shared.last_change.set(self.latest_version());
@@ -205,13 +206,14 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     ///
     /// # Errors
     /// If the store fails.
-    pub fn moments(&self) -> Result<Vec<Moment>, StoreError> {
+    pub fn moments(&self) -> Result<Vec<RecoveryPoint>, StoreError> {
         let entries = self.shared.services.store.snapshots(self.shared.id)?;
-        let moment =
-            |entry: &SnapshotEntry| Some(Moment { version: entry.version, times: moment_of(&entry.record)? });
-        let mut moments: Vec<Moment> = entries.iter().filter_map(moment).collect();
+        let moment = |entry: &SnapshotEntry| {
+            Some(RecoveryPoint { version: entry.version, times: recovery_point_of(&entry.record)? })
+        };
+        let mut moments: Vec<RecoveryPoint> = entries.iter().filter_map(moment).collect();
         // The start of the window may have advanced since the newest point was taken.
-        if let (Some(newest), Some(last)) = (moments.last_mut(), self.shared.last_moment.get())
+        if let (Some(newest), Some(last)) = (moments.last_mut(), self.shared.last_point.get())
             && newest.version == last.version
         {
             newest.times = last.times;
@@ -219,12 +221,12 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         Ok(moments)
     }
 
-    /// The recovery points for [`moment_at`]. Empty while the window is closed, even if clones keep some points. A
+    /// The recovery points for [`recovery_point_at`]. Empty while the window is closed, even if clones keep some points. A
     /// rollback in progress adds a gap at the end.
     ///
     /// # Errors
     /// If the store fails.
-    pub fn window(&self) -> Result<Vec<Moment>, StoreError> {
+    pub fn window(&self) -> Result<Vec<RecoveryPoint>, StoreError> {
         if self.shared.is_window_closed.get() {
             return Ok(Vec::new());
         }
@@ -238,65 +240,69 @@ impl<S: SnapshotStore + 'static> Volume<S> {
     /// The start of the window in Unix milliseconds, if there is one. `stored` is the store's value.
     #[must_use]
     pub fn kept_since(&self, stored: Option<u64>) -> Option<u64> {
-        let known = self.shared.last_moment.get().map(|last| last.times.kept_since_unix_ms);
+        let known = self.shared.last_point.get().map(|last| last.times.kept_since_unix_ms);
         known.or(stored).filter(|_| !self.shared.is_window_closed.get())
     }
 
     /// The gap to record for the rollback with this marker. `None` if there is no window.
-    pub(super) fn gap_since(&self, mark: Version) -> Result<Option<MomentTimes>, StoreError> {
-        let last = self.last_moment(&[])?.filter(|_| !self.shared.is_window_closed.get());
+    pub(super) fn gap_since(&self, mark: Version) -> Result<Option<RecoveryPointTimes>, StoreError> {
+        let last = self.last_point(&[])?.filter(|_| !self.shared.is_window_closed.get());
         Ok(last.map(|last| self.gap_from(mark, last).times))
     }
 
     /// Records the gap when the rollback ends.
-    pub(super) async fn note_gap(
+    pub(super) async fn record_gap(
         &self,
-        gap: Option<MomentTimes>,
-        turn: impl Sized + 'static,
+        gap: Option<RecoveryPointTimes>,
+        lock: impl Sized + 'static,
     ) -> Result<(), StoreError> {
-        let (Some(gap), Some(last)) = (gap, self.shared.last_moment.get()) else { return Ok(()) };
-        self.append_moment(gap, last.times.kept_since_unix_ms, turn).await
+        let (Some(gap), Some(last)) = (gap, self.shared.last_point.get()) else { return Ok(()) };
+        self.append_point(gap, last.times.kept_since_unix_ms, lock).await
     }
 
-    fn gap_from(&self, mark: Version, last: Moment) -> Moment {
+    fn gap_from(&self, mark: Version, last: RecoveryPoint) -> RecoveryPoint {
         let began_ms = self.record_of(mark).map_or(0, |mark| mark.taken_unix_ms);
         let taken_unix_ms = began_ms.max(last.times.taken_unix_ms + 1);
-        Moment { version: mark, times: MomentTimes { taken_unix_ms, kept_since_unix_ms: u64::MAX } }
+        RecoveryPoint {
+            version: mark,
+            times: RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms: u64::MAX },
+        }
     }
 
     /// Appends a recovery point immediately. `kept_since_unix_ms` is the real start of the window, even for a point
     /// that begins a gap.
-    async fn append_moment(
+    async fn append_point(
         &self,
-        times: MomentTimes,
+        times: RecoveryPointTimes,
         kept_since_unix_ms: u64,
-        turn: impl Sized + 'static,
+        lock: impl Sized + 'static,
     ) -> Result<(), StoreError> {
         let shared = &self.shared;
-        let before = (shared.last_moment.get(), shared.is_window_closed.take());
-        let durable = self.settle(vec![BlockWrite::Snapshot { record: moment_record(times).into() }], turn);
+        let before = (shared.last_point.get(), shared.is_window_closed.take());
+        let durable =
+            self.settle(vec![BlockWrite::Snapshot { record: recovery_point_record(times).into() }], lock);
         // After a gap, take the next point even if nothing was written.
         let version = if times.begins_gap() { Version::default() } else { self.latest_version() };
-        let last = Some(Moment { version, times: MomentTimes { kept_since_unix_ms, ..times } });
-        shared.last_moment.set(last);
+        let last = Some(RecoveryPoint { version, times: RecoveryPointTimes { kept_since_unix_ms, ..times } });
+        shared.last_point.set(last);
         let appended = durable.await;
-        if appended.is_err() && shared.last_moment.get() == last {
-            shared.last_moment.set(before.0);
+        if appended.is_err() && shared.last_point.get() == last {
+            shared.last_point.set(before.0);
             shared.is_window_closed.set(before.1);
         }
         appended
     }
 
     /// Whether a new recovery point would differ from `last`.
-    fn is_news(&self, last: Option<Moment>) -> bool {
+    fn needs_new_point(&self, last: Option<RecoveryPoint>) -> bool {
         self.shared.is_window_closed.get()
             || last.is_none_or(|last| last.version.sequence < self.shared.last_change.get().sequence)
     }
 
     /// The newest recovery point, with the start of the window. Reads the snapshot list unless the result is cached.
-    fn last_moment(&self, cloned: &[Version]) -> Result<Option<Moment>, StoreError> {
+    fn last_point(&self, cloned: &[Version]) -> Result<Option<RecoveryPoint>, StoreError> {
         let shared = &self.shared;
-        if let Some(known) = shared.last_moment.get() {
+        if let Some(known) = shared.last_point.get() {
             return Ok(Some(known));
         }
         let moments = self.moments()?;
@@ -313,7 +319,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let since = kept_since(moments.iter().map(|moment| moment.times));
         let since = since.filter(|_| !mutant::is(Mutant::WindowBegunAnew));
         last.times.kept_since_unix_ms = since.unwrap_or(last.times.taken_unix_ms);
-        shared.last_moment.set(Some(last));
+        shared.last_point.set(Some(last));
         Ok(Some(last))
     }
 
@@ -328,7 +334,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
 }
 
 /// Maximum number of drop records in flight.
-const DROPPED_TOGETHER: usize = 512;
+const DROP_BATCH: usize = 512;
 /// How far the last recovery point may be ahead of the clock. Within this limit, new points are dated just after it
 /// until the clock catches up.
 const MOST_AHEAD_MS: u64 = 10_000;
@@ -371,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_taken_when_something_was_written_and_shows_that() {
+    fn a_recovery_point_is_taken_after_a_write() {
         with_volume(|volume| async move {
             volume.write(0, block(1)).await.unwrap();
             assert_eq!(volume.take_moment(1000, &[]).await, Ok(true));
@@ -399,30 +405,30 @@ mod tests {
             }
             let moments = volume.moments().unwrap();
             let needed = [moments[1].version];
-            assert_eq!(volume.drop_moments(Surplus::Before(5500), &needed).await, Ok(3));
+            assert_eq!(volume.drop_moments(PruneRule::Before(5500), &needed).await, Ok(3));
             assert_eq!(
                 times(&volume),
                 [2000, 5000, 6000, 7000, 8000, 9000],
                 "that of 5 s says what was at 5.5 s"
             );
-            assert_eq!(volume.drop_moments(Surplus::Before(5500), &needed).await, Ok(0));
+            assert_eq!(volume.drop_moments(PruneRule::Before(5500), &needed).await, Ok(0));
             assert_eq!(volume.take_moment(9500, &[]).await, Ok(true), "it says that not all are kept");
             // The state at 3 s is no longer known, although the point before it is kept for a clone.
             let kept = volume.moments().unwrap();
-            let shown = |at| moment_at(&kept, at).map(|moment| moment.times.taken_unix_ms);
+            let shown = |at| recovery_point_at(&kept, at).map(|moment| moment.times.taken_unix_ms);
             assert_eq!(
                 [2000, 3000, 4999, 5000, 5999, 6000, 99_000].map(shown),
                 [None, None, None, Some(5000), Some(5000), Some(6000), Some(9500)]
             );
             assert_eq!(volume.take_moment(10_000, &[]).await, Ok(false), "nothing is new");
-            assert_eq!(volume.drop_moments(Surplus::All, &needed).await, Ok(6));
+            assert_eq!(volume.drop_moments(PruneRule::All, &needed).await, Ok(6));
             assert_eq!(times(&volume), [2000]);
             // A restarted window does not cover the time in between.
             volume.write(0, block(10)).await.unwrap();
             assert_eq!(volume.take_moment(20_000, &[]).await, Ok(true));
             let kept = volume.moments().unwrap();
-            assert_eq!(moment_at(&kept, 19_999), None);
-            assert_eq!(moment_at(&kept, 20_000).map(|moment| moment.version), Some(kept[1].version));
+            assert_eq!(recovery_point_at(&kept, 19_999), None);
+            assert_eq!(recovery_point_at(&kept, 20_000).map(|moment| moment.version), Some(kept[1].version));
         });
     }
 
@@ -446,17 +452,17 @@ mod tests {
             volume.write(1, block(3)).await.unwrap();
             assert!(volume.rollback().unwrap().is_some());
             assert_eq!(volume.take_moment(4000, &[]).await, Ok(false));
-            assert_eq!(volume.drop_moments(Surplus::All, &[]).await, Ok(1));
+            assert_eq!(volume.drop_moments(PruneRule::All, &[]).await, Ok(1));
             assert_eq!(times(&volume), [1000]);
         });
     }
 
     #[test]
-    fn a_window_that_begins_anew_begins_with_what_there_is() {
+    fn a_restarted_window_begins_with_the_current_state() {
         with_volume(|volume| async move {
             volume.write(0, block(1)).await.unwrap();
             assert_eq!(volume.take_moment(1000, &[]).await, Ok(true));
-            assert_eq!(volume.drop_moments(Surplus::All, &[]).await, Ok(1));
+            assert_eq!(volume.drop_moments(PruneRule::All, &[]).await, Ok(1));
             assert_eq!((volume.kept_since(None), volume.window()), (None, Ok(Vec::new())));
             assert_eq!(volume.take_moment(9000, &[]).await, Ok(true), "though nothing was written");
             assert_eq!((times(&volume), volume.kept_since(None)), (vec![9000], Some(9000)));
@@ -464,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_clone_has_left_of_a_window_is_none_for_the_next_node() {
+    fn a_clone_origin_does_not_reopen_a_closed_window() {
         with_volume(|volume| async move {
             volume.write(0, block(1)).await.unwrap();
             volume.take_moment(1000, &[]).await.unwrap();
@@ -472,17 +478,20 @@ mod tests {
             let volume = reopened(&volume);
             assert_eq!(volume.take_moment(2000, &cloned).await, Ok(false), "the window goes on");
             assert_eq!(volume.kept_since(None), Some(1000));
-            volume.drop_moments(Surplus::All, &cloned).await.unwrap();
+            volume.drop_moments(PruneRule::All, &cloned).await.unwrap();
             volume.write(0, block(2)).await.unwrap();
             let volume = reopened(&volume);
             assert_eq!(volume.take_moment(9000, &cloned).await, Ok(true));
             let window = volume.window().unwrap();
-            assert_eq!([1000, 8999, 9000].map(|at| moment_at(&window, at)), [None, None, Some(window[1])]);
+            assert_eq!(
+                [1000, 8999, 9000].map(|at| recovery_point_at(&window, at)),
+                [None, None, Some(window[1])]
+            );
         });
     }
 
     #[test]
-    fn what_a_wrong_clock_has_dated_hides_nothing() {
+    fn points_dated_by_a_wrong_clock_hide_nothing() {
         with_volume(|volume| async move {
             for (value, now_ms) in [(1, 10_000), (2, 900_000), (3, 901_000), (4, 12_000), (5, 13_000)] {
                 volume.write(0, block(value)).await.unwrap();
@@ -490,17 +499,18 @@ mod tests {
             }
             let shown = |at| {
                 let window = volume.window().unwrap();
-                moment_at(&window, at).map(|moment| (moment.version.sequence, moment.times.taken_unix_ms))
+                recovery_point_at(&window, at)
+                    .map(|moment| (moment.version.sequence, moment.times.taken_unix_ms))
             };
             assert_eq!(times(&volume), [10_000, 900_000, 901_000, 12_000, 13_000]);
             assert_eq!([10_500, 12_500, 950_000].map(|at| shown(at).unwrap().1), [10_000, 12_000, 13_000]);
-            assert_eq!(volume.drop_moments(Surplus::Before(12_500), &[]).await, Ok(3));
+            assert_eq!(volume.drop_moments(PruneRule::Before(12_500), &[]).await, Ok(3));
             assert_eq!((times(&volume), volume.kept_since(None)), (vec![12_000, 13_000], Some(12_000)));
         });
     }
 
     #[test]
-    fn what_was_before_a_clock_was_put_back_stays_as_long() {
+    fn setting_the_clock_back_does_not_expire_points_early() {
         with_volume(|volume| async move {
             // After 80 s the clock is a minute behind, for two recovery points.
             for (value, now_ms) in
@@ -510,7 +520,7 @@ mod tests {
                 assert_eq!(volume.take_moment(now_ms, &[]).await, Ok(true));
             }
             assert_eq!(newer_half_since(&volume.window().unwrap()), Some(80_000));
-            let dropped = async |since| volume.drop_moments(Surplus::Before(since), &[]).await;
+            let dropped = async |since| volume.drop_moments(PruneRule::Before(since), &[]).await;
             assert_eq!(dropped(65_000).await, Ok(0), "that of 60 s says what was at 65 s");
             assert_eq!(dropped(70_000).await, Ok(1));
             assert_eq!(times(&volume), [70_000, 80_000, 21_000, 22_000, 90_000]);
@@ -520,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_refused_is_taken_when_there_is_room() {
+    fn a_rejected_point_is_taken_after_thinning() {
         with_volume(|volume| async move {
             let mut now_ms = 0;
             let refused = loop {
@@ -537,7 +547,7 @@ mod tests {
                 "a rejected point does not count as taken"
             );
             let before = times(&volume);
-            assert_eq!(volume.drop_moments(Surplus::EverySecond, &[]).await, Ok(before.len() / 4));
+            assert_eq!(volume.drop_moments(PruneRule::EverySecond, &[]).await, Ok(before.len() / 4));
             assert_eq!(volume.take_moment(now_ms, &[]).await, Ok(true));
             assert_eq!(times(&volume)[..3], [before[0], before[2], before[4]]);
             assert_eq!(volume.kept_since(None), Some(1000), "it goes back as far");
@@ -545,13 +555,13 @@ mod tests {
     }
 
     #[test]
-    fn a_window_for_a_replica_goes_back_as_far_with_fewer_moments() {
+    fn thinning_for_a_replica_keeps_the_start_of_the_window() {
         with_volume(|volume| async move {
             for second in 1..=200 {
                 volume.write(0, block(second)).await.unwrap();
                 assert_eq!(volume.take_moment(u64::from(second) * 1000, &[]).await, Ok(true));
             }
-            let lacked = |common| Surplus::Lacked { common, most: 128 };
+            let lacked = |common| PruneRule::Lacked { common, most: 128 };
             let had = volume.moments().unwrap();
             assert_eq!(volume.drop_moments(lacked(had[71].version), &[]).await, Ok(0), "it lacks few");
             assert_eq!(volume.drop_moments(lacked(Version::default()), &[]).await, Ok(149));
@@ -583,7 +593,7 @@ mod tests {
             };
             volume.roll_back(to, &before).await.unwrap();
             let is_known = |volume: &Volume<MemoryStore>, at| {
-                moment_at(&volume.window().unwrap(), at).map(|moment| !moment.times.begins_gap())
+                recovery_point_at(&volume.window().unwrap(), at).map(|moment| !moment.times.begins_gap())
             };
             let all = [999, 1000, 2999, 3000, 8999, 9000];
             let seen = all.map(|at| is_known(&volume, at));

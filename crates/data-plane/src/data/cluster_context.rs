@@ -19,7 +19,7 @@ use gemel_pair::ClusterContext;
 use gemel_peer::quorum::{QuorumHandle, clock_ms, unix_ms};
 
 /// Implements [`ClusterContext`] for a running node.
-pub(super) struct Around {
+pub(super) struct NodeContext {
     pub(super) own: NodeName,
     pub(super) peer: NodeName,
     pub(super) quorum: QuorumHandle,
@@ -30,7 +30,7 @@ pub(super) struct Around {
     pub(super) events: EventReporter,
 }
 
-impl ClusterContext for Around {
+impl ClusterContext for NodeContext {
     fn propose(&self, mut command: Command) {
         let (quorum, own) = (self.quorum.clone(), self.own.clone());
         if let Command::ForcePrimary { forced_unix_ms, .. } = &mut command {

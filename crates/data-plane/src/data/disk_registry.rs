@@ -16,9 +16,9 @@ use gemel_node::disks::{Priority, ScrubPages};
 use gemel_peer::authority::write_secret;
 
 /// The disk registry of a node.
-pub struct DiskBook {
+pub struct DiskRegistry {
     path: PathBuf,
-    pages: RefCell<Pages>,
+    pages: RefCell<RegistryContents>,
     // One writer at a time, so that the newest contents are written last.
     writing: Mutex<()>,
 }
@@ -26,7 +26,7 @@ pub struct DiskBook {
 /// The contents of the disk registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Pages {
+pub struct RegistryContents {
     /// Pool disks that are not in the configuration.
     pub disks: Vec<PathBuf>,
     /// Spare disks.
@@ -57,7 +57,7 @@ pub struct PoolSeen {
     pub generation: u64,
 }
 
-impl Pages {
+impl RegistryContents {
     /// Records these paths as pool members. A spare that has joined the pool is no longer a spare.
     pub fn note_members(&mut self, members: impl Iterator<Item = PathBuf>, configured: &[PathBuf]) {
         for path in members {
@@ -69,7 +69,7 @@ impl Pages {
     }
 }
 
-impl Pages {
+impl RegistryContents {
     /// Records the paths of the pool's disks. Missing disks keep their last path, and former members are removed.
     pub fn note_paths(&mut self, disks: Vec<(String, Option<PathBuf>)>) {
         let mut before = std::mem::take(&mut self.last_paths);
@@ -81,14 +81,14 @@ impl Pages {
     }
 }
 
-impl DiskBook {
+impl DiskRegistry {
     /// Opens the registry in a state directory. It is empty if the file does not exist.
     pub fn open(state_dir: &Path) -> Result<Self, String> {
         let path = state_dir.join(NAME);
         let pages = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes)
                 .map_err(|error| message!("disk-registry-invalid", path = path.display(), error))?,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Pages::default(),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => RegistryContents::default(),
             Err(error) => {
                 return Err(message!("disk-registry-read-failed", path = path.display(), error).into());
             }
@@ -109,18 +109,18 @@ impl DiskBook {
 
     /// Allows the next start of the node with this state directory to use an older copy of its pool.
     pub fn accept_older_pool(state_dir: &Path) -> Result<(), String> {
-        let book = Self::open(state_dir)?;
-        write(&book.path, &Pages { accepts_older_pool: true, ..book.pages() })
+        let registry = Self::open(state_dir)?;
+        write(&registry.path, &RegistryContents { accepts_older_pool: true, ..registry.pages() })
     }
 
     /// A copy of the contents.
     #[must_use]
-    pub fn pages(&self) -> Pages {
+    pub fn pages(&self) -> RegistryContents {
         self.pages.borrow().clone()
     }
 
     /// Changes the contents durably. On failure they stay unchanged.
-    pub async fn change(&self, change: impl FnOnce(&mut Pages)) -> Result<(), String> {
+    pub async fn change(&self, change: impl FnOnce(&mut RegistryContents)) -> Result<(), String> {
         let _one_at_a_time = self.writing.lock().await;
         let before = self.pages();
         change(&mut self.pages.borrow_mut());
@@ -137,7 +137,7 @@ impl DiskBook {
     }
 }
 
-fn write(path: &Path, pages: &Pages) -> Result<(), String> {
+fn write(path: &Path, pages: &RegistryContents) -> Result<(), String> {
     let text = serde_json::to_string_pretty(pages).map_err(|error| error.to_string())?;
     write_secret(path, &text).map_err(|error| argument!(error).into())
 }
@@ -150,27 +150,27 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_was_written_is_there_the_next_time() {
+    async fn changes_are_persistent() {
         let place = tempfile::tempdir().unwrap();
-        let book = DiskBook::open(place.path()).unwrap();
-        assert_eq!(book.pages(), Pages::default());
-        book.change(|pages| pages.spares.push("/dev/spare".into())).await.unwrap();
-        book.change(|pages| pages.rebuild_priority = Priority::High).await.unwrap();
-        let again = DiskBook::open(place.path()).unwrap();
-        assert_eq!(again.pages(), book.pages());
+        let registry = DiskRegistry::open(place.path()).unwrap();
+        assert_eq!(registry.pages(), RegistryContents::default());
+        registry.change(|pages| pages.spares.push("/dev/spare".into())).await.unwrap();
+        registry.change(|pages| pages.rebuild_priority = Priority::High).await.unwrap();
+        let again = DiskRegistry::open(place.path()).unwrap();
+        assert_eq!(again.pages(), registry.pages());
         std::fs::write(place.path().join(NAME), "{").unwrap();
-        assert!(DiskBook::open(place.path()).is_err());
+        assert!(DiskRegistry::open(place.path()).is_err());
         // A change that cannot be saved is undone in memory, so that it can be retried.
-        let known = book.pages();
+        let known = registry.pages();
         drop(place);
-        assert!(book.change(|pages| pages.spares.clear()).await.is_err());
-        assert_eq!(book.pages(), known);
+        assert!(registry.change(|pages| pages.spares.clear()).await.is_err());
+        assert_eq!(registry.pages(), known);
     }
 
     #[test]
     fn where_a_missing_disk_was_is_remembered() {
         let disk = |id: &str, path: Option<&str>| (id.to_owned(), path.map(PathBuf::from));
-        let mut pages = Pages::default();
+        let mut pages = RegistryContents::default();
         pages.note_paths(vec![disk("1", Some("/dev/a")), disk("2", Some("/dev/b"))]);
         pages.note_paths(vec![disk("1", None), disk("2", Some("/dev/c")), disk("3", None)]);
         let known: Vec<_> = pages.last_paths.iter().map(|(id, path)| (id.as_str(), path.to_str())).collect();
@@ -184,7 +184,7 @@ mod tests {
         let paths = |names: &[&str]| names.iter().map(PathBuf::from).collect::<Vec<_>>();
         let (configured, members) = (paths(&["a", "b"]), paths(&["a", "b", "c", "joined"]));
         let (disks, spares) = (paths(&["c"]), paths(&["b", "joined", "spare"]));
-        let mut pages = Pages { disks, spares, ..Pages::default() };
+        let mut pages = RegistryContents { disks, spares, ..RegistryContents::default() };
         for _ in 0..2 {
             pages.note_members(members.iter().cloned(), &configured);
             assert_eq!((&pages.disks, &pages.spares), (&paths(&["c", "joined"]), &paths(&["spare"])));

@@ -27,9 +27,9 @@ use gemel_scsi::reservation::PersistedReservations;
 use gemel_volume::Volume;
 
 /// The exported LUNs of this node, and both ends of command forwarding.
-pub(super) struct Faces<P: Pool> {
+pub(super) struct ExportedLuns<P: Pool> {
     pub(super) own: NodeName,
-    pub(super) known: RefCell<BTreeMap<VolumeId, Face<P>>>,
+    pub(super) known: RefCell<BTreeMap<VolumeId, ExportedLun<P>>>,
     pub(super) front: Forwarder,
     pub(super) service: Service<Volume<ServedStore<P>>>,
     runtime: RuntimeHandle,
@@ -38,7 +38,7 @@ pub(super) struct Faces<P: Pool> {
 }
 
 /// An exported LUN: a mirrored volume as this node presents it to hosts.
-pub(super) struct Face<P: Pool> {
+pub(super) struct ExportedLun<P: Pool> {
     pub(super) unit: Rc<Unit<P>>,
     pub(super) saver_epoch: Rc<Cell<u32>>,
     pub(super) record: Arc<VolumeRecord>,
@@ -46,23 +46,23 @@ pub(super) struct Face<P: Pool> {
     pub(super) had_device: bool,
     pub(super) groups: Vec<(NodeName, u16)>,
     /// The group states last sent to the unit.
-    pub(super) told: Vec<GroupAccess>,
+    pub(super) reported: Vec<GroupAccess>,
     /// When forwarding became unavailable. Meaningful only while commands are not forwarded.
     pub(super) unreached: Instant,
 }
-impl<P: Pool> Faces<P> {
+impl<P: Pool> ExportedLuns<P> {
     pub(super) fn new(own: NodeName, runtime: RuntimeHandle) -> Rc<Self> {
-        Rc::new_cyclic(|faces: &Weak<Self>| {
-            let (of_front, of_service) = (faces.clone(), faces.clone());
+        Rc::new_cyclic(|luns: &Weak<Self>| {
+            let (of_front, of_service) = (luns.clone(), luns.clone());
             let forwarding_changed = move |volume| {
-                if let Some(faces) = of_front.upgrade() {
-                    faces.unreached(volume);
-                    faces.tell(volume);
+                if let Some(luns) = of_front.upgrade() {
+                    luns.unreached(volume);
+                    luns.update_states(volume);
                 }
             };
             let front_changed = move || {
-                if let Some(faces) = of_service.upgrade() {
-                    faces.tell_all();
+                if let Some(luns) = of_service.upgrade() {
+                    luns.update_all_states();
                 }
             };
             let service = Service::new(runtime.clone(), front_changed);
@@ -72,51 +72,51 @@ impl<P: Pool> Faces<P> {
     }
 
     pub(super) fn unreached(&self, volume: VolumeId) {
-        if let Some(face) = self.known.borrow_mut().get_mut(&volume) {
-            face.unreached = Instant::now();
+        if let Some(lun) = self.known.borrow_mut().get_mut(&volume) {
+            lun.unreached = Instant::now();
         }
     }
 
     /// Sends changed group states to all units.
-    pub(super) fn tell_all(&self) {
+    pub(super) fn update_all_states(&self) {
         let volumes: Vec<VolumeId> = self.known.borrow().keys().copied().collect();
-        volumes.into_iter().for_each(|volume| self.tell(volume));
+        volumes.into_iter().for_each(|volume| self.update_states(volume));
     }
 
-    pub(super) fn tell(&self, volume: VolumeId) {
-        let has_device = self.known.borrow().get(&volume).is_some_and(|face| face.unit.has_device());
-        self.tell_as(volume, has_device);
+    pub(super) fn update_states(&self, volume: VolumeId) {
+        let has_device = self.known.borrow().get(&volume).is_some_and(|lun| lun.unit.has_device());
+        self.update_states_as(volume, has_device);
     }
 
     /// Sends a unit its group states if they have changed. `serves`: this node has the device and keeps it.
-    pub(super) fn tell_as(&self, volume: VolumeId, serves: bool) {
+    pub(super) fn update_states_as(&self, volume: VolumeId, serves: bool) {
         let (unit, states) = {
             let mut known = self.known.borrow_mut();
-            let Some(face) = known.get_mut(&volume) else { return };
-            let (own, peer) = self.states(volume, face, serves);
-            let is_replaced = !serves && self.may_be_replaced(face);
+            let Some(lun) = known.get_mut(&volume) else { return };
+            let (own, peer) = self.states(volume, lun, serves);
+            let is_replaced = !serves && self.may_be_replaced(lun);
             let group = |(name, portal_group): &(NodeName, u16)| GroupAccess {
                 portal_group: *portal_group,
                 state: if *name == self.own { own } else { peer },
-                preferred: (*name == face.record.primary) != is_replaced,
+                preferred: (*name == lun.record.primary) != is_replaced,
             };
-            if face.groups.iter().map(group).eq(face.told.iter().cloned()) {
+            if lun.groups.iter().map(group).eq(lun.reported.iter().cloned()) {
                 return;
             }
-            let states: Vec<GroupAccess> = face.groups.iter().map(group).collect();
-            face.told.clone_from(&states);
-            (face.unit.clone(), states)
+            let states: Vec<GroupAccess> = lun.groups.iter().map(group).collect();
+            lun.reported.clone_from(&states);
+            (lun.unit.clone(), states)
         };
         unit.set_access_states(&states);
     }
 
     /// Whether this node is the primary according to a possibly stale record, while the other node may have taken over.
-    fn may_be_replaced(&self, face: &Face<P>) -> bool {
-        self.is_isolated.get() && face.record.primary == self.own && face.record.in_sync.len() == 2
+    fn may_be_replaced(&self, lun: &ExportedLun<P>) -> bool {
+        self.is_isolated.get() && lun.record.primary == self.own && lun.record.in_sync.len() == 2
     }
 
     /// The states of this node's group and of the other node's group.
-    fn states(&self, volume: VolumeId, face: &Face<P>, serves: bool) -> (AccessState, AccessState) {
+    fn states(&self, volume: VolumeId, lun: &ExportedLun<P>, serves: bool) -> (AccessState, AccessState) {
         if serves {
             // The other node rejects commands that it cannot forward.
             let is_reached = self.service.has_front();
@@ -126,81 +126,81 @@ impl<P: Pool> Faces<P> {
         if self.front.is_forwarding(volume) {
             return (AccessState::ActiveNonOptimized, AccessState::ActiveOptimized);
         }
-        if self.may_be_replaced(face) {
+        if self.may_be_replaced(lun) {
             // Hosts trust what one path reports about the other group, so that group must not be standby.
             return (AccessState::Standby, AccessState::ActiveOptimized);
         }
-        if face.record.primary == self.own {
+        if lun.record.primary == self.own {
             return (AccessState::Transitioning, AccessState::Standby);
         }
         // Soon the peer is reachable again or this node takes over. After that time, hosts should use the other path.
-        let is_hopeful = face.unreached.elapsed() < LONGEST_TRANSITION;
+        let is_hopeful = lun.unreached.elapsed() < LONGEST_TRANSITION;
         let own = if is_hopeful { AccessState::Transitioning } else { AccessState::Standby };
         (own, AccessState::ActiveOptimized)
     }
 }
 
 /// Attaches the volumes that this node serves to their logical units.
-pub(super) struct Presented<P: Pool> {
-    pub(super) faces: Rc<Faces<P>>,
+pub(super) struct HostAccess<P: Pool> {
+    pub(super) luns: Rc<ExportedLuns<P>>,
     pub(super) pool: Rc<P>,
 }
 
-impl<P: Pool> Presented<P> {
-    fn face(&self, volume: VolumeId) -> Option<(Rc<Unit<P>>, Arc<VolumeRecord>)> {
-        let known = self.faces.known.borrow();
-        known.get(&volume).map(|face| (face.unit.clone(), face.record.clone()))
+impl<P: Pool> HostAccess<P> {
+    fn lun(&self, volume: VolumeId) -> Option<(Rc<Unit<P>>, Arc<VolumeRecord>)> {
+        let known = self.luns.known.borrow();
+        known.get(&volume).map(|lun| (lun.unit.clone(), lun.record.clone()))
     }
 
-    fn let_in(&self, id: VolumeId, volume: Volume<ServedStore<P>>) -> Result<(), Message> {
-        let (unit, record) = self.face(id).ok_or_else(|| message!("lun-not-exported"))?;
+    fn attach_volume(&self, id: VolumeId, volume: Volume<ServedStore<P>>) -> Result<(), Message> {
+        let (unit, record) = self.lun(id).ok_or_else(|| message!("lun-not-exported"))?;
         let unreadable = |error: &dyn std::fmt::Display| message!("lun-reservations-unreadable", error);
         let saved = reservations(&record).map_err(|error| unreadable(&error))?;
         // The other node is fenced and can no longer change anything, so forwarded commands in doubt can end.
-        self.faces.front.serves_itself(id);
+        self.luns.front.serves_itself(id);
         unit.attach_device(volume, &saved).map_err(|error| unreadable(&error))?;
         self.pool.bind_space(id, true);
-        self.faces.tell(id);
-        self.faces.service.serve(id, &unit);
+        self.luns.update_states(id);
+        self.luns.service.serve(id, &unit);
         Ok(())
     }
 }
 
-impl<P: Pool> Hosts<P> for Presented<P> {
+impl<P: Pool> Hosts<P> for HostAccess<P> {
     fn attach(
         &self,
         record: &VolumeRecord,
         volume: Volume<ServedStore<P>>,
     ) -> LocalBoxFuture<'static, Result<(), String>> {
-        let presented = Self { faces: self.faces.clone(), pool: self.pool.clone() };
+        let presented = Self { luns: self.luns.clone(), pool: self.pool.clone() };
         let (id, is_handed_over) = (record.id, record.began_by == Some(Transition::Move));
         Box::pin(async move {
             if is_handed_over {
                 // The other node's last responses may still be in transit. Without them, hosts would retry commands
                 // that have taken effect.
-                let faces = &presented.faces;
-                let said = Box::pin(faces.front.handed_over(id));
-                select(said, faces.runtime.sleep(LONGEST_FAREWELL)).await;
+                let luns = &presented.luns;
+                let said = Box::pin(luns.front.handed_over(id));
+                select(said, luns.runtime.sleep(HANDOVER_TIMEOUT)).await;
             }
-            presented.let_in(id, volume).map_err(String::from)
+            presented.attach_volume(id, volume).map_err(String::from)
         })
     }
 
     fn detach(&self, volume: VolumeId) -> LocalBoxFuture<'static, ()> {
         // Writes that the other node acknowledges from now on must be accepted here, regardless of space limits.
         self.pool.bind_space(volume, false);
-        let Some((unit, _)) = self.face(volume) else { return Box::pin(std::future::ready(())) };
-        self.faces.unreached(volume);
-        self.faces.tell_as(volume, false);
+        let Some((unit, _)) = self.lun(volume) else { return Box::pin(std::future::ready(())) };
+        self.luns.unreached(volume);
+        self.luns.update_states_as(volume, false);
         let detached = unit.detach_device();
-        self.faces.service.stop(volume);
-        self.faces.front.serves_no_more(volume);
+        self.luns.service.stop(volume);
+        self.luns.front.serves_no_more(volume);
         detached
     }
 
     fn permitted(&self, volume: VolumeId) {
-        if let Some(face) = self.faces.known.borrow().get(&volume) {
-            face.unit.look_again();
+        if let Some(lun) = self.luns.known.borrow().get(&volume) {
+            lun.unit.look_again();
         }
     }
 }
@@ -209,7 +209,7 @@ impl<P: Pool> Hosts<P> for Presented<P> {
 const LONGEST_TRANSITION: Duration = Duration::from_secs(5);
 
 /// How long to wait for the previous primary's last responses after a planned move.
-const LONGEST_FAREWELL: Duration = Duration::from_millis(500);
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn reservations(record: &VolumeRecord) -> Result<PersistedReservations, serde_json::Error> {
     match record.reservations.encoded.as_slice() {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::pool::Pool;
 use gemel_pair::Timeouts;
 use gemel_peer::quorum::QuorumHandle;
-use gemel_store_api::space::Room;
+use gemel_store_api::space::Headroom;
 
 /// Runs until the quorum service ends.
 pub(super) async fn exchange<P: Pool>(pool: Rc<P>, quorum: QuorumHandle) {
@@ -19,7 +19,7 @@ pub(super) async fn exchange<P: Pool>(pool: Rc<P>, quorum: QuorumHandle) {
         quorum.lease().set_room(pool.room());
         if has_changed {
             let room = *rooms.borrow_and_update();
-            let is_due = told_at.is_none_or(|told_at| told_at.elapsed() >= BETWEEN_REPORTS);
+            let is_due = told_at.is_none_or(|told_at| told_at.elapsed() >= MIN_REPORT_INTERVAL);
             if is_due || room.is_none() {
                 told_at = Some(Instant::now());
                 pool.set_peer_room(room.map(without_margin));
@@ -32,9 +32,9 @@ pub(super) async fn exchange<P: Pool>(pool: Rc<P>, quorum: QuorumHandle) {
 
 /// Subtracts a margin for other writes that are reported late, and for this node's writes that are in transit for
 /// longer than a reporting interval.
-fn without_margin(room: Room) -> Room {
-    Room { free_bytes: room.free_bytes.saturating_sub(room.margin_bytes()), ..room }
+fn without_margin(room: Headroom) -> Headroom {
+    Headroom { free_bytes: room.free_bytes.saturating_sub(room.margin_bytes()), ..room }
 }
 
 /// Shorter than the ping interval, and longer than a report's transit time.
-const BETWEEN_REPORTS: Duration = Duration::from_millis(200);
+const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(200);
