@@ -18,7 +18,7 @@ use gemel::cluster::state::ClusterUuid;
 use gemel::cluster::versions::SupportedVersions;
 use gemel::mirror::{FromReplica, ReplicaLink, StreamId, ToReplica};
 use gemel::peer::authority::Authority;
-use gemel::peer::hello::Introduction;
+use gemel::peer::hello::LocalIdentity;
 use gemel::peer::mirror_stream::{Incoming, MirrorConnections, MirrorHandler, MirrorSetup};
 use gemel::peer::settings::PeerAddress;
 use gemel::peer::tls::Keys;
@@ -95,7 +95,7 @@ fn setup(
     peer: SocketAddr,
 ) -> Result<MirrorSetup, Box<dyn Error>> {
     Ok(MirrorSetup {
-        introduction: Introduction {
+        introduction: LocalIdentity {
             cluster: UUID,
             name: own.parse()?,
             kind: SeatKind::Node,

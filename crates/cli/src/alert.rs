@@ -1,6 +1,6 @@
 //! `gemel alert`: builds the requests and formats the results.
 
-use super::args::{AlertChannel, AlertSeverity, AlertTimes, MailProtection};
+use super::args::{AlertChannel, AlertOptions, AlertSeverity, MailProtection};
 use super::commands::read_secret;
 use super::error::CliError;
 use super::show::table;
@@ -35,17 +35,17 @@ pub fn alert(channel: AlertChannel) -> Result<Alert, CliError> {
                 from,
                 to,
             };
-            Alert { mail: Some(mail), ..when_told(when, "mail") }
+            Alert { mail: Some(mail), ..base_alert(when, "mail") }
         }
         AlertChannel::Webhook { url, token_file, when } => {
             let token = token_file.map(|file| read_secret(Some(&file))).transpose()?;
             let webhook = WebhookAlert { url, token: token.unwrap_or_default() };
-            Alert { webhook: Some(webhook), ..when_told(when, "webhook") }
+            Alert { webhook: Some(webhook), ..base_alert(when, "webhook") }
         }
     })
 }
 
-fn when_told(when: AlertTimes, usual_name: &str) -> Alert {
+fn base_alert(when: AlertOptions, usual_name: &str) -> Alert {
     let severity = match when.severity {
         AlertSeverity::Info => Severity::Info,
         AlertSeverity::Warning => Severity::Warning,

@@ -126,7 +126,7 @@ async fn probe(channel: &Channel) -> Result<(), tonic::Status> {
 }
 
 /// The default identity file.
-fn usual_identity() -> Option<PathBuf> {
+fn default_identity() -> Option<PathBuf> {
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".config/gemel/admin.pem"));
     let usual = PathBuf::from("/etc/gemel/admin.pem");
     home.into_iter().chain([usual]).find(|path| std::fs::File::open(path).is_ok())

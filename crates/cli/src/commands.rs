@@ -47,13 +47,13 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
         Noun::Completions { shell } => return print(&manual::completions(*shell)).map(|()| 0),
         Noun::Man { directory } => return manual::pages(directory).map(|()| 0),
         Noun::Cluster(ClusterVerb::Init(init)) => {
-            return output.one(&cluster::init::run(init)?, cluster::init::Made::text).map(|()| 0);
+            return output.one(&cluster::init::run(init)?, cluster::init::Created::text).map(|()| 0);
         }
         Noun::Cluster(ClusterVerb::Join(join)) => {
-            return output.one(&cluster::join::run(join).await?, cluster::join::Became::text).map(|()| 0);
+            return output.one(&cluster::join::run(join).await?, cluster::join::JoinResult::text).map(|()| 0);
         }
         Noun::Cluster(ClusterVerb::Restore(restore)) => {
-            return output.one(&cluster::backup::restore(restore)?, cluster::init::Made::text).map(|()| 0);
+            return output.one(&cluster::backup::restore(restore)?, cluster::init::Created::text).map(|()| 0);
         }
         _ => {}
     }
@@ -65,7 +65,7 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
     }
     let client = client::connect(&arguments.cluster, arguments.identity.as_deref()).await;
     if let Noun::Support(SupportVerb::Bundle { file }) = arguments.noun {
-        return output.one(&support::run(client, file).await?, support::Made::text).map(|()| 0);
+        return output.one(&support::run(client, file).await?, support::Created::text).map(|()| 0);
     }
     let client = client?;
     let mut session = Session { client, output };

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_said_what_to_look_for() {
+    fn the_text_says_what_to_look_for() {
         let there = text(&disk("a", 1, "/dev/disk/by-id/ata-X_123", DiskState::Failed));
         assert!(
             there.contains("slot 1: failed") && there.contains("ledctl locate=/dev/disk/by-id/ata-X_123")

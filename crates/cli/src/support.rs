@@ -36,14 +36,14 @@ pub enum SupportVerb {
 
 /// The result of creating a bundle.
 #[derive(Debug, Serialize)]
-pub struct Made {
+pub struct Created {
     file: PathBuf,
     parts: Vec<String>,
     /// The items that could not be collected.
     missing: Vec<String>,
 }
 
-impl Made {
+impl Created {
     /// The human-readable output.
     pub fn text(&self) -> String {
         let missing = match self.missing.as_slice() {
@@ -69,7 +69,7 @@ struct Bundle {
 pub async fn run(
     connected: Result<ManagementClient<Channel>, CliError>,
     file: Option<PathBuf>,
-) -> Result<Made, CliError> {
+) -> Result<Created, CliError> {
     let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(':', "");
     let name = format!("gemel-support-{time}");
     let file = file.unwrap_or_else(|| format!("{name}.tar.gz").into());
@@ -92,7 +92,7 @@ pub async fn run(
     // If this fails, the leftover files are readable only by this user.
     let _ = fs::remove_dir_all(&place);
     packed?;
-    Ok(Made { file, parts: bundle.parts, missing: bundle.missing })
+    Ok(Created { file, parts: bundle.parts, missing: bundle.missing })
 }
 
 impl Bundle {

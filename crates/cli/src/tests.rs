@@ -69,7 +69,7 @@ fn first_command(line: &str) -> &str {
 }
 
 #[test]
-fn documents_name_commands_that_there_are() {
+fn documents_name_valid_commands() {
     let root = root();
     let mut documents = files(&root.join("docs"), "md");
     documents.push(root.join("README.md"));
@@ -117,7 +117,7 @@ fn texts_with_messages() -> Vec<(String, String)> {
 }
 
 #[test]
-fn messages_name_commands_that_there_are() {
+fn messages_name_valid_commands() {
     let (mut problems, mut count) = (Vec::new(), 0);
     for (name, code) in texts_with_messages() {
         for (place, _) in code.match_indices("gemel ") {
@@ -141,7 +141,7 @@ fn messages_name_commands_that_there_are() {
 }
 
 #[test]
-fn a_command_that_there_is_not_is_found() {
+fn an_invalid_command_is_detected() {
     for wrong in ["gemel volume grow x", "gemel status --all", "gemel node maintenance on|of b", "gemel disk"]
     {
         assert!(problem(wrong, false).is_some(), "{wrong}");

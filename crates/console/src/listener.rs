@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use gemel_control::accounts::network;
-use gemel_peer::incoming::{Census, Place};
+use gemel_peer::incoming::{ConnectionLimiter, ConnectionPermit};
 
 /// The maximum number of concurrent connections.
 const MOST: usize = 256;
@@ -55,7 +55,7 @@ pub struct Connection {
     stream: Stream,
     /// The idle timeout.
     idle: Pin<Box<Sleep>>,
-    _places: (OwnedSemaphorePermit, Place),
+    _places: (OwnedSemaphorePermit, ConnectionPermit),
 }
 
 enum Stream {
@@ -87,7 +87,7 @@ async fn accept_all(
     tls: Option<TlsAcceptor>,
     sender: mpsc::Sender<(Connection, Peer)>,
 ) {
-    let (permits, census) = (Arc::new(Semaphore::new(MOST)), Census::default());
+    let (permits, census) = (Arc::new(Semaphore::new(MOST)), ConnectionLimiter::default());
     loop {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let (stream, address) = match listener.accept().await {

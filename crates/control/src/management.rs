@@ -32,8 +32,8 @@ use gemel_message::{Message, ToMessage, argument, message};
 use gemel_node::event_log::EventLog;
 use gemel_node::others::{Others, is_passed_on, passed_on};
 use gemel_peer::backup::Backup;
-use gemel_peer::joining::book::DEFAULT_VALIDITY;
-use gemel_peer::joining::desk::{Desk, DeskError};
+use gemel_peer::joining::service::{JoinService, JoinServiceError};
+use gemel_peer::joining::token_store::DEFAULT_VALIDITY;
 use gemel_rpc::error;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_server::Management;
@@ -48,7 +48,7 @@ pub struct ManagementService {
     pub(super) control: Arc<Control>,
     events: EventLog,
     alerts: Arc<Alerts>,
-    desk: Option<Arc<Desk>>,
+    desk: Option<Arc<JoinService>>,
     others: Option<Others>,
     /// Addresses of this node's console.
     consoles: Vec<String>,
@@ -62,7 +62,7 @@ impl ManagementService {
         control: Arc<Control>,
         events: EventLog,
         alerts: Arc<Alerts>,
-        desk: Option<Arc<Desk>>,
+        desk: Option<Arc<JoinService>>,
         others: Option<Others>,
         consoles: Vec<String>,
         history: Arc<History>,
@@ -537,9 +537,9 @@ impl Management for ManagementService {
         self.control.may_be_joined(&name).map_err(status)?;
         let token = desk.issue(&name, validity).map_err(|cause| {
             let category = match &cause {
-                DeskError::NoSuchSeat { .. } => Code::NotFound,
-                DeskError::NoAddress(_) | DeskError::Authority(_) => Code::FailedPrecondition,
-                DeskError::Random(_) | DeskError::Book(_) => Code::Internal,
+                JoinServiceError::NoSuchSeat { .. } => Code::NotFound,
+                JoinServiceError::NoAddress(_) | JoinServiceError::Authority(_) => Code::FailedPrecondition,
+                JoinServiceError::Random(_) | JoinServiceError::Book(_) => Code::Internal,
             };
             error::status(category, cause.to_message())
         })?;

@@ -33,7 +33,7 @@ use gemel_message::{ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::{EventLog, EventReporter};
 use gemel_node::others::Others;
-use gemel_peer::joining::desk::{Desk, DeskEvent, DeskSetup, JoiningService, RecordKey};
+use gemel_peer::joining::service::{JoinEvent, JoinRpcService, JoinService, JoinServiceSetup, RecordKey};
 use gemel_peer::messages::joining_server::JoiningServer;
 use gemel_peer::tls::{Caller, Keys};
 use gemel_rpc::error::status;
@@ -48,7 +48,7 @@ type Failure = Box<dyn std::error::Error>;
 pub fn beside_the_quorum(late: &Late) -> Routes {
     let control = tokio::runtime::Handle::current();
     let management = Gateway::<ManagementServer<Calls>>::new(late.clone(), control.clone());
-    let joining = Gateway::<JoiningServer<JoiningService>>::new(late.clone(), control);
+    let joining = Gateway::<JoiningServer<JoinRpcService>>::new(late.clone(), control);
     Routes::new(management).add_service(joining)
 }
 
@@ -83,7 +83,7 @@ impl Services {
         };
         let (desk, others) = match config.pair.as_ref().zip(keys.clone()) {
             Some((settings, keys)) => {
-                let desk = Desk::new(DeskSetup {
+                let desk = JoinService::new(JoinServiceSetup {
                     cluster: config.cluster.clone(),
                     own: config.node.clone(),
                     settings: settings.clone(),
@@ -138,7 +138,7 @@ impl Services {
             let check = move |request| check_caller(&keys, request);
             let guarded = tonic::service::interceptor::InterceptedService::new(management.clone(), check);
             let routes = Routes::new(guarded)
-                .add_service(JoiningServer::new(JoiningService { desk, record: record_in(control) }));
+                .add_service(JoiningServer::new(JoinRpcService { desk, record: record_in(control) }));
             // This is the only place that sets it.
             let _ = late.set(routes);
         }
@@ -232,13 +232,13 @@ fn record_in(control: &Arc<Control>) -> RecordKey {
     })
 }
 
-fn report_to(events: EventReporter) -> Box<dyn Fn(DeskEvent) + Send + Sync> {
+fn report_to(events: EventReporter) -> Box<dyn Fn(JoinEvent) + Send + Sync> {
     Box::new(move |event| match event {
-        DeskEvent::Joined { name, from } => {
+        JoinEvent::Joined { name, from } => {
             let message = message!("machine-joined", from, name);
             events.log_info("member-joined", message, &[]);
         }
-        DeskEvent::Refused { from, reason } => {
+        JoinEvent::Refused { from, reason } => {
             let message = message!("machine-join-refused", from, reason);
             events.log_warning("join-refused", message, &[]);
         }

@@ -19,9 +19,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::frame::{Outbox, queue};
 use super::liveness::until_silent;
 use super::{
-    CONNECTION_WINDOW_BYTES, Carried, CarryHandler, Greeting, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
-    MAX_TIMEOUT_DOUBLINGS, MOST_FRAME_BYTES, MirrorSetupError, MirrorStatus, STREAM_WINDOW_BYTES, Sender,
-    Service, TRANSPORT_FRAME_BYTES, Users,
+    CONNECTION_WINDOW_BYTES, EncodedHandler, EncodedIncoming, Handshake, KEEPALIVE_INTERVAL,
+    KEEPALIVE_TIMEOUT, MAX_TIMEOUT_DOUBLINGS, MOST_FRAME_BYTES, MirrorSetupError, MirrorStatus,
+    STREAM_WINDOW_BYTES, Sender, Service, ServiceHandlers, TRANSPORT_FRAME_BYTES,
 };
 use gemel_message::{Message, message};
 use gemel_peer::link::{HANDSHAKE_TIMEOUT, root_cause};
@@ -31,7 +31,7 @@ use gemel_peer::metered::Meter;
 
 /// The gRPC service. It exchanges hellos, then hands each connection's streams to the data thread.
 struct MirrorService {
-    greeting: Arc<Greeting>,
+    greeting: Arc<Handshake>,
     mirrors: mpsc::Sender<Accepted>,
     forwards: Option<mpsc::Sender<Accepted>>,
     meters: Meters,
@@ -63,15 +63,15 @@ struct Accepted {
 
 /// Starts listening.
 pub(super) fn start(
-    greeting: &Arc<Greeting>,
+    greeting: &Arc<Handshake>,
     listeners: Vec<TcpListener>,
-    users: &Users,
+    users: &ServiceHandlers,
 ) -> Result<Vec<AbortHandle>, MirrorSetupError> {
     let failed = |error: &dyn std::error::Error| MirrorSetupError(Message::plain(root_cause(error)));
     let mut tasks = Vec::new();
-    let mut take = |user: &super::User| {
+    let mut take = |user: &super::ServiceHandler| {
         let (sender, accepted) = mpsc::channel(1);
-        let taking = take_calls(accepted, user.handler.clone(), user.status.clone());
+        let taking = accept_connections(accepted, user.handler.clone(), user.status.clone());
         tasks.push(tokio::task::spawn_local(taking).abort_handle());
         sender
     };
@@ -141,7 +141,7 @@ impl MirrorService {
         service: Service,
         taken: &mpsc::Sender<Accepted>,
     ) -> Result<Response<Answers>, Status> {
-        let Greeting { introduction, keys, peer, .. } = &*self.greeting;
+        let Handshake { introduction, keys, peer, .. } = &*self.greeting;
         let certificates = request.peer_certs();
         let address = request.remote_addr().map(|address| address.to_string()).unwrap_or_default();
         let meter = self.meters.of(request.remote_addr());
@@ -168,9 +168,9 @@ impl MirrorService {
 }
 
 /// Reads from the peer's newest connection, and closes older ones.
-async fn take_calls(
+async fn accept_connections(
     mut accepted: mpsc::Receiver<Accepted>,
-    handler: Rc<dyn CarryHandler>,
+    handler: Rc<dyn EncodedHandler>,
     status: Rc<RefCell<MirrorStatus>>,
 ) {
     let mut newest = None;
@@ -193,7 +193,7 @@ async fn take_calls(
 
 impl Accepted {
     /// Reads until the connection ends, and returns the reason.
-    async fn read(self, handler: &dyn CarryHandler, over: oneshot::Receiver<()>) -> String {
+    async fn read(self, handler: &dyn EncodedHandler, over: oneshot::Receiver<()>) -> String {
         let Self { mut incoming, outbox, version, meter, silence, .. } = self;
         let outbox = Rc::new(outbox);
         let receiver = handler.accept(Sender { outbox: outbox.clone(), version });
@@ -216,7 +216,7 @@ impl Accepted {
 
 async fn read(
     incoming: &mut Streaming<MirrorFrame>,
-    receiver: &dyn Carried,
+    receiver: &dyn EncodedIncoming,
     outbox: &Outbox,
     mut over: oneshot::Receiver<()>,
     mut dead: oneshot::Receiver<()>,
@@ -237,7 +237,7 @@ async fn read(
             return Status::invalid_argument(message!("mirror-link-second-hello"));
         }
         for message in frame.messages {
-            if receiver.waits_for_room() {
+            if receiver.applies_backpressure() {
                 outbox.room().await;
             }
             if over.try_recv() == Err(oneshot::error::TryRecvError::Closed) {

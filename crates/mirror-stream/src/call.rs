@@ -16,33 +16,33 @@ use tonic::{Request, Streaming};
 use super::frame::{Outbox, queue};
 use super::liveness::until_silent;
 use super::{
-    CONNECTION_WINDOW_BYTES, CarryHandler, Greeting, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
-    MAX_TIMEOUT_DOUBLINGS, MOST_FRAME_BYTES, MirrorStatus, STREAM_WINDOW_BYTES, Sender, Service,
-    TRANSPORT_FRAME_BYTES, TellRefused,
+    CONNECTION_WINDOW_BYTES, EncodedHandler, Handshake, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
+    MAX_TIMEOUT_DOUBLINGS, MOST_FRAME_BYTES, MirrorStatus, RejectionCallback, STREAM_WINDOW_BYTES, Sender,
+    Service, TRANSPORT_FRAME_BYTES,
 };
 use gemel_message::message;
 use gemel_peer::dial::dial_metered;
-use gemel_peer::link::{HANDSHAKE_TIMEOUT, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY, Trouble};
+use gemel_peer::link::{HANDSHAKE_TIMEOUT, LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
 use gemel_peer::messages::MirrorFrame;
 use gemel_peer::messages::mirror_client::MirrorClient;
 use gemel_peer::metered::Meter;
 
 /// Keeps a connection to the peer, redialing as needed.
-pub(super) struct Caller {
-    pub(super) greeting: Arc<Greeting>,
+pub(super) struct Dialer {
+    pub(super) greeting: Arc<Handshake>,
     pub(super) service: Service,
-    pub(super) handler: Rc<dyn CarryHandler>,
+    pub(super) handler: Rc<dyn EncodedHandler>,
     pub(super) status: Rc<RefCell<MirrorStatus>>,
-    pub(super) tell_refused: TellRefused,
+    pub(super) tell_refused: RejectionCallback,
 }
 
 /// An established connection. Dropping it notifies the handler, however it ended.
 struct Connected<'a> {
-    caller: &'a Caller,
+    caller: &'a Dialer,
     outbox: Rc<Outbox>,
 }
 
-impl Caller {
+impl Dialer {
     pub(super) async fn run(self) {
         let addresses = self.greeting.peer.mirror_addresses();
         let mut wait = MIN_REDIAL_DELAY;
@@ -58,12 +58,12 @@ impl Caller {
             let trouble = self.call(address, silence).await.err().unwrap_or_else(|| {
                 timeouts += 1;
                 let seconds = format!("{:.1}", silence.as_secs_f64());
-                Trouble::unreachable(message!("mirror-link-nothing-received", seconds))
+                LinkFailure::unreachable(message!("mirror-link-nothing-received", seconds))
             });
             if began.elapsed() >= STABLE {
                 timeouts = 0;
             }
-            let Trouble { reason, is_refusal } = trouble.at(address);
+            let LinkFailure { reason, is_refusal } = trouble.at(address);
             let was_connected = {
                 let to_peer = &mut self.status.borrow_mut().to_peer;
                 to_peer.reason.clone_from(&reason);
@@ -90,10 +90,10 @@ impl Caller {
     }
 
     /// Runs one connection. Returns `Ok` if it received nothing for `silence`, and an error if it ended otherwise.
-    async fn call(&self, address: &str, silence: Duration) -> Result<(), Trouble> {
-        let Greeting { introduction, peer, .. } = &*self.greeting;
+    async fn call(&self, address: &str, silence: Duration) -> Result<(), LinkFailure> {
+        let Handshake { introduction, peer, .. } = &*self.greeting;
         let meter = Meter::default();
-        let channel = self.connect(address, meter.clone()).await.map_err(Trouble::unreachable)?;
+        let channel = self.connect(address, meter.clone()).await.map_err(LinkFailure::unreachable)?;
         let mut client = MirrorClient::new(channel).max_decoding_message_size(MOST_FRAME_BYTES);
         let (outbox, frames) = queue(introduction.hello(self.service.protocol()));
         // A rejection arrives as the call's error. Local errors are never put into the stream.
@@ -103,14 +103,14 @@ impl Caller {
             Service::Mirrors => timeout(HANDSHAKE_TIMEOUT, client.carry(frames)).await,
             Service::Forwards => timeout(HANDSHAKE_TIMEOUT, client.forward(frames)).await,
         };
-        let called = called.map_err(|_| Trouble::unreachable(message!("mirror-link-request-timeout")))?;
+        let called = called.map_err(|_| LinkFailure::unreachable(message!("mirror-link-request-timeout")))?;
         let mut incoming = called?.into_inner();
         let first = timeout(HANDSHAKE_TIMEOUT, incoming.message()).await;
-        let first = first.map_err(|_| Trouble::unreachable(message!("mirror-link-hello-timeout")))??;
+        let first = first.map_err(|_| LinkFailure::unreachable(message!("mirror-link-hello-timeout")))??;
         let hello = first.and_then(|frame| frame.hello);
-        let hello = hello.ok_or_else(|| Trouble::refused(message!("mirror-link-hello-expected")))?;
+        let hello = hello.ok_or_else(|| LinkFailure::refused(message!("mirror-link-hello-expected")))?;
         let greeted = introduction.check(&hello, self.service.protocol(), std::slice::from_ref(peer));
-        let greeted = greeted.map_err(|status| Trouble::refused(status.message()))?;
+        let greeted = greeted.map_err(|status| LinkFailure::refused(status.message()))?;
         {
             let to_peer = &mut self.status.borrow_mut().to_peer;
             (to_peer.address, to_peer.is_refused) = (Some(address.to_owned()), false);
@@ -123,7 +123,7 @@ impl Caller {
     }
 
     async fn connect(&self, address: &str, meter: Meter) -> Result<Channel, String> {
-        let Greeting { keys, peer, .. } = &*self.greeting;
+        let Handshake { keys, peer, .. } = &*self.greeting;
         let set = |endpoint: Endpoint| {
             endpoint
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
@@ -138,18 +138,19 @@ impl Caller {
 }
 
 impl<'a> Connected<'a> {
-    fn begin(caller: &'a Caller, outbox: Outbox, version: u32) -> Self {
+    fn begin(caller: &'a Dialer, outbox: Outbox, version: u32) -> Self {
         let outbox = Rc::new(outbox);
         caller.handler.connected(Sender { outbox: outbox.clone(), version });
         Self { caller, outbox }
     }
 
-    async fn read(&self, mut incoming: Streaming<MirrorFrame>) -> Result<Infallible, Trouble> {
+    async fn read(&self, mut incoming: Streaming<MirrorFrame>) -> Result<Infallible, LinkFailure> {
         loop {
             let frame = incoming.message().await?;
-            let frame = frame.ok_or_else(|| Trouble::unreachable(message!("mirror-link-closed-by-peer")))?;
+            let frame =
+                frame.ok_or_else(|| LinkFailure::unreachable(message!("mirror-link-closed-by-peer")))?;
             if frame.hello.is_some() {
-                return Err(Trouble::refused(message!("mirror-link-second-hello")));
+                return Err(LinkFailure::refused(message!("mirror-link-second-hello")));
             }
             if frame.messages.is_empty() {
                 self.caller.handler.heartbeat();
@@ -158,7 +159,7 @@ impl<'a> Connected<'a> {
                 let answer: Bytes = message.into_bytes();
                 let received = self.caller.handler.received(answer);
                 received
-                    .map_err(|error| Trouble::refused(message!("mirror-link-invalid-response", error)))?;
+                    .map_err(|error| LinkFailure::refused(message!("mirror-link-invalid-response", error)))?;
             }
         }
     }

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::{Carried, CarryHandler, Sender};
+use super::{EncodedHandler, EncodedIncoming, Sender};
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_scsi::forward::forwarder::{ForwardLink, Forwarder};
 use gemel_scsi::forward::message::{FromServing, ToServing};
@@ -60,7 +60,7 @@ impl<D: BlockDevice + 'static> ForwardIncoming for Connection<D> {
 /// Adapts a [`ForwardHandler`] to encoded messages.
 pub(super) struct Forwards(pub(super) Rc<dyn ForwardHandler>);
 
-impl CarryHandler for Forwards {
+impl EncodedHandler for Forwards {
     fn connected(&self, sender: Sender) {
         self.0.connected(Rc::new(sender));
     }
@@ -74,8 +74,8 @@ impl CarryHandler for Forwards {
         Ok(())
     }
 
-    fn accept(&self, sender: Sender) -> Rc<dyn Carried> {
-        Rc::new(CarriedForwards(self.0.accept(Rc::new(move |answer| sender.send(answer.encode())))))
+    fn accept(&self, sender: Sender) -> Rc<dyn EncodedIncoming> {
+        Rc::new(IncomingForwards(self.0.accept(Rc::new(move |answer| sender.send(answer.encode())))))
     }
 }
 
@@ -85,15 +85,15 @@ impl ForwardLink for Sender {
     }
 }
 
-struct CarriedForwards(Rc<dyn ForwardIncoming>);
+struct IncomingForwards(Rc<dyn ForwardIncoming>);
 
-impl Carried for CarriedForwards {
+impl EncodedIncoming for IncomingForwards {
     fn receive(&self, message: Bytes) -> LocalBoxFuture<'_, Result<(), String>> {
         let message = ToServing::decode(&message).map_err(|error| error.to_string());
         Box::pin(std::future::ready(message.and_then(|message| self.0.receive(message))))
     }
 
-    fn waits_for_room(&self) -> bool {
+    fn applies_backpressure(&self) -> bool {
         false
     }
 }

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_answered_too_much_waits_until_it_is_sent_or_never_will_be() {
+    fn a_full_backlog_blocks_until_it_is_sent_or_dropped() {
         let (outbox, mut frames) = queue(hello());
         assert!(outbox.room().now_or_never().is_some());
         outbox.send(vec![Bytes::from(vec![0; MOST_BACKLOG_BYTES + 1])]);

@@ -45,7 +45,7 @@ use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY, Protocol
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::{FromReplica, ReplicaLink, ReplicaStream, ToReplica};
 use gemel_pair::Node;
-use gemel_peer::hello::Introduction;
+use gemel_peer::hello::LocalIdentity;
 use gemel_peer::settings::PeerAddress;
 use gemel_peer::tls::Keys;
 use gemel_store_api::{ChangeLog, SnapshotStore};
@@ -102,7 +102,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Incoming for ReplicaStream<S> {
 }
 
 /// Handles the events of a connection, with encoded messages.
-trait CarryHandler {
+trait EncodedHandler {
     /// A connection to the peer was established.
     fn connected(&self, sender: Sender);
     /// The connection was closed.
@@ -112,16 +112,16 @@ trait CarryHandler {
     /// The peer reports that it is still receiving data.
     fn heartbeat(&self) {}
     /// Accepts a connection from the peer. `sender` sends the responses.
-    fn accept(&self, sender: Sender) -> Rc<dyn Carried>;
+    fn accept(&self, sender: Sender) -> Rc<dyn EncodedIncoming>;
 }
 
 /// A connection from the peer, with encoded messages.
-trait Carried {
+trait EncodedIncoming {
     /// Handles a message, or returns why it cannot be decoded. Completes when the next one may be delivered.
     fn receive(&self, message: Bytes) -> LocalBoxFuture<'_, Result<(), String>>;
 
     /// Whether to stop reading while many responses are queued. Not needed if the sender limits both.
-    fn waits_for_room(&self) -> bool {
+    fn applies_backpressure(&self) -> bool {
         true
     }
 }
@@ -157,7 +157,7 @@ impl ReplicaLink for Sender {
 /// Adapts a [`MirrorHandler`] to encoded messages.
 struct Mirrors(Rc<dyn MirrorHandler>);
 
-impl CarryHandler for Mirrors {
+impl EncodedHandler for Mirrors {
     fn connected(&self, sender: Sender) {
         self.0.connected(Rc::new(sender));
     }
@@ -175,7 +175,7 @@ impl CarryHandler for Mirrors {
         self.0.heartbeat();
     }
 
-    fn accept(&self, sender: Sender) -> Rc<dyn Carried> {
+    fn accept(&self, sender: Sender) -> Rc<dyn EncodedIncoming> {
         let incoming = self.0.accept(Box::new(move |answer| {
             // An older release would close the connection on this response.
             let is_known = sender.heals_history() || !matches!(answer, FromReplica::DamagedAt { .. });
@@ -184,13 +184,13 @@ impl CarryHandler for Mirrors {
             }
             is_known
         }));
-        Rc::new(CarriedMirrors(incoming))
+        Rc::new(IncomingMirrors(incoming))
     }
 }
 
-struct CarriedMirrors(Rc<dyn Incoming>);
+struct IncomingMirrors(Rc<dyn Incoming>);
 
-impl Carried for CarriedMirrors {
+impl EncodedIncoming for IncomingMirrors {
     fn receive(&self, message: Bytes) -> LocalBoxFuture<'_, Result<(), String>> {
         match ToReplica::decode(&message) {
             Ok(message) => {
@@ -229,24 +229,24 @@ impl Service {
 }
 
 /// The handler and the connection status of one service.
-struct User {
-    handler: Rc<dyn CarryHandler>,
+struct ServiceHandler {
+    handler: Rc<dyn EncodedHandler>,
     status: Rc<RefCell<MirrorStatus>>,
 }
 
 /// The handlers of both services.
-struct Users {
-    mirrors: User,
-    forwards: Option<User>,
+struct ServiceHandlers {
+    mirrors: ServiceHandler,
+    forwards: Option<ServiceHandler>,
 }
 
 /// A callback that receives the name of a service, and the reason why its connection was rejected.
-pub type TellRefused = Arc<dyn Fn(&'static str, &str) + Send + Sync>;
+pub type RejectionCallback = Arc<dyn Fn(&'static str, &str) + Send + Sync>;
 
 /// The parameters for starting the connections.
 pub struct MirrorSetup {
     /// This node's identity.
-    pub introduction: Introduction,
+    pub introduction: LocalIdentity,
     /// This node's TLS credentials.
     pub keys: Keys,
     /// The other node.
@@ -254,7 +254,7 @@ pub struct MirrorSetup {
     /// Non-blocking listening sockets.
     pub listeners: Vec<TcpListener>,
     /// Called when one node rejects the other: once per reason, until a connection has been established.
-    pub tell_refused: TellRefused,
+    pub tell_refused: RejectionCallback,
 }
 
 /// Why the connections could not be set up.
@@ -290,7 +290,7 @@ pub struct DirectionStatus {
 
 /// The connections in both directions. They are closed on drop.
 pub struct MirrorConnections {
-    users: Users,
+    users: ServiceHandlers,
     tasks: Vec<AbortHandle>,
 }
 
@@ -318,17 +318,17 @@ impl MirrorConnections {
         timeout: Duration,
     ) -> Result<Self, MirrorSetupError> {
         let MirrorSetup { introduction, keys, peer, listeners, tell_refused } = setup;
-        let greeting = Arc::new(Greeting { introduction, keys, peer, timeout });
-        let user = |handler| User { handler, status: Rc::default() };
-        let users = Users {
+        let greeting = Arc::new(Handshake { introduction, keys, peer, timeout });
+        let user = |handler| ServiceHandler { handler, status: Rc::default() };
+        let users = ServiceHandlers {
             mirrors: user(Rc::new(Mirrors(mirrors))),
             forwards: forwards.map(|handler| user(Rc::new(Forwards(handler)))),
         };
         let mut tasks = accept::start(&greeting, listeners, &users)?;
-        let mut call = |service, user: &User| {
+        let mut call = |service, user: &ServiceHandler| {
             let (handler, status) = (user.handler.clone(), user.status.clone());
             let (greeting, tell_refused) = (greeting.clone(), tell_refused.clone());
-            let calls = call::Caller { service, greeting, handler, status, tell_refused };
+            let calls = call::Dialer { service, greeting, handler, status, tell_refused };
             tasks.push(tokio::task::spawn_local(calls.run()).abort_handle());
         };
         call(Service::Mirrors, &users.mirrors);
@@ -358,8 +358,8 @@ impl Drop for MirrorConnections {
 }
 
 /// The parameters for the handshake of every connection.
-struct Greeting {
-    introduction: Introduction,
+struct Handshake {
+    introduction: LocalIdentity,
     keys: Keys,
     peer: PeerAddress,
     /// A connection is dead after receiving nothing for this long.

@@ -25,7 +25,7 @@ use gemel_cluster::state::ClusterUuid;
 use gemel_cluster::versions::{Protocol, SupportedVersions};
 use gemel_mirror::{FromReplica, ReplicaLink, StreamId, ToReplica};
 use gemel_peer::authority::Authority;
-use gemel_peer::hello::Introduction;
+use gemel_peer::hello::LocalIdentity;
 use gemel_peer::settings::PeerAddress;
 use gemel_peer::tls::Keys;
 use gemel_store_api::BlockWrite;
@@ -72,8 +72,8 @@ impl Room {
     }
 }
 
-fn introduction(name: &str) -> Introduction {
-    Introduction {
+fn introduction(name: &str) -> LocalIdentity {
+    LocalIdentity {
         cluster: UUID,
         name: name.parse().unwrap(),
         kind: if name == "w" { SeatKind::Witness } else { SeatKind::Node },
@@ -382,9 +382,9 @@ fn strangers_are_refused_with_a_reason() {
         let (a, a_address) = listen(1);
         let a = Site::start(room.setup("a", a, &["127.0.0.1:9".parse().unwrap()]));
         let good = || room.setup("b", listen(2).0, &[a_address]);
-        let other_cluster = Introduction { cluster: ClusterUuid([7; 16]), ..introduction("b") };
+        let other_cluster = LocalIdentity { cluster: ClusterUuid([7; 16]), ..introduction("b") };
         let newer = SupportedVersions::default().with(&["mirror=8..9".parse().unwrap()]);
-        let newer = Introduction { speaks: newer, ..introduction("b") };
+        let newer = LocalIdentity { speaks: newer, ..introduction("b") };
         let (telling, told) = std::sync::mpsc::channel();
         let tell = Arc::new(move |service: &'static str, _: &str| telling.send(service).unwrap());
         let cases = [
@@ -410,8 +410,10 @@ fn strangers_are_refused_with_a_reason() {
         assert_eq!(told.try_iter().collect::<Vec<_>>(), ["mirrors"], "once");
         // A peer that also supports a newer version.
         let speaks = SupportedVersions::default().with(&["mirror=1..9".parse().unwrap()]);
-        let known =
-            Site::start(MirrorSetup { introduction: Introduction { speaks, ..introduction("b") }, ..good() });
+        let known = Site::start(MirrorSetup {
+            introduction: LocalIdentity { speaks, ..introduction("b") },
+            ..good()
+        });
         known.exchanges().await;
     });
 }
@@ -442,7 +444,7 @@ async fn call_with(
 }
 
 #[test]
-fn nonsense_ends_the_connection_with_a_reason() {
+fn an_invalid_frame_ends_the_connection_with_a_reason() {
     use gemel_peer::messages::MirrorFrame;
     use gemel_peer::mirror_message::MirrorMessage;
     let room = Room::new();

@@ -119,11 +119,15 @@ impl Authority {
     pub fn load(directory: &Path, cluster: ClusterUuid) -> Result<Self, AuthorityError> {
         let path = directory.join(CA_KEY_NAME);
         let authority = Self::from_pem(cluster, read(&directory.join(CA_NAME))?, &read(&path)?)?;
-        if authority.is_whole() { Ok(authority) } else { Err(AuthorityError::OtherKey { path }) }
+        if authority.key_matches_certificate() {
+            Ok(authority)
+        } else {
+            Err(AuthorityError::OtherKey { path })
+        }
     }
 
     /// Whether the key matches the certificate.
-    fn is_whole(&self) -> bool {
+    fn key_matches_certificate(&self) -> bool {
         let certificate = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes()).ok();
         let anchor = certificate.as_ref().and_then(|der| webpki::anchor_from_trusted_cert(der).ok());
         // The structure ends with the raw key (RFC 5280 section 4.1).

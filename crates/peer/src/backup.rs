@@ -159,7 +159,7 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
         if state.format() >= IDENTITY_FORMAT {
             commands.push(Command::AdoptVolume { volume: record.id, label: state.label(record), primary });
         } else {
-            commands.extend((next_id..record.id.0).flat_map(|id| number_passed_over(state, VolumeId(id))));
+            commands.extend((next_id..record.id.0).flat_map(|id| skip_volume_id(state, VolumeId(id))));
             next_id = record.id.0 + 1;
             commands.push(Command::CreateVolume {
                 name: record.name.clone(),
@@ -211,7 +211,7 @@ fn commands(state: &ControlState) -> Result<Vec<Command>, BackupError> {
 }
 
 /// Skips a volume ID by creating a volume and deleting it at once.
-fn number_passed_over(state: &ControlState, volume: VolumeId) -> Vec<Command> {
+fn skip_volume_id(state: &ControlState, volume: VolumeId) -> Vec<Command> {
     let nodes: Vec<&NodeName> = state.nodes().map(|(name, _)| name).collect();
     let sector = state.volumes().next().map(|record| record.sector);
     let (Some(primary), Some(name), Some(sector)) = (nodes.first(), free_name(state), sector) else {
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_restored_is_what_hosts_knew() {
+    fn a_restore_keeps_targets_and_logical_units() {
         for format in [15, IDENTITY_FORMAT] {
             let authority = Authority::create(ClusterUuid([5; 16])).unwrap();
             let backup = Backup::new(&state(format), Vec::new(), &authority).unwrap().encode().unwrap();
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_backup_is_refused() {
+    fn invalid_backups_are_rejected() {
         assert!(matches!(Backup::decode("{\"format\":5}"), Err(BackupError::Newer)));
         for text in ["", "{}", "{\"format\":1}", "x"] {
             assert!(matches!(Backup::decode(text), Err(BackupError::NoBackup(_))), "{text}");

@@ -50,8 +50,8 @@ pub async fn dial_metered(
             Ok::<_, io::Error>(TokioIo::new(meter.attach(keys.encrypt(&member, kind, stream).await?)))
         }
     });
-    let connected = timeout(LONGEST, set(endpoint).connect_with_connector(connector)).await;
+    let connected = timeout(CONNECT_TIMEOUT, set(endpoint).connect_with_connector(connector)).await;
     connected.map_err(|_| String::from(message!("peer-connect-timeout")))?.map_err(|error| root_cause(&error))
 }
 
-const LONGEST: Duration = HANDSHAKE_TIMEOUT;
+const CONNECT_TIMEOUT: Duration = HANDSHAKE_TIMEOUT;

@@ -14,7 +14,7 @@ use gemel_message::message;
 
 /// The identity that this member presents to the others.
 #[derive(Clone, Debug)]
-pub struct Introduction {
+pub struct LocalIdentity {
     /// The cluster.
     pub cluster: ClusterUuid,
     /// The member's name.
@@ -29,7 +29,7 @@ pub struct Introduction {
 
 /// A configured member whose hello has been accepted.
 #[derive(Clone, Debug)]
-pub struct Greeted {
+pub struct PeerIdentity {
     /// The member's name.
     pub name: NodeName,
     /// The ID of its current incarnation.
@@ -46,7 +46,7 @@ pub struct Greeted {
     pub key: Option<KeyFingerprint>,
 }
 
-impl Introduction {
+impl LocalIdentity {
     /// The hello to send.
     #[must_use]
     pub fn hello(&self, protocol: Protocol) -> Hello {
@@ -71,14 +71,19 @@ impl Introduction {
     /// # Errors
     /// The status to reject the connection with.
     #[allow(clippy::result_large_err)] // the service returns a `Status`
-    pub fn check(&self, hello: &Hello, protocol: Protocol, known: &[PeerAddress]) -> Result<Greeted, Status> {
-        let (own, build) = (self.speaks.of(protocol), shown(&hello.build));
+    pub fn check(
+        &self,
+        hello: &Hello,
+        protocol: Protocol,
+        known: &[PeerAddress],
+    ) -> Result<PeerIdentity, Status> {
+        let (own, build) = (self.speaks.of(protocol), sanitize(&hello.build));
         let supported =
             versions_of(hello).ok_or_else(|| Status::invalid_argument(message!("hello-no-version")))?;
         let version = supported.agree(own).ok_or_else(|| {
             Status::failed_precondition(message!(
                 "hello-version-mismatch",
-                peer = shown(&hello.name),
+                peer = sanitize(&hello.name),
                 build,
                 supported,
                 protocol,
@@ -97,7 +102,7 @@ impl Introduction {
             )));
         }
         let peer = known.iter().find(|peer| peer.name.as_str() == hello.name).ok_or_else(|| {
-            let peer = shown(&hello.name);
+            let peer = sanitize(&hello.name);
             Status::permission_denied(message!("hello-unknown-member", member = self.name, peer))
         })?;
         let kind = match hello.kind() {
@@ -111,7 +116,7 @@ impl Introduction {
             return Err(Status::permission_denied(message!("hello-kind-mismatch", peer = hello.name)));
         }
         let (name, member) = (peer.name.clone(), MemberId(hello.member_id));
-        Ok(Greeted { name, member, kind, build, speaks: supported, version, key: None })
+        Ok(PeerIdentity { name, member, kind, build, speaks: supported, version, key: None })
     }
 }
 
@@ -125,7 +130,7 @@ fn versions_of(hello: &Hello) -> Option<Versions> {
 }
 
 /// Makes untrusted text safe to display.
-fn shown(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     text.chars().filter(|character| !character.is_control()).take(64).collect()
 }
 
@@ -134,8 +139,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strangers_are_told_why_they_are_refused() {
-        let own = Introduction {
+    fn a_rejected_hello_gets_a_reason() {
+        let own = LocalIdentity {
             cluster: ClusterUuid([1; 16]),
             name: "a".parse().unwrap(),
             kind: SeatKind::Node,
@@ -144,7 +149,7 @@ mod tests {
         };
         let known =
             [PeerAddress { name: "b".parse().unwrap(), addresses: vec![], mirror: vec![], witness: false }];
-        let other = Introduction { name: "b".parse().unwrap(), member: MemberId(2), ..own.clone() };
+        let other = LocalIdentity { name: "b".parse().unwrap(), member: MemberId(2), ..own.clone() };
         let good = other.hello(Protocol::Control);
         let greeted = own.check(&good, Protocol::Control, &known).unwrap();
         let newest = own.speaks.of(Protocol::Control).newest();

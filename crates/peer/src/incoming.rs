@@ -23,30 +23,30 @@ pub const MOST_OF_ONE_ADDRESS: u32 = 64;
 /// Counts the open connections of each address. A lock because any task can end a connection; it is held only to update
 /// a count.
 #[derive(Clone, Debug, Default)]
-pub struct Census(Arc<Mutex<BTreeMap<IpAddr, u32>>>);
+pub struct ConnectionLimiter(Arc<Mutex<BTreeMap<IpAddr, u32>>>);
 
-impl Census {
+impl ConnectionLimiter {
     /// Admits one more connection from this address, unless the address is at its limit.
     #[must_use]
-    pub fn enter(&self, address: IpAddr) -> Option<Place> {
+    pub fn enter(&self, address: IpAddr) -> Option<ConnectionPermit> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(address).or_insert(0);
         if *count >= MOST_OF_ONE_ADDRESS {
             return None;
         }
         *count += 1;
-        Some(Place { census: self.clone(), address })
+        Some(ConnectionPermit { census: self.clone(), address })
     }
 }
 
 /// The permit of one connection, released on drop.
 #[derive(Debug)]
-pub struct Place {
-    census: Census,
+pub struct ConnectionPermit {
+    census: ConnectionLimiter,
     address: IpAddr,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut counts = self.census.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(count) = counts.get_mut(&self.address) {
@@ -61,19 +61,19 @@ impl Drop for Place {
 /// The connections of a listener.
 pub struct Incoming {
     listener: TcpListener,
-    census: Census,
+    census: ConnectionLimiter,
 }
 
 impl Incoming {
     /// Accepts connections from `listener`. The limit is shared by all listeners with the same `census`.
     #[must_use]
-    pub fn new(listener: TcpListener, census: Census) -> Self {
+    pub fn new(listener: TcpListener, census: ConnectionLimiter) -> Self {
         Self { listener, census }
     }
 }
 
 impl Stream for Incoming {
-    type Item = io::Result<Counted>;
+    type Item = io::Result<LimitedConnection>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
@@ -85,7 +85,7 @@ impl Stream for Incoming {
             if let Some(place) = self.census.enter(from.ip().to_canonical()) {
                 // Small messages must not be delayed. If the option cannot be set, the socket is unusable anyway.
                 return Poll::Ready(Some(
-                    stream.set_nodelay(true).map(|()| Counted { stream, _place: place }),
+                    stream.set_nodelay(true).map(|()| LimitedConnection { stream, _place: place }),
                 ));
             }
         }
@@ -94,12 +94,12 @@ impl Stream for Incoming {
 
 /// A connection that counts toward its address's limit until it is dropped.
 #[derive(Debug)]
-pub struct Counted {
+pub struct LimitedConnection {
     stream: TcpStream,
-    _place: Place,
+    _place: ConnectionPermit,
 }
 
-impl Connected for Counted {
+impl Connected for LimitedConnection {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
@@ -107,7 +107,7 @@ impl Connected for Counted {
     }
 }
 
-impl AsyncRead for Counted {
+impl AsyncRead for LimitedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -117,7 +117,7 @@ impl AsyncRead for Counted {
     }
 }
 
-impl AsyncWrite for Counted {
+impl AsyncWrite for LimitedConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -159,7 +159,7 @@ mod tests {
         runtime.block_on(async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
-            let mut incoming = Incoming::new(listener, Census::default());
+            let mut incoming = Incoming::new(listener, ConnectionLimiter::default());
             let (mut callers, mut taken) = (Vec::new(), Vec::new());
             for _ in 0..MOST_OF_ONE_ADDRESS {
                 callers.push(TcpStream::connect(address).await.unwrap());

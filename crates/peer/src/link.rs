@@ -2,7 +2,7 @@
 //!
 //! Each member dials every other member, trying its addresses in turn, and also accepts connections. Two members
 //! therefore usually have two links, and either is enough. Guarantees: nothing but a ping is sent or received before
-//! both hellos have been checked; a link that receives nothing for [`SILENCE`] is closed; sending never blocks, and a
+//! both hellos have been checked; a link that receives nothing for [`IDLE_TIMEOUT`] is closed; sending never blocks, and a
 //! message to a full or broken link is dropped.
 //!
 //! Left to others: the contents of messages, and the choice between links ([`super::quorum`]).
@@ -21,7 +21,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::dial::dial;
-use super::hello::{Greeted, Introduction};
+use super::hello::{LocalIdentity, PeerIdentity};
 use super::messages::control_frame::Content;
 use super::messages::peer_client::PeerClient;
 use super::messages::peer_server::{Peer, PeerServer};
@@ -46,7 +46,7 @@ pub enum LinkEvent {
         /// The link's number.
         link: u64,
         /// The message or ping.
-        heard: Heard,
+        heard: InboundMessage,
     },
     /// A link was closed.
     Down {
@@ -60,7 +60,7 @@ pub enum LinkEvent {
         /// The peer.
         name: NodeName,
         /// The cause.
-        trouble: Trouble,
+        trouble: LinkFailure,
     },
     /// A peer's addresses were probed.
     Probed {
@@ -75,14 +75,14 @@ pub enum LinkEvent {
 
 /// Why there is no connection to another member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Trouble {
+pub struct LinkFailure {
     /// The message for the administrator.
     pub reason: String,
     /// Whether the peer is reachable, but one side rejects the other.
     pub is_refusal: bool,
 }
 
-impl Trouble {
+impl LinkFailure {
     /// The peer is unreachable.
     pub fn unreachable(reason: impl Into<String>) -> Self {
         Self { reason: reason.into(), is_refusal: false }
@@ -99,7 +99,7 @@ impl Trouble {
     }
 }
 
-impl From<Status> for Trouble {
+impl From<Status> for LinkFailure {
     /// Classifies the status of a failed call.
     fn from(status: Status) -> Self {
         match status.code() {
@@ -113,7 +113,7 @@ impl From<Status> for Trouble {
 }
 
 /// A frame received over a link.
-pub enum Heard {
+pub enum InboundMessage {
     /// A message.
     Message(Message),
     /// A keepalive.
@@ -132,7 +132,7 @@ pub struct Link {
     /// Distinguishes the links of this process.
     pub number: u64,
     /// The member at the other end.
-    pub greeted: Greeted,
+    pub greeted: PeerIdentity,
     frames: mpsc::Sender<Result<ControlFrame, Status>>,
 }
 
@@ -163,7 +163,7 @@ impl Link {
 
 /// The state shared by all links of a member.
 pub struct Links {
-    introduction: Introduction,
+    introduction: LocalIdentity,
     /// The oldest protocol version that is still accepted.
     oldest_version: AtomicU32,
     keys: Keys,
@@ -176,7 +176,7 @@ impl Links {
     /// Creates the state for the member that `introduction` identifies.
     #[must_use]
     pub fn new(
-        introduction: Introduction,
+        introduction: LocalIdentity,
         keys: Keys,
         peers: Vec<PeerAddress>,
         events: mpsc::Sender<LinkEvent>,
@@ -190,10 +190,10 @@ impl Links {
         self.oldest_version.store(version, Ordering::Relaxed);
     }
 
-    fn introduction(&self) -> Introduction {
+    fn introduction(&self) -> LocalIdentity {
         let own = self.introduction.clone();
         let oldest = self.oldest_version.load(Ordering::Relaxed);
-        Introduction { speaks: own.speaks.without_control_before(oldest), ..own }
+        LocalIdentity { speaks: own.speaks.without_control_before(oldest), ..own }
     }
 
     /// The service that accepts connections.
@@ -231,36 +231,36 @@ impl Links {
     }
 
     /// Runs one connection until it ends. Returns an error if no link was established.
-    async fn call_at(&self, peer: &PeerAddress, address: &str) -> Result<(), Trouble> {
+    async fn call_at(&self, peer: &PeerAddress, address: &str) -> Result<(), LinkFailure> {
         let address = with_port(address, PEER_PORT);
         let channel = dial(&self.keys, (&peer.name, peer.kind()), &address, |endpoint| endpoint).await;
-        let channel = channel.map_err(Trouble::unreachable)?;
+        let channel = channel.map_err(LinkFailure::unreachable)?;
         let mut client = PeerClient::new(channel)
             .max_decoding_message_size(MOST_FRAME_BYTES)
             .max_encoding_message_size(MOST_FRAME_BYTES);
         let (frames, outgoing) = mpsc::channel(QUEUE);
         let hello = frame(Content::Hello(self.introduction().hello(Protocol::Control)));
-        frames.try_send(Ok(hello)).map_err(|_| Trouble::unreachable(message!("link-queue-full")))?;
+        frames.try_send(Ok(hello)).map_err(|_| LinkFailure::unreachable(message!("link-queue-full")))?;
         // A rejection arrives as the call's error. Local errors are never put into the stream.
         let outgoing = ReceiverStream::new(outgoing).filter_map(|frame| async { frame.ok() });
         let called = timeout(HANDSHAKE_TIMEOUT, client.control(Request::new(outgoing))).await;
-        let called = called.map_err(|_| Trouble::unreachable(message!("link-request-timeout")))?;
+        let called = called.map_err(|_| LinkFailure::unreachable(message!("link-request-timeout")))?;
         let mut incoming = called?.into_inner();
         let hello = next_hello(&mut incoming).await?;
         let greeted = self
             .introduction()
             .check(&hello, Protocol::Control, &self.peers)
-            .map_err(|status| Trouble::refused(status.message()))?;
+            .map_err(|status| LinkFailure::refused(status.message()))?;
         if greeted.name != peer.name {
             let reason = message!("link-wrong-member", found = greeted.name, expected = peer.name);
-            return Err(Trouble::refused(reason));
+            return Err(LinkFailure::refused(reason));
         }
         self.read(greeted, frames, incoming).await;
         Ok(())
     }
 
     /// Reports that a client was rejected, if its certificate proves that it is the member it claims to be.
-    async fn tell_refused(
+    async fn report_rejection(
         &self,
         hello: &Hello,
         certificates: Option<&[CertificateDer<'static>]>,
@@ -268,7 +268,7 @@ impl Links {
     ) {
         let Some(peer) = self.peers.iter().find(|peer| peer.name.as_str() == hello.name) else { return };
         if self.keys.check_caller(certificates, &peer.name, peer.kind()).is_ok() {
-            let trouble = Trouble::refused(status.message());
+            let trouble = LinkFailure::refused(status.message());
             let _ = self.events.send(LinkEvent::Failed { name: peer.name.clone(), trouble }).await;
         }
     }
@@ -276,7 +276,7 @@ impl Links {
     /// Reads from a link until it ends.
     async fn read(
         &self,
-        greeted: Greeted,
+        greeted: PeerIdentity,
         frames: mpsc::Sender<Result<ControlFrame, Status>>,
         mut incoming: Streaming<ControlFrame>,
     ) {
@@ -290,18 +290,18 @@ impl Links {
         // its sender.
         loop {
             let received = tokio::select! {
-                received = timeout(SILENCE, incoming.message()) => received,
+                received = timeout(IDLE_TIMEOUT, incoming.message()) => received,
                 () = frames.closed() => break,
             };
             let Ok(Ok(Some(frame))) = received else { break };
             let heard = match frame.content {
-                Some(Content::Ping(ping)) => Heard::Ping {
+                Some(Content::Ping(ping)) => InboundMessage::Ping {
                     store: store_of(&ping),
                     sees_other_node: ping.sees_other_node,
                     room: room_of(&ping),
                 },
                 Some(Content::Message(bytes)) => match Message::decode(&bytes) {
-                    Ok(message) => Heard::Message(message),
+                    Ok(message) => InboundMessage::Message(message),
                     Err(error) => {
                         tracing::warn!(peer = %name, %error, "cannot decode a message");
                         break;
@@ -340,7 +340,7 @@ impl Peer for ControlService {
         let hello = next_hello(&mut incoming).await?;
         let checked = links.introduction().check(&hello, Protocol::Control, &links.peers);
         if let Err(status) = &checked {
-            links.tell_refused(&hello, certificates, status).await;
+            links.report_rejection(&hello, certificates, status).await;
         }
         let greeted = checked?;
         let key = links
@@ -350,7 +350,7 @@ impl Peer for ControlService {
         let (frames, outgoing) = mpsc::channel(QUEUE);
         let hello = frame(Content::Hello(links.introduction().hello(Protocol::Control)));
         frames.try_send(Ok(hello)).map_err(|_| Status::resource_exhausted(message!("link-queue-full")))?;
-        let greeted = Greeted { key: Some(key), ..greeted };
+        let greeted = PeerIdentity { key: Some(key), ..greeted };
         tokio::spawn(async move { links.read(greeted, frames, incoming).await });
         Ok(Response::new(Box::pin(ReceiverStream::new(outgoing))))
     }
@@ -394,7 +394,7 @@ pub fn root_cause(error: &dyn std::error::Error) -> String {
 /// The timeout for connecting, for the TLS handshake and for each hello.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a link may receive nothing. The other end pings much more often.
-pub const SILENCE: Duration = Duration::from_secs(2);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first wait before dialing again after a failure.
 pub const MIN_REDIAL_DELAY: Duration = Duration::from_millis(50);
 /// The wait doubles after each failure, up to this.

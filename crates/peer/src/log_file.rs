@@ -57,7 +57,7 @@ impl LogFile {
         let lock_path = directory.join(LOCK_NAME);
         let lock = File::options().write(true).create(true).truncate(false).open(&lock_path);
         let lock = lock.map_err(failed(&lock_path))?;
-        if !is_locked_in_time(&lock) {
+        if !lock_with_timeout(&lock) {
             return Err(LogFileError::Locked { path: lock_path });
         }
         let path = directory.join(LOG_NAME);
@@ -86,7 +86,7 @@ impl LogFile {
         File::open(directory)?.sync_all()
     }
 
-    fn whole(&mut self) -> io::Result<Vec<u8>> {
+    fn read_all(&mut self) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         if self.file.is_some() {
             // Open the file again, so that the append position does not matter.
@@ -95,7 +95,7 @@ impl LogFile {
         Ok(bytes)
     }
 
-    fn replaced(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn replace_contents(&mut self, bytes: &[u8]) -> io::Result<()> {
         let new_path = self.path.with_extension("new");
         let mut new = File::options().write(true).create(true).truncate(true).open(&new_path)?;
         new.write_all(bytes)?;
@@ -125,7 +125,7 @@ impl LogFile {
 
 impl Medium for LogFile {
     fn read(&mut self) -> Result<Vec<u8>, LogError> {
-        self.attempt("reading", Self::whole)
+        self.attempt("reading", Self::read_all)
     }
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), LogError> {
@@ -140,7 +140,7 @@ impl Medium for LogFile {
     }
 
     fn replace(&mut self, bytes: &[u8]) -> Result<(), LogError> {
-        self.attempt("replacing", |log| log.replaced(bytes))
+        self.attempt("replacing", |log| log.replace_contents(bytes))
     }
 }
 
@@ -183,13 +183,13 @@ impl Medium for LogCopy {
 }
 
 /// Retries briefly, because a killed process keeps its lock until the kernel has cleaned it up.
-fn is_locked_in_time(lock: &File) -> bool {
+fn lock_with_timeout(lock: &File) -> bool {
     let started = Instant::now();
     loop {
         if rustix::fs::flock(lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_ok() {
             return true;
         }
-        if started.elapsed() >= LOCK_PATIENCE {
+        if started.elapsed() >= LOCK_TIMEOUT {
             return false;
         }
         std::thread::sleep(LOCK_RETRY);
@@ -199,7 +199,7 @@ fn is_locked_in_time(lock: &File) -> bool {
 /// The log's file name.
 pub const LOG_NAME: &str = "consensus.log";
 const LOCK_NAME: &str = "consensus.lock";
-const LOCK_PATIENCE: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_survive_a_torn_end_and_are_lost_by_none() {
+    fn entries_survive_a_torn_tail() {
         let place = tempfile::tempdir().unwrap();
         let mut member = founder(place.path());
         for number in 0..20u8 {

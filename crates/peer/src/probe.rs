@@ -2,7 +2,7 @@
 //! probes the loss of a redundant path would go unnoticed.
 //!
 //! A probe connects and disconnects, independently of the connections in use. Guarantees: a path is marked down, or up
-//! again, only after [`ENOUGH`] consecutive probes agree. While no address of a service responds, the service or the
+//! again, only after [`PROBES_TO_CONFIRM`] consecutive probes agree. While no address of a service responds, the service or the
 //! peer is down, and the state of its paths is left unchanged.
 
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::settings::{PEER_PORT, PeerAddress, with_port};
 
 /// Probes a peer's addresses for as long as this future is polled. Returns at once if the peer has no redundant paths.
 pub(super) async fn watch(peer: PeerAddress, events: mpsc::Sender<LinkEvent>) {
-    let mut ways = Ways::new(&peer);
+    let mut ways = NetworkPaths::new(&peer);
     while !ways.0.is_empty() {
         tokio::time::sleep(PERIOD).await;
         ways.probe().await;
@@ -29,28 +29,28 @@ pub(super) async fn watch(peer: PeerAddress, events: mpsc::Sender<LinkEvent>) {
 }
 
 /// The network paths to each service that has more than one.
-struct Ways(Vec<Vec<Way>>);
+struct NetworkPaths(Vec<Vec<NetworkPath>>);
 
-struct Way {
+struct NetworkPath {
     address: String,
     is_silent: bool,
     /// Consecutive probes that contradict `is_silent`.
     contrary: u32,
 }
 
-impl Ways {
+impl NetworkPaths {
     fn new(peer: &PeerAddress) -> Self {
         let control: Vec<String> =
             peer.addresses.iter().map(|address| with_port(address, PEER_PORT)).collect();
         let mirrors = if peer.witness { Vec::new() } else { peer.mirror_addresses() };
-        let way = |address: String| Way { address, is_silent: false, contrary: 0 };
+        let way = |address: String| NetworkPath { address, is_silent: false, contrary: 0 };
         let services = [control, mirrors].into_iter().filter(|addresses| addresses.len() > 1);
         Self(services.map(|addresses| addresses.into_iter().map(way).collect()).collect())
     }
 
     /// Probes each address once, concurrently.
     async fn probe(&mut self) {
-        let probes: Vec<_> = self.0.iter().flatten().map(|way| is_answered(way.address.clone())).collect();
+        let probes: Vec<_> = self.0.iter().flatten().map(|way| responds(way.address.clone())).collect();
         let mut answers = join_all(probes).await.into_iter();
         for ways in &mut self.0 {
             let answers: Vec<bool> = answers.by_ref().take(ways.len()).collect();
@@ -75,23 +75,23 @@ impl Ways {
     }
 }
 
-impl Way {
+impl NetworkPath {
     fn note(&mut self, is_answered: bool) {
         self.contrary = if is_answered == self.is_silent { self.contrary + 1 } else { 0 };
-        if self.contrary == ENOUGH {
+        if self.contrary == PROBES_TO_CONFIRM {
             (self.is_silent, self.contrary) = (!is_answered, 0);
         }
     }
 }
 
-async fn is_answered(address: String) -> bool {
+async fn responds(address: String) -> bool {
     matches!(timeout(HANDSHAKE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 
 /// The interval between probes.
 const PERIOD: Duration = Duration::from_secs(3);
 /// Consecutive probes needed to change a path's state, so that a flapping link is not reported every time.
-const ENOUGH: u32 = 3;
+const PROBES_TO_CONFIRM: u32 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -111,28 +111,29 @@ mod tests {
             mirror: vec!["127.0.0.1:9".to_owned()],
             witness: false,
         };
-        let mut ways = Ways::new(&peer);
+        let mut ways = NetworkPaths::new(&peer);
         let mut silent_after = |probes: u32| {
             (0..probes).for_each(|_| runtime.block_on(ways.probe()));
             ways.silent()
         };
-        assert!(silent_after(ENOUGH).is_empty());
+        assert!(silent_after(PROBES_TO_CONFIRM).is_empty());
         drop(second);
-        assert!(silent_after(ENOUGH - 1).is_empty(), "it may be a moment");
+        assert!(silent_after(PROBES_TO_CONFIRM - 1).is_empty(), "it may be a moment");
         assert_eq!(silent_after(1), [lost.as_str()]);
         let second = TcpListener::bind(&lost).unwrap();
-        assert_eq!(silent_after(ENOUGH - 1), [lost.as_str()]);
+        assert_eq!(silent_after(PROBES_TO_CONFIRM - 1), [lost.as_str()]);
         assert!(silent_after(1).is_empty(), "it is back");
         drop((first, second));
-        assert!(silent_after(ENOUGH).is_empty(), "the peer is gone, not a way to it");
+        assert!(silent_after(PROBES_TO_CONFIRM).is_empty(), "the peer is gone, not a way to it");
     }
 
     #[test]
-    fn the_service_with_the_fewest_ways_says_how_many_are_left() {
+    fn the_service_with_the_fewest_paths_gives_the_count() {
         let addresses = ["192.0.2.2", "198.51.100.2", "203.0.113.2"].map(str::to_owned);
         let mirror = addresses[..2].to_vec();
         let name = "b".parse().unwrap();
-        let mut ways = Ways::new(&PeerAddress { name, addresses: addresses.into(), mirror, witness: false });
+        let mut ways =
+            NetworkPaths::new(&PeerAddress { name, addresses: addresses.into(), mirror, witness: false });
         ways.0[0][0].is_silent = true;
         assert_eq!(ways.left(), 2);
         ways.0[1][0].is_silent = true;
@@ -140,13 +141,13 @@ mod tests {
     }
 
     #[test]
-    fn who_has_one_address_is_not_probed() {
+    fn a_peer_with_one_address_is_not_probed() {
         let (addresses, mirror) = (vec!["192.0.2.3".to_owned()], Vec::new());
         let mut peer = PeerAddress { name: "w".parse().unwrap(), addresses, mirror, witness: true };
-        assert!(Ways::new(&peer).0.is_empty());
+        assert!(NetworkPaths::new(&peer).0.is_empty());
         peer.addresses.push("198.51.100.3".to_owned());
-        assert_eq!(Ways::new(&peer).0.len(), 1, "a witness takes no mirrors");
+        assert_eq!(NetworkPaths::new(&peer).0.len(), 1, "a witness takes no mirrors");
         peer.witness = false;
-        assert_eq!(Ways::new(&peer).0.len(), 2);
+        assert_eq!(NetworkPaths::new(&peer).0.len(), 2);
     }
 }

@@ -177,12 +177,12 @@ impl LeaseView {
     /// Reports the store's health, which is passed on to the other members. The lease is not renewed while it is
     /// unhealthy.
     pub fn set_store_health(&self, health: StoreHealth) {
-        let ailment = match health {
+        let encoded = match health {
             StoreHealth::Well => 0,
             StoreHealth::Stuck => STUCK,
             StoreHealth::Gone => GONE,
         };
-        self.shared.store.store(ailment, Ordering::Release);
+        self.shared.store.store(encoded, Ordering::Release);
     }
 
     /// Reports the pool's capacity and free space, for the other node.

@@ -116,7 +116,7 @@ impl Keys {
         };
         let (authority, certificate, key) = (read(CA_NAME)?, read(CERTIFICATE_NAME)?, read(KEY_NAME)?);
         let other = |reason: String| KeysError::Other { directory: directory.to_owned(), reason };
-        let (calling, own) = calling(&authority, &certificate, &key).map_err(other)?;
+        let (calling, own) = build_client_config(&authority, &certificate, &key).map_err(other)?;
         let authority = Certificate::from_pem(authority);
         let identity = Identity::from_pem(certificate, key);
         Ok(Self { cluster, authority, identity, calling, own, known: None })
@@ -245,7 +245,7 @@ pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<KeyFingerprint> {
 }
 
 /// Builds a member's client configuration, and the fingerprint of its own key.
-fn calling(
+fn build_client_config(
     authority: &str,
     certificate: &str,
     key: &str,

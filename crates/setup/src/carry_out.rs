@@ -11,7 +11,7 @@ use super::plan::Plan;
 use gemel_cli::client;
 use gemel_cli::cluster::init::{self, Token};
 use gemel_cli::cluster::join;
-use gemel_cli::cluster::places::Places;
+use gemel_cli::cluster::paths::MemberPaths;
 use gemel_cli::error::CliError;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
@@ -158,7 +158,7 @@ async fn go_on(
     progress: &mut Progress,
     (start, with_force): (Option<&str>, bool),
 ) -> Result<(), CliError> {
-    let places = Places::new(plan.kind(), plan.local())?;
+    let places = MemberPaths::new(plan.kind(), plan.local())?;
     loop {
         setup.set_progress(progress);
         progress.step = match progress.step {
@@ -231,7 +231,7 @@ async fn gather(setup: &Setup, socket: &Path, progress: &mut Progress) {
 
 /// Adds the user, and returns the link for setting a password.
 async fn add_user(plan: &Plan, name: String, host: &str) -> Result<String, CliError> {
-    let places = Places::new(plan.kind(), plan.local())?;
+    let places = MemberPaths::new(plan.kind(), plan.local())?;
     let mut client = client::connect(&[format!("unix:{}", places.socket.display())], None).await?;
     let request = AddUserRequest { name, role: "administrator".to_owned(), password: String::new() };
     let access = client.add_user(request).await?.into_inner();

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use gemel_cli::cluster::args::{
-    InitArguments, JoinArguments, LocalArguments, MemberAddress, RoomArgument, SeatArgument,
+    InitArguments, JoinArguments, LocalArguments, MemberAddress, MemberArgument, RoomArgument,
 };
 use gemel_cli::cluster::disks;
 use gemel_cluster::name::NodeName;
@@ -42,13 +42,13 @@ impl Plan {
             return Ok(Self::Join(Box::new(join), name, kind));
         }
         let is_single = wish.get("kind") == "single";
-        let seat = |which: &str, field: Message| -> Result<Option<SeatArgument>, Message> {
+        let seat = |which: &str, field: Message| -> Result<Option<MemberArgument>, Message> {
             if is_single {
                 return Ok(None);
             }
             let name = wish.get(&format!("{which}_name")).trim();
             let addresses = words(wish.get(&format!("{which}_address"))).collect::<Vec<_>>().join(",");
-            let seat = format!("{name}={addresses}").parse::<SeatArgument>();
+            let seat = format!("{name}={addresses}").parse::<MemberArgument>();
             Ok(Some(seat.map_err(|error| invalid(&field, error))?))
         };
         let addresses = words(wish.get("address")).filter(|_| !is_single);

@@ -49,7 +49,7 @@ pub enum AlertChannel {
         password_file: Option<PathBuf>,
         /// Severity and schedule.
         #[command(flatten)]
-        when: AlertTimes,
+        when: AlertOptions,
     },
     /// Send alerts as JSON in an HTTP POST request.
     Webhook {
@@ -61,13 +61,13 @@ pub enum AlertChannel {
         token_file: Option<PathBuf>,
         /// Severity and schedule.
         #[command(flatten)]
-        when: AlertTimes,
+        when: AlertOptions,
     },
 }
 
 /// Which alerts a recipient gets, and how often.
 #[derive(Debug, Args)]
-pub struct AlertTimes {
+pub struct AlertOptions {
     /// Recipient name (default: 'mail' or 'webhook'). An existing recipient with this name is replaced.
     #[arg(long)]
     pub name: Option<String>,

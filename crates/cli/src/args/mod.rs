@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 pub use self::access::{AccessVerb, ChapVerb, GroupVerb};
-pub use self::alert::{AlertChannel, AlertSeverity, AlertTimes, AlertVerb, MailProtection};
+pub use self::alert::{AlertChannel, AlertOptions, AlertSeverity, AlertVerb, MailProtection};
 pub use self::demo::{DemoArguments, DemoVerb};
 pub use self::disk::{DiskVerb, SpareVerb};
 pub use self::event::EventVerb;
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_yet_is_not_understood() {
+    fn unknown_and_incomplete_commands_are_rejected() {
         for words in [
             ["gemel", "clone", "list"],
             ["gemel", "cluster", "frobnicate"],

@@ -111,10 +111,10 @@ pub struct InitArguments {
     pub address: Vec<MemberAddress>,
     /// Name and addresses of the other node.
     #[arg(long, value_name = "NAME=IP[:PORT][,IP[:PORT]]", required_unless_present = "single")]
-    pub peer: Option<SeatArgument>,
+    pub peer: Option<MemberArgument>,
     /// Name and addresses of the witness.
     #[arg(long, value_name = "NAME=IP[:PORT][,IP[:PORT]]", required_unless_present = "single")]
-    pub witness: Option<SeatArgument>,
+    pub witness: Option<MemberArgument>,
     /// Room in which a member is located, such as 'b=Building B, basement'; repeat for each member.
     #[arg(long, value_name = "NAME=ROOM")]
     pub room: Vec<RoomArgument>,
@@ -197,14 +197,14 @@ impl FromStr for MemberAddress {
 
 /// Another member and its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SeatArgument {
+pub struct MemberArgument {
     /// The member's name.
     pub name: NodeName,
     /// One address per link.
     pub addresses: Vec<MemberAddress>,
 }
 
-impl FromStr for SeatArgument {
+impl FromStr for MemberArgument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn seats_and_addresses() {
-        let seat: SeatArgument = "b=192.0.2.2,[2001:db8::2]:5000".parse().unwrap();
+        let seat: MemberArgument = "b=192.0.2.2,[2001:db8::2]:5000".parse().unwrap();
         assert_eq!(seat.name.as_str(), "b");
         let shown: Vec<_> = seat.addresses.iter().map(|address| address.0.to_string()).collect();
         assert_eq!(shown, ["192.0.2.2:3261", "[2001:db8::2]:5000"]);
@@ -265,7 +265,7 @@ mod tests {
             "b=192.0.2.1:0",
             "b=1.2.3.4:65534",
         ] {
-            assert!(bad.parse::<SeatArgument>().is_err(), "{bad}");
+            assert!(bad.parse::<MemberArgument>().is_err(), "{bad}");
         }
     }
 }

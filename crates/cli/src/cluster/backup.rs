@@ -7,8 +7,8 @@ use std::path::Path;
 
 use super::args::RestoreArguments;
 use super::disks;
-use super::init::{self, Found, Made};
-use super::places::{Places, failed};
+use super::init::{self, Created, InitialCluster};
+use super::paths::{MemberPaths, failed};
 use crate::error::CliError;
 use gemel_cluster::quorum::SeatKind;
 use gemel_peer::backup::Backup;
@@ -30,7 +30,7 @@ pub fn keep(path: &Path, backup: &str) -> Result<(), CliError> {
 ///
 /// # Errors
 /// [`CliError`]. No configuration file has been written, and the command can be repeated.
-pub fn restore(arguments: &RestoreArguments) -> Result<Made, CliError> {
+pub fn restore(arguments: &RestoreArguments) -> Result<Created, CliError> {
     let RestoreArguments { file, name, local } = arguments;
     let text = std::fs::read_to_string(file).map_err(|error| failed("read", file, &error))?;
     let unusable = |error: &dyn std::error::Error| CliError::Usage(format!("{}: {error}", file.display()));
@@ -44,12 +44,12 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Made, CliError> {
         let reason = format!("the backup has no node {name}: --name must be one of {}", nodes.join(", "));
         return Err(CliError::Usage(reason));
     };
-    let places = Places::new(SeatKind::Node, local)?;
+    let places = MemberPaths::new(SeatKind::Node, local)?;
     let state = backup.state().map_err(|error| unusable(&error))?;
     let authority = backup.authority().map_err(|error| unusable(&error))?;
-    let found = Found { cluster: &backup.cluster, uuid: backup.uuid, authority, state, own, peers };
+    let found = InitialCluster { cluster: &backup.cluster, uuid: backup.uuid, authority, state, own, peers };
     let mut made = init::found(&places, local, found)?;
-    if disks::hold_pool(&local.disk) {
+    if disks::contain_pool(&local.disk) {
         // The pool has survived, and its volumes come back with their data.
         made.next = vec![places.start_command()];
     }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use super::places::Places;
+use super::paths::MemberPaths;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::state::ClusterUuid;
 use gemel_peer::settings::{MIRROR_PORT, PEER_PORT, PeerAddress, with_port};
@@ -12,7 +12,7 @@ use gemel_peer::settings::{MIRROR_PORT, PEER_PORT, PeerAddress, with_port};
 /// The contents of a node's configuration file.
 pub struct NodeConfiguration<'a> {
     /// The paths of the node's files.
-    pub places: &'a Places,
+    pub places: &'a MemberPaths,
     /// The node's name.
     pub name: &'a NodeName,
     /// The cluster's name.
@@ -65,13 +65,13 @@ impl NodeConfiguration<'_> {
 }
 
 /// The text of `witness.toml`.
-pub fn witness_text(places: &Places, members: &MembersConfiguration<'_>) -> String {
+pub fn witness_text(places: &MemberPaths, members: &MembersConfiguration<'_>) -> String {
     let (name, state) = (&members.own.name, quoted(&places.state_dir));
     format!("{HEAD}name = \"{name}\"\nstate_dir = {state}\n{}", members.text(places))
 }
 
 impl MembersConfiguration<'_> {
-    fn text(&self, places: &Places) -> String {
+    fn text(&self, places: &MemberPaths) -> String {
         let list = |addresses: &[String]| {
             let quoted: Vec<_> = addresses.iter().map(|address| format!("\"{address}\"")).collect();
             format!("[{}]", quoted.join(", "))
@@ -144,7 +144,7 @@ mod tests {
     fn what_is_written_is_what_the_services_read() {
         let dir = Path::new("/with \"quotes\" and ünicode");
         let local = LocalArguments { dir: Some(dir.to_owned()), ..LocalArguments::default() };
-        let places = Places::new(SeatKind::Node, &local).unwrap();
+        let places = MemberPaths::new(SeatKind::Node, &local).unwrap();
         let (a, b, w) = ("a".parse().unwrap(), "b".parse().unwrap(), "w".parse().unwrap());
         for port in [3261, 5000] {
             let at = |host: &str| SocketAddr::new(host.parse().unwrap(), port);

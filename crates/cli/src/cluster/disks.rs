@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::PathBuf;
 
-use super::places::failed;
+use super::paths::failed;
 use crate::error::CliError;
 use gemel_node::unused_disks;
 use gemel_rpc::size::show as show_size;
@@ -40,7 +40,7 @@ pub fn check(disks: &[PathBuf]) -> Result<(), CliError> {
 }
 
 /// Whether any of the disks belongs to a pool, encrypted or not (docs/on-disk-format.md).
-pub fn hold_pool(disks: &[PathBuf]) -> bool {
+pub fn contain_pool(disks: &[PathBuf]) -> bool {
     let has_magic = |disk: &PathBuf, offset: u64| {
         let mut head = [0; 16];
         let read = fs::File::open(disk).and_then(|file| file.read_exact_at(&mut head, offset));

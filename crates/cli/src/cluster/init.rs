@@ -8,21 +8,21 @@ use serde::Serialize;
 use super::args::{InitArguments, LocalArguments, RoomArgument};
 use super::configuration::{MembersConfiguration, NodeConfiguration, member};
 use super::disks;
-use super::places::Places;
+use super::paths::MemberPaths;
 use crate::error::CliError;
 use gemel_cluster::name::{ClusterName, NodeName};
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::state::{ClusterUuid, Command, ControlState};
 use gemel_cluster::versions::SupportedVersions;
 use gemel_peer::authority::{Authority, write_secret};
-use gemel_peer::joining::book::DEFAULT_VALIDITY;
-use gemel_peer::joining::desk::{Desk, DeskSetup};
+use gemel_peer::joining::service::{JoinService, JoinServiceSetup};
+use gemel_peer::joining::token_store::DEFAULT_VALIDITY;
 use gemel_peer::quorum::{self, NODE_DIRECTORY};
 use gemel_peer::settings::{PeerAddress, PeerSettings};
 
 /// The result of creating a cluster, and the next steps.
 #[derive(Serialize)]
-pub struct Made {
+pub struct Created {
     /// Name of the cluster.
     pub cluster: String,
     /// The cluster's UUID. A single node has none until it is started.
@@ -59,13 +59,13 @@ pub struct Token {
 ///
 /// # Errors
 /// [`CliError`]. No configuration file has been written, and the command can be repeated.
-pub fn run(arguments: &InitArguments) -> Result<Made, CliError> {
+pub fn run(arguments: &InitArguments) -> Result<Created, CliError> {
     disks::check(&arguments.local.disk)?;
-    let places = Places::new(SeatKind::Node, &arguments.local)?;
+    let places = MemberPaths::new(SeatKind::Node, &arguments.local)?;
     let (cluster, name) = (&arguments.cluster_name, &arguments.name);
     let Some((own, peers)) = check_peers(arguments)? else {
         let setting_up = places.begin(false)?;
-        let made = Made::new(&places, cluster, name);
+        let made = Created::new(&places, cluster, name);
         setting_up.finish(&configuration(&places, &arguments.local, (name, cluster), None)?)?;
         return Ok(made);
     };
@@ -75,11 +75,11 @@ pub fn run(arguments: &InitArguments) -> Result<Made, CliError> {
     let rooms = arguments.room.iter().cloned();
     let rooms = rooms.map(|RoomArgument { member, room }| Command::SetRoom { member, room: Some(room) });
     let state = ControlState::founded([create].into_iter().chain(rooms)).map_err(|error| local(&error))?;
-    found(&places, &arguments.local, Found { cluster, uuid, authority, state, own, peers })
+    found(&places, &arguments.local, InitialCluster { cluster, uuid, authority, state, own, peers })
 }
 
 /// The initial contents of a cluster.
-pub struct Found<'a> {
+pub struct InitialCluster<'a> {
     /// The cluster's name.
     pub cluster: &'a ClusterName,
     /// Its UUID.
@@ -98,10 +98,14 @@ pub struct Found<'a> {
 ///
 /// # Errors
 /// [`CliError`]. No configuration file has been written, and the call can be repeated.
-pub fn found(places: &Places, local_arguments: &LocalArguments, found: Found<'_>) -> Result<Made, CliError> {
-    let Found { cluster, uuid, authority, state, own, peers } = found;
+pub fn found(
+    places: &MemberPaths,
+    local_arguments: &LocalArguments,
+    found: InitialCluster<'_>,
+) -> Result<Created, CliError> {
+    let InitialCluster { cluster, uuid, authority, state, own, peers } = found;
     let setting_up = places.begin(false)?;
-    let mut made = Made::new(places, cluster, &own.name);
+    let mut made = Created::new(places, cluster, &own.name);
     authority.save(&places.tls_dir).map_err(|error| local(&error))?;
     authority.issue(&own.name, &places.tls_dir).map_err(|error| local(&error))?;
     let administrator: NodeName = ADMINISTRATOR.parse().map_err(|error| local(&error))?;
@@ -128,7 +132,7 @@ fn other_console(console: SocketAddr, own: &PeerAddress, peers: &[PeerAddress]) 
 }
 
 fn configuration(
-    places: &Places,
+    places: &MemberPaths,
     arguments: &LocalArguments,
     (name, cluster): (&NodeName, &ClusterName),
     members: Option<MembersConfiguration<'_>>,
@@ -150,7 +154,7 @@ fn check_peers(arguments: &InitArguments) -> Result<Option<(PeerAddress, Vec<Pee
         member(&witness.name, &plain(&witness.addresses), true),
     ];
     let settings =
-        settings(&Places::new(SeatKind::Node, &arguments.local)?, ClusterUuid([0; 16]), &own, &peers)?;
+        settings(&MemberPaths::new(SeatKind::Node, &arguments.local)?, ClusterUuid([0; 16]), &own, &peers)?;
     let mut used: Vec<_> = std::iter::once(&own).chain(&peers).flat_map(|member| &member.addresses).collect();
     used.sort_unstable();
     let twice = used.windows(2).find(|pair| pair[0] == pair[1]);
@@ -170,7 +174,7 @@ fn check_peers(arguments: &InitArguments) -> Result<Option<(PeerAddress, Vec<Pee
 }
 
 fn settings(
-    places: &Places,
+    places: &MemberPaths,
     cluster_uuid: ClusterUuid,
     own: &PeerAddress,
     peers: &[PeerAddress],
@@ -193,12 +197,12 @@ fn settings(
 
 fn tokens(
     cluster: &ClusterName,
-    places: &Places,
+    places: &MemberPaths,
     uuid: ClusterUuid,
     own: &PeerAddress,
     peers: &[PeerAddress],
 ) -> Result<Vec<Token>, CliError> {
-    let desk = Desk::new(DeskSetup {
+    let desk = JoinService::new(JoinServiceSetup {
         cluster: cluster.clone(),
         own: own.name.clone(),
         settings: settings(places, uuid, own, peers)?,
@@ -212,8 +216,8 @@ fn tokens(
     peers.iter().map(token).collect()
 }
 
-impl Made {
-    fn new(places: &Places, cluster: &ClusterName, name: &NodeName) -> Self {
+impl Created {
+    fn new(places: &MemberPaths, cluster: &ClusterName, name: &NodeName) -> Self {
         Self {
             cluster: cluster.to_string(),
             uuid: None,

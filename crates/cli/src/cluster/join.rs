@@ -8,7 +8,7 @@ use super::args::JoinArguments;
 use super::configuration::{MembersConfiguration, NodeConfiguration, witness_text};
 use super::disks;
 use super::init::commands;
-use super::places::Places;
+use super::paths::MemberPaths;
 use crate::error::CliError;
 use gemel_cluster::quorum::SeatKind;
 use gemel_message::ToMessage;
@@ -19,7 +19,7 @@ use gemel_peer::tls::{CA_KEY_NAME, CA_NAME, CERTIFICATE_NAME, KEY_NAME};
 
 /// The result of joining, and the next steps.
 #[derive(Serialize)]
-pub struct Became {
+pub struct JoinResult {
     /// Name of the cluster.
     pub cluster: String,
     /// Name of this member.
@@ -36,7 +36,7 @@ pub struct Became {
 ///
 /// # Errors
 /// [`CliError`]. No configuration file has been written, and the command can be repeated with the same token.
-pub async fn run(arguments: &JoinArguments) -> Result<Became, CliError> {
+pub async fn run(arguments: &JoinArguments) -> Result<JoinResult, CliError> {
     let token = token(&arguments.token)?;
     let (name, kind) = (token.name.clone(), token.kind);
     let is_witness = kind == SeatKind::Witness;
@@ -55,7 +55,7 @@ pub async fn run(arguments: &JoinArguments) -> Result<Became, CliError> {
     } else {
         disks::check(&local.disk)?;
     }
-    let places = Places::new(kind, local)?;
+    let places = MemberPaths::new(kind, local)?;
     let setting_up = places.begin(true)?;
     // The key is saved before it is sent, so that a retry after a lost response uses the same key.
     let key = MemberKeyPair::load_or_create(&places.tls_dir.join(KEY_NAME)).map_err(failed)?;
@@ -81,12 +81,12 @@ pub async fn run(arguments: &JoinArguments) -> Result<Became, CliError> {
     };
     setting_up.finish(&configuration)?;
     let next = match kind {
-        SeatKind::Node if !disks::hold_pool(&local.disk) => {
+        SeatKind::Node if !disks::contain_pool(&local.disk) => {
             vec![places.format_command(), places.start_command()]
         }
         _ => vec![places.start_command()],
     };
-    Ok(Became {
+    Ok(JoinResult {
         cluster: joined.cluster.to_string(),
         name: name.to_string(),
         kind: kind.to_string(),
@@ -106,7 +106,7 @@ fn token(argument: &str) -> Result<JoinToken, CliError> {
     text.parse().map_err(|error: gemel_peer::joining::token::TokenError| CliError::Usage(error.to_string()))
 }
 
-impl Became {
+impl JoinResult {
     /// The human-readable output.
     pub fn text(&self) -> String {
         let Self { cluster, name, kind, configuration, next } = self;

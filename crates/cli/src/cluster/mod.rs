@@ -9,4 +9,4 @@ pub mod configuration;
 pub mod disks;
 pub mod init;
 pub mod join;
-pub mod places;
+pub mod paths;

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::args::{InitArguments, JoinArguments, LocalArguments, MemberAddress, SeatArgument};
+use crate::cluster::args::{InitArguments, JoinArguments, LocalArguments, MemberAddress, MemberArgument};
 use crate::cluster::configuration::{MembersConfiguration, NodeConfiguration, member, witness_text};
-use crate::cluster::places::Places;
+use crate::cluster::paths::MemberPaths;
 use crate::error::CliError;
 use crate::local_socket;
 use gemel_cluster::name::{ClusterName, NameError, NodeName};
@@ -24,7 +24,7 @@ use gemel_peer::settings::PeerAddress;
 
 /// A member of the demo.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct DemoMember {
     /// Its name, which is also the name of its directory.
     pub name: &'static str,
     /// The address that it listens on.
@@ -34,15 +34,15 @@ pub struct Seat {
 }
 
 /// All possible members. A single-node demo uses only the first.
-const SEATS: [Seat; 3] = [
-    Seat { name: "a", address: "127.0.0.1", program: "gemeld" },
-    Seat { name: "b", address: "127.0.0.2", program: "gemeld" },
-    Seat { name: "w", address: "127.0.0.3", program: "gemel-witness" },
+const MEMBERS: [DemoMember; 3] = [
+    DemoMember { name: "a", address: "127.0.0.1", program: "gemeld" },
+    DemoMember { name: "b", address: "127.0.0.2", program: "gemeld" },
+    DemoMember { name: "w", address: "127.0.0.3", program: "gemel-witness" },
 ];
 /// Name of the cluster.
 const CLUSTER: &str = "demo";
 
-impl Seat {
+impl DemoMember {
     /// Whether it is a storage node rather than the witness.
     pub fn is_node(&self) -> bool {
         self.program == "gemeld"
@@ -55,12 +55,12 @@ impl Seat {
 }
 
 /// The members of a demo with this number of nodes.
-pub fn seats(nodes: u32) -> &'static [Seat] {
-    if nodes == 1 { &SEATS[..1] } else { &SEATS }
+pub fn demo_members(nodes: u32) -> &'static [DemoMember] {
+    if nodes == 1 { &MEMBERS[..1] } else { &MEMBERS }
 }
 
-/// A demo's directory. It is locked if it came from [`Folder::prepare`].
-pub struct Folder {
+/// A demo's directory. It is locked if it came from [`DemoDirectory::prepare`].
+pub struct DemoDirectory {
     path: PathBuf,
     _lock: Option<File>,
 }
@@ -101,7 +101,7 @@ impl Settings {
     }
 }
 
-impl Folder {
+impl DemoDirectory {
     /// Opens the directory of an existing demo.
     pub fn open(path: &Path) -> Result<Self, CliError> {
         let folder = Self { path: absolute(path)?, _lock: None };
@@ -130,17 +130,17 @@ impl Folder {
     }
 
     /// A file of a member.
-    pub fn file(&self, seat: &Seat, name: &str) -> PathBuf {
+    pub fn file(&self, seat: &DemoMember, name: &str) -> PathBuf {
         self.path.join(seat.name).join(name)
     }
 
     /// The configuration of a member.
-    pub fn configuration(&self, seat: &Seat) -> PathBuf {
+    pub fn configuration(&self, seat: &DemoMember) -> PathBuf {
         self.file(seat, if seat.is_node() { "gemeld.toml" } else { "witness.toml" })
     }
 
     /// The settings of an earlier demo, if one was fully created here.
-    pub fn earlier(&self) -> Result<Option<Settings>, CliError> {
+    pub fn existing_settings(&self) -> Result<Option<Settings>, CliError> {
         if self.path.join("demo.json").exists() { self.settings().map(Some) } else { Ok(None) }
     }
 
@@ -178,14 +178,14 @@ impl Folder {
     /// attempt.
     pub fn create(&self, nodes: u32, disks: u32, size_bytes: u64) -> Result<(), CliError> {
         let marker = self.path.join("demo.begun");
-        let homes = seats(nodes).iter().map(|seat| self.path.join(seat.name));
+        let homes = demo_members(nodes).iter().map(|seat| self.path.join(seat.name));
         if let Some(home) = homes.into_iter().find(|home| home.exists() && !marker.exists()) {
             let reason =
                 format!("{} exists and is not part of a demo: choose a different --dir", home.display());
             return Err(CliError::Refused(reason));
         }
         File::create(&marker).map_err(|error| local("create", &marker, &error))?;
-        for seat in seats(nodes) {
+        for seat in demo_members(nodes) {
             let home = self.path.join(seat.name);
             if home.exists() {
                 fs::remove_dir_all(&home).map_err(|error| local("remove", &home, &error))?;
@@ -202,16 +202,16 @@ impl Folder {
 
     /// The arguments of `gemel cluster init` for the first node.
     pub fn init_arguments(&self, nodes: u32, ports: Ports) -> Result<InitArguments, CliError> {
-        let first = &SEATS[0];
-        let others = |seat: &Seat| -> Result<SeatArgument, CliError> {
-            Ok(SeatArgument {
+        let first = &MEMBERS[0];
+        let others = |seat: &DemoMember| -> Result<MemberArgument, CliError> {
+            Ok(MemberArgument {
                 name: name(seat)?,
                 addresses: vec![MemberAddress(address(seat, ports.members())?)],
             })
         };
         let (mut peer, mut witness) = (None, None);
         if nodes == 2 {
-            (peer, witness) = (Some(others(&SEATS[1])?), Some(others(&SEATS[2])?));
+            (peer, witness) = (Some(others(&MEMBERS[1])?), Some(others(&MEMBERS[2])?));
         }
         Ok(InitArguments {
             cluster_name: cluster_name()?,
@@ -226,7 +226,12 @@ impl Folder {
     }
 
     /// The arguments of `gemel cluster join` for another member.
-    pub fn join_arguments(&self, seat: &Seat, ports: Ports, token: &str) -> Result<JoinArguments, CliError> {
+    pub fn join_arguments(
+        &self,
+        seat: &DemoMember,
+        ports: Ports,
+        token: &str,
+    ) -> Result<JoinArguments, CliError> {
         let local = match seat.is_node() {
             true => self.local_arguments(seat, ports)?,
             false => LocalArguments { dir: Some(self.path.join(seat.name)), ..LocalArguments::default() },
@@ -234,7 +239,7 @@ impl Folder {
         Ok(JoinArguments { token: token.to_owned(), witness: !seat.is_node(), local })
     }
 
-    fn local_arguments(&self, seat: &Seat, ports: Ports) -> Result<LocalArguments, CliError> {
+    fn local_arguments(&self, seat: &DemoMember, ports: Ports) -> Result<LocalArguments, CliError> {
         let socket = local_socket::of_own_node(address(seat, ports.members())?)
             .map_err(|reason| CliError::Local(format!("cannot create a directory for sockets: {reason}")))?;
         Ok(LocalArguments {
@@ -248,10 +253,10 @@ impl Folder {
 
     /// Whether every node still has its disks.
     pub fn has_disks(&self, nodes: u32) -> bool {
-        seats(nodes).iter().filter(|seat| seat.is_node()).all(|seat| !self.disks(seat).is_empty())
+        demo_members(nodes).iter().filter(|seat| seat.is_node()).all(|seat| !self.disks(seat).is_empty())
     }
 
-    fn disks(&self, seat: &Seat) -> Vec<PathBuf> {
+    fn disks(&self, seat: &DemoMember) -> Vec<PathBuf> {
         let disk = |number: u32| self.file(seat, &format!("disk-{number}.img"));
         (1..).map(disk).take_while(|path| path.exists()).collect()
     }
@@ -259,16 +264,16 @@ impl Folder {
     /// Rewrites the members' configuration files, because the ports may have changed or the directory may have moved.
     pub fn write_configurations(&self, settings: &Settings) -> Result<(), CliError> {
         let Settings { nodes, ports, cluster_uuid, .. } = settings;
-        let all = seats(*nodes)
+        let all = demo_members(*nodes)
             .iter()
             .map(|seat| Ok(member(&name(seat)?, &[address(seat, ports.members())?], !seat.is_node())));
         let all: Vec<PeerAddress> = all.collect::<Result<_, CliError>>()?;
-        for (seat, own) in seats(*nodes).iter().zip(&all) {
+        for (seat, own) in demo_members(*nodes).iter().zip(&all) {
             let peers: Vec<_> = all.iter().filter(|other| other.name != own.name).cloned().collect();
             let members = cluster_uuid.map(|uuid| MembersConfiguration { uuid, own, peers: &peers });
             let arguments = self.join_arguments(seat, *ports, "")?.local;
             let kind = if seat.is_node() { SeatKind::Node } else { SeatKind::Witness };
-            let places = Places::new(kind, &arguments)?;
+            let places = MemberPaths::new(kind, &arguments)?;
             let text = match (&members, kind) {
                 (Some(members), SeatKind::Witness) => witness_text(&places, members),
                 _ => NodeConfiguration {
@@ -298,7 +303,7 @@ impl Ports {
     /// The ports starting at `iscsi`. With 0, finds consecutive ports that are free on all members.
     pub fn choose(iscsi: u16, nodes: u32) -> Result<Self, CliError> {
         if iscsi != 0 {
-            if iscsi > u16::MAX - (IN_A_ROW - 1) {
+            if iscsi > u16::MAX - (PORTS_PER_MEMBER - 1) {
                 return Err(CliError::Usage(format!(
                     "--port {iscsi} is too high: the next three ports are needed too"
                 )));
@@ -308,14 +313,16 @@ impl Ports {
         // Stay below the ephemeral port range, and start at a different offset in each process so that concurrent demos
         // do not collide.
         let start = std::process::id() % CANDIDATES;
-        let candidates =
-            (0..CANDIDATES).map(|step| FIRST_CANDIDATE + IN_A_ROW * ((start + step) % CANDIDATES) as u16);
-        let is_free =
-            |port: u16| seats(nodes).iter().all(|seat| TcpListener::bind((seat.address, port)).is_ok());
-        let mut found = candidates.filter(|iscsi| (*iscsi..*iscsi + IN_A_ROW).all(is_free));
+        let candidates = (0..CANDIDATES)
+            .map(|step| FIRST_CANDIDATE + PORTS_PER_MEMBER * ((start + step) % CANDIDATES) as u16);
+        let is_free = |port: u16| {
+            demo_members(nodes).iter().all(|seat| TcpListener::bind((seat.address, port)).is_ok())
+        };
+        let mut found = candidates.filter(|iscsi| (*iscsi..*iscsi + PORTS_PER_MEMBER).all(is_free));
         found.next().map(|iscsi| Self { iscsi }).ok_or_else(|| {
-            let reason =
-                format!("cannot find {IN_A_ROW} consecutive free ports; specify the first with --port");
+            let reason = format!(
+                "cannot find {PORTS_PER_MEMBER} consecutive free ports; specify the first with --port"
+            );
             CliError::Local(reason)
         })
     }
@@ -336,7 +343,7 @@ impl Ports {
     }
 }
 
-fn name(seat: &Seat) -> Result<NodeName, CliError> {
+fn name(seat: &DemoMember) -> Result<NodeName, CliError> {
     seat.name.parse().map_err(|error: NameError| CliError::Local(error.to_string()))
 }
 
@@ -344,13 +351,13 @@ fn cluster_name() -> Result<ClusterName, CliError> {
     CLUSTER.parse().map_err(|error: NameError| CliError::Local(error.to_string()))
 }
 
-fn address(seat: &Seat, port: u16) -> Result<SocketAddr, CliError> {
+fn address(seat: &DemoMember, port: u16) -> Result<SocketAddr, CliError> {
     let address = format!("{}:{port}", seat.address);
     address.parse().map_err(|error| CliError::Local(format!("{address}: {error}")))
 }
 
 /// The number of ports per member. The last, for mirroring, is derived from the cluster port.
-const IN_A_ROW: u16 = 4;
+const PORTS_PER_MEMBER: u16 = 4;
 /// The first port that `--port 0` tries, and the number of port ranges it tries.
 const FIRST_CANDIDATE: u16 = 20_000;
 const CANDIDATES: u32 = 3_000;
@@ -372,23 +379,23 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         for nodes in [1, 2] {
             let name = format!("with \"quotes\" and ünicode {nodes}");
-            let folder = Folder::prepare(&place.path().join(name)).unwrap();
+            let folder = DemoDirectory::prepare(&place.path().join(name)).unwrap();
             let ports = Ports { iscsi: 5000 };
             folder.create(nodes, 3, 4096).unwrap();
             let made = crate::cluster::init::run(&folder.init_arguments(nodes, ports).unwrap()).unwrap();
-            let configuration = folder.configuration(&SEATS[0]);
+            let configuration = folder.configuration(&MEMBERS[0]);
             let first = fs::read_to_string(&configuration).unwrap();
             let uuid = made.uuid.map(|uuid| uuid.try_into().unwrap());
             folder.write_configurations(&Settings::new(ports, nodes, uuid)).unwrap();
             assert_eq!(fs::read_to_string(&configuration).unwrap(), first);
             let config = gemel_node::config::Config::load(&configuration).unwrap();
-            assert_eq!(config.pool.disks, folder.disks(&SEATS[0]));
+            assert_eq!(config.pool.disks, folder.disks(&MEMBERS[0]));
             assert_eq!((config.console.listen[0].port(), config.pair.is_some()), (5002, nodes == 2));
             assert_eq!(made.tokens.len(), if nodes == 2 { 2 } else { 0 });
             if nodes == 2 {
-                let witness = fs::read_to_string(folder.configuration(&SEATS[2])).unwrap();
+                let witness = fs::read_to_string(folder.configuration(&MEMBERS[2])).unwrap();
                 assert!(
-                    witness.contains("127.0.0.3:5001") && folder.disks(&SEATS[2]).is_empty(),
+                    witness.contains("127.0.0.3:5001") && folder.disks(&MEMBERS[2]).is_empty(),
                     "{witness}"
                 );
             }
@@ -396,13 +403,13 @@ mod tests {
     }
 
     #[test]
-    fn what_no_demo_has_made_is_left_alone() {
+    fn files_that_are_not_a_demos_are_kept() {
         let place = tempfile::tempdir().unwrap();
         let theirs = place.path().join("a/state/precious");
         fs::create_dir_all(theirs.parent().unwrap()).unwrap();
         fs::write(&theirs, "").unwrap();
         for _ in 0..2 {
-            let refused = Folder::prepare(place.path()).unwrap().create(2, 3, 4096);
+            let refused = DemoDirectory::prepare(place.path()).unwrap().create(2, 3, 4096);
             assert!(matches!(refused, Err(CliError::Refused(_))) && theirs.exists());
         }
     }
@@ -410,13 +417,16 @@ mod tests {
     #[test]
     fn a_folder_is_used_by_one_demo_at_a_time_and_remembered() {
         let place = tempfile::tempdir().unwrap();
-        let first = Folder::prepare(place.path()).unwrap();
-        assert!(matches!(Folder::prepare(place.path()), Err(CliError::Refused(_))));
-        assert!(matches!(Folder::open(place.path()), Err(CliError::Usage(_))), "nothing to restart yet");
+        let first = DemoDirectory::prepare(place.path()).unwrap();
+        assert!(matches!(DemoDirectory::prepare(place.path()), Err(CliError::Refused(_))));
+        assert!(
+            matches!(DemoDirectory::open(place.path()), Err(CliError::Usage(_))),
+            "nothing to restart yet"
+        );
         first.write_settings(&Settings::new(Ports { iscsi: 5000 }, 1, None)).unwrap();
         drop(first);
-        assert_eq!(Folder::open(place.path()).unwrap().settings().unwrap().ports.members(), 5001);
-        assert!(Folder::prepare(place.path()).is_ok());
+        assert_eq!(DemoDirectory::open(place.path()).unwrap().settings().unwrap().ports.members(), 5001);
+        assert!(DemoDirectory::prepare(place.path()).is_ok());
         let old: Settings = serde_json::from_str(r#"{"ports":{"iscsi":5000}}"#).unwrap();
         assert_eq!(old.nodes, 1, "of a demo that an earlier version made");
     }

@@ -18,7 +18,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::args::{DemoArguments, DemoVerb};
 use super::error::CliError;
 use super::{client, cluster};
-use folder::{Folder, Ports, Seat, Settings};
+use folder::{DemoDirectory, DemoMember, Ports, Settings};
 use gemel_cluster::state::ClusterUuid;
 use gemel_rpc::management::{
     AddUserRequest, AllowAccessRequest, CreateVolumeRequest, GetVolumeRequest, ListUsersRequest, Volume,
@@ -45,9 +45,9 @@ pub async fn run(arguments: &DemoArguments) -> Result<(), CliError> {
 }
 
 async fn restart(name: &str, dir: &Path) -> Result<(), CliError> {
-    let folder = Folder::open(dir)?;
+    let folder = DemoDirectory::open(dir)?;
     let settings = folder.settings()?;
-    let seats = folder::seats(settings.nodes);
+    let seats = folder::demo_members(settings.nodes);
     let Some(seat) = seats.iter().find(|seat| seat.name == name) else {
         let names: Vec<_> = seats.iter().map(|seat| seat.name).collect();
         return Err(CliError::Usage(format!("this demo has no node {name:?}; it has {}", names.join(", "))));
@@ -58,20 +58,23 @@ async fn restart(name: &str, dir: &Path) -> Result<(), CliError> {
     }
     let pid = node.start()?;
     if !seat.is_node() {
-        return say(&format!("{noun} {name} is up again (pid {pid})\n"));
+        return print_flushed(&format!("{noun} {name} is up again (pid {pid})\n"));
     }
     let mut client = wait_for_management(settings.ports, &node).await?;
     let volume = client.get_volume(GetVolumeRequest { name: VOLUME.to_owned() }).await?.into_inner();
     if volume.primary != name && volume.state() == VolumeState::Offline {
-        return say(&format!(
+        return print_flushed(&format!(
             "node {name} is up again (pid {pid}); {VOLUME} is offline: see `gemel status`\n"
         ));
     }
     if volume.primary != name {
-        return say(&format!("node {name} is up again (pid {pid}); {} serves {VOLUME}\n", volume.primary));
+        return print_flushed(&format!(
+            "node {name} is up again (pid {pid}); {} serves {VOLUME}\n",
+            volume.primary
+        ));
     }
     wait_for_login(settings.ports, &volume.target, &node).await?;
-    say(&format!("node {name} is up again (pid {pid}), {} accepts logins\n", volume.target))
+    print_flushed(&format!("node {name} is up again (pid {pid}), {} accepts logins\n", volume.target))
 }
 
 async fn demo(arguments: &DemoArguments) -> Result<(), CliError> {
@@ -81,9 +84,9 @@ async fn demo(arguments: &DemoArguments) -> Result<(), CliError> {
         Some(dir) => (dir.clone(), false),
         None => (std::env::temp_dir().join(format!("gemel-demo-{}", std::process::id())), true),
     };
-    let folder = Folder::prepare(&dir)?;
+    let folder = DemoDirectory::prepare(&dir)?;
     let nodes = number_of_nodes(arguments, &folder)?;
-    let members: Vec<_> = folder::seats(nodes).iter().map(|seat| Node::new(&folder, seat)).collect();
+    let members: Vec<_> = folder::demo_members(nodes).iter().map(|seat| Node::new(&folder, seat)).collect();
     let result = tokio::select! {
         result = serve(arguments, &folder, nodes, &members) => result,
         () = stop.wait() => Ok(()),
@@ -94,18 +97,21 @@ async fn demo(arguments: &DemoArguments) -> Result<(), CliError> {
     drop(members);
     let keep = !temporary || arguments.keep;
     if keep {
-        say(&format!("stopped; all data is kept, resume with: gemel demo --dir {}\n", dir.display()))?;
+        print_flushed(&format!(
+            "stopped; all data is kept, resume with: gemel demo --dir {}\n",
+            dir.display()
+        ))?;
     } else {
         folder.remove()?;
-        say("stopped; the demo directory has been removed\n")?;
+        print_flushed("stopped; the demo directory has been removed\n")?;
     }
     result
 }
 
 /// The number of nodes of the existing demo, or else the requested number.
-fn number_of_nodes(arguments: &DemoArguments, folder: &Folder) -> Result<u32, CliError> {
+fn number_of_nodes(arguments: &DemoArguments, folder: &DemoDirectory) -> Result<u32, CliError> {
     let asked = arguments.nodes.unwrap_or(2);
-    let Some(Settings { nodes: present, .. }) = folder.earlier()? else { return Ok(asked) };
+    let Some(Settings { nodes: present, .. }) = folder.existing_settings()? else { return Ok(asked) };
     if arguments.nodes.is_some_and(|asked| asked != present) {
         return Err(CliError::Usage(format!(
             "the demo in {} was created with --nodes {present}; use that value, or choose a different --dir",
@@ -118,7 +124,7 @@ fn number_of_nodes(arguments: &DemoArguments, folder: &Folder) -> Result<u32, Cl
 /// Starts the array and monitors it. Returns only on error.
 async fn serve(
     arguments: &DemoArguments,
-    folder: &Folder,
+    folder: &DemoDirectory,
     nodes: u32,
     members: &[Node<'_>],
 ) -> Result<(), CliError> {
@@ -151,14 +157,18 @@ async fn serve(
     client.allow_access(everyone).await?;
     let primary = members.iter().find(|member| member.seat.name == volume.primary).unwrap_or(&members[0]);
     wait_for_login(ports, &volume.target, primary).await?;
-    let link = first_visit(&mut client, primary.seat, ports).await?;
-    say(&Summary::new(folder, nodes, ports, (primary.seat, &volume), link).text())?;
-    say("ready\n")?;
+    let link = create_first_user(&mut client, primary.seat, ports).await?;
+    print_flushed(&Summary::new(folder, nodes, ports, (primary.seat, &volume), link).text())?;
+    print_flushed("ready\n")?;
     watch(members).await
 }
 
 /// Creates the first console user and returns the link for setting its password; `None` if users exist.
-async fn first_visit(client: &mut Client, seat: &Seat, ports: Ports) -> Result<Option<String>, CliError> {
+async fn create_first_user(
+    client: &mut Client,
+    seat: &DemoMember,
+    ports: Ports,
+) -> Result<Option<String>, CliError> {
     if !client.list_users(ListUsersRequest {}).await?.into_inner().users.is_empty() {
         return Ok(None);
     }
@@ -174,11 +184,11 @@ async fn first_visit(client: &mut Client, seat: &Seat, ports: Ports) -> Result<O
 /// Creates or resumes the demo's files, including the configuration files.
 async fn prepare(
     arguments: &DemoArguments,
-    folder: &Folder,
+    folder: &DemoDirectory,
     nodes: u32,
     members: &[Node<'_>],
 ) -> Result<Settings, CliError> {
-    let earlier = folder.earlier()?;
+    let earlier = folder.existing_settings()?;
     // Members left running by a killed demo keep their ports.
     let is_running = members.iter().any(|member| member.running_pid().is_some());
     match earlier {
@@ -201,7 +211,7 @@ async fn prepare(
 /// Creates a new cluster with the same commands that an administrator would use.
 async fn make(
     arguments: &DemoArguments,
-    folder: &Folder,
+    folder: &DemoDirectory,
     nodes: u32,
     members: &[Node<'_>],
 ) -> Result<Settings, CliError> {
@@ -222,7 +232,7 @@ async fn make(
         let started = Instant::now();
         while let Err(error) = cluster::join::run(&arguments).await {
             match error {
-                CliError::Unreachable(reason) => wait_again(started, &members[0], &reason).await?,
+                CliError::Unreachable(reason) => wait_before_retry(started, &members[0], &reason).await?,
                 error => return Err(error),
             }
         }
@@ -249,7 +259,7 @@ async fn watch(members: &[Node<'_>]) -> Result<(), CliError> {
                 continue;
             }
             let (noun, name) = (member.seat.noun(), member.seat.name);
-            say(&match now {
+            print_flushed(&match now {
                 Some(pid) => format!("{noun} {name} is running (pid {pid})\n"),
                 None => format!(
                     "{noun} {name} has stopped; start it again with: gemel demo restart {name} --dir {}\n",
@@ -268,7 +278,7 @@ async fn wait_for_management(ports: Ports, node: &Node<'_>) -> Result<Client, Cl
     loop {
         match client::connect(&[format!("{}:{}", node.seat.address, ports.members())], None).await {
             Ok(client) => return Ok(client),
-            Err(error) => wait_again(started, node, &error.to_string()).await?,
+            Err(error) => wait_before_retry(started, node, &error.to_string()).await?,
         }
     }
 }
@@ -278,13 +288,13 @@ async fn wait_for_login(ports: Ports, target: &str, node: &Node<'_>) -> Result<(
     loop {
         match probe::login((node.seat.address, ports.iscsi()), target).await {
             Ok(()) => return Ok(()),
-            Err(error) => wait_again(started, node, &error).await?,
+            Err(error) => wait_before_retry(started, node, &error).await?,
         }
     }
 }
 
 /// Sleeps before the next attempt. Fails if the node has exited, or after [`START_TIMEOUT`].
-async fn wait_again(started: Instant, node: &Node<'_>, reason: &str) -> Result<(), CliError> {
+async fn wait_before_retry(started: Instant, node: &Node<'_>, reason: &str) -> Result<(), CliError> {
     node.reap();
     if node.running_pid().is_none() {
         let program = node.seat.program;
@@ -341,10 +351,10 @@ struct Summary {
 
 impl Summary {
     fn new(
-        folder: &Folder,
+        folder: &DemoDirectory,
         nodes: u32,
         ports: Ports,
-        (primary, volume): (&Seat, &Volume),
+        (primary, volume): (&DemoMember, &Volume),
         first_visit: Option<String>,
     ) -> Self {
         let address = primary.address;
@@ -400,7 +410,7 @@ impl Summary {
     }
 }
 
-fn say(text: &str) -> Result<(), CliError> {
+fn print_flushed(text: &str) -> Result<(), CliError> {
     let mut output = std::io::stdout().lock();
     output.write_all(text.as_bytes()).and_then(|()| output.flush()).map_err(CliError::Output)
 }

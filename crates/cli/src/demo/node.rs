@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::folder::{Folder, Seat};
+use super::folder::{DemoDirectory, DemoMember};
 use crate::error::CliError;
 
 /// How long a node may take to stop before it is killed.
@@ -17,16 +17,16 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node or the witness of a demo, running or not.
 pub struct Node<'a> {
-    folder: &'a Folder,
+    folder: &'a DemoDirectory,
     /// The member that it runs.
-    pub seat: &'static Seat,
+    pub seat: &'static DemoMember,
     /// The child process, if this process started it and therefore has to reap it.
     child: RefCell<Option<Child>>,
 }
 
 impl<'a> Node<'a> {
     /// A member of the demo in `folder`.
-    pub fn new(folder: &'a Folder, seat: &'static Seat) -> Self {
+    pub fn new(folder: &'a DemoDirectory, seat: &'static DemoMember) -> Self {
         Self { folder, seat, child: RefCell::new(None) }
     }
 

@@ -19,7 +19,7 @@ use gemel_iscsi::pdu::Isid;
 
 /// The test host's statistics.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct HostStatistics {
     /// Commands completed.
     pub operations: u64,
     /// The longest time that a command took, including retries.
@@ -32,7 +32,7 @@ pub struct Seen {
 
 /// A running test host.
 pub struct Host {
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<HostStatistics>>,
     ends: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
@@ -43,16 +43,16 @@ impl Host {
     /// # Errors
     /// If the thread cannot be started.
     pub fn start(target: String, initiator: ChapSecret, portals: Vec<SocketAddr>) -> io::Result<Self> {
-        let (seen, ends) = (Arc::<Mutex<Seen>>::default(), Arc::<AtomicBool>::default());
+        let (seen, ends) = (Arc::<Mutex<HostStatistics>>::default(), Arc::<AtomicBool>::default());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (known, end) = (seen.clone(), ends.clone());
-        let work = move || runtime.block_on(Work::new(target, initiator, portals, known).run(&end));
+        let work = move || runtime.block_on(Workload::new(target, initiator, portals, known).run(&end));
         let thread = std::thread::Builder::new().name("drill".to_owned()).spawn(work)?;
         Ok(Self { seen, ends, thread: Some(thread) })
     }
 
     /// The statistics so far.
-    pub fn seen(&self) -> Seen {
+    pub fn seen(&self) -> HostStatistics {
         self.lock().clone()
     }
 
@@ -61,7 +61,7 @@ impl Host {
         std::mem::take(&mut self.lock().longest)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Seen> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HostStatistics> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -79,18 +79,23 @@ struct Path {
     connection: Connection,
 }
 
-struct Work {
+struct Workload {
     target: String,
     initiator: ChapSecret,
     portals: Vec<SocketAddr>,
     paths: Vec<Option<Path>>,
     active: usize,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<HostStatistics>>,
     stamps: BTreeMap<u64, u64>,
 }
 
-impl Work {
-    fn new(target: String, initiator: ChapSecret, portals: Vec<SocketAddr>, seen: Arc<Mutex<Seen>>) -> Self {
+impl Workload {
+    fn new(
+        target: String,
+        initiator: ChapSecret,
+        portals: Vec<SocketAddr>,
+        seen: Arc<Mutex<HostStatistics>>,
+    ) -> Self {
         let paths = portals.iter().map(|_| None).collect();
         Self { target, initiator, portals, paths, active: 0, seen, stamps: BTreeMap::new() }
     }
@@ -130,7 +135,7 @@ impl Work {
         seen.longest = seen.longest.max(began.elapsed());
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Seen> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, HostStatistics> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -5,10 +5,10 @@
 //! other volumes see a short pause when a node is drained or stopped. At the end the drill undoes its changes
 //! (`traces`), even after a failure or an interruption.
 
+mod cleanup;
 mod host;
 mod portals;
 mod report;
-mod traces;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,9 +17,9 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::Args;
 use tonic::transport::Channel;
 
+use self::cleanup::OutOfService;
 use self::host::Host;
-use self::report::{Act, Report};
-use self::traces::OutOfService;
+use self::report::{Report, Step};
 use super::client;
 use super::error::CliError;
 use gemel_iscsi::initiator::ChapSecret;
@@ -66,7 +66,7 @@ struct Drill<'a> {
     /// The test host's name and CHAP secret.
     initiator: ChapSecret,
     nodes: Vec<String>,
-    acts: Vec<Act>,
+    acts: Vec<Step>,
     /// The node to return to service if the drill ends now.
     out_of_service: Option<OutOfService>,
 }
@@ -77,7 +77,7 @@ pub async fn run(
     endpoints: &[String],
     identity: Option<&std::path::Path>,
 ) -> Result<(Report, bool), CliError> {
-    let (volume, initiator) = traces::names()?;
+    let (volume, initiator) = cleanup::names()?;
     let (nodes, acts, out_of_service) = (Vec::new(), Vec::new(), None);
     let mut drill = Drill { arguments, endpoints, identity, volume, initiator, nodes, acts, out_of_service };
     let status = drill.client().await?.get_status(GetStatusRequest {}).await?.into_inner();
@@ -88,9 +88,9 @@ pub async fn run(
     };
     let drilled = tokio::select! {
         drilled = drill.drill(portals) => drilled,
-        () = traces::interruption() => Err(CliError::Refused("the drill was interrupted".to_owned())),
+        () = cleanup::interruption() => Err(CliError::Refused("the drill was interrupted".to_owned())),
     };
-    let (operations, wrong) = match (drilled, drill.remove_traces().await) {
+    let (operations, wrong) = match (drilled, drill.clean_up().await) {
         (Ok(seen), Ok(())) => seen,
         (Ok(_), Err(error)) | (Err(error), Ok(())) => return Err(error),
         (Err(error), Err(left)) => return Err(CliError::Refused(format!("{error}. In addition, {left}"))),
@@ -139,7 +139,7 @@ impl Drill<'_> {
     /// Runs all steps. Returns the number of commands completed and the number of incorrect reads.
     async fn drill(&mut self, portals: Vec<SocketAddr>) -> Result<(u64, u64), CliError> {
         let target = self.make_volume().await?;
-        self.wait_whole().await?;
+        self.wait_in_sync().await?;
         let host = Host::start(target, self.initiator.clone(), portals)
             .map_err(|error| CliError::Local(format!("cannot start the test host: {error}")))?;
         self.settle(&host).await?;
@@ -156,7 +156,7 @@ impl Drill<'_> {
         }
         let nodes = self.nodes.clone();
         for node in nodes.iter().filter(|_| !self.arguments.only_moves) {
-            self.bring_to(node).await?;
+            self.move_to(node).await?;
             let mut client = self.client().await?;
             let set = |on| SetMaintenanceRequest { node: node.clone(), on };
             let (drain, back) = (set(true), set(false));
@@ -177,7 +177,7 @@ impl Drill<'_> {
         ] {
             let (Some(command), Some(start)) = (command, &self.arguments.start) else { continue };
             for node in &nodes {
-                self.bring_to(node).await?;
+                self.move_to(node).await?;
                 let (command, start) = (command.replace("{node}", node), start.replace("{node}", node));
                 self.out_of_service = Some(OutOfService::Stopped(start.clone()));
                 let settling = &host;
@@ -197,12 +197,12 @@ impl Drill<'_> {
     }
 
     /// Moves the test volume to `node`, so that losing the node causes a failover.
-    async fn bring_to(&self, node: &str) -> Result<(), CliError> {
+    async fn move_to(&self, node: &str) -> Result<(), CliError> {
         if self.volume().await?.primary != *node {
             let request = MoveVolumeRequest { name: self.volume.clone(), to: node.to_owned() };
             self.client().await?.move_volume(request).await?;
         }
-        self.wait_whole().await
+        self.wait_in_sync().await
     }
 
     /// Runs one step, and records the longest I/O pause and the time until the cluster was in sync again.
@@ -215,12 +215,12 @@ impl Drill<'_> {
         self.settle(host).await?;
         let began = Instant::now();
         act().await?;
-        self.wait_whole().await?;
+        self.wait_in_sync().await?;
         let healed_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
         progress(host).await?;
         let stall_ms = u64::try_from(host.take_longest().as_millis()).unwrap_or(u64::MAX);
         eprintln!("{title}: longest I/O pause {stall_ms} ms");
-        self.acts.push(Act { what, title, stall_ms, healed_ms });
+        self.acts.push(Step { what, title, stall_ms, healed_ms });
         Ok(())
     }
 
@@ -237,7 +237,7 @@ impl Drill<'_> {
     }
 
     /// Waits until the cluster is healthy and every volume is in sync.
-    async fn wait_whole(&self) -> Result<(), CliError> {
+    async fn wait_in_sync(&self) -> Result<(), CliError> {
         let began = Instant::now();
         loop {
             let status = async {
@@ -251,25 +251,25 @@ impl Drill<'_> {
             if is_whole {
                 return Ok(());
             }
-            if began.elapsed() > LONGEST_HEALING {
+            if began.elapsed() > RECOVERY_TIMEOUT {
                 return Err(CliError::Refused(
                     "the cluster did not recover in time, so the drill was stopped; see `gemel status`"
                         .to_owned(),
                 ));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Waits until the host has completed `ENOUGH` more commands.
+/// Waits until the host has completed `PROGRESS_COMMANDS` more commands.
 async fn progress(host: &Host) -> Result<(), CliError> {
     let (before, began) = (host.seen().operations, Instant::now());
     // Before the first command, there is no failover to wait for.
     let limit = if before == 0 { LONGEST_LOGIN } else { LONGEST_PAUSE };
     loop {
         let seen = host.seen();
-        if seen.operations >= before + ENOUGH {
+        if seen.operations >= before + PROGRESS_COMMANDS {
             return Ok(());
         }
         if began.elapsed() > limit {
@@ -279,7 +279,7 @@ async fn progress(host: &Host) -> Result<(), CliError> {
                 seen.trouble
             )));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -296,12 +296,12 @@ async fn shell(command: &str) -> Result<(), CliError> {
 }
 
 /// The number of commands that shows that the host is doing I/O.
-const ENOUGH: u64 = 20;
+const PROGRESS_COMMANDS: u64 = 20;
 /// The timeout for a node to come back and resync.
-const LONGEST_HEALING: Duration = Duration::from_secs(600);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The timeout for the host's first commands.
 const LONGEST_LOGIN: Duration = Duration::from_secs(30);
 /// The longest I/O pause before the drill is aborted.
 const LONGEST_PAUSE: Duration = Duration::from_secs(150);
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -20,7 +20,7 @@ pub struct Report {
     /// The time of the drill, in RFC 3339 format.
     pub time: String,
     /// The steps, in order.
-    pub acts: Vec<Act>,
+    pub acts: Vec<Step>,
     /// Commands that the host executed.
     pub operations: u64,
     /// Reads that returned data other than what was written.
@@ -29,7 +29,7 @@ pub struct Report {
 
 /// One step of a drill.
 #[derive(Debug, Serialize)]
-pub struct Act {
+pub struct Step {
     /// The step as named in JSON output. Scripts compare it, so the wording must not change.
     pub what: String,
     /// The step as named in the report.
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_report_says_how_it_went() {
-        let act = |title: &str, stall_ms| Act {
+        let act = |title: &str, stall_ms| Step {
             what: String::new(),
             title: title.to_owned(),
             stall_ms,

@@ -14,7 +14,7 @@ use super::pieces::{self, Pieces};
 use super::progress::Progress;
 use super::qcow2::{Backing, CLUSTER_BYTES, Clusters, Layout};
 use super::sink::Sink;
-use super::{DiffArguments, ImageFormat, Temporary, local};
+use super::{DiffArguments, ImageFormat, TemporarySnapshot, local};
 use crate::commands::Output;
 use crate::error::CliError;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -82,7 +82,7 @@ pub async fn export(
     let (temporary, snapshot) = match snapshot {
         Some(snapshot) => (None, snapshot),
         None => {
-            let temporary = Temporary::take(client, &volume, "export").await?;
+            let temporary = TemporarySnapshot::take(client, &volume, "export").await?;
             let name = temporary.name.clone();
             (Some(temporary), name)
         }

@@ -121,7 +121,7 @@ impl ImageFile {
     }
 
     /// Opens a file that the image refers to.
-    pub fn neighbour(&self, name: &str) -> io::Result<Self> {
+    pub fn open_referenced(&self, name: &str) -> io::Result<Self> {
         let outside = || refused(format!("it needs the file {name:?}, which is not in its directory"));
         let folder = self.path.as_deref().and_then(Path::parent).ok_or_else(outside)?;
         // QEMU takes what comes before a colon for a protocol.
@@ -137,7 +137,7 @@ impl ImageFile {
     pub fn check_vmdk_extents(&self) -> io::Result<bool> {
         let Some(descriptor) = self.vmdk_descriptor()? else { return Ok(false) };
         for extent in extents(&descriptor) {
-            let file = self.neighbour(extent.name)?;
+            let file = self.open_referenced(extent.name)?;
             match extent.flat_bytes {
                 Some(bytes) if bytes > file.length => {
                     return Err(io::Error::other(format!("its extent {:?} is truncated", extent.name)));
@@ -216,11 +216,11 @@ mod tests {
         std::os::unix::fs::symlink("../private", at("vm/link")).unwrap();
         let image = ImageFile::new(File::open(at("vm/image")).unwrap(), &at("vm/image")).unwrap();
         for name in ["disks/base", "./file:base", at("vm/disks/base").to_str().unwrap()] {
-            assert!(image.neighbour(name).is_ok(), "{name}");
+            assert!(image.open_referenced(name).is_ok(), "{name}");
         }
         for name in ["../private", "link", "file:base", "disks", "missing", at("private").to_str().unwrap()] {
             assert!(
-                image.neighbour(name).err().unwrap().to_string().contains("not in its directory"),
+                image.open_referenced(name).err().unwrap().to_string().contains("not in its directory"),
                 "{name}"
             );
         }

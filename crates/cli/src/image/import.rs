@@ -12,7 +12,7 @@ use tonic::transport::Channel;
 
 use super::changes::Change;
 use super::progress::Progress;
-use super::source::{Source, Wanted};
+use super::source::{Source, SourceOptions};
 use super::{ImageFormat, local, pieces, refused};
 use crate::args::{Sector, sector};
 use crate::commands::Output;
@@ -115,7 +115,7 @@ pub async fn import(
 impl ImportArguments {
     fn open(&self) -> Result<Source, CliError> {
         let wanted =
-            Wanted { format: self.format, is_increment: self.incremental, disk: self.disk.as_deref() };
+            SourceOptions { format: self.format, is_increment: self.incremental, disk: self.disk.as_deref() };
         Source::open(&self.file, wanted).map_err(local("import", &self.file))
     }
 }

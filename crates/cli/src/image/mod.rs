@@ -44,12 +44,12 @@ pub struct DiffArguments {
 }
 
 /// A snapshot that exists for the duration of an operation.
-struct Temporary {
+struct TemporarySnapshot {
     volume: String,
     name: String,
 }
 
-impl Temporary {
+impl TemporarySnapshot {
     async fn take(
         client: &mut ManagementClient<Channel>,
         volume: &str,

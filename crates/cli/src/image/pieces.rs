@@ -41,7 +41,7 @@ impl Pieces {
                     if !may_pass || self.failures > MOST_FAILURES {
                         return Err(status.into());
                     }
-                    tokio::time::sleep(BETWEEN_TRIES).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -82,4 +82,4 @@ pub async fn digest(
 
 /// Enough retries to outlast a failover.
 const MOST_FAILURES: u32 = 20;
-const BETWEEN_TRIES: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);

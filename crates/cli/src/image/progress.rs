@@ -25,13 +25,13 @@ impl Progress {
     /// Records the current offset, and the bytes of data transferred since the last call.
     pub fn at(&mut self, offset: u64, moved_bytes: u64) {
         self.moved_bytes += moved_bytes;
-        let period = if self.is_terminal { ON_TERMINAL } else { ELSEWHERE };
+        let period = if self.is_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL };
         if self.told.elapsed() >= period {
             self.told = Instant::now();
             match (u128::from(offset) * 100).checked_div(u128::from(self.total_bytes)) {
-                Some(percent) if self.moved_bytes == 0 => self.tell(&format!("{percent} %"), false),
-                Some(percent) => self.tell(&format!("{percent} %, {}", self.moved()), false),
-                None => self.tell(&self.moved(), false),
+                Some(percent) if self.moved_bytes == 0 => self.print_line(&format!("{percent} %"), false),
+                Some(percent) => self.print_line(&format!("{percent} %, {}", self.moved()), false),
+                None => self.print_line(&self.moved(), false),
             }
         }
     }
@@ -39,7 +39,7 @@ impl Progress {
     /// Finishes, and returns the bytes of data transferred.
     pub fn done(self) -> u64 {
         if self.is_terminal {
-            self.tell(&self.moved(), true);
+            self.print_line(&self.moved(), true);
         }
         self.moved_bytes
     }
@@ -49,7 +49,7 @@ impl Progress {
         format!("{} of data, {}/s", show_size(self.moved_bytes), show_size(self.moved_bytes / seconds))
     }
 
-    fn tell(&self, text: &str, is_last: bool) {
+    fn print_line(&self, text: &str, is_last: bool) {
         let mut output = std::io::stderr().lock();
         let (begin, end) = match (self.is_terminal, is_last) {
             (true, false) => ("\r\x1b[K", ""),
@@ -61,5 +61,5 @@ impl Progress {
     }
 }
 
-const ON_TERMINAL: Duration = Duration::from_millis(500);
-const ELSEWHERE: Duration = Duration::from_secs(10);
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(500);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -82,10 +82,10 @@ pub struct Layout {
     zeros: Clusters,
     backing: Option<Backing>,
     /// The size in clusters of the refcount table, refcount blocks, L1 table and L2 tables, in file order.
-    reference_table: u64,
-    reference_blocks: u64,
-    first_level: u64,
-    second_level: u64,
+    refcount_table: u64,
+    refcount_blocks: u64,
+    l1_clusters: u64,
+    l2_clusters: u64,
 }
 
 impl Layout {
@@ -98,20 +98,20 @@ impl Layout {
             mapped,
             zeros,
             backing,
-            reference_table: 1,
-            reference_blocks: 1,
-            first_level: (tables * ENTRY_BYTES).div_ceil(CLUSTER_BYTES).max(1),
-            second_level: 0,
+            refcount_table: 1,
+            refcount_blocks: 1,
+            l1_clusters: (tables * ENTRY_BYTES).div_ceil(CLUSTER_BYTES).max(1),
+            l2_clusters: 0,
         };
-        layout.second_level = (0..tables).filter(|table| layout.has_table(*table)).count() as u64;
+        layout.l2_clusters = (0..tables).filter(|table| layout.has_table(*table)).count() as u64;
         // The refcount structures count themselves too, so iterate until their size is stable.
         loop {
-            let blocks = layout.clusters().div_ceil(REFERENCES_IN_CLUSTER);
+            let blocks = layout.clusters().div_ceil(REFCOUNTS_PER_CLUSTER);
             let table = (blocks * ENTRY_BYTES).div_ceil(CLUSTER_BYTES);
-            if (blocks, table) == (layout.reference_blocks, layout.reference_table) {
+            if (blocks, table) == (layout.refcount_blocks, layout.refcount_table) {
                 return layout;
             }
-            (layout.reference_blocks, layout.reference_table) = (blocks, table);
+            (layout.refcount_blocks, layout.refcount_table) = (blocks, table);
         }
     }
 
@@ -134,19 +134,19 @@ impl Layout {
     pub fn write_tables(&self, output: &mut impl Write) -> io::Result<()> {
         self.write_header(output)?;
         let mut table = Table::default();
-        for block in 0..self.reference_blocks {
-            table.put((1 + self.reference_table + block) * CLUSTER_BYTES, output)?;
+        for block in 0..self.refcount_blocks {
+            table.put((1 + self.refcount_table + block) * CLUSTER_BYTES, output)?;
         }
-        table.finish(self.reference_table, output)?;
+        table.finish(self.refcount_table, output)?;
         self.write_references(output)?;
         let mut table = Table::default();
         let mut second = self.second_level_at();
         for index in 0..self.size_bytes.div_ceil(TABLE_SPAN) {
             let is_there = self.has_table(index);
-            table.put(if is_there { (second * CLUSTER_BYTES) | ONLY_HERE } else { 0 }, output)?;
+            table.put(if is_there { (second * CLUSTER_BYTES) | FLAG_COPIED } else { 0 }, output)?;
             second += u64::from(is_there);
         }
-        table.finish(self.first_level, output)?;
+        table.finish(self.l1_clusters, output)?;
         let mut data = self.data_at();
         for index in (0..self.size_bytes.div_ceil(TABLE_SPAN)).filter(|index| self.has_table(*index)) {
             let mut table = Table::default();
@@ -154,7 +154,7 @@ impl Layout {
                 let entry = match (self.mapped.has(cluster), self.zeros.has(cluster)) {
                     (true, _) => {
                         data += 1;
-                        ((data - 1) * CLUSTER_BYTES) | ONLY_HERE
+                        ((data - 1) * CLUSTER_BYTES) | FLAG_COPIED
                     }
                     (false, true) => READS_AS_ZEROS,
                     (false, false) => 0,
@@ -192,10 +192,10 @@ impl Layout {
         header.extend((self.size_bytes.div_ceil(TABLE_SPAN) as u32).to_be_bytes());
         header.extend((self.first_level_at() * CLUSTER_BYTES).to_be_bytes());
         header.extend(CLUSTER_BYTES.to_be_bytes());
-        header.extend((self.reference_table as u32).to_be_bytes());
+        header.extend((self.refcount_table as u32).to_be_bytes());
         header.extend([0; 12]); // no snapshots inside
         header.extend([0; 24]); // no features
-        header.extend(REFERENCE_ORDER.to_be_bytes());
+        header.extend(REFCOUNT_ORDER.to_be_bytes());
         header.extend(HEADER_BYTES.to_be_bytes());
         header.extend(extensions);
         header.extend(name.as_bytes());
@@ -206,8 +206,8 @@ impl Layout {
     /// Writes the refcount blocks. Every cluster has a refcount of one.
     fn write_references(&self, output: &mut impl Write) -> io::Result<()> {
         let mut left = self.clusters();
-        for _ in 0..self.reference_blocks {
-            let count = left.min(REFERENCES_IN_CLUSTER);
+        for _ in 0..self.refcount_blocks {
+            let count = left.min(REFCOUNTS_PER_CLUSTER);
             let mut block = 1u16.to_be_bytes().repeat(count as usize);
             block.resize(CLUSTER_BYTES as usize, 0);
             output.write_all(&block)?;
@@ -223,15 +223,15 @@ impl Layout {
     }
 
     fn first_level_at(&self) -> u64 {
-        1 + self.reference_table + self.reference_blocks
+        1 + self.refcount_table + self.refcount_blocks
     }
 
     fn second_level_at(&self) -> u64 {
-        self.first_level_at() + self.first_level
+        self.first_level_at() + self.l1_clusters
     }
 
     fn data_at(&self) -> u64 {
-        self.second_level_at() + self.second_level
+        self.second_level_at() + self.l2_clusters
     }
 
     fn clusters(&self) -> u64 {
@@ -299,7 +299,7 @@ impl From<ImageError> for io::Error {
 
 /// The contents of one guest cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum ClusterMapping {
     /// Data stored in the file.
     Data {
         /// Offset in the file.
@@ -400,7 +400,7 @@ impl Image {
     pub fn check(&self) -> Result<(), ImageError> {
         let mut is_compressed = false;
         self.parts(|_, part| {
-            is_compressed |= part == Part::Compressed;
+            is_compressed |= part == ClusterMapping::Compressed;
             Ok::<_, ImageError>(())
         })?;
         if is_compressed { Err(ImageError::NeedsQemu) } else { Ok(()) }
@@ -430,7 +430,7 @@ impl Image {
     /// When the image is damaged, or `found` fails.
     pub fn parts<E: From<ImageError>>(
         &self,
-        mut found: impl FnMut(u64, Part) -> Result<(), E>,
+        mut found: impl FnMut(u64, ClusterMapping) -> Result<(), E>,
     ) -> Result<(), E> {
         if self.has_subclusters {
             return Err(ImageError::NeedsQemu.into());
@@ -453,11 +453,11 @@ impl Image {
                     let shift = 62 - (self.cluster_bits - 8);
                     let (at, more_sectors) =
                         (entry & ((1 << shift) - 1), (entry & (COMPRESSED - 1)) >> shift);
-                    (Part::Compressed, (at / 512 + more_sectors) * 512 + 1)
+                    (ClusterMapping::Compressed, (at / 512 + more_sectors) * 512 + 1)
                 } else if entry & READS_AS_ZEROS != 0 && self.is_version_3 {
-                    (Part::Zeros { length }, 0)
+                    (ClusterMapping::Zeros { length }, 0)
                 } else if at != 0 {
-                    (Part::Data { at, length }, at + length)
+                    (ClusterMapping::Data { at, length }, at + length)
                 } else {
                     continue;
                 };
@@ -497,8 +497,8 @@ const ENTRIES_IN_CLUSTER: u64 = CLUSTER_BYTES / ENTRY_BYTES;
 /// The bytes of the volume that one L2 table covers.
 const TABLE_SPAN: u64 = ENTRIES_IN_CLUSTER * CLUSTER_BYTES;
 /// Refcounts have 2^4 bits.
-const REFERENCE_ORDER: u32 = 4;
-const REFERENCES_IN_CLUSTER: u64 = CLUSTER_BYTES / 2;
+const REFCOUNT_ORDER: u32 = 4;
+const REFCOUNTS_PER_CLUSTER: u64 = CLUSTER_BYTES / 2;
 const HEADER_BYTES: u32 = 104;
 /// The header size of version 2.
 const OLD_HEADER_BYTES: usize = 72;
@@ -507,7 +507,7 @@ const BACKING_FORMAT: u32 = 0xe279_2aca;
 /// Header extension specific to gemel: the digest of the backing file's contents.
 const BASE_DIGEST: u32 = u32::from_be_bytes(*b"geml");
 /// The entry's cluster has a refcount of exactly one.
-const ONLY_HERE: u64 = 1 << 63;
+const FLAG_COPIED: u64 = 1 << 63;
 const COMPRESSED: u64 = 1 << 62;
 const READS_AS_ZEROS: u64 = 1;
 const OFFSET_BITS: u64 = 0x00ff_ffff_ffff_fe00;
@@ -541,7 +541,7 @@ mod tests {
         file
     }
 
-    fn parts(image: &[u8]) -> Result<Vec<(u64, Part)>, ImageError> {
+    fn parts(image: &[u8]) -> Result<Vec<(u64, ClusterMapping)>, ImageError> {
         let image = Image::open(&ImageFile::unpacked(image).unwrap())?;
         let mut all = Vec::new();
         image.parts(|offset, part| {
@@ -557,13 +557,13 @@ mod tests {
         let image = made(size, &[0, 7, 8192, 9600], &[3, 9000], None);
         let at = |cluster: u64| cluster * CLUSTER_BYTES;
         let first = image.len() as u64 - 4 * CLUSTER_BYTES;
-        let data = |number, length| Part::Data { at: first + number * CLUSTER_BYTES, length };
+        let data = |number, length| ClusterMapping::Data { at: first + number * CLUSTER_BYTES, length };
         let expected = [
             (0, data(0, CLUSTER_BYTES)),
-            (at(3), Part::Zeros { length: CLUSTER_BYTES }),
+            (at(3), ClusterMapping::Zeros { length: CLUSTER_BYTES }),
             (at(7), data(1, CLUSTER_BYTES)),
             (at(8192), data(2, CLUSTER_BYTES)),
-            (at(9000), Part::Zeros { length: CLUSTER_BYTES }),
+            (at(9000), ClusterMapping::Zeros { length: CLUSTER_BYTES }),
             (at(9600), data(3, 4096)),
         ];
         assert_eq!(parts(&image).unwrap(), expected);

@@ -149,7 +149,7 @@ impl Layer {
 
     fn backing(&self) -> io::Result<Option<Self>> {
         let Some(name) = &self.info.backing_filename else { return Ok(None) };
-        let file = self.file.neighbour(name).map_err(|error| {
+        let file = self.file.open_referenced(name).map_err(|error| {
             refused(format!("it has a backing file, and {error}: copy the file there, or use --incremental"))
         })?;
         let format = match (self.info.backing_filename_format.as_deref(), format::signature(&file.head()?)) {

@@ -10,13 +10,13 @@ use super::changes::{Change, ChangeReader};
 use super::file::ImageFile;
 use super::format::{self, HEAD_BYTES, ImageFormat, Signature, VHD_FOOTER_BYTES};
 use super::progress::Progress;
-use super::qcow2::{Image, ImageError, Part};
+use super::qcow2::{ClusterMapping, Image, ImageError};
 use super::qemu::QemuImage;
 use super::{program, refused};
 
 /// The user's options for the input.
 #[derive(Clone, Copy)]
-pub struct Wanted<'a> {
+pub struct SourceOptions<'a> {
     pub format: Option<ImageFormat>,
     pub is_increment: bool,
     /// Which disk of an OVA.
@@ -50,7 +50,7 @@ enum Contents {
 
 impl Source {
     /// Opens `path`; `-` is standard input.
-    pub fn open(path: &Path, wanted: Wanted<'_>) -> io::Result<Self> {
+    pub fn open(path: &Path, wanted: SourceOptions<'_>) -> io::Result<Self> {
         let source = if path == Path::new("-") {
             Self::of_stream(Box::new(io::stdin()), wanted, 0)?
         } else {
@@ -126,9 +126,9 @@ impl Source {
             Contents::Raw(file) => read_raw(&file, &mut blocks)?,
             Contents::Qemu(image) => image.read(&mut blocks)?,
             Contents::Qcow2(image) => image.parts(|offset, part| match part {
-                Part::Zeros { length } => blocks.zeros(offset, length),
-                Part::Data { at, length } => blocks.data(offset, &image.read(at, length)?),
-                Part::Compressed => Err(ImageError::NeedsQemu.into()),
+                ClusterMapping::Zeros { length } => blocks.zeros(offset, length),
+                ClusterMapping::Data { at, length } => blocks.data(offset, &image.read(at, length)?),
+                ClusterMapping::Compressed => Err(ImageError::NeedsQemu.into()),
             })?,
             Contents::Changes(mut reader) => {
                 while let Some(change) = reader.next()? {
@@ -146,7 +146,7 @@ impl Source {
         Self { format, is_increment: false, recorded_base: None, contents }
     }
 
-    fn of_stream(mut input: Stream, wanted: Wanted<'_>, depth: u32) -> io::Result<Self> {
+    fn of_stream(mut input: Stream, wanted: SourceOptions<'_>, depth: u32) -> io::Result<Self> {
         let mut head = Vec::new();
         input.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
         let signature = wanted.signature(&head, depth)?;
@@ -172,7 +172,7 @@ impl Source {
         }
     }
 
-    fn of_file(mut file: ImageFile, wanted: Wanted<'_>, depth: u32) -> io::Result<Self> {
+    fn of_file(mut file: ImageFile, wanted: SourceOptions<'_>, depth: u32) -> io::Result<Self> {
         let Signature::Image(format) = wanted.signature(&file.head()?, depth)? else {
             return Self::of_stream(file.into_stream()?, wanted, depth);
         };
@@ -190,7 +190,7 @@ impl Source {
             }
             ImageFormat::Ova if file.offset > 0 => Err(refused("it contains another archive")),
             ImageFormat::Ova => {
-                let inner = Wanted { format: None, is_increment: false, disk: None };
+                let inner = SourceOptions { format: None, is_increment: false, disk: None };
                 let disk = Self::of_file(file.disk_of_appliance(wanted.disk)?, inner, depth + 1)?;
                 Ok(Self { format, ..disk })
             }
@@ -205,9 +205,9 @@ impl Source {
             let image = Image::open(&file)?;
             recorded_base = image.base();
             // Without a recorded base, an increment is checked against its backing file, if that is there.
-            let needs_backing = image
-                .backing()
-                .is_some_and(|name| !is_increment || recorded_base.is_none() && file.neighbour(name).is_ok());
+            let needs_backing = image.backing().is_some_and(|name| {
+                !is_increment || recorded_base.is_none() && file.open_referenced(name).is_ok()
+            });
             match image.check() {
                 Ok(()) if !needs_backing => {
                     return Ok(Self {
@@ -227,7 +227,7 @@ impl Source {
     }
 }
 
-impl Wanted<'_> {
+impl SourceOptions<'_> {
     fn signature(&self, head: &[u8], depth: u32) -> io::Result<Signature> {
         match format::signature(head) {
             _ if head.is_empty() => Err(refused("it is empty")),

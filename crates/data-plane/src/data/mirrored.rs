@@ -39,7 +39,7 @@ use gemel_node::event_log::EventReporter;
 use gemel_node::state_directory::StateDirectory;
 use gemel_node::steady_clock::SteadyClock;
 use gemel_pair::{Node, NodeServices, Timeouts};
-use gemel_peer::hello::Introduction;
+use gemel_peer::hello::LocalIdentity;
 use gemel_peer::quorum::{LeaseView, QuorumHandle, clock_ms};
 use gemel_peer::settings::PeerSettings;
 use gemel_peer::tls::Keys;
@@ -203,7 +203,7 @@ impl<P: Pool> Mirrored<P> {
             listen(address, "mirror connections", "pair.mirror_listen").map_err(|error| error.to_string())
         });
         let setup = MirrorSetup {
-            introduction: Introduction {
+            introduction: LocalIdentity {
                 cluster: settings.cluster_uuid,
                 name: self.own.clone(),
                 kind: SeatKind::Node,

@@ -78,8 +78,8 @@ pub async fn join(token: &JoinToken, key: &MemberKey) -> Result<Joined, JoinErro
         public_key: key.as_bytes().to_vec(),
         build: env!("CARGO_PKG_VERSION").to_owned(),
     });
-    request.set_timeout(PATIENCE);
-    let answer = tokio::time::timeout(PATIENCE, client.join(request)).await;
+    request.set_timeout(RESPONSE_TIMEOUT);
+    let answer = tokio::time::timeout(RESPONSE_TIMEOUT, client.join(request)).await;
     let answer = answer.map_err(|_| JoinError::Unreachable(format!("{:?}", token.addresses)))?;
     let answer = answer.map_err(|status| match status.code() {
         tonic::Code::Unavailable | tonic::Code::Cancelled | tonic::Code::DeadlineExceeded => {
@@ -106,7 +106,9 @@ async fn connect(token: &JoinToken) -> Result<Channel, JoinError> {
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
             .and_then(|endpoint| endpoint.tls_config(tls.clone()))
             .map_err(|error| JoinError::Unreachable(format!("{address} ({})", root_cause(&error))))?;
-        match tokio::time::timeout(PATIENCE, endpoint.connect_timeout(HANDSHAKE_TIMEOUT).connect()).await {
+        match tokio::time::timeout(RESPONSE_TIMEOUT, endpoint.connect_timeout(HANDSHAKE_TIMEOUT).connect())
+            .await
+        {
             Ok(Ok(channel)) => return Ok(channel),
             Ok(Err(error)) if is_distrust(&error) => strangers.push(address.clone()),
             Ok(Err(error)) => failures.push(format!("{address} ({})", root_cause(&error))),
@@ -169,5 +171,5 @@ fn check_certificate(token: &JoinToken, pem: &str) -> Option<()> {
 }
 
 /// The timeout for connecting, and for the response.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const MOST_ANSWER_BYTES: usize = 1 << 20;

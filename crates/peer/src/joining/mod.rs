@@ -8,11 +8,11 @@
 //! Guarantees: each token admits one key. A retry with the same key succeeds, so an interrupted join can always be
 //! repeated. Left to others: writing the files on the joining machine (the command line).
 
-pub mod book;
 pub mod client;
-pub mod desk;
-pub mod guard;
+pub mod rate_limit;
+pub mod service;
 pub mod token;
+pub mod token_store;
 
 /// The version of the join protocol.
 pub const JOINING_PROTOCOL: u32 = 1;

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_one_word_and_says_what_it_said() {
+    fn a_token_is_one_word_and_round_trips() {
         let text = token().to_string();
         assert_eq!(text.parse(), Ok(token()));
         assert_eq!(format!(" {text}\n").parse(), Ok(token()));

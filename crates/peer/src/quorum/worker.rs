@@ -13,9 +13,9 @@ use super::{
     ELECTION_TICKS, HEARTBEAT_TICKS, Input, LeaseView, PeerStatus, QUEUE, QuorumError, QuorumHandle,
     QuorumSetup, QuorumStatus, clock_ms, random, unix_ms,
 };
-use crate::hello::Introduction;
-use crate::incoming::{Census, Incoming};
-use crate::link::{Heard, Link, LinkEvent, Links, Trouble};
+use crate::hello::LocalIdentity;
+use crate::incoming::{ConnectionLimiter, Incoming};
+use crate::link::{InboundMessage, Link, LinkEvent, LinkFailure, Links};
 use crate::log_file::LogFile;
 use crate::probe;
 use crate::settings::PeerAddress;
@@ -35,7 +35,7 @@ use gemel_store_api::space::Headroom;
 pub(super) struct Worker {
     quorum: Quorum<LogFile>,
     /// Establishes the links.
-    entrance: Arc<Links>,
+    connector: Arc<Links>,
     links: BTreeMap<NodeName, Vec<(Link, Instant)>>,
     peers: BTreeMap<NodeName, PeerStatus>,
     waiting: BTreeMap<u64, oneshot::Sender<Result<Outcome, ProposalError>>>,
@@ -46,7 +46,7 @@ pub(super) struct Worker {
     lease: LeaseView,
     next_ping: u32,
     /// The store health last reported to the other members.
-    told_store: StoreHealth,
+    reported_health: StoreHealth,
     own_key: (NodeName, SeatKind, KeyFingerprint),
     /// When a key was last proposed for the control state.
     key_proposed_at: Option<Instant>,
@@ -60,7 +60,7 @@ impl Worker {
         let QuorumSetup { name, kind, directory, settings, listeners, services } = setup;
         let keys = Keys::load(&settings.tls_dir, settings.cluster_uuid)?;
         let member = open(&directory, settings.cluster_uuid, timing(&name, kind, &settings.peers))?;
-        let introduction = Introduction {
+        let introduction = LocalIdentity {
             cluster: settings.cluster_uuid,
             name: name.clone(),
             kind,
@@ -104,12 +104,12 @@ impl Worker {
         };
         let own_key = (name, kind, keys.own_key().clone());
         let keys = keys.knowing(handle.watch());
-        let entrance = begin_links(introduction, keys, settings.peers, (listeners, services), inputs)?;
+        let connector = start_links(introduction, keys, settings.peers, (listeners, services), inputs)?;
         let (links, waiting) = (BTreeMap::new(), BTreeMap::new());
-        let (next_ping, told_store) = (0, StoreHealth::Well);
+        let (next_ping, reported_health) = (0, StoreHealth::Well);
         let worker = Self {
             quorum,
-            entrance,
+            connector,
             links,
             peers,
             waiting,
@@ -118,7 +118,7 @@ impl Worker {
             peer_room,
             lease,
             next_ping,
-            told_store,
+            reported_health,
             own_key,
             key_proposed_at: None,
         };
@@ -142,7 +142,7 @@ impl Worker {
                     self.take_effects();
                     // Give the links time to send the release. If it is not sent, the other members wait for the lease
                     // to expire.
-                    tokio::time::sleep(LAST_MOMENT).await;
+                    tokio::time::sleep(SHUTDOWN_GRACE).await;
                     let _ = reply.send(());
                     return;
                 }
@@ -160,8 +160,8 @@ impl Worker {
         self.quorum.handle_tick(now_ms);
         self.next_ping = (self.next_ping + 1) % PING_TICKS;
         let store = self.quorum.told_health(store);
-        if self.next_ping == 0 || store != self.told_store {
-            self.told_store = store;
+        if self.next_ping == 0 || store != self.reported_health {
+            self.reported_health = store;
             for (name, links) in &self.links {
                 let sees_other_node = self.quorum.sees_node_beside(name);
                 let room = self.lease.room();
@@ -221,8 +221,8 @@ impl Worker {
                 let Some(known) = links.iter_mut().find(|(known, _)| known.number == link) else { return };
                 known.1 = Instant::now();
                 let message = match heard {
-                    Heard::Message(message) => message,
-                    Heard::Ping { store, sees_other_node, room } => {
+                    InboundMessage::Message(message) => message,
+                    InboundMessage::Ping { store, sees_other_node, room } => {
                         if let Some(peer) = self.peers.get_mut(&name) {
                             peer.store = store;
                             if peer.kind == SeatKind::Node {
@@ -238,7 +238,7 @@ impl Worker {
                 }
             }
             LinkEvent::Down { name, link } => self.remove(&name, link),
-            LinkEvent::Failed { name, trouble } => self.note_trouble(&name, trouble),
+            LinkEvent::Failed { name, trouble } => self.record_link_failure(&name, trouble),
             LinkEvent::Probed { name, silent, left } => {
                 if let Some(peer) = self.peers.get_mut(&name) {
                     (peer.silent_addresses, peer.links_left) = (silent, left);
@@ -247,7 +247,7 @@ impl Worker {
         }
     }
 
-    fn note_trouble(&mut self, name: &NodeName, Trouble { reason, is_refusal }: Trouble) {
+    fn record_link_failure(&mut self, name: &NodeName, LinkFailure { reason, is_refusal }: LinkFailure) {
         let Some(peer) = self.peers.get_mut(name) else { return };
         if peer.reason != reason {
             tracing::warn!(peer = %name, reason, "cannot establish a link");
@@ -305,7 +305,7 @@ impl Worker {
                     }
                 }
                 Effect::StateChanged(state) => {
-                    self.entrance.refuse_before(format::version_of(state.format()));
+                    self.connector.refuse_before(format::version_of(state.format()));
                     drop(self.state.send_replace(state));
                 }
                 Effect::LeaseChanged(lease) => self.lease.publish(lease),
@@ -342,8 +342,8 @@ impl Worker {
 }
 
 /// Starts listening and dialing on the current event loop.
-fn begin_links(
-    introduction: Introduction,
+fn start_links(
+    introduction: LocalIdentity,
     keys: Keys,
     peers: Vec<PeerAddress>,
     (listeners, services): (Vec<TcpListener>, Option<Routes>),
@@ -362,7 +362,7 @@ fn begin_links(
     let is_node = introduction.kind == SeatKind::Node;
     let links = Links::new(introduction, keys, peers.clone(), events.clone());
     let services = services.unwrap_or_default().add_service(links.service());
-    let census = Census::default();
+    let census = ConnectionLimiter::default();
     for listener in listeners {
         let listener = tokio::net::TcpListener::from_std(listener).map_err(|error| system(&error))?;
         let mut server = tonic::transport::Server::builder()
@@ -426,4 +426,4 @@ const PING_TICKS: u32 = 3;
 const KEY_PERIOD: Duration = Duration::from_secs(1);
 /// Concurrent calls on one connection.
 const MOST_STREAMS: u32 = 4;
-const LAST_MOMENT: Duration = Duration::from_millis(50);
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(50);

@@ -12,9 +12,9 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic::{Request, Response, Status};
 
 use super::JOINING_PROTOCOL;
-use super::book::{BookError, Seat, TokenBook};
-use super::guard::Guard;
+use super::rate_limit::RateLimiter;
 use super::token::{JoinToken, Secret};
+use super::token_store::{Seat, TokenStore, TokenStoreError};
 use crate::authority::{Authority, AuthorityError, MemberKey, Subject};
 use crate::messages::joining_server::Joining;
 use crate::messages::{JoinRequest, JoinResponse, Seat as WireSeat, SeatKind as WireKind};
@@ -26,16 +26,16 @@ use gemel_cluster::state::node::KeyFingerprint;
 use gemel_message::{Message, ToMessage, message};
 
 /// Issues and redeems join tokens.
-pub struct Desk {
-    setup: DeskSetup,
-    book: TokenBook,
+pub struct JoinService {
+    setup: JoinServiceSetup,
+    book: TokenStore,
     started: Instant,
     // A lock because requests are concurrent, and each must read and write the token file as one step.
-    guard: Mutex<Guard>,
+    guard: Mutex<RateLimiter>,
 }
 
 /// The configuration of the join service.
-pub struct DeskSetup {
+pub struct JoinServiceSetup {
     /// Name of the cluster.
     pub cluster: ClusterName,
     /// The name of this node.
@@ -45,12 +45,12 @@ pub struct DeskSetup {
     /// The node's state directory.
     pub state_dir: PathBuf,
     /// Receives the service's events.
-    pub report: Box<dyn Fn(DeskEvent) + Send + Sync>,
+    pub report: Box<dyn Fn(JoinEvent) + Send + Sync>,
 }
 
 /// An event of the join service, for the event log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DeskEvent {
+pub enum JoinEvent {
     /// A certificate was issued.
     Joined {
         /// The member that joined.
@@ -70,7 +70,7 @@ pub enum DeskEvent {
 /// An error in issuing or redeeming a token. The message says what to do.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.to_message())]
-pub enum DeskError {
+pub enum JoinServiceError {
     /// No such member is configured.
     NoSuchSeat {
         /// The node that received the request.
@@ -86,10 +86,10 @@ pub enum DeskError {
     Authority(#[from] AuthorityError),
     /// The token store failed, or rejected the token.
     #[error(transparent)]
-    Book(#[from] BookError),
+    Book(#[from] TokenStoreError),
 }
 
-impl ToMessage for DeskError {
+impl ToMessage for JoinServiceError {
     fn to_message(&self) -> Message {
         match self {
             Self::NoSuchSeat { own, name } => message!("join-member-not-configured", node = own, name),
@@ -101,39 +101,40 @@ impl ToMessage for DeskError {
     }
 }
 
-impl Desk {
+impl JoinService {
     /// Creates the join service of a node.
     #[must_use]
-    pub fn new(setup: DeskSetup) -> Self {
-        let book = TokenBook::of(&setup.state_dir);
+    pub fn new(setup: JoinServiceSetup) -> Self {
+        let book = TokenStore::of(&setup.state_dir);
         Self { setup, book, started: Instant::now(), guard: Mutex::default() }
     }
 
     /// Issues a token for a configured member. This revokes any older token for that member.
     ///
     /// # Errors
-    /// [`DeskError`].
-    pub fn issue(&self, name: &NodeName, validity: Duration) -> Result<JoinToken, DeskError> {
-        let DeskSetup { own, settings, .. } = &self.setup;
+    /// [`JoinServiceError`].
+    pub fn issue(&self, name: &NodeName, validity: Duration) -> Result<JoinToken, JoinServiceError> {
+        let JoinServiceSetup { own, settings, .. } = &self.setup;
         let peer = settings.peers.iter().find(|peer| peer.name == *name);
-        let peer = peer.ok_or_else(|| DeskError::NoSuchSeat { own: own.clone(), name: name.clone() })?;
+        let peer =
+            peer.ok_or_else(|| JoinServiceError::NoSuchSeat { own: own.clone(), name: name.clone() })?;
         let addresses = settings.listen.iter().filter(|address| !address.ip().is_unspecified());
         let addresses: Vec<_> = addresses.map(ToString::to_string).take(2).collect();
         if addresses.is_empty() {
-            return Err(DeskError::NoAddress(own.clone()));
+            return Err(JoinServiceError::NoAddress(own.clone()));
         }
         let authority = self.authority()?.public_key()?;
         let mut secret = Secret([0; 16]);
-        getrandom::fill(&mut secret.0).map_err(DeskError::Random)?;
+        getrandom::fill(&mut secret.0).map_err(JoinServiceError::Random)?;
         let seat = Seat { name: name.clone(), kind: peer.kind() };
-        let _lock = self.turn();
+        let _lock = self.lock_limiter();
         self.book.enter(&seat, &secret, unix_ms(), validity)?;
         let (cluster, kind) = (settings.cluster_uuid, peer.kind());
         Ok(JoinToken { cluster, authority, secret, kind, name: name.clone(), addresses })
     }
 
     fn join(&self, request: &JoinRequest, from: IpAddr) -> Result<JoinResponse, Status> {
-        let DeskSetup { cluster, settings, report, .. } = &self.setup;
+        let JoinServiceSetup { cluster, settings, report, .. } = &self.setup;
         if request.protocol_version != JOINING_PROTOCOL {
             return Err(Status::failed_precondition(message!(
                 "join-version-mismatch",
@@ -143,7 +144,7 @@ impl Desk {
             )));
         }
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let mut guard = self.turn();
+        let mut guard = self.lock_limiter();
         if !guard.may_try(from, now_ms) {
             return Err(Status::resource_exhausted(message!("join-rate-limited")));
         }
@@ -158,12 +159,12 @@ impl Desk {
         let key = MemberKey::from_bytes(&request.public_key).map_err(|error| invalid(&error))?;
         let seat = Seat { name: name.clone(), kind };
         if let Err(error) = self.book.redeem(&request.secret, &seat, &key, unix_ms()) {
-            let is_guess = error == BookError::Unknown;
+            let is_guess = error == TokenStoreError::Unknown;
             if !is_guess || guard.handle_wrong(from, now_ms) {
-                report(DeskEvent::Refused { from, reason: error.to_message().into() });
+                report(JoinEvent::Refused { from, reason: error.to_message().into() });
             }
             return Err(match error {
-                BookError::File { .. } => Status::internal(error.to_string()),
+                TokenStoreError::File { .. } => Status::internal(error.to_string()),
                 _ => Status::permission_denied(error.to_string()),
             });
         }
@@ -174,7 +175,7 @@ impl Desk {
             SeatKind::Witness => Subject::Witness(name.clone()),
         };
         let certificate = authority.certify(&subject, &key).map_err(failed)?;
-        report(DeskEvent::Joined { name, from });
+        report(JoinEvent::Joined { name, from });
         Ok(JoinResponse {
             cluster_name: cluster.to_string(),
             cluster_uuid: settings.cluster_uuid.to_string(),
@@ -188,8 +189,8 @@ impl Desk {
     /// Loads the CA.
     ///
     /// # Errors
-    /// [`DeskError::Authority`].
-    pub fn authority(&self) -> Result<Authority, DeskError> {
+    /// [`JoinServiceError::Authority`].
+    pub fn authority(&self) -> Result<Authority, JoinServiceError> {
         let settings = &self.setup.settings;
         Ok(Authority::load(&settings.tls_dir, settings.cluster_uuid)?)
     }
@@ -197,7 +198,7 @@ impl Desk {
     /// All members, this node first.
     #[must_use]
     pub fn members(&self) -> Vec<PeerAddress> {
-        let DeskSetup { own, settings, .. } = &self.setup;
+        let JoinServiceSetup { own, settings, .. } = &self.setup;
         let text = |addresses: &[std::net::SocketAddr]| addresses.iter().map(ToString::to_string).collect();
         let first = PeerAddress {
             name: own.clone(),
@@ -222,28 +223,28 @@ impl Desk {
         self.members().into_iter().map(seat).collect()
     }
 
-    fn turn(&self) -> MutexGuard<'_, Guard> {
+    fn lock_limiter(&self) -> MutexGuard<'_, RateLimiter> {
         // A panic cannot leave the counts inconsistent.
         self.guard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The gRPC service for machines that have no certificate yet.
-pub struct JoiningService {
+pub struct JoinRpcService {
     /// Handles the requests.
-    pub desk: Arc<Desk>,
+    pub desk: Arc<JoinService>,
     /// Records the machine's key in the control state before the machine receives its certificate.
     pub record: RecordKey,
 }
 
 /// Records the key of a member. An error is a message for the administrator.
-pub type RecordKey = Arc<dyn Fn(NodeName, SeatKind, KeyFingerprint) -> Recorded + Send + Sync>;
+pub type RecordKey = Arc<dyn Fn(NodeName, SeatKind, KeyFingerprint) -> RecordKeyFuture + Send + Sync>;
 
 /// The result of recording a key.
-pub type Recorded = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
+pub type RecordKeyFuture = Pin<Box<dyn Future<Output = Result<(), String>> + Send>>;
 
 #[tonic::async_trait]
-impl Joining for JoiningService {
+impl Joining for JoinRpcService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let from = request
             .extensions()

@@ -20,13 +20,13 @@ use gemel_cluster::quorum::SeatKind;
 use gemel_message::{Message, ToMessage, message};
 
 /// The token store's file name in a node's state directory.
-pub const BOOK_NAME: &str = "join-tokens.json";
+pub const TOKEN_STORE_NAME: &str = "join-tokens.json";
 /// The default lifetime of a token.
 pub const DEFAULT_VALIDITY: Duration = Duration::from_secs(24 * 3600);
 
 /// The token store.
 #[derive(Clone, Debug)]
-pub struct TokenBook {
+pub struct TokenStore {
     path: PathBuf,
 }
 
@@ -42,7 +42,7 @@ pub struct Seat {
 /// Why a token is rejected. The message says what to do.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.to_message())]
-pub enum BookError {
+pub enum TokenStoreError {
     /// No token has this secret.
     Unknown,
     /// The token has expired.
@@ -71,7 +71,7 @@ pub enum BookError {
     },
 }
 
-impl ToMessage for BookError {
+impl ToMessage for TokenStoreError {
     fn to_message(&self) -> Message {
         match self {
             Self::Unknown => message!("join-token-unknown"),
@@ -90,7 +90,7 @@ impl ToMessage for BookError {
 }
 
 #[derive(Serialize, Deserialize, Default)]
-struct Pages {
+struct TokenFile {
     tokens: Vec<Entry>,
 }
 
@@ -105,28 +105,28 @@ struct Entry {
     used_by: Option<[u8; 32]>,
 }
 
-impl TokenBook {
+impl TokenStore {
     /// The token store in this state directory.
     #[must_use]
     pub fn of(state_dir: &Path) -> Self {
-        Self { path: state_dir.join(BOOK_NAME) }
+        Self { path: state_dir.join(TOKEN_STORE_NAME) }
     }
 
     /// Adds a token, replacing any others for the same member. Only one process at a time may call this.
     ///
     /// # Errors
-    /// [`BookError::File`].
+    /// [`TokenStoreError::File`].
     pub fn enter(
         &self,
         seat: &Seat,
         secret: &Secret,
         now_unix_ms: u64,
         validity: Duration,
-    ) -> Result<(), BookError> {
+    ) -> Result<(), TokenStoreError> {
         let mut pages = self.read()?;
         pages.tokens.retain(|entry| entry.name != seat.name);
         // Forget tokens that expired long ago.
-        pages.tokens.retain(|entry| entry.expires_unix_ms.saturating_add(REMEMBERED_MS) > now_unix_ms);
+        pages.tokens.retain(|entry| entry.expires_unix_ms.saturating_add(EXPIRED_RETENTION_MS) > now_unix_ms);
         let validity_ms = u64::try_from(validity.as_millis()).unwrap_or(u64::MAX);
         pages.tokens.push(Entry {
             name: seat.name.clone(),
@@ -141,29 +141,29 @@ impl TokenBook {
     /// Redeems a token for a member and its key.
     ///
     /// # Errors
-    /// [`BookError`].
+    /// [`TokenStoreError`].
     pub fn redeem(
         &self,
         secret: &[u8],
         asked: &Seat,
         key: &MemberKey,
         now_unix_ms: u64,
-    ) -> Result<(), BookError> {
+    ) -> Result<(), TokenStoreError> {
         let mut pages = self.read()?;
         let digest: [u8; 32] = Sha256::digest(secret).into();
         // Compare all entries, so that timing reveals nothing.
         let is_it = |entry: &Entry| bool::from(entry.secret.ct_eq(&digest));
         let found = pages.tokens.iter().map(is_it).collect::<Vec<_>>().iter().position(|is| *is);
-        let entry = found.and_then(|index| pages.tokens.get_mut(index)).ok_or(BookError::Unknown)?;
+        let entry = found.and_then(|index| pages.tokens.get_mut(index)).ok_or(TokenStoreError::Unknown)?;
         let kind = if entry.witness { SeatKind::Witness } else { SeatKind::Node };
         let is = Seat { name: entry.name.clone(), kind };
         let used_by: [u8; 32] = Sha256::digest(key.as_bytes()).into();
         if is != *asked {
-            return Err(BookError::OtherSeat { is, asked: asked.clone() });
+            return Err(TokenStoreError::OtherSeat { is, asked: asked.clone() });
         } else if entry.used_by.is_some_and(|before| before != used_by) {
-            return Err(BookError::Used { name: is.name });
+            return Err(TokenStoreError::Used { name: is.name });
         } else if now_unix_ms >= entry.expires_unix_ms {
-            return Err(BookError::Expired { name: is.name });
+            return Err(TokenStoreError::Expired { name: is.name });
         } else if entry.used_by.is_some() {
             return Ok(());
         }
@@ -171,26 +171,26 @@ impl TokenBook {
         self.write(&pages)
     }
 
-    fn read(&self) -> Result<Pages, BookError> {
+    fn read(&self) -> Result<TokenFile, TokenStoreError> {
         match std::fs::read(&self.path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| self.failed(Message::plain(error))),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Pages::default()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(TokenFile::default()),
             Err(error) => Err(self.failed(Message::plain(error))),
         }
     }
 
-    fn write(&self, pages: &Pages) -> Result<(), BookError> {
+    fn write(&self, pages: &TokenFile) -> Result<(), TokenStoreError> {
         let text = serde_json::to_string(pages).map_err(|error| self.failed(Message::plain(error)))?;
         write_secret(&self.path, &text).map_err(|error| self.failed(error.to_message()))
     }
 
-    fn failed(&self, reason: Message) -> BookError {
-        BookError::File { path: self.path.clone(), reason: reason.into() }
+    fn failed(&self, reason: Message) -> TokenStoreError {
+        TokenStoreError::File { path: self.path.clone(), reason: reason.into() }
     }
 }
 
 /// How long an expired token is still reported as expired, rather than unknown.
-const REMEMBERED_MS: u64 = 30 * 24 * 3600 * 1000;
+const EXPIRED_RETENTION_MS: u64 = 30 * 24 * 3600 * 1000;
 
 #[cfg(test)]
 mod tests {
@@ -202,32 +202,42 @@ mod tests {
     }
 
     #[test]
-    fn a_token_opens_its_seat_to_one_key_until_it_expires() {
+    fn a_token_admits_one_key_until_it_expires() {
         let place = tempfile::tempdir().unwrap();
-        let book = TokenBook::of(place.path());
+        let book = TokenStore::of(place.path());
         let (b, w) = (seat("b", SeatKind::Node), seat("w", SeatKind::Witness));
         let (for_b, for_w) = (Secret([1; 16]), Secret([2; 16]));
         let [first, second] = [(), ()].map(|()| MemberKeyPair::create().unwrap().public_key());
         let name = b.name.clone();
-        assert_eq!(book.redeem(&for_b.0, &b, &first, 0), Err(BookError::Unknown));
+        assert_eq!(book.redeem(&for_b.0, &b, &first, 0), Err(TokenStoreError::Unknown));
         book.enter(&b, &for_b, 1000, Duration::from_secs(60)).unwrap();
         book.enter(&w, &for_w, 1000, Duration::from_secs(60)).unwrap();
 
         let other_role = book.redeem(&for_w.0, &b, &first, 2000);
         assert!(other_role.unwrap_err().to_string().contains("for witness w, not for node b"));
         let other_role = book.redeem(&for_b.0, &seat("b", SeatKind::Witness), &first, 2000);
-        assert!(matches!(other_role, Err(BookError::OtherSeat { .. })));
-        assert_eq!(book.redeem(&[1; 15], &b, &first, 2000), Err(BookError::Unknown));
-        assert_eq!(book.redeem(&for_b.0, &b, &first, 61_000), Err(BookError::Expired { name: name.clone() }));
+        assert!(matches!(other_role, Err(TokenStoreError::OtherSeat { .. })));
+        assert_eq!(book.redeem(&[1; 15], &b, &first, 2000), Err(TokenStoreError::Unknown));
+        assert_eq!(
+            book.redeem(&for_b.0, &b, &first, 61_000),
+            Err(TokenStoreError::Expired { name: name.clone() })
+        );
         assert_eq!(book.redeem(&for_b.0, &b, &first, 2000), Ok(()));
         assert_eq!(book.redeem(&for_b.0, &b, &first, 3000), Ok(()), "the answer may have been lost");
-        assert_eq!(book.redeem(&for_b.0, &b, &second, 3000), Err(BookError::Used { name: name.clone() }));
-        assert_eq!(book.redeem(&for_b.0, &b, &first, 61_000), Err(BookError::Expired { name }));
+        assert_eq!(
+            book.redeem(&for_b.0, &b, &second, 3000),
+            Err(TokenStoreError::Used { name: name.clone() })
+        );
+        assert_eq!(book.redeem(&for_b.0, &b, &first, 61_000), Err(TokenStoreError::Expired { name }));
 
         book.enter(&b, &Secret([4; 16]), 2000, Duration::from_secs(60)).unwrap();
-        assert_eq!(book.redeem(&for_b.0, &b, &first, 3000), Err(BookError::Unknown), "a newer one ends it");
+        assert_eq!(
+            book.redeem(&for_b.0, &b, &first, 3000),
+            Err(TokenStoreError::Unknown),
+            "a newer one ends it"
+        );
         assert_eq!(book.redeem(&for_w.0, &w, &second, 3000), Ok(()), "another seat's goes on");
-        let text = std::fs::read_to_string(place.path().join(BOOK_NAME)).unwrap();
+        let text = std::fs::read_to_string(place.path().join(TOKEN_STORE_NAME)).unwrap();
         let secret = serde_json::to_string(&[4u8; 16]).unwrap();
         assert!(!text.contains(secret.trim_matches(['[', ']'])), "secrets are not kept");
     }

@@ -8,12 +8,12 @@ use std::net::IpAddr;
 
 /// Counts invalid tokens.
 #[derive(Debug, Default)]
-pub struct Guard {
+pub struct RateLimiter {
     /// For each address, the failures in the current period and the period's start.
     wrong: BTreeMap<IpAddr, (u32, u64)>,
 }
 
-impl Guard {
+impl RateLimiter {
     /// Whether an address may try now.
     #[must_use]
     pub fn may_try(&self, from: IpAddr, now_ms: u64) -> bool {
@@ -46,8 +46,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_guesses_is_kept_out_for_a_minute_and_others_are_not() {
-        let mut guard = Guard::default();
+    fn an_address_is_blocked_for_a_minute_and_others_are_not() {
+        let mut guard = RateLimiter::default();
         let [one, other] = ["192.0.2.1", "192.0.2.2"].map(|address| address.parse().unwrap());
         let told = (0..MOST_WRONG).map(|n| guard.handle_wrong(one, u64::from(n))).collect::<Vec<_>>();
         assert_eq!(told, [false, false, false, false, true]);

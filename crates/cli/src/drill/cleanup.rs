@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use tonic::transport::Channel;
 
-use super::{Drill, LONGEST_HEALING, LOOK, shell};
+use super::{Drill, POLL_INTERVAL, RECOVERY_TIMEOUT, shell};
 use crate::error::CliError;
 use gemel_iscsi::initiator::ChapSecret;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -60,10 +60,10 @@ impl Drill<'_> {
     }
 
     /// Undoes the drill's changes. If this fails or is interrupted, the error says what is left to clean up.
-    pub(super) async fn remove_traces(&mut self) -> Result<(), CliError> {
+    pub(super) async fn clean_up(&mut self) -> Result<(), CliError> {
         let out_of_service = self.out_of_service.take();
         let removed = tokio::select! {
-            removed = self.try_to_remove(out_of_service) => removed,
+            removed = self.try_clean_up(out_of_service) => removed,
             () = interruption() => Err(CliError::Refused("interrupted".to_owned())),
         };
         removed.map_err(|error| {
@@ -75,7 +75,7 @@ impl Drill<'_> {
         })
     }
 
-    async fn try_to_remove(&self, out_of_service: Option<OutOfService>) -> Result<(), CliError> {
+    async fn try_clean_up(&self, out_of_service: Option<OutOfService>) -> Result<(), CliError> {
         match &out_of_service {
             None => {}
             // The command may fail only because the node is already running.
@@ -86,17 +86,18 @@ impl Drill<'_> {
             }
             Some(OutOfService::Drained(node)) => {
                 let request = || SetMaintenanceRequest { node: node.clone(), on: false };
-                self.insist(async |mut client| client.set_maintenance(request()).await.map(drop)).await?;
+                self.retry_request(async |mut client| client.set_maintenance(request()).await.map(drop))
+                    .await?;
             }
         }
         let request = || DeleteVolumeRequest { name: self.volume.clone(), force: true };
-        self.insist(async |mut client| client.delete_volume(request()).await.map(drop)).await?;
+        self.retry_request(async |mut client| client.delete_volume(request()).await.map(drop)).await?;
         let request = || ClearChapRequest { initiator: self.initiator.name.clone() };
-        self.insist(async |mut client| client.clear_chap(request()).await.map(drop)).await
+        self.retry_request(async |mut client| client.clear_chap(request()).await.map(drop)).await
     }
 
     /// Retries a request until a node carries it out. `NotFound` counts as success.
-    async fn insist(
+    async fn retry_request(
         &self,
         act: impl AsyncFn(ManagementClient<Channel>) -> Result<(), tonic::Status>,
     ) -> Result<(), CliError> {
@@ -110,10 +111,10 @@ impl Drill<'_> {
                     Err(status) => status.into(),
                 },
             };
-            if began.elapsed() > LONGEST_HEALING {
+            if began.elapsed() > RECOVERY_TIMEOUT {
                 return Err(error);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -13,7 +13,7 @@ use super::args::LocalArguments;
 use crate::error::CliError;
 use gemel_cluster::quorum::SeatKind;
 use gemel_message::ToMessage;
-use gemel_peer::joining::book::BOOK_NAME;
+use gemel_peer::joining::token_store::TOKEN_STORE_NAME;
 use gemel_peer::log_file::LOG_NAME;
 use gemel_peer::quorum::NODE_DIRECTORY;
 use gemel_peer::tls::{CA_KEY_NAME, CA_NAME, CERTIFICATE_NAME, KEY_NAME};
@@ -21,7 +21,7 @@ use gemel_rpc::MANAGEMENT_SOCKET;
 
 /// The paths of a member's files.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Places {
+pub struct MemberPaths {
     /// The path of its configuration file.
     pub configuration: PathBuf,
     /// Keys and certificates.
@@ -37,13 +37,13 @@ pub struct Places {
 }
 
 /// A setup in progress. Its lock keeps other setups out of the same directory.
-pub struct SettingUp<'a> {
-    places: &'a Places,
+pub struct SetupInProgress<'a> {
+    places: &'a MemberPaths,
     marker: PathBuf,
     _lock: File,
 }
 
-impl Places {
+impl MemberPaths {
     /// The standard paths, or paths inside `--dir`.
     ///
     /// # Errors
@@ -105,7 +105,7 @@ impl Places {
     ///
     /// # Errors
     /// [`CliError::Refused`] if files of another installation exist; [`CliError::Local`].
-    pub fn begin(&self, keep_key: bool) -> Result<SettingUp<'_>, CliError> {
+    pub fn begin(&self, keep_key: bool) -> Result<SetupInProgress<'_>, CliError> {
         let directory = self.configuration.parent().unwrap_or(Path::new("/"));
         fs::create_dir_all(directory).map_err(|error| failed("create", directory, &error))?;
         let marker = directory.join(MARKER);
@@ -118,7 +118,7 @@ impl Places {
                 directory.display()
             ))
         })?;
-        let setting_up = SettingUp { places: self, marker, _lock: lock };
+        let setting_up = SetupInProgress { places: self, marker, _lock: lock };
         if self.configuration.exists() {
             let (path, hint) =
                 (self.configuration.display(), "`gemel cluster token NAME` creates a join token");
@@ -153,7 +153,7 @@ impl Places {
             SeatKind::Witness => self.state_dir.join(LOG_NAME),
         };
         let records =
-            [log, self.state_dir.join(RECORDS), self.state_dir.join(BOOK_NAME), self.identity.clone()];
+            [log, self.state_dir.join(RECORDS), self.state_dir.join(TOKEN_STORE_NAME), self.identity.clone()];
         tls.into_iter().chain(records).collect()
     }
 
@@ -172,7 +172,7 @@ impl Places {
     }
 }
 
-impl SettingUp<'_> {
+impl SetupInProgress<'_> {
     /// Writes the configuration file, which completes the setup.
     ///
     /// # Errors
@@ -207,13 +207,13 @@ const RECORDS: &str = "gemel.redb";
 mod tests {
     use super::*;
 
-    fn places(dir: &Path) -> Places {
+    fn places(dir: &Path) -> MemberPaths {
         let local = LocalArguments { dir: Some(dir.to_owned()), ..LocalArguments::default() };
-        Places::new(SeatKind::Node, &local).unwrap()
+        MemberPaths::new(SeatKind::Node, &local).unwrap()
     }
 
     #[test]
-    fn what_is_there_is_never_overwritten() {
+    fn existing_files_are_never_overwritten() {
         let place = tempfile::tempdir().unwrap();
         let places = places(place.path());
         for path in places.made().iter().chain([&places.configuration]) {
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_interrupted_is_begun_again() {
+    fn an_interrupted_setup_is_restarted() {
         let place = tempfile::tempdir().unwrap();
         let places = places(place.path());
         let key = places.tls_dir.join(KEY_NAME);
@@ -252,8 +252,8 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_places_are_those_of_the_services() {
-        let usual = |kind| Places::new(kind, &LocalArguments::default()).unwrap();
+    fn the_standard_paths_match_the_services() {
+        let usual = |kind| MemberPaths::new(kind, &LocalArguments::default()).unwrap();
         let (node, witness) = (usual(SeatKind::Node), usual(SeatKind::Witness));
         assert_eq!(node.configuration, Path::new(gemel_node::config::DEFAULT_PATH));
         assert_eq!(witness.configuration.file_name().unwrap(), "witness.toml");
