@@ -16,7 +16,7 @@ impl Control {
     /// Allows an initiator to access a volume.
     pub async fn allow_access(&self, request: messages::AllowAccessRequest) -> Result<(), Refusal> {
         let (volume, initiator) = entry(&request.volume, &request.initiator)?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::AllowInitiator { volume: volume.clone(), initiator: initiator.clone() };
         self.machine.check(command.clone())?;
         if !changed(&self.machine.apply(vec![command]).await?) {
@@ -34,7 +34,7 @@ impl Control {
     /// Removes an initiator's access to a volume, and ends the sessions that depended on it.
     pub async fn deny_access(&self, request: messages::DenyAccessRequest) -> Result<(), Refusal> {
         let (volume, initiator) = entry(&request.volume, &request.initiator)?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::DenyInitiator { volume: volume.clone(), initiator: initiator.clone() };
         if !changed(&self.machine.apply(vec![command]).await?) {
             return Err(Refusal::NotFound(message!("access-entry-not-found", initiator, volume).into()));
@@ -94,7 +94,7 @@ impl Control {
             names.iter().map(|name| name.parse()).collect::<Result<BTreeSet<InitiatorName>, _>>()
         };
         let (added, removed) = (parsed(&request.added)?, parsed(&request.removed)?);
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::ChangeHostGroup { name: name.clone(), added, removed };
         self.machine.check(command.clone())?;
         if changed(&self.machine.apply(vec![command]).await?) {
@@ -109,7 +109,7 @@ impl Control {
     /// Removes a host group that is on no access list.
     pub async fn remove_host_group(&self, name: &str) -> Result<(), Refusal> {
         let name: HostGroupName = name.parse()?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::RemoveHostGroup { name: name.clone() };
         self.machine.check(command.clone())?;
         if !changed(&self.machine.apply(vec![command]).await?) {
@@ -130,7 +130,7 @@ impl Control {
             secret: Secret::new(given.secret),
         };
         let (incoming, mutual) = (credentials(incoming), request.outgoing.map(credentials));
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::SetChap { initiator: initiator.clone(), incoming, mutual };
         if changed(&self.apply_secret(command).await?) {
             self.send_access().await?;
@@ -142,7 +142,7 @@ impl Control {
     /// Removes an initiator's CHAP credentials.
     pub async fn clear_chap(&self, request: messages::ClearChapRequest) -> Result<(), Refusal> {
         let initiator: InitiatorName = request.initiator.parse()?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::ClearChap { initiator: initiator.clone() };
         if !changed(&self.machine.apply(vec![command]).await?) {
             return Err(Refusal::NotFound(message!("chap-secrets-not-found", initiator).into()));
@@ -154,7 +154,7 @@ impl Control {
 
     /// Revokes all identities of an administrator.
     pub async fn revoke_administrator(&self, name: NodeName) -> Result<(), Refusal> {
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::RevokeAdministrator { name: name.clone() };
         self.machine.check(command.clone())?;
         if changed(&self.machine.apply(vec![command]).await?) {
@@ -170,7 +170,7 @@ impl Control {
     /// Sends the access rules to the data plane.
     pub(super) async fn send_access(&self) -> Result<(), Refusal> {
         let rules = self.access_rules();
-        self.tell_not_opened(&rules.chap);
+        self.report_unreadable_secrets(&rules.chap);
         Ok(self.engine.ask(|reply| Request::SetAccess(rules, reply)).await?)
     }
 }

@@ -23,7 +23,7 @@ impl Control {
             }
             webhook @ Channel::Webhook { .. } => message!("alert-recipient-webhook-set", name, url = webhook),
         };
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::SetAlert { name: name.clone(), target: target.clone() };
         if changed(&self.apply_secret(command).await?) {
             self.events.log_info("alert-set", shown, &[]);
@@ -34,7 +34,7 @@ impl Control {
     /// Removes an alert recipient.
     pub async fn remove_alert(&self, name: &str) -> Result<(), Refusal> {
         let name: AlertName = name.parse()?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::RemoveAlert { name: name.clone() };
         if !changed(&self.machine.apply(vec![command]).await?) {
             return Err(Refusal::NotFound(message!("alert-recipient-not-found", name).into()));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alert_is_what_was_asked_for_and_shows_no_secret() {
+    fn a_recipient_matches_the_request_and_hides_its_secrets() {
         let made = target(mail()).unwrap();
         assert_eq!((made.least, made.summary_minute), (Level::Warning, Some(425)));
         let shown = message(&"mail".parse().unwrap(), &made);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_work_is_refused() {
+    fn invalid_recipients_are_refused() {
         let refused = |change: fn(&mut messages::Alert)| {
             let mut alert = mail();
             change(&mut alert);

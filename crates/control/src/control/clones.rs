@@ -17,7 +17,7 @@ use gemel_volume::snapshot::SnapshotKind;
 
 /// Snapshots with a requested clone whose outcome is not known yet, each with its volume's epoch. Once the epoch
 /// changes, the clone can no longer be created.
-pub type Cloning = BTreeMap<(VolumeId, Version), u32>;
+pub type PendingClones = BTreeMap<(VolumeId, Version), u32>;
 
 impl Control {
     /// Clones a volume that this node serves, or one of its snapshots.
@@ -29,7 +29,7 @@ impl Control {
         if !request.snapshot.is_empty() && request.at_ms.is_some() {
             return Err(Refusal::Invalid(message!("clone-source-ambiguous").into()));
         }
-        let mut turn = self.turn().await;
+        let mut change_lock = self.change_lock().await;
         let (id, size_bytes) = self.find(&volume)?;
         if self.machine.read(|state| state.volume(&name).is_some()) {
             return Err(Rejection::VolumeExists(name).into());
@@ -44,7 +44,7 @@ impl Control {
             given => self.snapshot_named(id, &volume, given).await?,
         };
         if !is_taken {
-            self.check_not_cut_off(&volume, size_bytes, &snapshot).await?;
+            self.check_snapshot_fits(&volume, size_bytes, &snapshot).await?;
         }
         let of = self.record_of(&volume)?;
         let clone = Command::CloneVolume {
@@ -65,7 +65,7 @@ impl Control {
             Ok(()) => self.note_cloning((id, snapshot.version), None),
             Err(refused) => {
                 self.note_cloning((id, snapshot.version), None);
-                drop(turn);
+                drop(change_lock);
                 if is_taken {
                     // The snapshot was taken only for the clone. If it cannot be dropped now, it stays listed, which is
                     // harmless.
@@ -75,7 +75,7 @@ impl Control {
             }
         }
         let is_mirrored = of.redundancy == Redundancy::Mirrored;
-        self.serve_new(&name, is_mirrored, &mut turn).await?;
+        self.serve_new(&name, is_mirrored, &mut change_lock).await?;
         let message = message!("volume-cloned", clone = name, volume, snapshot = snapshot.record.name);
         self.events.log_info("volume-created", message, &[("volume", name.to_string())]);
         self.volume(name.as_str()).await
@@ -144,7 +144,7 @@ impl Control {
         }
     }
 
-    fn cloning(&self) -> std::sync::MutexGuard<'_, Cloning> {
+    fn cloning(&self) -> std::sync::MutexGuard<'_, PendingClones> {
         // The map is consistent at all times, so a poisoned lock is safe to use.
         self.cloning.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }

@@ -13,7 +13,7 @@ use gemel_rpc::text::encode;
 
 /// The epochs and the format that have already been reported.
 #[derive(Default)]
-pub(super) struct Told {
+pub(super) struct ReportedDecisions {
     epochs: BTreeMap<VolumeId, u32>,
     format: u32,
     has_begun: bool,
@@ -21,28 +21,28 @@ pub(super) struct Told {
 
 impl Control {
     /// Reports the epochs that have begun since the last call. The first call only records the current state.
-    pub(super) fn tell_decisions(&self, state: &ControlState, told: &mut Told) {
+    pub(super) fn report_decisions(&self, state: &ControlState, last_reported: &mut ReportedDecisions) {
         let format = state.format();
-        if told.has_begun && told.format < format {
+        if last_reported.has_begun && last_reported.format < format {
             let message = message!("cluster-format-raised", format);
             self.events.log_info("format-raised", message, &[("format", format.to_string())]);
         }
-        told.format = format;
+        last_reported.format = format;
         for record in state.volumes() {
-            let before = told.epochs.insert(record.id, record.epoch);
+            let before = last_reported.epochs.insert(record.id, record.epoch);
             let is_news = match before {
                 Some(before) => before < record.epoch,
-                None => told.has_begun,
+                None => last_reported.has_begun,
             };
             if is_news && record.epoch > 0 {
-                self.tell(record, before.unwrap_or(0));
+                self.report_decision(record, before.unwrap_or(0));
             }
         }
-        told.epochs.retain(|id, _| state.volume_by_id(*id).is_some());
-        told.has_begun = true;
+        last_reported.epochs.retain(|id, _| state.volume_by_id(*id).is_some());
+        last_reported.has_begun = true;
     }
 
-    fn tell(&self, record: &VolumeRecord, before: u32) {
+    fn report_decision(&self, record: &VolumeRecord, before: u32) {
         let Some(decision) = Decision::of(record) else { return };
         let message = decision.message(record);
         let in_sync: Vec<&str> = record.in_sync.iter().map(|node| node.as_str()).collect();

@@ -18,18 +18,18 @@ impl Control {
     pub async fn look_at_disks(&self) -> Result<Vec<messages::Disk>, Refusal> {
         let report = self.report_in_time().await?;
         if report.is_silent && report.pool.disks.is_empty() {
-            return Err(Refusal::Silent(self.silence().into()));
+            return Err(Refusal::Silent(self.not_responding_message().into()));
         }
         let mut disks: Vec<_> = report.pool.disks.iter().map(|disk| self.disk_message(disk)).collect();
         for disk in disks.iter_mut().filter(|disk| report.is_silent && disk.reason.is_empty()) {
-            (disk.reason, disk.reason_text) = encode(&self.silence());
+            (disk.reason, disk.reason_text) = encode(&self.not_responding_message());
         }
         Ok(disks)
     }
 
     /// Takes a disk out of service.
     pub async fn fail_disk(&self, request: messages::FailDiskRequest) -> Result<messages::Disk, Refusal> {
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let before = self.report().await?;
         let disk = find(&before, &request.disk)?;
         let id = &disk.id;
@@ -49,7 +49,7 @@ impl Control {
     /// Takes a failing disk out of service so that a spare replaces it. If `is_read`, data that the spare does not have
     /// yet is still read from the disk. Returns whether the disk was retired.
     pub async fn retire_disk(&self, disk: &DiskReport, reason: &str, is_read: bool) -> bool {
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let DiskReport { id, path, .. } = disk;
         let why = String::from(message!("disk-retired-reason", reason));
         let change = DiskChange::Retire { disk: id.clone(), reason: why, is_read };
@@ -75,7 +75,7 @@ impl Control {
         &self,
         request: messages::ReplaceDiskRequest,
     ) -> Result<messages::Disk, Refusal> {
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let path = absolute(&request.path)?;
         let mut old = None;
         if !request.disk.is_empty() {
@@ -177,7 +177,7 @@ impl Control {
     }
 
     /// Alerts for disks in use that report that they are failing.
-    pub(super) fn attention_to_failing_disks(&self, pool: &PoolReport) -> Vec<messages::Attention> {
+    pub(super) fn failing_disk_alerts(&self, pool: &PoolReport) -> Vec<messages::Attention> {
         let has_spare = pool.disks.iter().any(|disk| disk.state == DiskState::Spare);
         let failing = pool.disks.iter().filter_map(|disk| match self.health_of(disk)? {
             Health::Failing(detail) => Some((disk, detail)),
@@ -198,7 +198,7 @@ impl Control {
     }
 
     /// The alert for unencrypted disks in a pool that is configured for encryption.
-    pub(super) fn attention_to_plain_disks(&self, pool: &PoolReport) -> Option<messages::Attention> {
+    pub(super) fn unencrypted_disks_alert(&self, pool: &PoolReport) -> Option<messages::Attention> {
         let is_plain = |disk: &&DiskReport| {
             !disk.is_encrypted && !matches!(disk.state, DiskState::Failed | DiskState::Missing)
         };

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::decisions::Told;
-use super::members::MemberTold;
+use super::decisions::ReportedDecisions;
+use super::members::ReportedPresence;
 use super::{Control, OwnPortals, machine};
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::NodeName;
@@ -22,12 +22,12 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// What has already been applied or reported.
 #[derive(Default)]
-struct Done {
+struct FollowState {
     rules: Option<AccessRules>,
     /// The last error reported for each volume.
     reported: BTreeMap<VolumeId, String>,
-    told: Told,
-    members: BTreeMap<NodeName, MemberTold>,
+    last_reported: ReportedDecisions,
+    members: BTreeMap<NodeName, ReportedPresence>,
     /// The addresses at which members were reported unreachable.
     silent: BTreeMap<NodeName, Vec<String>>,
 }
@@ -39,12 +39,12 @@ impl Control {
         let Some(quorum) = self.machine.quorum().cloned() else { return };
         let mut states = quorum.watch();
         let mut statuses = quorum.watch_status();
-        let mut done = Done::default();
-        self.tell_missing_key();
+        let mut done = FollowState::default();
+        self.report_missing_key();
         loop {
             self.catch_up(&quorum, &mut done).await;
             if quorum.status().view.has_majority() {
-                self.tell_portals(&mut portals).await;
+                self.publish_portals(&mut portals).await;
             }
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
@@ -54,11 +54,11 @@ impl Control {
         }
     }
 
-    async fn catch_up(&self, quorum: &QuorumHandle, done: &mut Done) {
-        self.tell_members(&quorum.status(), &mut done.members);
-        self.tell_links(&quorum.status(), &mut done.silent);
-        self.tell_decisions(&quorum.state(), &mut done.told);
-        let mut turn = self.turn().await;
+    async fn catch_up(&self, quorum: &QuorumHandle, done: &mut FollowState) {
+        self.report_members(&quorum.status(), &mut done.members);
+        self.report_links(&quorum.status(), &mut done.silent);
+        self.report_decisions(&quorum.state(), &mut done.last_reported);
+        let mut change_lock = self.change_lock().await;
         let rules = self.access_rules();
         if done.rules.as_ref() != Some(&rules) && self.send_access().await.is_ok() {
             done.rules = Some(rules);
@@ -71,15 +71,15 @@ impl Control {
         if self.reconcile().await.is_err() {
             return;
         }
-        let _ = self.purge(&mut turn).await;
+        let _ = self.purge(&mut change_lock).await;
         for spec in self.volume_specs() {
-            if turn.contains(&spec.id) {
+            if change_lock.contains(&spec.id) {
                 continue;
             }
             let VolumeSpec { id, name, .. } = spec.clone();
             match self.engine.ask(|reply| Request::OpenVolume(spec, reply)).await {
                 Ok(()) => {
-                    turn.insert(id);
+                    change_lock.insert(id);
                     done.reported.remove(&id);
                     tracing::info!(volume = name, "volume is online");
                 }

@@ -31,7 +31,7 @@ use gemel_volume::{GroupCoordinator, GroupParticipant, SnapshotError, coordinate
 
 /// A volume of a group, with its primary and epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Seat {
+struct GroupVolume {
     id: VolumeId,
     volume: VolumeName,
     node: NodeName,
@@ -54,36 +54,36 @@ impl Control {
     ) -> Result<Vec<Snapshot>, Refusal> {
         let (name, _) = checked(request.name.clone(), request.protected_until_ms, now_ms())?;
         let group = CreateSnapshotGroupRequest { name: name.clone(), ..request };
-        let seats = self.seats(&group.volumes)?;
+        let members = self.members(&group.volumes)?;
         let number = Self::record(&name, (SnapshotKind::Manual, None))?.id;
         let join = JoinSnapshotGroupRequest { group: Some(group.clone()), number };
         // Connect before the hosts are quiesced.
-        let other = match seats.iter().map(|seat| &seat.node).find(|node| **node != self.node) {
+        let other = match members.iter().map(|member| &member.node).find(|node| **node != self.node) {
             None => None,
             Some(other) => {
                 let elsewhere =
                     || Refusal::Elsewhere(message!("group-served-by-other-node", node = other).into());
-                if !seats.iter().any(|seat| seat.node == self.node) {
+                if !members.iter().any(|member| member.node == self.node) {
                     return Err(elsewhere());
                 }
-                let client = reach(other.clone()).await.map_err(|status| of_other(other, &status))?;
+                let client = reach(other.clone()).await.map_err(|status| peer_refusal(other, &status))?;
                 Some((other, client.ok_or_else(elsewhere)?))
             }
         };
         let taking = async {
             match other {
-                Some(other) => self.take_together(&seats, join, other).await,
+                Some(other) => self.take_together(&members, join, other).await,
                 None => {
-                    let taken = self.take_part(&seats, &group, number, None).await;
-                    taken.map_err(|error| refusal_of(&seats, &name, error))
+                    let taken = self.take_own_snapshots(&members, &group, number, None).await;
+                    taken.map_err(|error| refusal_of(&members, &name, error))
                 }
             }
         };
         let mut taken = match group.crash_consistent {
             true => taking.await?,
             false => {
-                let volumes: Vec<&VolumeName> = seats.iter().map(|seat| &seat.volume).collect();
-                self.hold_hosts(&volumes, &name, false, taking).await?
+                let volumes: Vec<&VolumeName> = members.iter().map(|member| &member.volume).collect();
+                self.with_hosts_quiesced(&volumes, &name, false, taking).await?
             }
         };
         taken.sort_by(|one, other| one.volume.cmp(&other.volume));
@@ -101,17 +101,17 @@ impl Control {
         mut done: impl Stream<Item = Result<JoinSnapshotGroupRequest, Status>> + Send + Unpin + 'static,
     ) -> Result<mpsc::Receiver<Result<JoinSnapshotGroupResponse, Status>>, Refusal> {
         let group = first.group.unwrap_or_default();
-        let seats = self.seats(&group.volumes)?;
-        if !seats.iter().any(|seat| seat.node == self.node) {
+        let members = self.members(&group.volumes)?;
+        if !members.iter().any(|member| member.node == self.node) {
             return Err(Refusal::Elsewhere(message!("group-not-served-by-node", node = self.node).into()));
         }
         let (sender, receiver) = mpsc::channel(1);
         let control = self.clone();
         tokio::spawn(async move {
             let (in_step, mut own) = group_barrier();
-            let taking = control.take_part(&seats, &group, first.number, Some(in_step));
+            let taking = control.take_own_snapshots(&members, &group, first.number, Some(in_step));
             let stepping = async {
-                while own.arrived.next().await.is_some() && control.has_stayed(&seats) {
+                while own.arrived.next().await.is_some() && control.is_placement_unchanged(&members) {
                     let told = sender.send(Ok(JoinSnapshotGroupResponse::default())).await;
                     if told.is_err() || !matches!(done.next().await, Some(Ok(_))) {
                         break;
@@ -128,7 +128,7 @@ impl Control {
                 Ok(snapshots) => {
                     Ok(JoinSnapshotGroupResponse { taken: Some(ListSnapshotsResponse { snapshots }) })
                 }
-                Err(error) => Err(status(refusal_of(&seats, &group.name, error))),
+                Err(error) => Err(status(refusal_of(&members, &group.name, error))),
             };
             let _ = sender.send(answer).await; // the leader may have disconnected
         });
@@ -138,7 +138,7 @@ impl Control {
     /// Leads a group snapshot: takes this node's snapshots in lockstep with those of the other node.
     async fn take_together(
         &self,
-        seats: &[Seat],
+        members: &[GroupVolume],
         first: JoinSnapshotGroupRequest,
         (other, mut client): (&NodeName, ManagementClient<Channel>),
     ) -> Result<Vec<Snapshot>, Refusal> {
@@ -147,11 +147,11 @@ impl Control {
         let number = first.number;
         let ((arrived, arrivals), (go_on, goings)) = (steps::unbounded(), steps::unbounded());
         let done = stream::once(ready(first)).chain(goings.map(|()| JoinSnapshotGroupRequest::default()));
-        let joining = tokio::time::timeout(LONGEST_JOIN, client.join_snapshot_group(passed_on(done)));
-        let joined = joining.await.map_err(|_| self.not_in_time(other))?;
-        let mut answers = joined.map_err(|status| of_other(other, &status))?.into_inner();
+        let joining = tokio::time::timeout(JOIN_TIMEOUT, client.join_snapshot_group(passed_on(done)));
+        let joined = joining.await.map_err(|_| self.timed_out(other))?;
+        let mut answers = joined.map_err(|status| peer_refusal(other, &status))?.into_inner();
         let (in_step, own) = group_barrier();
-        let ours = self.take_part(seats, &group, number, Some(in_step));
+        let ours = self.take_own_snapshots(members, &group, number, Some(in_step));
         let theirs = async move {
             loop {
                 match answers.message().await {
@@ -160,15 +160,15 @@ impl Control {
                     Ok(None) => {
                         let closed =
                             gemel_rpc::error::status(Code::Unknown, message!("group-peer-stream-ended"));
-                        return Err(of_other(other, &closed));
+                        return Err(peer_refusal(other, &closed));
                     }
-                    Err(status) => return Err(of_other(other, &status)),
+                    Err(status) => return Err(peer_refusal(other, &status)),
                 }
             }
         };
         let leading = async move {
             let mut parts = [own, GroupCoordinator { arrived: arrivals, go_on }];
-            coordinate_group(&mut parts).await.ok().filter(|()| self.has_stayed(seats))?;
+            coordinate_group(&mut parts).await.ok().filter(|()| self.is_placement_unchanged(members))?;
             let [own, theirs] = parts;
             theirs.go_on.unbounded_send(()).ok()?;
             // Keep the request stream open until the other node's snapshots have arrived.
@@ -177,13 +177,13 @@ impl Control {
         let both = async {
             let (led, theirs) = futures::join!(leading, theirs);
             let theirs = theirs?;
-            let (own, _) = led.ok_or_else(|| self.not_in_time(other))?;
+            let (own, _) = led.ok_or_else(|| self.timed_out(other))?;
             let _ = own.go_on.unbounded_send(()); // a failure shows in this node's result
             Ok(theirs)
         };
         let own_refusal = |error| match error {
-            EngineError::Snapshot(SnapshotError::NotInStep) => self.not_in_time(other),
-            error => refusal_of(seats, &group.name, error),
+            EngineError::Snapshot(SnapshotError::NotInStep) => self.timed_out(other),
+            error => refusal_of(members, &group.name, error),
         };
         let (ours, theirs) = match select(Box::pin(ours), Box::pin(both)).await {
             // The other node's reason for aborting may just have arrived.
@@ -198,72 +198,76 @@ impl Control {
             }
         };
         let taken = [ours, theirs].concat();
-        match taken.len() == seats.len() {
+        match taken.len() == members.len() {
             true => Ok(taken),
             // A volume has just moved, and neither node considered itself its primary.
-            false => Err(self.not_in_time(other)),
+            false => Err(self.timed_out(other)),
         }
     }
 
     /// Takes the snapshots of the group's volumes that this node serves.
-    async fn take_part(
+    async fn take_own_snapshots(
         &self,
-        seats: &[Seat],
+        members: &[GroupVolume],
         group: &CreateSnapshotGroupRequest,
         number: u64,
         in_step: Option<GroupParticipant>,
     ) -> Result<Vec<Snapshot>, EngineError> {
-        let own: Vec<&Seat> = seats.iter().filter(|seat| seat.node == self.node).collect();
-        let record = |seat: &&Seat| {
+        let own: Vec<&GroupVolume> = members.iter().filter(|member| member.node == self.node).collect();
+        let record = |member: &&GroupVolume| {
             let record = Self::record(&group.name, (SnapshotKind::Manual, group.protected_until_ms));
             let record = record.map_err(|refusal| EngineError::Failed(refusal.to_message().into()))?;
-            Ok((seat.id, SnapshotRecord { group: Some(number), ..record }))
+            Ok((member.id, SnapshotRecord { group: Some(number), ..record }))
         };
         let wanted = own.iter().map(record).collect::<Result<_, EngineError>>()?;
         let taken = self.engine.ask(|reply| Request::TakeSnapshots(wanted, in_step, reply)).await?;
-        Ok(own.iter().zip(&taken).map(|(seat, snapshot)| self.message_of(&seat.volume, snapshot)).collect())
+        Ok(own
+            .iter()
+            .zip(&taken)
+            .map(|(member, snapshot)| self.snapshot_message(&member.volume, snapshot))
+            .collect())
     }
 
     /// The volumes of a group, sorted by name.
-    fn seats(&self, volumes: &[String]) -> Result<Vec<Seat>, Refusal> {
+    fn members(&self, volumes: &[String]) -> Result<Vec<GroupVolume>, Refusal> {
         let volumes = volumes.iter().map(|volume| volume.parse());
         let volumes = volumes.collect::<Result<BTreeSet<VolumeName>, _>>()?;
-        if !(1..=MOST_IN_GROUP).contains(&volumes.len()) {
-            return Err(Refusal::Invalid(message!("group-size-invalid", max = MOST_IN_GROUP).into()));
+        if !(1..=MAX_GROUP_VOLUMES).contains(&volumes.len()) {
+            return Err(Refusal::Invalid(message!("group-size-invalid", max = MAX_GROUP_VOLUMES).into()));
         }
         self.machine.read(|state| {
-            let seat = |volume: VolumeName| {
+            let member = |volume: VolumeName| {
                 let record = state.volume(&volume).ok_or_else(|| Rejection::NoSuchVolume(volume.clone()))?;
-                Ok(Seat { id: record.id, volume, node: record.primary.clone(), epoch: record.epoch })
+                Ok(GroupVolume { id: record.id, volume, node: record.primary.clone(), epoch: record.epoch })
             };
-            volumes.into_iter().map(seat).collect()
+            volumes.into_iter().map(member).collect()
         })
     }
 
     /// Whether every volume still has the same primary and epoch. A node that takes over a volume sees the change
     /// before it acknowledges any write.
-    fn has_stayed(&self, seats: &[Seat]) -> bool {
-        let volumes: Vec<String> = seats.iter().map(|seat| seat.volume.to_string()).collect();
-        self.seats(&volumes).is_ok_and(|now| now == seats)
+    fn is_placement_unchanged(&self, members: &[GroupVolume]) -> bool {
+        let volumes: Vec<String> = members.iter().map(|member| member.volume.to_string()).collect();
+        self.members(&volumes).is_ok_and(|now| now == members)
     }
 
-    fn not_in_time(&self, other: &NodeName) -> Refusal {
+    fn timed_out(&self, other: &NodeName) -> Refusal {
         Refusal::Impossible(message!("group-snapshot-timed-out", node = self.node, other).into())
     }
 }
 
 /// The refusal for a node that could not take its snapshots.
-fn refusal_of(seats: &[Seat], name: &str, error: EngineError) -> Refusal {
+fn refusal_of(members: &[GroupVolume], name: &str, error: EngineError) -> Refusal {
     match error {
         EngineError::Snapshot(SnapshotError::NameTaken(_)) => {
             Refusal::Exists(message!("group-snapshot-exists", snapshot = name).into())
         }
-        error => refusal(&seats[0].volume, name, error),
+        error => refusal(&members[0].volume, name, error),
     }
 }
 
 /// The refusal for an error that the other node returned.
-fn of_other(other: &NodeName, status: &Status) -> Refusal {
+fn peer_refusal(other: &NodeName, status: &Status) -> Refusal {
     let error = gemel_rpc::error::message(status);
     match status.code() {
         Code::Unimplemented => Refusal::Impossible(message!("group-peer-too-old", node = other).into()),
@@ -274,6 +278,6 @@ fn of_other(other: &NodeName, status: &Status) -> Refusal {
 }
 
 /// Timeout for the other node to join.
-const LONGEST_JOIN: Duration = Duration::from_secs(3);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of volumes in a group.
-const MOST_IN_GROUP: usize = 64;
+const MAX_GROUP_VOLUMES: usize = 64;

@@ -29,11 +29,14 @@ use gemel_store_api::StoreError;
 use gemel_volume::SnapshotError;
 
 /// The stream of responses to a caller.
-pub type Sending<T> = mpsc::Receiver<Result<T, Status>>;
+pub type ResponseStream<T> = mpsc::Receiver<Result<T, Status>>;
 
 impl Control {
     /// Starts streaming the contents of a volume that this node serves.
-    pub async fn read_volume(&self, request: ReadVolumeRequest) -> Result<Sending<VolumePiece>, Refusal> {
+    pub async fn read_volume(
+        &self,
+        request: ReadVolumeRequest,
+    ) -> Result<ResponseStream<VolumePiece>, Refusal> {
         let name: VolumeName = request.volume.parse()?;
         let (id, size_bytes) = self.find(&name)?;
         let snapshot = self.snapshot_if_named(id, &name, &request.snapshot).await?;
@@ -61,10 +64,10 @@ impl Control {
             return invalid(message!("read-range-misaligned"));
         }
         if let Some(snapshot) = snapshot.filter(|_| request.end == 0 || request.end > size_bytes) {
-            self.check_not_cut_off(&name, size_bytes, &snapshot).await?;
+            self.check_snapshot_fits(&name, size_bytes, &snapshot).await?;
         }
         let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
-        let reading = Reading {
+        let reading = ReadStream {
             engine: self.engine.clone(),
             volume: id,
             at,
@@ -78,7 +81,7 @@ impl Control {
             let from = request.from / BLOCK_BYTES;
             let sent =
                 if request.digests { reading.send_digests(from).await } else { reading.run(from).await };
-            if let Err(Stopped::Refused(refusal)) = sent {
+            if let Err(StreamError::Refused(refusal)) = sent {
                 let _ = reading.sender.send(Err(status(refusal))).await;
             }
         });
@@ -91,20 +94,20 @@ impl Control {
         self: &Arc<Self>,
         first: WriteVolumeRequest,
         pieces: impl Stream<Item = Result<WriteVolumeRequest, Status>> + Send + Unpin + 'static,
-    ) -> Result<Sending<WriteVolumeResponse>, Refusal> {
+    ) -> Result<ResponseStream<WriteVolumeResponse>, Refusal> {
         let name: VolumeName = first.volume.parse()?;
         let (id, size_bytes) = self.find(&name)?;
         let sessions = self.report().await?.volume(id).map_or(0, |volume| volume.sessions);
         refuse_in_use(&name, sessions)?;
         let (sender, receiver) = mpsc::channel(PIECES_AHEAD);
         if first.atomic && first.clear {
-            self.check_room_to_undo(id, &name).await?;
+            self.check_space_to_undo(id, &name).await?;
         }
         let transaction = match first.atomic {
             true => Transaction::begin(self, (id, &name), first.is_new_volume).await?,
             false => None,
         };
-        let writing = Writing { control: self.clone(), volume: id, size_bytes, transaction, sender };
+        let writing = WriteStream { control: self.clone(), volume: id, size_bytes, transaction, sender };
         let message = match first.clear {
             true => message!("import-replacing-volume", volume = name),
             false => message!("import-updating-volume", volume = name),
@@ -115,7 +118,7 @@ impl Control {
             if let Some(transaction) = writing.transaction.as_ref().filter(|_| written.is_err()) {
                 transaction.abort().await;
             }
-            if let Err(Stopped::Refused(refusal)) = written {
+            if let Err(StreamError::Refused(refusal)) = written {
                 let _ = writing.sender.send(Err(status(refusal))).await;
             }
         });
@@ -123,7 +126,7 @@ impl Control {
     }
 
     /// Refuses if a snapshot has data beyond the end of a volume of this size.
-    pub(super) async fn check_not_cut_off(
+    pub(super) async fn check_snapshot_fits(
         &self,
         volume: &VolumeName,
         size_bytes: u64,
@@ -182,21 +185,21 @@ fn refusal(error: EngineError) -> Refusal {
 }
 
 /// Why a stream ended early.
-enum Stopped {
+enum StreamError {
     /// The caller has disconnected.
-    Unwanted,
+    Disconnected,
     /// The stream cannot continue.
     Refused(Refusal),
 }
 
-impl<T: Into<Refusal>> From<T> for Stopped {
+impl<T: Into<Refusal>> From<T> for StreamError {
     fn from(refusal: T) -> Self {
         Self::Refused(refusal.into())
     }
 }
 
 /// The state of one read stream.
-struct Reading {
+struct ReadStream {
     engine: EngineHandle,
     volume: VolumeId,
     at: Option<Version>,
@@ -208,12 +211,12 @@ struct Reading {
     sender: mpsc::Sender<Result<VolumePiece, Status>>,
 }
 
-impl Reading {
-    async fn run(&self, from: u64) -> Result<(), Stopped> {
-        let Some(since) = self.since else { return self.tell(from..self.end).await };
+impl ReadStream {
+    async fn run(&self, from: u64) -> Result<(), StreamError> {
+        let Some(since) = self.since else { return self.send_range(from..self.end).await };
         let (mut next, mut changed) = (Some(from), None::<Range<u64>>);
         while let Some(from) = next {
-            let (runs, rest) = self.look(Some(since), from..self.end).await?;
+            let (runs, rest) = self.query_ranges(Some(since), from..self.end).await?;
             next = rest;
             for run in runs {
                 let wide = self.widened(run.address.0..run.address.0 + run.count);
@@ -221,21 +224,21 @@ impl Reading {
                     Some(changed) if wide.start <= changed.end => changed.end = changed.end.max(wide.end),
                     _ => {
                         if let Some(changed) = changed.replace(wide) {
-                            self.tell(changed).await?;
+                            self.send_range(changed).await?;
                         }
                     }
                 }
             }
         }
         match changed {
-            Some(changed) => self.tell(changed).await,
+            Some(changed) => self.send_range(changed).await,
             None => Ok(()),
         }
     }
 
-    async fn send_digests(&self, from: u64) -> Result<(), Stopped> {
-        for first in (from..self.end).step_by(BLOCKS_AT_A_TIME as usize) {
-            let blocks = first..self.end.min(first + BLOCKS_AT_A_TIME);
+    async fn send_digests(&self, from: u64) -> Result<(), StreamError> {
+        for first in (from..self.end).step_by(QUERY_BLOCKS as usize) {
+            let blocks = first..self.end.min(first + QUERY_BLOCKS);
             let (offset, length) = (first * BLOCK_BYTES, (blocks.end - first) * BLOCK_BYTES);
             let digest = self.engine.ask(|reply| Request::Digest(self.volume, self.at, blocks, reply)).await;
             let digest = Some(digest.map_err(refusal)?);
@@ -245,12 +248,12 @@ impl Reading {
     }
 
     /// Sends the allocated parts of a range and, for an incremental read, the unallocated parts too.
-    async fn tell(&self, range: Range<u64>) -> Result<(), Stopped> {
-        let (mut told, mut mapped) = (range.start, None::<Range<u64>>);
+    async fn send_range(&self, range: Range<u64>) -> Result<(), StreamError> {
+        let (mut sent_through, mut mapped) = (range.start, None::<Range<u64>>);
         let mut from = range.start;
         while from < range.end {
-            let window = range.end.min(from + BLOCKS_AT_A_TIME);
-            let (runs, next) = self.look(None, from..window).await?;
+            let window = range.end.min(from + QUERY_BLOCKS);
+            let (runs, next) = self.query_ranges(None, from..window).await?;
             from = next.unwrap_or(window);
             for run in runs.into_iter().filter(|run| run.mapped) {
                 let wide = self.widened(run.address.0..run.address.0 + run.count);
@@ -258,26 +261,26 @@ impl Reading {
                     Some(mapped) if wide.start <= mapped.end => mapped.end = mapped.end.max(wide.end),
                     _ => {
                         if let Some(mapped) = mapped.replace(wide) {
-                            told = self.tell_mapped(told, mapped).await?;
+                            sent_through = self.send_mapped(sent_through, mapped).await?;
                         }
                     }
                 }
             }
             // Data is sent as soon as it is found; ranges without data are merged where possible.
             if let Some(mapped) = mapped.take_if(|mapped| !self.ranges_only && mapped.end <= from) {
-                told = self.tell_mapped(told, mapped).await?;
+                sent_through = self.send_mapped(sent_through, mapped).await?;
             }
         }
         if let Some(mapped) = mapped {
-            told = self.tell_mapped(told, mapped).await?;
+            sent_through = self.send_mapped(sent_through, mapped).await?;
         }
-        self.tell_unmapped(told..range.end).await
+        self.send_unmapped(sent_through..range.end).await
     }
 
-    /// Sends an allocated range that starts at or after block `told`. Returns the block up to which everything has been
+    /// Sends an allocated range that starts at or after block `sent_through`. Returns the block up to which everything has been
     /// sent.
-    async fn tell_mapped(&self, told: u64, mapped: Range<u64>) -> Result<u64, Stopped> {
-        self.tell_unmapped(told..mapped.start).await?;
+    async fn send_mapped(&self, sent_through: u64, mapped: Range<u64>) -> Result<u64, StreamError> {
+        self.send_unmapped(sent_through..mapped.start).await?;
         let (offset, length) = (mapped.start * BLOCK_BYTES, (mapped.end - mapped.start) * BLOCK_BYTES);
         let Some(at) = self.at.filter(|_| !self.ranges_only) else {
             self.send(VolumePiece { offset, length, mapped: true, ..VolumePiece::default() }).await?;
@@ -302,7 +305,7 @@ impl Reading {
         Ok(mapped.end)
     }
 
-    async fn tell_unmapped(&self, range: Range<u64>) -> Result<(), Stopped> {
+    async fn send_unmapped(&self, range: Range<u64>) -> Result<(), StreamError> {
         if range.is_empty() || self.since.is_none() {
             return Ok(());
         }
@@ -310,11 +313,11 @@ impl Reading {
         self.send(VolumePiece { offset, length, ..VolumePiece::default() }).await
     }
 
-    async fn send(&self, piece: VolumePiece) -> Result<(), Stopped> {
-        self.sender.send(Ok(piece)).await.map_err(|_| Stopped::Unwanted)
+    async fn send(&self, piece: VolumePiece) -> Result<(), StreamError> {
+        self.sender.send(Ok(piece)).await.map_err(|_| StreamError::Disconnected)
     }
 
-    async fn look(&self, since: Option<Version>, blocks: Range<u64>) -> Result<RangesFound, Refusal> {
+    async fn query_ranges(&self, since: Option<Version>, blocks: Range<u64>) -> Result<RangesFound, Refusal> {
         let wanted = RangesWanted { volume: self.volume, at: self.at, since, blocks };
         self.engine.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)
     }
@@ -327,7 +330,7 @@ impl Reading {
 }
 
 /// The state of one write stream.
-struct Writing {
+struct WriteStream {
     control: Arc<Control>,
     volume: VolumeId,
     size_bytes: u64,
@@ -335,16 +338,16 @@ struct Writing {
     sender: mpsc::Sender<Result<WriteVolumeResponse, Status>>,
 }
 
-impl Writing {
+impl WriteStream {
     async fn run(
         &self,
         clear: bool,
         mut pieces: impl Stream<Item = Result<WriteVolumeRequest, Status>> + Unpin,
-    ) -> Result<(), Stopped> {
+    ) -> Result<(), StreamError> {
         if clear {
             let mut block = 0;
             while block < self.size_bytes / BLOCK_BYTES {
-                let count = CLEARED_AT_A_TIME.min(self.size_bytes / BLOCK_BYTES - block);
+                let count = CLEAR_BLOCKS.min(self.size_bytes / BLOCK_BYTES - block);
                 self.fill(block, Filling::Zeros(count)).await?;
                 block += count;
             }
@@ -353,7 +356,7 @@ impl Writing {
         let (mut through, mut is_committed) = (0, false);
         let received = async {
             while let Some(piece) = pieces.next().await {
-                let piece = piece.map_err(|_| Stopped::Unwanted)?;
+                let piece = piece.map_err(|_| StreamError::Disconnected)?;
                 is_committed = piece.commit;
                 let (block, filling, end) = self.checked(piece, through)?;
                 through = end;
@@ -364,7 +367,7 @@ impl Writing {
             }
             Ok(())
         };
-        let mut result: Result<(), Stopped> = received.await;
+        let mut result: Result<(), StreamError> = received.await;
         // Also after a failure: no write may arrive after the import is undone.
         while !writing.is_empty() {
             result = result.and(self.wait_for_one(&mut writing).await);
@@ -384,10 +387,10 @@ impl Writing {
     async fn wait_for_one(
         &self,
         writing: &mut FuturesOrdered<impl Future<Output = Result<u64, Refusal>>>,
-    ) -> Result<(), Stopped> {
+    ) -> Result<(), StreamError> {
         let Some(through) = writing.next().await else { return Ok(()) };
         let through = through?;
-        self.sender.send(Ok(WriteVolumeResponse { through })).await.map_err(|_| Stopped::Unwanted)
+        self.sender.send(Ok(WriteVolumeResponse { through })).await.map_err(|_| StreamError::Disconnected)
     }
 
     /// Validates a piece. Returns its first block, its contents, and its end offset in bytes.
@@ -419,7 +422,7 @@ impl Writing {
             let filled = self.control.engine.ask(|reply| Request::Fill(volume, block, filling, reply)).await;
             tries += 1;
             match filled.map_err(refusal) {
-                Err(Refusal::Elsewhere(_)) if tries < MOST_TRIES => tokio::time::sleep(BETWEEN_TRIES).await,
+                Err(Refusal::Elsewhere(_)) if tries < MOST_TRIES => tokio::time::sleep(RETRY_DELAY).await,
                 filled => return filled,
             }
         }
@@ -435,9 +438,9 @@ const PIECES_AHEAD: usize = 4;
 const READS_AHEAD: usize = 4;
 const WRITES_AHEAD: usize = 8;
 /// Blocks whose allocation is queried in one request: 256 MiB.
-const BLOCKS_AT_A_TIME: u64 = 1 << 16;
+const QUERY_BLOCKS: u64 = 1 << 16;
 /// Maximum attempts on a volume that is temporarily not served: enough to outlast a failover.
 const MOST_TRIES: u32 = 30;
-const BETWEEN_TRIES: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Blocks that are unmapped in one request: 1 GiB.
-const CLEARED_AT_A_TIME: u64 = 1 << 18;
+const CLEAR_BLOCKS: u64 = 1 << 18;

@@ -197,7 +197,7 @@ impl Control {
 
     /// Refuses to replace a volume's contents if there is no space to restore them: a rollback writes them a second
     /// time.
-    pub(super) async fn check_room_to_undo(
+    pub(super) async fn check_space_to_undo(
         &self,
         volume: VolumeId,
         name: &VolumeName,
@@ -238,7 +238,7 @@ impl Control {
     }
 
     /// Alerts for volumes that stay closed to hosts because an import can't be undone.
-    pub(super) fn attention_to_imports(&self, state: &ControlState) -> Vec<Attention> {
+    pub(super) fn import_alerts(&self, state: &ControlState) -> Vec<Attention> {
         let alert = |(id, reason): (&VolumeId, &Message)| {
             let VolumeRecord { name, .. } =
                 state.volume_by_id(*id).filter(|record| record.is_being_imported())?;
@@ -255,7 +255,7 @@ impl Control {
         expected: Option<Import>,
         import: Option<Import>,
     ) -> Result<(), Refusal> {
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         self.machine.apply(vec![Command::SetImport { volume, expected, import }]).await?;
         self.send_access().await
     }

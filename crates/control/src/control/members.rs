@@ -19,14 +19,14 @@ use gemel_rpc::text::encode;
 
 /// The last reported state of another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MemberTold {
+pub(super) enum ReportedPresence {
     There,
     Gone,
     Refused,
 }
 
 /// Timeout for a membership change to complete.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Control {
     /// The cluster and its members.
@@ -115,7 +115,7 @@ impl Control {
         if !is_accepted(&status) {
             quorum.replace_member(name.clone()).await;
         }
-        if !quorum.status_becomes(PATIENCE, is_accepted).await {
+        if !quorum.status_becomes(MEMBERSHIP_TIMEOUT, is_accepted).await {
             return Err(Refusal::Impossible(message!("replace-member-timed-out", name).into()));
         }
         self.events.log_warning("member-replaced", message!("member-replaced", name), &[]);
@@ -157,7 +157,7 @@ impl Control {
             return Err(Refusal::Impossible(message!("remove-member-needs-others", name).into()));
         }
         self.check_removable(&name, peer.kind)?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = match peer.kind {
             SeatKind::Node => Command::RemoveNode { name: name.clone() },
             SeatKind::Witness => Command::RemoveWitness {},
@@ -169,7 +169,7 @@ impl Control {
         if !is_gone(&quorum.status()) {
             quorum.remove_member(name.clone()).await;
         }
-        if !quorum.status_becomes(PATIENCE, is_gone).await {
+        if !quorum.status_becomes(MEMBERSHIP_TIMEOUT, is_gone).await {
             return Err(Refusal::Impossible(message!("remove-member-incomplete", name).into()));
         }
         self.events.log_warning("member-removed", message!("member-removed", name), &[]);
@@ -273,7 +273,7 @@ impl Control {
     }
 
     /// Alerts about the quorum and the other members, with the effect of one more failure.
-    pub(super) fn attention_to_members(&self) -> Vec<messages::Attention> {
+    pub(super) fn member_alerts(&self) -> Vec<messages::Attention> {
         let Some(quorum) = self.machine.quorum() else { return Vec::new() };
         let QuorumStatus { view, peers } = &*quorum.status();
         let own = self.node.as_str();
@@ -321,38 +321,42 @@ impl Control {
                 let action = message!("action-restore-vote", name);
                 items.push(Kind::VoteLost.item(Severity::Warning, name.as_str(), message, action));
             }
-            items.extend(attention_to_links(own, peer));
+            items.extend(link_alert(own, peer));
         }
         items
     }
 
     /// Reports the members that have become reachable, unreachable or refused since the last call. A member that has
     /// been unreachable from the start is reported only if it is refused.
-    pub(super) fn tell_members(&self, status: &QuorumStatus, told: &mut BTreeMap<NodeName, MemberTold>) {
+    pub(super) fn report_members(
+        &self,
+        status: &QuorumStatus,
+        last_reported: &mut BTreeMap<NodeName, ReportedPresence>,
+    ) {
         for peer in &status.peers {
-            let told = told.entry(peer.name.clone()).or_insert(MemberTold::Gone);
+            let last_reported = last_reported.entry(peer.name.clone()).or_insert(ReportedPresence::Gone);
             let (kind, name) = (peer.kind, &peer.name);
             let member = || member_name(kind, name);
             let evidence = [("member", name.to_string()), ("version", peer.build.clone())];
-            match (peer.is_reachable, *told) {
-                (true, MemberTold::Gone | MemberTold::Refused) => {
-                    *told = MemberTold::There;
+            match (peer.is_reachable, *last_reported) {
+                (true, ReportedPresence::Gone | ReportedPresence::Refused) => {
+                    *last_reported = ReportedPresence::There;
                     self.events.log_info(
                         "member-reached",
                         message!("member-now-reachable", member = member()),
                         &evidence,
                     );
                 }
-                (false, MemberTold::There) => {
-                    *told = MemberTold::Gone;
+                (false, ReportedPresence::There) => {
+                    *last_reported = ReportedPresence::Gone;
                     self.events.log_warning(
                         "member-lost",
                         message!("member-now-unreachable", member = member()),
                         &evidence,
                     );
                 }
-                (false, MemberTold::Gone) if peer.is_refused => {
-                    *told = MemberTold::Refused;
+                (false, ReportedPresence::Gone) if peer.is_refused => {
+                    *last_reported = ReportedPresence::Refused;
                     let message = message!("member-now-rejected", member = member(), reason = peer.reason);
                     self.events.log_warning("member-refused", message, &evidence);
                 }
@@ -362,10 +366,15 @@ impl Control {
     }
 
     /// Reports the addresses at which a member has stopped or resumed responding since the last call.
-    pub(super) fn tell_links(&self, status: &QuorumStatus, told: &mut BTreeMap<NodeName, Vec<String>>) {
+    pub(super) fn report_links(
+        &self,
+        status: &QuorumStatus,
+        last_reported: &mut BTreeMap<NodeName, Vec<String>>,
+    ) {
         for PeerStatus { kind, name, silent_addresses: silent, links_left, .. } in &status.peers {
-            let told = told.entry(name.clone()).or_default();
-            let (lost, back) = (beyond(silent, told), beyond(told, silent));
+            let last_reported = last_reported.entry(name.clone()).or_default();
+            let (lost, back) =
+                (addresses_not_in(silent, last_reported), addresses_not_in(last_reported, silent));
             let evidence = |addresses: &str| [("member", name.to_string()), ("at", addresses.to_owned())];
             if !lost.is_empty() {
                 let member = member_name(*kind, name);
@@ -377,7 +386,7 @@ impl Control {
                     message!("member-link-restored", member = member_name(*kind, name), addresses = back);
                 self.events.log_info("link-back", message, &evidence(&back));
             }
-            told.clone_from(silent);
+            last_reported.clone_from(silent);
         }
     }
 
@@ -394,7 +403,7 @@ pub(super) fn room(state: &ControlState, member: &NodeName) -> String {
 
 /// The alert for a member that is reachable over only some of its links, as seen from node `own`. The other end may see
 /// it differently.
-fn attention_to_links(own: &str, peer: &PeerStatus) -> Option<messages::Attention> {
+fn link_alert(own: &str, peer: &PeerStatus) -> Option<messages::Attention> {
     let PeerStatus { kind, name, silent_addresses: silent, links_left, .. } = peer;
     if !peer.is_reachable || silent.is_empty() {
         return None;
@@ -414,7 +423,7 @@ fn member_name(kind: SeatKind, name: &NodeName) -> Message {
 }
 
 /// The `addresses` that are not in `others`, separated by commas.
-fn beyond(addresses: &[String], others: &[String]) -> String {
+fn addresses_not_in(addresses: &[String], others: &[String]) -> String {
     let beyond = addresses.iter().filter(|address| !others.contains(address));
     beyond.cloned().collect::<Vec<_>>().join(", ")
 }

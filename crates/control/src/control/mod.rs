@@ -104,7 +104,7 @@ pub struct Control {
     clock: Arc<SteadyClock>,
     snapshot_commands: SnapshotCommands,
     // A lock for the same reason.
-    cloning: std::sync::Mutex<clones::Cloning>,
+    cloning: std::sync::Mutex<clones::PendingClones>,
     // A lock for the same reason.
     token_changes: std::sync::Mutex<users::TokenChanges>,
     // A lock for the same reason.
@@ -334,7 +334,7 @@ impl Control {
             let is_another_epoch =
                 || self.look(|state| state.volume_by_id(volume).is_some_and(|record| record.epoch != epoch));
             let may_go_through = matches!(refusal, Refusal::Stale(_)) || is_another_epoch();
-            if tries == MOST_SAVES || !may_go_through {
+            if tries == MAX_SAVE_ATTEMPTS || !may_go_through {
                 return Err(refusal);
             }
         }
@@ -364,7 +364,7 @@ impl Control {
     }
 
     /// Takes the change lock, which serializes management commands.
-    async fn turn(&self) -> MutexGuard<'_, BTreeSet<VolumeId>> {
+    async fn change_lock(&self) -> MutexGuard<'_, BTreeSet<VolumeId>> {
         self.changing.lock().await
     }
 }
@@ -441,7 +441,7 @@ fn random_failed(error: impl std::fmt::Display) -> Refusal {
 }
 
 /// Maximum attempts to save reservations. Each failed one has revealed an earlier save or a new epoch.
-const MOST_SAVES: u32 = 4;
+const MAX_SAVE_ATTEMPTS: u32 = 4;
 
 /// The time in milliseconds since 1970.
 pub fn now_ms() -> u64 {

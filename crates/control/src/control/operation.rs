@@ -23,7 +23,7 @@ impl Control {
         &self,
         request: messages::ChangeSettingsRequest,
     ) -> Result<messages::Cluster, Refusal> {
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let mut settings = self.machine.read(|state| state.settings().clone());
         if let Some(percent) = request.space_warning_percent {
             settings.space_warning_percent = u8::try_from(percent).unwrap_or(u8::MAX);
@@ -53,12 +53,12 @@ impl Control {
         if request.on {
             self.check_dispensable(&node, |volumes| message!("maintenance-not-in-sync", node, volumes))?;
         }
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::SetMaintenance { node: node.clone(), is_on: request.on };
         self.machine.apply(vec![command]).await?;
         if request.on {
             let is_free = |state: &ControlState| !mirrored(state).any(|record| record.primary == node);
-            if !quorum.state_becomes(LONGEST_EVACUATION, is_free).await {
+            if !quorum.state_becomes(EVACUATION_TIMEOUT, is_free).await {
                 return Err(Refusal::Impossible(message!("maintenance-handover-incomplete", node).into()));
             }
         }
@@ -127,7 +127,7 @@ impl Control {
     }
 
     /// The alert about this node's power, if any.
-    pub(super) fn attention_to_power(&self) -> Option<messages::Attention> {
+    pub(super) fn power_alert(&self) -> Option<messages::Attention> {
         let node = self.node.to_string();
         let matter = self.power()?.matter(&node)?;
         let kind = if matter.is_silence { Kind::UpsSilent } else { Kind::OnBattery };
@@ -146,7 +146,7 @@ impl Control {
             "" => None,
             home => Some(home.parse()?),
         };
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         self.machine.apply(vec![Command::SetHome { volume, home }]).await?;
         self.volume(&request.name).await
     }
@@ -168,14 +168,14 @@ impl Control {
         }
         if record.recovery.is_some() {
             self.machine.apply(vec![Command::ForceRecovery { volume: record.id, node }]).await?;
-            self.volume_becomes(&name, |now| now.proposer_life != 0).await;
+            self.wait_for_volume(&name, |now| now.proposer_life != 0).await;
             return self.volume(name.as_str()).await;
         }
         self.engine.ask(|reply| Request::ForcePrimary(record.id, reply)).await?;
         let is_forced = |now: &VolumeRecord| {
             now.epoch > record.epoch && now.began_by == Some(Transition::Force) && now.primary == node
         };
-        if !self.volume_becomes(&name, is_forced).await {
+        if !self.wait_for_volume(&name, is_forced).await {
             let message = message!("force-not-confirmed", node, volume = name, primary = record.primary);
             return Err(Refusal::Impossible(message.into()));
         }
@@ -214,4 +214,4 @@ pub(super) fn mirrored(state: &ControlState) -> impl Iterator<Item = &VolumeReco
 /// At this rate, resyncing 1 TiB takes twelve days.
 const LEAST_RESYNC_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Timeout for a node to hand over its volumes.
-const LONGEST_EVACUATION: Duration = Duration::from_secs(15);
+const EVACUATION_TIMEOUT: Duration = Duration::from_secs(15);

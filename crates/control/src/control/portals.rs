@@ -30,14 +30,14 @@ impl OwnPortals {
     }
 
     fn is_due(&self) -> bool {
-        self.known_at.is_none_or(|at| at.elapsed() >= LOOK_PERIOD)
+        self.known_at.is_none_or(|at| at.elapsed() >= POLL_PERIOD)
     }
 
     /// The portals to publish, given those that are `present` and those already published (`known`). An address that
     /// disappears while the node runs stays published: a cable or switch may be down, and hosts should keep that path.
     /// It is removed at the next start.
-    fn to_be_known(&self, present: &[NamedPortal], known: &[NodePortal]) -> Vec<NodePortal> {
-        let present = present.iter().filter(|(address, _)| self.is_for_all_paths(*address));
+    fn to_publish(&self, present: &[NamedPortal], known: &[NodePortal]) -> Vec<NodePortal> {
+        let present = present.iter().filter(|(address, _)| self.is_for_multipath(*address));
         let mut portals: Vec<NodePortal> = present
             .map(|(address, prefix)| NodePortal { address: address.to_string(), prefix: *prefix })
             .collect();
@@ -52,7 +52,7 @@ impl OwnPortals {
     }
 
     /// Whether multipath hosts should use this address.
-    fn is_for_all_paths(&self, address: SocketAddr) -> bool {
+    fn is_for_multipath(&self, address: SocketAddr) -> bool {
         let is_link_local = match address.ip() {
             IpAddr::V4(ip) => ip.is_link_local(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
@@ -65,7 +65,7 @@ impl OwnPortals {
 
 impl Control {
     /// Publishes this node's portals, once all members support them.
-    pub(super) async fn tell_portals(&self, own: &mut OwnPortals) {
+    pub(super) async fn publish_portals(&self, own: &mut OwnPortals) {
         if !own.is_due() {
             return;
         }
@@ -74,7 +74,7 @@ impl Control {
             node.filter(|_| state.format() >= PORTALS_FORMAT).map(|(_, node)| node.portals.clone())
         });
         let Some(known) = known else { return };
-        let portals = own.to_be_known(&own_addresses::of_portals(&own.config.portals), &known);
+        let portals = own.to_publish(&own_addresses::of_portals(&own.config.portals), &known);
         if portals != known {
             let command = Command::SetPortals { node: self.node.clone(), portals };
             if let Err(refusal) = self.machine.apply(vec![command]).await {
@@ -88,7 +88,7 @@ impl Control {
 }
 
 /// How often to check for new addresses.
-const LOOK_PERIOD: Duration = Duration::from_secs(60);
+const POLL_PERIOD: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_for_one_path_and_those_of_the_link_alone_are_not_told() {
+    fn single_path_and_link_local_addresses_are_not_published() {
         let all = present(&[
             "192.0.2.2:3260",
             "192.0.2.1:3260",
@@ -119,20 +119,20 @@ mod tests {
             "[fe80::1]:3260",
             "192.0.2.3:0",
         ]);
-        assert_eq!(addresses(&own("").to_be_known(&all, &[])), ["192.0.2.1:3260", "192.0.2.2:3260"]);
+        assert_eq!(addresses(&own("").to_publish(&all, &[])), ["192.0.2.1:3260", "192.0.2.2:3260"]);
         let redirecting = "redirecting_portals = [\"192.0.2.1:3260\"]\nredirect_to = \"192.0.2.9:3260\"\n";
-        assert_eq!(addresses(&own(redirecting).to_be_known(&all, &[])), ["192.0.2.2:3260"]);
+        assert_eq!(addresses(&own(redirecting).to_publish(&all, &[])), ["192.0.2.2:3260"]);
     }
 
     #[test]
     fn an_address_that_goes_away_is_forgotten_with_the_next_start() {
         let mut own = own("");
         let (one, other) = (present(&["192.0.2.1:3260"]), present(&["198.51.100.1:3260"]));
-        let known = own.to_be_known(&one, &own.to_be_known(&other, &[]));
+        let known = own.to_publish(&one, &own.to_publish(&other, &[]));
         assert_eq!(addresses(&known), ["192.0.2.1:3260"], "the portals of an earlier process are replaced");
         own.known_at = Some(Instant::now());
-        let known = own.to_be_known(&other, &known);
+        let known = own.to_publish(&other, &known);
         assert_eq!(addresses(&known), ["192.0.2.1:3260", "198.51.100.1:3260"]);
-        assert_eq!(own.to_be_known(&one, &known), known, "nothing is published again");
+        assert_eq!(own.to_publish(&one, &known), known, "nothing is published again");
     }
 }

@@ -50,17 +50,17 @@ impl Control {
 
     /// Saves the protection clock periodically, and warns when the system clock runs ahead of it.
     pub async fn keep_clock(self: Arc<Self>) {
-        let mut told_behind_ms = 0;
+        let mut reported_behind_ms = 0;
         loop {
             let now_ms = now_ms();
             let behind_ms = now_ms.saturating_sub(self.clock.read_for(now_ms, now_ms, clock_ms()));
-            if behind_ms > told_behind_ms + TOLD_FROM_MS {
+            if behind_ms > reported_behind_ms + CLOCK_WARNING_MS {
                 let hours = behind_ms / 3_600_000;
                 let message = message!("protection-clock-behind", node = self.node, hours);
                 self.events.log_warning("clock-ahead", message, &[("behind_ms", behind_ms.to_string())]);
-                told_behind_ms = behind_ms;
-            } else if behind_ms < TOLD_FROM_MS {
-                told_behind_ms = 0;
+                reported_behind_ms = behind_ms;
+            } else if behind_ms < CLOCK_WARNING_MS {
+                reported_behind_ms = 0;
             }
             let control = self.clone();
             match tokio::task::spawn_blocking(move || control.clock.save()).await {
@@ -69,8 +69,8 @@ impl Control {
                 Err(_) => return,
             }
             // A failure is retried on the next pass. The timeout keeps the clock going if the data plane hangs.
-            let _ = tokio::time::timeout(SAVED_EVERY, self.drop_set_aside()).await;
-            tokio::time::sleep(SAVED_EVERY).await;
+            let _ = tokio::time::timeout(SAVE_PERIOD, self.drop_set_aside()).await;
+            tokio::time::sleep(SAVE_PERIOD).await;
         }
     }
 
@@ -96,7 +96,7 @@ impl Control {
             let only_on = self.node.to_string();
             let shown = |snapshot: &VolumeSnapshot| messages::Snapshot {
                 only_on: only_on.clone(),
-                ..self.message_of(&name, snapshot)
+                ..self.snapshot_message(&name, snapshot)
             };
             snapshots.extend(aside.iter().map(shown));
         }
@@ -115,7 +115,7 @@ impl Control {
     }
 
     /// The alert for hosts that may still be quiesced after a snapshot.
-    pub(super) fn attention_to_hosts(&self) -> Option<messages::Attention> {
+    pub(super) fn quiesced_hosts_alert(&self) -> Option<messages::Attention> {
         let trouble = self.snapshot_commands.trouble()?;
         let action = message!("action-resume-hosts");
         let item = Kind::HostsMayHoldStill.item(Severity::Error, "", trouble.into(), action);
@@ -163,9 +163,9 @@ fn readable(volume: &VolumeName, records: &[Bytes]) -> Result<Vec<SnapshotRecord
 }
 
 /// How often the clock is saved. It can lose this much time when the machine is powered off.
-const SAVED_EVERY: Duration = Duration::from_secs(60);
+const SAVE_PERIOD: Duration = Duration::from_secs(60);
 /// A warning is raised when the clocks differ by this much, and again each time the difference grows by as much.
-const TOLD_FROM_MS: u64 = 3_600_000;
+const CLOCK_WARNING_MS: u64 = 3_600_000;
 
 #[cfg(test)]
 mod tests {
@@ -173,7 +173,7 @@ mod tests {
     use gemel_volume::snapshot::SnapshotKind;
 
     #[test]
-    fn what_the_pool_has_of_a_volume_tells_what_is_protected() {
+    fn protection_is_read_from_the_snapshot_records_in_the_pool() {
         let record = SnapshotRecord {
             id: 1,
             name: "kept".to_owned(),

@@ -47,7 +47,7 @@ impl Control {
     }
 
     /// Alerts for volumes that are near their quota or have reached it.
-    pub(super) fn attention_to_quotas(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
+    pub(super) fn quota_alerts(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
         let item = |quota: QuotaUse| {
             let severity = match quota.percent() {
                 100.. => Severity::Error,
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quota_is_filled_when_a_large_write_finds_no_room() {
+    fn a_quota_is_reached_when_a_large_write_does_not_fit() {
         let taken = |used_bytes: u64| {
             let name = "x".to_owned();
             QuotaUse { volume: VolumeId(1), name, used_bytes, quota_bytes: 1 << 30 }

@@ -69,7 +69,7 @@ impl Control {
         if is_first {
             self.look(|state| inventory.volumes.retain(|id, _| !state.knows_volume(*id)));
             *self.found_volumes() = Some(inventory.volumes);
-            if let Some(alert) = self.look(|state| self.attention_to_found_volumes(state)) {
+            if let Some(alert) = self.look(|state| self.found_volumes_alert(state)) {
                 self.events.log_warning("volumes-found", decode(&alert.message, &alert.message_text), &[]);
             }
         }
@@ -82,7 +82,7 @@ impl Control {
         &self,
         request: messages::AdoptVolumesRequest,
     ) -> Result<messages::ListVolumesResponse, Refusal> {
-        let mut opened = self.turn().await;
+        let mut opened = self.change_lock().await;
         let adoptions = self.look(|state| self.plan_adoption(state, &request))?;
         let names: Vec<VolumeName> = adoptions.iter().map(|(_, label)| label.name.clone()).collect();
         let adopt = |(volume, label)| Command::AdoptVolume { volume, label, primary: self.node.clone() };
@@ -105,7 +105,7 @@ impl Control {
             // A mirrored volume is served once the other node has reported its pool. If that node is down, the status
             // says so.
             if self.look(|state| state.nodes().all(|(node, _)| self.is_reachable(node))) {
-                self.volume_becomes(name, |record| record.recovery.is_none() && record.proposer_life != 0)
+                self.wait_for_volume(name, |record| record.recovery.is_none() && record.proposer_life != 0)
                     .await;
             }
             return Ok(());
@@ -169,7 +169,7 @@ impl Control {
     }
 
     /// The alert for volumes in the pool that have no record.
-    pub(super) fn attention_to_found_volumes(&self, state: &ControlState) -> Option<Attention> {
+    pub(super) fn found_volumes_alert(&self, state: &ControlState) -> Option<Attention> {
         let names: Vec<String> =
             self.unadopted(state).iter().map(|(id, stored)| name_of(*id, stored)).collect();
         let node = &self.node;

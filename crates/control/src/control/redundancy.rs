@@ -83,7 +83,7 @@ impl Advice {
 
 impl Control {
     /// Alerts for volumes that are offline, not redundant, or recently restarted.
-    pub(super) fn attention_to_volumes(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
+    pub(super) fn volume_alerts(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
         let mut conditions: BTreeMap<_, (Condition, Vec<&VolumeRecord>)> = BTreeMap::new();
         for record in state.volumes() {
             for condition in self.condition(state, record, report).into_iter().chain(self.was_stopped(record))
@@ -107,7 +107,7 @@ impl Control {
             let mut why = self.why(condition.kind, &subjects);
             // A node that was down has no events for that period, only the last decision in the control state.
             if let Some(decision) = records.first().and_then(|record| last_decision(record))
-                && condition.kind.is_led_to_by(&decision.kind)
+                && condition.kind.is_caused_by(&decision.kind)
                 && !why.iter().any(|event| event.kind == decision.kind)
             {
                 why.push(decision);
@@ -122,7 +122,7 @@ impl Control {
     fn was_stopped(&self, record: &VolumeRecord) -> Option<Condition> {
         // In the epochs that follow, a node runs solo and then both are in sync again.
         let is_recent = record.started_in > 0 && record.epoch <= record.started_in + 2;
-        (is_recent && self.started.elapsed() < STOP_IS_NEWS).then(|| Condition {
+        (is_recent && self.started.elapsed() < RESTART_NOTICE_PERIOD).then(|| Condition {
             severity: Severity::Info,
             kind: Kind::StartedAfterStop,
             node: String::new(),
@@ -225,7 +225,10 @@ impl Control {
             return Advice::new(problem, message!("action-await-failover", node = primary));
         }
         if report.is_silent && *primary == self.node {
-            return Advice::new(self.silence(), message!("action-restart-if-hung", node = primary));
+            return Advice::new(
+                self.not_responding_message(),
+                message!("action-restart-if-hung", node = primary),
+            );
         }
         if record.redundancy == Redundancy::Local && *primary != self.node {
             let problem = message!("offline-local-node-unreachable", node = primary);
@@ -320,7 +323,7 @@ fn copied_of(copied: u64, all: u64) -> f64 {
 }
 
 /// How long after startup a node shows the notice that it followed a planned shutdown.
-const STOP_IS_NEWS: std::time::Duration = std::time::Duration::from_secs(3600);
+const RESTART_NOTICE_PERIOD: std::time::Duration = std::time::Duration::from_secs(3600);
 
 #[cfg(test)]
 mod tests {
@@ -335,11 +338,11 @@ mod tests {
     }
 
     #[test]
-    fn force_is_offered_only_where_nothing_can_be_mended() {
+    fn force_is_offered_only_when_writes_are_lost() {
         let node = "b".parse().unwrap();
-        let mended = cannot_serve(&node, "a problem", false).action_for("x");
-        assert!(mended.contains("--node b") && mended.contains("restart gemeld"), "{mended}");
-        assert!(!mended.contains("force"), "{mended}");
+        let fixable = cannot_serve(&node, "a problem", false).action_for("x");
+        assert!(fixable.contains("--node b") && fixable.contains("restart gemeld"), "{fixable}");
+        assert!(!fixable.contains("force"), "{fixable}");
         let forced = cannot_serve(&node, "a problem", true).action_for("x");
         assert!(
             forced.contains("`gemel force primary x --on b`") && forced.contains("loses data"),
@@ -348,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resync_is_shown_with_its_end() {
+    fn a_resync_shows_the_time_left() {
         let progress = |copied_blocks, bytes_per_second| ResyncProgress {
             to_copy_blocks: 262_144,
             copied_blocks,

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::snapshots::refusal;
-use super::window::{Due, Look, MOST_FOR_REPLICA, Progress};
+use super::window::{Due, MAX_RESYNC_POINTS, Progress, WindowUsage};
 use super::{Control, Refusal, now_ms};
 use gemel_base::clocks::Clocks;
 use gemel_base::units::VolumeId;
@@ -37,13 +37,13 @@ use gemel_volume::{
 
 /// A volume that this node serves, and its window.
 #[derive(Clone, Debug)]
-struct Kept {
+struct VolumeWindow {
     id: VolumeId,
     name: VolumeName,
     /// Zero if the volume has no window.
     window_ms: u64,
     /// The interval between recovery points.
-    pace_ms: u64,
+    interval_ms: u64,
     /// The other node is not in sync.
     is_behind: bool,
     quota_bytes: u64,
@@ -59,7 +59,7 @@ impl Control {
         let seconds =
             request.seconds.ok_or_else(|| Refusal::Invalid(message!("retention-seconds-required").into()))?;
         let seconds = RetentionSeconds::new(u32::try_from(seconds).unwrap_or(u32::MAX));
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::SetRetentionWindow { volume: volume.clone(), seconds };
         if super::volumes::changed(&self.machine.apply(vec![command]).await?) {
             let message = match seconds {
@@ -93,7 +93,7 @@ impl Control {
             .machine
             .read(|state| state.volume(volume).is_some_and(|record| record.retention_seconds.is_some()));
         let moments = if has_window { moments } else { Vec::new() };
-        let RecoveryPoint { version, times } = shown_at(volume, &moments, at_ms, now_ms)?;
+        let RecoveryPoint { version, times } = select_recovery_point(volume, &moments, at_ms, now_ms)?;
         let RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms } = times;
         let record = SnapshotRecord {
             id: taken_unix_ms.max(1),
@@ -111,12 +111,12 @@ impl Control {
         let mut all_progress: BTreeMap<VolumeId, Progress> = BTreeMap::new();
         for tick in 0u64.. {
             tokio::time::sleep(TICK).await;
-            let all: Vec<Kept> = self.machine.read(|state| {
-                state.volumes().filter(|record| record.primary == self.node).map(Kept::new).collect()
+            let all: Vec<VolumeWindow> = self.machine.read(|state| {
+                state.volumes().filter(|record| record.primary == self.node).map(VolumeWindow::new).collect()
             });
             all_progress.retain(|id, _| all.iter().any(|kept| kept.id == *id));
-            let report = if tick % TICKS_A_LOOK == 0 { self.report().await.ok() } else { None };
-            let is_due = |kept: &&Kept| kept.window_ms > 0 || report.is_some();
+            let report = if tick % TICKS_PER_CHECK == 0 { self.report().await.ok() } else { None };
+            let is_due = |kept: &&VolumeWindow| kept.window_ms > 0 || report.is_some();
             // Run concurrently, so that a volume that waits for the other node delays the rest by at most that one
             // wait.
             let turns = all.iter().filter(is_due).map(async |kept| {
@@ -131,7 +131,7 @@ impl Control {
 
     /// Does the work that is due for one window. Recovery points are thinned and expired only when there is a fresh
     /// `report`.
-    async fn keep_window(&self, kept: &Kept, progress: &mut Progress, report: Option<&EngineReport>) {
+    async fn keep_window(&self, kept: &VolumeWindow, progress: &mut Progress, report: Option<&EngineReport>) {
         let clocks = Clocks { unix_ms: now_ms(), steady_ms: self.protection_now_ms(), uptime_ms: clock_ms() };
         match kept.window_ms {
             0 => progress.ended(),
@@ -139,15 +139,15 @@ impl Control {
         }
         let Some(report) = report else { return };
         let resync = report.volume(kept.id).and_then(|volume| volume.part.as_ref()?.resync);
-        progress.looked(clocks, kept.is_behind, resync.is_some());
+        progress.observe_replica(clocks, kept.is_behind, resync.is_some());
         let Some(volume) = report.volume(kept.id).filter(|volume| volume.moments > 0) else { return };
         if let Some(common) = resync.and_then(|resync| resync.common)
-            && volume.moments > MOST_FOR_REPLICA as u64
+            && volume.moments > MAX_RESYNC_POINTS as u64
         {
-            self.drop_moments(kept, PruneRule::Lacked { common, most: MOST_FOR_REPLICA }).await;
+            self.drop_moments(kept, PruneRule::Lacked { common, most: MAX_RESYNC_POINTS }).await;
         }
         let (is_short, used_bytes) = (self.is_short_of_space(kept, report), report.pool.used_bytes);
-        let look = Look { window_ms: kept.window_ms, moments: volume.moments, is_short, used_bytes };
+        let look = WindowUsage { window_ms: kept.window_ms, moments: volume.moments, is_short, used_bytes };
         match progress.due(clocks, look) {
             Due::Nothing => {}
             Due::Shorten => {
@@ -175,15 +175,15 @@ impl Control {
     }
 
     /// Takes a recovery point if one is due, and closes the window if there is no space for it.
-    async fn take_moment(&self, kept: &Kept, progress: &mut Progress, clocks: Clocks) {
-        let is_due = progress.is_moment_due(clocks, kept.pace_ms);
+    async fn take_moment(&self, kept: &VolumeWindow, progress: &mut Progress, clocks: Clocks) {
+        let is_due = progress.is_point_due(clocks, kept.interval_ms);
         let (due_ms, cloned) = (is_due.then_some(clocks.unix_ms), self.cloned_snapshots(kept.id));
         let asked = self.engine.ask(|reply| Request::TakeMoment(kept.id, due_ms, cloned, reply)).await;
         let volume = &kept.name;
         let evidence = [("volume", volume.to_string())];
         match asked.map_err(|error| refusal(volume, "", error)) {
             Ok(true) => {
-                if progress.lacked_room(clocks) {
+                if progress.ran_out_of_space(clocks) {
                     self.drop_moments(kept, PruneRule::All).await;
                     self.events.log_warning(
                         "window-closed",
@@ -213,7 +213,7 @@ impl Control {
     }
 
     /// Drops the older half of a window. Returns the window's new start if anything was dropped.
-    async fn shorten(&self, kept: &Kept) -> Option<u64> {
+    async fn shorten(&self, kept: &VolumeWindow) -> Option<u64> {
         let moments = self.engine.ask(|reply| Request::ListMoments(kept.id, reply)).await.ok()?;
         let since_ms = newer_half_since(&moments)?;
         self.drop_moments(kept, PruneRule::Before(since_ms)).await.filter(|dropped| *dropped > 0)?;
@@ -221,9 +221,9 @@ impl Control {
     }
 
     /// Drops recovery points that no clone needs. Returns how many, or `None` on failure.
-    async fn drop_moments(&self, kept: &Kept, surplus: PruneRule) -> Option<usize> {
+    async fn drop_moments(&self, kept: &VolumeWindow, surplus: PruneRule) -> Option<usize> {
         // The lock keeps them from being cloned meanwhile.
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let needed = self.cloned_snapshots(kept.id);
         let dropped = self.engine.ask(|reply| Request::DropMoments(kept.id, surplus, needed, reply)).await;
         dropped
@@ -232,7 +232,7 @@ impl Control {
     }
 
     /// Whether recovery points must be dropped so that hosts can keep writing.
-    fn is_short_of_space(&self, kept: &Kept, report: &EngineReport) -> bool {
+    fn is_short_of_space(&self, kept: &VolumeWindow, report: &EngineReport) -> bool {
         let is_above = |used: u64, all: u64, percent: u64| {
             all > 0 && u128::from(used) * 100 >= u128::from(all) * u128::from(percent)
         };
@@ -243,15 +243,15 @@ impl Control {
     }
 }
 
-impl Kept {
+impl VolumeWindow {
     fn new(record: &VolumeRecord) -> Self {
         let window_ms = record.retention_seconds.map_or(0, |seconds| u64::from(seconds.get()) * 1000);
-        let pace_ms = recovery_point_interval_seconds(window_ms / 1000) * 1000 - SLACK_MS;
+        let interval_ms = recovery_point_interval_seconds(window_ms / 1000) * 1000 - SLACK_MS;
         Self {
             id: record.id,
             name: record.name.clone(),
             window_ms,
-            pace_ms,
+            interval_ms,
             is_behind: record.redundancy == Redundancy::Mirrored && record.in_sync.len() < 2,
             quota_bytes: record.limits.quota_bytes,
         }
@@ -259,7 +259,7 @@ impl Kept {
 }
 
 /// Selects the recovery point that shows the volume as it was at `at_ms`.
-fn shown_at(
+fn select_recovery_point(
     volume: &VolumeName,
     moments: &[RecoveryPoint],
     at_ms: u64,
@@ -274,7 +274,7 @@ fn shown_at(
         )
     })?;
     if let Some(other) = ambiguous_recovery_point(moments, shown, at_ms, now_ms) {
-        shown = named(moments, at_ms).ok_or_else(|| two_shown(volume, at_ms, other, shown))?;
+        shown = named(moments, at_ms).ok_or_else(|| ambiguous_time(volume, at_ms, other, shown))?;
     }
     if !shown.times.begins_gap() {
         return Ok(shown);
@@ -299,7 +299,7 @@ fn named(moments: &[RecoveryPoint], at_ms: u64) -> Option<RecoveryPoint> {
     named.next().filter(|_| named.next().is_none()).copied()
 }
 
-fn two_shown(volume: &VolumeName, at_ms: u64, first: RecoveryPoint, second: RecoveryPoint) -> Refusal {
+fn ambiguous_time(volume: &VolumeName, at_ms: u64, first: RecoveryPoint, second: RecoveryPoint) -> Refusal {
     let (first, second) = (show_time(first.times.taken_unix_ms), show_time(second.times.taken_unix_ms));
     let time = show_seconds(at_ms);
     Refusal::Impossible(message!("recovery-time-ambiguous", volume, time, first, second).into())
@@ -310,7 +310,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// How early a tick may fire.
 const SLACK_MS: u64 = 100;
 /// Ticks between checks of free space and of expired recovery points.
-const TICKS_A_LOOK: u64 = 5;
+const TICKS_PER_CHECK: u64 = 5;
 /// The quota usage at which a volume starts to drop recovery points.
 const QUOTA_PERCENT: u64 = 95;
 
@@ -320,7 +320,7 @@ mod tests {
     use gemel_base::units::Version;
 
     #[test]
-    fn what_was_during_a_rollback_is_not_told() {
+    fn a_time_during_a_rollback_is_refused() {
         let moment = |sequence, taken_unix_ms, kept_since_unix_ms| RecoveryPoint {
             version: Version { epoch: 1, sequence },
             times: RecoveryPointTimes { taken_unix_ms, kept_since_unix_ms },
@@ -329,7 +329,7 @@ mod tests {
         let gap = moment(4, 30_000, u64::MAX);
         let moments = [moment(1, 10_000, 10_000), moment(2, 20_000, 10_000), gap, moment(5, 50_000, 10_000)];
         let shown = |moments: &[RecoveryPoint], at_ms| {
-            shown_at(&volume, moments, at_ms, 60_000)
+            select_recovery_point(&volume, moments, at_ms, 60_000)
                 .map(|moment| moment.version.sequence)
                 .map_err(|why| why.to_string())
         };
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_the_clock_has_shown_twice_is_asked_for_again() {
+    fn an_ambiguous_time_is_refused() {
         let dates = [10_001, 20_002, 30_003, 40_004, 15_005, 16_006, 50_007];
         let moments: Vec<RecoveryPoint> = (1..)
             .zip(dates)
@@ -354,7 +354,7 @@ mod tests {
             .collect();
         let volume = "v".parse().unwrap();
         let shown = |moments: &[RecoveryPoint], at_ms, now_ms| {
-            shown_at(&volume, moments, at_ms, now_ms)
+            select_recovery_point(&volume, moments, at_ms, now_ms)
                 .map(|moment| moment.version.sequence)
                 .map_err(|why| why.to_string())
         };

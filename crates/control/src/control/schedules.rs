@@ -20,7 +20,7 @@ use gemel_volume::snapshot::SnapshotKind;
 
 /// A volume that this node serves, and its schedules.
 #[derive(Default)]
-struct Followed {
+struct ScheduleState {
     schedules: SnapshotSchedules,
     /// When the next work is due, in milliseconds since 1970.
     next_ms: u64,
@@ -46,13 +46,13 @@ impl Control {
             (None, 0) => ScheduleChange::EndAll,
             (None, every_seconds) => ScheduleChange::End(every_seconds),
         };
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         if let ScheduleChange::End(every_seconds) = change {
             self.check_has_schedule(&volume, every_seconds)?;
         }
         let command = self.machine.read(|state| state.schedule_command(volume.clone(), change));
         if super::volumes::changed(&self.machine.apply(vec![command]).await?) {
-            let message = told(&volume, change);
+            let message = describe_change(&volume, change);
             self.events.log_info("snapshot-schedule", message, &[("volume", volume.to_string())]);
         }
         self.volume(volume.as_str()).await
@@ -74,7 +74,7 @@ impl Control {
 
     /// Takes the scheduled snapshots of the volumes that this node serves, until the task is cancelled.
     pub async fn keep_schedules(self: Arc<Self>) {
-        let mut all: BTreeMap<VolumeId, Followed> = BTreeMap::new();
+        let mut all: BTreeMap<VolumeId, ScheduleState> = BTreeMap::new();
         loop {
             tokio::time::sleep(TICK).await;
             let scheduled: Vec<(VolumeId, VolumeName, SnapshotSchedules)> = self.machine.read(|state| {
@@ -119,10 +119,10 @@ impl Control {
         &self,
         id: VolumeId,
         volume: &VolumeName,
-        followed: &mut Followed,
+        followed: &mut ScheduleState,
         looked_ms: u64,
     ) -> Result<(), Refusal> {
-        let Followed { schedules, past, .. } = followed;
+        let ScheduleState { schedules, past, .. } = followed;
         let listed = self.list(id, volume).await?.into_iter();
         let mut taken: Vec<ListedSnapshot> =
             listed.map(|snapshot| (snapshot.version, snapshot.record)).collect();
@@ -141,7 +141,7 @@ impl Control {
                 }
                 Ok::<_, Refusal>(())
             };
-            self.hold_hosts(&[volume], &names.join(" "), true, taking).await?;
+            self.with_hosts_quiesced(&[volume], &names.join(" "), true, taking).await?;
         }
         let clocks = Clocks { unix_ms: now_ms(), steady_ms: self.protection_now_ms(), uptime_ms: clock_ms() };
         let superfluous =
@@ -165,7 +165,7 @@ pub(super) fn schedule_message(schedule: SnapshotSchedule) -> messages::Snapshot
 }
 
 /// The event message for a change of a volume's schedules.
-fn told(volume: &VolumeName, change: ScheduleChange) -> Message {
+fn describe_change(volume: &VolumeName, change: ScheduleChange) -> Message {
     match change {
         ScheduleChange::Set(SnapshotSchedule { every_seconds, keep, protect_seconds }) => {
             let interval = length(every_seconds);

@@ -135,7 +135,7 @@ impl Control {
     }
 
     /// Warns at startup if this node cannot open secrets, so that the problem is known before a failover needs them.
-    pub(super) fn tell_missing_key(&self) {
+    pub(super) fn report_missing_key(&self) {
         if self.secrets.key().is_none() {
             let message = message!("secrets-cannot-decrypt", reason = self.secrets.missing_key());
             self.events.log_warning("authority-key-missing", message, &[]);
@@ -143,7 +143,7 @@ impl Control {
     }
 
     /// Reports each initiator whose secrets cannot be opened, once until they can be opened again.
-    pub(super) fn tell_not_opened(&self, rules: &[ChapRule]) {
+    pub(super) fn report_unreadable_secrets(&self, rules: &[ChapRule]) {
         let closed = rules.iter().filter(|rule| rule.secrets.is_none());
         let closed: BTreeSet<InitiatorName> = closed.filter_map(|rule| rule.initiator.parse().ok()).collect();
         let mut known = self.secrets.not_opened.lock().unwrap_or_else(PoisonError::into_inner);

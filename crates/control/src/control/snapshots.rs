@@ -24,11 +24,11 @@ impl Control {
         let taking = self.take(id, &volume, &name, (SnapshotKind::Manual, protected_until_unix_ms));
         let taken = match request.crash_consistent {
             true => taking.await?,
-            false => self.hold_hosts(&[&volume], &name, false, taking).await?,
+            false => self.with_hosts_quiesced(&[&volume], &name, false, taking).await?,
         };
         let message = message!("snapshot-created", volume, snapshot = name);
         self.events.log_info("snapshot-created", message, &[("volume", volume.to_string())]);
-        Ok(self.message_of(&volume, &taken))
+        Ok(self.snapshot_message(&volume, &taken))
     }
 
     /// The snapshots of one volume that this node serves or, if `volume` is empty, of all of them. Oldest first.
@@ -49,7 +49,7 @@ impl Control {
         let mut snapshots = Vec::new();
         for (id, name) in volumes {
             let listed = self.list(id, &name).await?;
-            snapshots.extend(listed.iter().map(|snapshot| self.message_of(&name, snapshot)));
+            snapshots.extend(listed.iter().map(|snapshot| self.snapshot_message(&name, snapshot)));
         }
         Ok(snapshots)
     }
@@ -91,7 +91,7 @@ impl Control {
         let kept = kept.map_err(|error| refusal(&volume, name, error))?;
         let message = message!("volume-rolled-back", volume, snapshot = name, previous = kept.record.name);
         self.events.log_warning("volume-rolled-back", message, &[("volume", volume.to_string())]);
-        Ok(self.message_of(&volume, &kept))
+        Ok(self.snapshot_message(&volume, &kept))
     }
 
     /// The snapshot of this name.
@@ -108,7 +108,7 @@ impl Control {
     }
 
     /// Runs `taking` between the site's pre-snapshot and post-snapshot commands, which quiesce and resume the hosts.
-    pub(super) async fn hold_hosts<T>(
+    pub(super) async fn with_hosts_quiesced<T>(
         &self,
         volumes: &[&VolumeName],
         name: &str,
@@ -183,7 +183,7 @@ impl Control {
         now_ms: u64,
     ) -> Result<(), Refusal> {
         // The lock keeps the snapshot from being cloned meanwhile.
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         self.check_not_cloned(volume, snapshot)?;
         let VolumeSnapshot { volume: id, version, record } = snapshot;
         let (id, version) = (*id, *version);
@@ -194,7 +194,11 @@ impl Control {
         })
     }
 
-    pub(super) fn message_of(&self, volume: &VolumeName, snapshot: &VolumeSnapshot) -> messages::Snapshot {
+    pub(super) fn snapshot_message(
+        &self,
+        volume: &VolumeName,
+        snapshot: &VolumeSnapshot,
+    ) -> messages::Snapshot {
         let record = &snapshot.record;
         messages::Snapshot {
             volume: volume.to_string(),
@@ -281,14 +285,14 @@ mod tests {
     }
 
     #[test]
-    fn who_has_too_many_is_told_of_which_volume_and_what_to_do() {
+    fn the_snapshot_limit_error_names_the_volume_and_the_remedy() {
         let error = SnapshotError::Store(StoreError::TooManySnapshots(VolumeId(7)));
         let said = refusal(&"vmstore".parse().unwrap(), "x", EngineError::Snapshot(error)).to_string();
         assert!(said.contains("volume vmstore has 4096") && said.contains("gemel snapshot delete"), "{said}");
     }
 
     #[test]
-    fn a_volume_that_left_meanwhile_is_not_told_as_an_offline_pool() {
+    fn a_volume_that_went_offline_is_not_reported_as_an_offline_pool() {
         let error = EngineError::Snapshot(SnapshotError::Store(StoreError::Offline));
         let said = refusal(&"vmstore".parse().unwrap(), "x", error).to_string();
         assert!(said.contains("may or may not have completed") && said.contains("gemel status"), "{said}");

@@ -33,7 +33,7 @@ impl Control {
     /// The data plane's report, for read-only callers. If the data plane hangs or the node is stopping, returns an
     /// empty report with the pool's last known state, so that the pool's alerts stay active.
     pub async fn report_in_time(&self) -> Result<Box<EngineReport>, Refusal> {
-        match tokio::time::timeout(LONGEST_REPORT, self.report()).await {
+        match tokio::time::timeout(REPORT_TIMEOUT, self.report()).await {
             Ok(Ok(report)) => Ok(report),
             Ok(Err(refusal)) if !self.is_stopping() => Err(refusal),
             _ => {
@@ -46,30 +46,30 @@ impl Control {
     /// Like [`Self::report_in_time`], for callers that cannot use stale data: refuses if the data plane hangs.
     pub(super) async fn current_report(&self) -> Result<Box<EngineReport>, Refusal> {
         let report = self.report_in_time().await?;
-        if report.is_silent { Err(Refusal::Silent(self.silence().into())) } else { Ok(report) }
+        if report.is_silent { Err(Refusal::Silent(self.not_responding_message().into())) } else { Ok(report) }
     }
 
     /// Like [`Self::status`], from a report that the caller already has.
     pub fn status_by(&self, report: &EngineReport) -> messages::Status {
-        let mut items = self.attention_to_members();
+        let mut items = self.member_alerts();
         self.machine.read(|state| {
             let next_loss = self.next_loss(state, report);
             let (summary, summary_text) =
                 encode(&next_loss.as_ref().map(NextLoss::to_message).unwrap_or_default());
             messages::Status {
                 health: {
-                    items.extend(self.attention_to_silence(state, report));
-                    items.extend(self.attention_to_volumes(state, report));
-                    items.extend(self.attention_to_found_volumes(state));
-                    items.extend(self.attention_to_findings(state, report));
-                    items.extend(self.attention_to_imports(state));
-                    items.extend(self.attention_to_quotas(state, report));
-                    items.extend(self.attention_to_maintenance(state));
-                    items.extend(self.attention_to_power());
+                    items.extend(self.hung_data_plane_alert(state, report));
+                    items.extend(self.volume_alerts(state, report));
+                    items.extend(self.found_volumes_alert(state));
+                    items.extend(self.watchdog_alerts(state, report));
+                    items.extend(self.import_alerts(state));
+                    items.extend(self.quota_alerts(state, report));
+                    items.extend(self.maintenance_alerts(state));
+                    items.extend(self.power_alert());
                     items.extend(attention(state, &self.node, &report.pool, self.rebuild_stall().is_some()));
-                    items.extend(self.attention_to_failing_disks(&report.pool));
-                    items.extend(self.attention_to_plain_disks(&report.pool));
-                    items.extend(self.attention_to_hosts());
+                    items.extend(self.failing_disk_alerts(&report.pool));
+                    items.extend(self.unencrypted_disks_alert(&report.pool));
+                    items.extend(self.quiesced_hosts_alert());
                     self.explain(&mut items, &report.pool);
                     items.sort_by_key(|item| std::cmp::Reverse(item.severity));
                     self.health(state, report, &items).into()
@@ -117,7 +117,7 @@ impl Control {
     }
 
     /// The message that the data plane is not responding.
-    pub(super) fn silence(&self) -> Message {
+    pub(super) fn not_responding_message(&self) -> Message {
         message!("data-service-not-responding", node = self.node)
     }
 
@@ -132,7 +132,7 @@ impl Control {
         let part = served.and_then(|served| served.part.as_ref());
         let (reason, reason_text) = encode(&record.reason_message());
         let (trouble, trouble_text) = encode(&match part.and_then(|part| part.problem.as_deref()) {
-            None if report.is_silent && record.primary == self.node => self.silence(),
+            None if report.is_silent && record.primary == self.node => self.not_responding_message(),
             problem => Message::from(problem.unwrap_or_default()),
         });
         messages::Volume {
@@ -209,7 +209,7 @@ impl Control {
     }
 
     /// The alert for a hung data plane. There is none during shutdown, when the data plane is not expected to respond.
-    fn attention_to_silence(
+    fn hung_data_plane_alert(
         &self,
         state: &ControlState,
         report: &EngineReport,
@@ -228,7 +228,7 @@ impl Control {
         Some(messages::Attention { node: node.to_string(), ..item })
     }
 
-    fn attention_to_maintenance(&self, state: &ControlState) -> Vec<messages::Attention> {
+    fn maintenance_alerts(&self, state: &ControlState) -> Vec<messages::Attention> {
         let nodes = state.nodes().filter(|(_, node)| node.is_in_maintenance);
         let item = |name: &NodeName| {
             let message = match mirrored(state).any(|record| record.primary == *name) {
@@ -371,7 +371,7 @@ fn attention(
         ));
     }
     items.extend(pool.disks.iter().filter_map(|disk| {
-        let (severity, message, action) = attention_to_disk(node, disk, pool)?;
+        let (severity, message, action) = describe_disk_problem(node, disk, pool)?;
         let action = if is_rebuild_stalled { message!("action-see-stalled-rebuild") } else { action };
         Some(item(Kind::DiskOutOfService, severity, &disk.id, message, action))
     }));
@@ -393,7 +393,7 @@ fn attention(
     if let Some((percent, severity)) =
         thresholds.into_iter().find(is_passed).filter(|_| pool.capacity_bytes > 0)
     {
-        let (message, action) = attention_to_full_pool(state, node, pool, percent);
+        let (message, action) = describe_full_pool(state, node, pool, percent);
         items.push(item(Kind::PoolFilling, severity, "", message, action));
     }
     items.sort_by_key(|item| std::cmp::Reverse(item.severity));
@@ -401,7 +401,7 @@ fn attention(
 }
 
 /// The message and action for a pool that is filling up or full.
-fn attention_to_full_pool(
+fn describe_full_pool(
     state: &ControlState,
     node: &NodeName,
     pool: &PoolReport,
@@ -419,7 +419,7 @@ fn attention_to_full_pool(
 }
 
 /// The severity, message and action for a disk that is out of service or being rebuilt.
-fn attention_to_disk(
+fn describe_disk_problem(
     node: &NodeName,
     disk: &DiskReport,
     pool: &PoolReport,
@@ -466,7 +466,7 @@ fn clamp(count: u64) -> u32 {
 
 /// How long a read-only call waits for the data plane. Shorter than the timeout with which the other node asks for the
 /// status.
-const LONGEST_REPORT: Duration = Duration::from_millis(1500);
+const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 #[cfg(test)]
 mod tests {
@@ -527,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn who_looks_at_volumes_does_not_wait_for_it_either() {
+    fn listing_volumes_does_not_wait_for_a_hung_data_plane() {
         let place = tempfile::tempdir().unwrap();
         let (control, _requests, _writer, runtime) = node(place.path());
         let create = Command::CreateVolume {
@@ -540,7 +540,7 @@ mod tests {
         };
         let (volume, volumes, snapshots, known) = runtime.block_on(async {
             control.machine.apply(vec![create]).await.unwrap();
-            let known = tokio::time::timeout(2 * LONGEST_REPORT, control.volume("data"));
+            let known = tokio::time::timeout(2 * REPORT_TIMEOUT, control.volume("data"));
             tokio::join!(control.look_at_volume("data"), control.volumes(), control.snapshots("data"), known)
         });
         let volume = volume.unwrap();
@@ -552,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn who_looks_at_disks_gets_those_that_are_known_and_of_the_pool_nothing_old() {
+    fn a_hung_data_plane_gives_last_known_disks_but_no_stale_pool() {
         let place = tempfile::tempdir().unwrap();
         let (control, _requests, _writer, runtime) = node(place.path());
         let look =
@@ -568,12 +568,12 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_how_a_scrub_is_does_not_wait_for_it_and_who_begins_one_does() {
+    fn scrub_status_does_not_wait_for_the_data_plane_but_scrub_start_does() {
         let place = tempfile::tempdir().unwrap();
         let (control, _requests, _writer, runtime) = node(place.path());
         let scrub = |action: &str| {
             let request = messages::ControlScrubRequest { action: action.to_owned(), ..Default::default() };
-            tokio::time::timeout(2 * LONGEST_REPORT, control.control_scrub(request))
+            tokio::time::timeout(2 * REPORT_TIMEOUT, control.control_scrub(request))
         };
         let (status, start) = runtime.block_on(async { tokio::join!(scrub("status"), scrub("start")) });
         assert!(matches!(status, Ok(Err(Refusal::Silent(_)))));

@@ -13,12 +13,12 @@ use gemel_cluster::state::{Command, Rejection};
 use gemel_message::{Message, argument, message};
 use gemel_rpc::management as messages;
 
-/// Maximum token changes per [`CHANGES_TIME`] for a user who is not an administrator. Each change logs events, and the
+/// Maximum token changes per [`TOKEN_CHANGE_PERIOD`] for a user who is not an administrator. Each change logs events, and the
 /// log is bounded.
 const MOST_TOKEN_CHANGES: usize = 20;
-const CHANGES_TIME: Duration = Duration::from_secs(3600);
+const TOKEN_CHANGE_PERIOD: Duration = Duration::from_secs(3600);
 /// How long a password link is valid.
-const LINK: Duration = Duration::from_secs(24 * 3600);
+const LINK_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 impl Control {
     /// The users.
@@ -35,7 +35,7 @@ impl Control {
             password => (Some(password::hash(password).await?), None),
         };
         let invitation = link.as_ref().map(|link| link.invitation.clone());
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::AddUser { name: name.clone(), role, password, invitation };
         self.machine.apply(vec![command]).await?;
         self.events.log_info("user-added", message!("user-added", user = name, role = role_name(role)), &[]);
@@ -45,7 +45,7 @@ impl Control {
     /// Removes a user.
     pub async fn remove_user(&self, name: &str) -> Result<(), Refusal> {
         let name: UserName = name.parse()?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         if !changed(&self.machine.apply(vec![Command::RemoveUser { name: name.clone() }]).await?) {
             return Err(Rejection::NoSuchUser(name).into());
         }
@@ -59,7 +59,7 @@ impl Control {
         request: messages::SetUserRoleRequest,
     ) -> Result<messages::User, Refusal> {
         let (name, role): (UserName, Role) = (request.name.parse()?, request.role.parse()?);
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         if changed(&self.machine.apply(vec![Command::SetUserRole { name: name.clone(), role }]).await?) {
             self.events.log_info(
                 "user-role",
@@ -83,7 +83,7 @@ impl Control {
             return Ok(access(&name, None));
         }
         let link = Link::new(&name)?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::InviteUser { name: name.clone(), invitation: link.invitation.clone() };
         self.machine.apply(vec![command]).await?;
         self.events.log_info("user-invited", message!("user-password-link-created", user = name), &[]);
@@ -122,7 +122,7 @@ impl Control {
         by: Option<&Key>,
     ) -> Result<PasswordHash, Refusal> {
         let hash = password::hash(password).await?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::SetPassword {
             name: name.clone(),
             password: hash.clone(),
@@ -153,7 +153,7 @@ impl Control {
         let valid_ms = request.valid_seconds.saturating_mul(1000);
         let until_unix_ms = (valid_ms > 0).then(|| now_ms.saturating_add(valid_ms));
         let token = ApiToken { key: key.digest(), role, created_unix_ms: now_ms, until_unix_ms };
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::AddToken { user: user.clone(), name: name.clone(), token };
         self.machine.apply(vec![command]).await?;
         self.events.log_info(
@@ -178,7 +178,7 @@ impl Control {
     ) -> Result<(), Refusal> {
         let (user, name): (UserName, TokenName) = (request.user.parse()?, request.name.parse()?);
         self.count_token_change(&user, asking)?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let command = Command::RemoveToken { user: user.clone(), name: name.clone() };
         if !changed(&self.machine.apply(vec![command]).await?) {
             return Err(Refusal::NotFound(message!("api-token-not-found", user, name).into()));
@@ -206,7 +206,7 @@ impl TokenChanges {
     /// Counts a change unless the limit is reached. Returns whether the change is allowed.
     fn count(&mut self, user: &UserName, now: Instant) -> bool {
         self.0.retain(|_, changes| {
-            changes.retain(|at| now.duration_since(*at) < CHANGES_TIME);
+            changes.retain(|at| now.duration_since(*at) < TOKEN_CHANGE_PERIOD);
             !changes.is_empty()
         });
         let changes = self.0.entry(user.clone()).or_default();
@@ -227,7 +227,8 @@ struct Link {
 impl Link {
     fn new(name: &UserName) -> Result<Self, Refusal> {
         let key = random_key()?;
-        let until_unix_ms = now_ms().saturating_add(u64::try_from(LINK.as_millis()).unwrap_or(u64::MAX));
+        let until_unix_ms =
+            now_ms().saturating_add(u64::try_from(LINK_LIFETIME.as_millis()).unwrap_or(u64::MAX));
         // Neither value needs URL encoding.
         let path = format!("/welcome?user={name}&key={key}");
         Ok(Self { path, invitation: Invitation { key: key.digest(), until_unix_ms } })
@@ -286,13 +287,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_fills_the_log_with_changes_of_his_tokens() {
+    fn token_changes_are_rate_limited() {
         let (mut changes, start) = (TokenChanges::default(), Instant::now());
         let [anne, paul]: [UserName; 2] = ["anne", "paul"].map(|name| name.parse().unwrap());
         let allowed = (0..1000).filter(|_| changes.count(&anne, start)).count();
         assert_eq!(allowed, MOST_TOKEN_CHANGES);
         assert!(changes.count(&paul, start), "other users are not affected");
-        assert!(changes.count(&anne, start + CHANGES_TIME), "the limit expires");
+        assert!(changes.count(&anne, start + TOKEN_CHANGE_PERIOD), "the limit expires");
         assert_eq!(changes.0.len(), 1, "inactive users are forgotten");
     }
 }

@@ -36,7 +36,7 @@ impl Control {
         if !is_mirrored && primary != self.node {
             return Err(Refusal::Elsewhere(message!("local-volume-on-wrong-node", node = primary).into()));
         }
-        let mut turn = self.turn().await;
+        let mut change_lock = self.change_lock().await;
         // The new volume's ID must differ from that of every volume in the pool.
         self.reconcile().await?;
         let size_bytes = request.size_bytes;
@@ -49,7 +49,7 @@ impl Control {
             created_unix_ms: now_ms(),
         };
         self.machine.apply(vec![create]).await?;
-        self.serve_new(&name, is_mirrored, &mut turn).await?;
+        self.serve_new(&name, is_mirrored, &mut change_lock).await?;
         let size = show_size(size_bytes);
         let message = match is_mirrored {
             true => message!("mirrored-volume-created", volume = name, size),
@@ -69,7 +69,7 @@ impl Control {
         if is_mirrored {
             // Its primary starts to serve it as soon as it sees the record.
             let begun = |record: &VolumeRecord| record.epoch > 0;
-            if !self.volume_becomes(name, begun).await {
+            if !self.wait_for_volume(name, begun).await {
                 tracing::warn!(%name, "the new volume is not online yet");
             }
             return Ok(());
@@ -126,7 +126,7 @@ impl Control {
                 message!("move-volume-not-in-sync", volume = name, node = to).into(),
             ));
         }
-        if !self.volume_becomes(&name, |record| record.primary == to).await {
+        if !self.wait_for_volume(&name, |record| record.primary == to).await {
             return Err(Refusal::Impossible(message!("move-timed-out", volume = name, node = to).into()));
         }
         self.volume(name.as_str()).await
@@ -140,13 +140,13 @@ impl Control {
     }
 
     /// Waits, with a timeout, until a volume's record satisfies `is_wanted`. Always false on a single node.
-    pub(super) async fn volume_becomes(
+    pub(super) async fn wait_for_volume(
         &self,
         name: &VolumeName,
         is_wanted: impl Fn(&VolumeRecord) -> bool,
     ) -> bool {
         let Some(quorum) = self.machine.quorum() else { return false };
-        quorum.state_becomes(LONGEST_CHANGE, |state| state.volume(name).is_some_and(&is_wanted)).await
+        quorum.state_becomes(PRIMARY_CHANGE_TIMEOUT, |state| state.volume(name).is_some_and(&is_wanted)).await
     }
 
     /// Changes a volume's size.
@@ -155,7 +155,7 @@ impl Control {
         request: messages::ResizeVolumeRequest,
     ) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = request.name.parse()?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let (id, before_bytes) = self.find(&name)?;
         let (size_bytes, may_shrink) = (request.size_bytes, request.shrink);
         let resize = Command::ResizeVolume { name: name.clone(), size_bytes, may_shrink };
@@ -199,7 +199,7 @@ impl Control {
         peer: Option<messages::Pool>,
     ) -> Result<messages::Volume, Refusal> {
         let name: VolumeName = request.name.parse()?;
-        let _turn = self.turn().await;
+        let _change_lock = self.change_lock().await;
         let (id, _) = self.find(&name)?;
         let record = self.machine.read(|state| state.volume_by_id(id).cloned());
         let mut limits = record.ok_or_else(|| Rejection::NoSuchVolume(name.clone()))?.limits;
@@ -288,7 +288,7 @@ impl Control {
     /// node.
     pub async fn delete_volume(&self, request: messages::DeleteVolumeRequest) -> Result<(), Refusal> {
         let name: VolumeName = request.name.parse()?;
-        let mut turn = self.turn().await;
+        let mut change_lock = self.change_lock().await;
         let (id, size_bytes) = self.find(&name)?;
         let report = self.report().await?;
         self.check_unprotected(id, &name, &report).await?;
@@ -296,7 +296,7 @@ impl Control {
             Command::DeleteVolume { name: name.clone(), force: request.force, deleted_unix_ms: now_ms() };
         self.machine.apply(vec![delete]).await?;
         self.send_access().await?;
-        self.purge(&mut turn).await?;
+        self.purge(&mut change_lock).await?;
         let message = message!("volume-deleted", volume = name, size = show_size(size_bytes));
         self.events.log_info("volume-deleted", message, &[]);
         Ok(())
@@ -366,7 +366,7 @@ impl Control {
 }
 
 /// Timeout for a change of a volume's primary.
-const LONGEST_CHANGE: std::time::Duration = std::time::Duration::from_secs(10);
+const PRIMARY_CHANGE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// A volume's quota and space reservation, in the data plane's form.
 pub fn space_rule(limits: VolumeLimits) -> SpaceRule {

@@ -113,11 +113,7 @@ impl Control {
     }
 
     /// The alerts for what the watchdog has found.
-    pub(super) fn attention_to_findings(
-        &self,
-        state: &ControlState,
-        report: &EngineReport,
-    ) -> Vec<Attention> {
+    pub(super) fn watchdog_alerts(&self, state: &ControlState, report: &EngineReport) -> Vec<Attention> {
         let (node, mut items) = (&self.node, Vec::new());
         if let Some(trouble) = self.findings().state_trouble.clone() {
             let action = message!("action-repair-system-disk", node);

@@ -9,7 +9,7 @@ use gemel_node::event_log::{Event as LoggedEvent, EventLog};
 use gemel_rpc::management::{Attention, Event};
 
 /// Maximum number of events that explain an alert. Each event kind appears at most once.
-const MOST: usize = 3;
+const MAX_CAUSES: usize = 3;
 
 impl Control {
     /// Adds the causing events to each alert that has none yet.
@@ -43,7 +43,7 @@ fn causes(log: &EventLog, kind: Kind, subjects: &[&str]) -> Vec<Event> {
         if is_about && causes.contains(&event.kind.as_str()) && is_new() {
             found.push(event.clone().into());
         }
-        if found.len() < MOST { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if found.len() < MAX_CAUSES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     found.reverse();
     found
@@ -58,14 +58,14 @@ fn names(event: &LoggedEvent, subject: &str) -> bool {
 
 impl Kind {
     /// Whether events of kind `event` can cause an alert of this kind.
-    pub(super) fn is_led_to_by(self, event: &str) -> bool {
+    pub(super) fn is_caused_by(self, event: &str) -> bool {
         self.events().0.contains(&event)
     }
 
     /// Whether events of kind `event` can cause an alert of any kind.
     #[must_use]
     pub fn is_any_led_to_by(event: &str) -> bool {
-        Self::ALL.into_iter().any(|kind| kind.is_led_to_by(event))
+        Self::ALL.into_iter().any(|kind| kind.is_caused_by(event))
     }
 
     /// The event kinds that cause an alert of this kind, and those that clear it. Events before a clearing event are
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_events_about_it_explain_a_matter() {
+    fn the_newest_related_events_explain_an_alert() {
         let of = |name: &str| [("volume", name.to_owned())];
         let log = log_of(|events| {
             events.log_warning("volume-solo", "volume x: long ago", &of("x"));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_about_what_its_words_name() {
+    fn an_event_concerns_the_subjects_in_its_message() {
         let log = log_of(|events| {
             events.log_warning("disk-failed", "disk 1 (/dev/sdb) failed: EIO", &[]);
             events.log_warning("disk-failed", "disk 2 (/dev/sdbb) failed: EIO", &[]);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_a_matter_does_not_lead_to_it() {
+    fn no_event_both_causes_and_clears_an_alert() {
         for kind in Kind::ALL {
             let (causes, ends) = kind.events();
             assert!(!causes.is_empty() && causes.iter().all(|cause| !ends.contains(cause)), "{kind:?}");

@@ -10,7 +10,7 @@ use gemel_volume::PruneRule;
 
 /// The current state of a window and of the pool's space.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Look {
+pub(super) struct WindowUsage {
     /// Zero if the volume has no window.
     pub window_ms: u64,
     /// The number of recovery points; at least one.
@@ -46,54 +46,56 @@ pub(super) struct Progress {
     pause_ms: u64,
     /// Since when taking a recovery point has been failing, and whether that has been reported.
     failing_ms: Option<u64>,
-    is_failure_told: bool,
+    is_failure_reported: bool,
     past: ExpiryCutoff,
     /// Since when the other node has been out of sync.
     alone_ms: Option<u64>,
     /// The number of consecutive checks at which the other node was resyncing.
-    looks_at_resync: u32,
+    resync_checks: u32,
 }
 
 impl Progress {
     /// Whether a recovery point is due.
-    pub fn is_moment_due(&self, clocks: Clocks, pace_ms: u64) -> bool {
+    pub fn is_point_due(&self, clocks: Clocks, interval_ms: u64) -> bool {
         let since = |then_ms: u64| clocks.uptime_ms.saturating_sub(then_ms);
-        let pace_ms = pace_ms.max(match self.alone_ms.map(since) {
+        let interval_ms = interval_ms.max(match self.alone_ms.map(since) {
             // A resync replans after each recovery point, so take few of them during a long one.
-            _ if self.looks_at_resync > 1 => SLOWEST_PACE_MS,
-            Some(alone_ms) if alone_ms > FINE_ALONE_MS => (alone_ms / PACES_ALONE).min(SLOWEST_PACE_MS),
+            _ if self.resync_checks > 1 => MAX_INTERVAL_MS,
+            Some(alone_ms) if alone_ms > SOLO_GRACE_MS => {
+                (alone_ms / SOLO_INTERVAL_DIVISOR).min(MAX_INTERVAL_MS)
+            }
             _ => 0,
         });
         match self.is_closed {
             true => since(self.lacking_ms) >= self.pause_ms,
-            false => self.taken_ms.is_none_or(|taken_ms| since(taken_ms) >= pace_ms),
+            false => self.taken_ms.is_none_or(|taken_ms| since(taken_ms) >= interval_ms),
         }
     }
 
     /// Records whether the other node is out of sync, and whether it is resyncing.
-    pub fn looked(&mut self, clocks: Clocks, is_behind: bool, is_resyncing: bool) {
+    pub fn observe_replica(&mut self, clocks: Clocks, is_behind: bool, is_resyncing: bool) {
         self.alone_ms = is_behind.then(|| self.alone_ms.unwrap_or(clocks.uptime_ms));
-        self.looks_at_resync = if is_resyncing { self.looks_at_resync.saturating_add(1) } else { 0 };
+        self.resync_checks = if is_resyncing { self.resync_checks.saturating_add(1) } else { 0 };
     }
 
     /// Records that a recovery point was taken, or that nothing had changed. Returns whether this reopens the window.
     pub fn taken(&mut self, clocks: Clocks) -> bool {
         self.has_begun = true;
         self.taken_ms = Some(clocks.uptime_ms);
-        (self.failing_ms, self.is_failure_told) = (None, false);
+        (self.failing_ms, self.is_failure_reported) = (None, false);
         std::mem::replace(&mut self.is_closed, false)
     }
 
     /// Records a failure to take a recovery point. Returns true once, when it has lasted long enough to report.
     pub fn failed(&mut self, clocks: Clocks) -> bool {
         let since_ms = *self.failing_ms.get_or_insert(clocks.uptime_ms);
-        let is_long = clocks.uptime_ms.saturating_sub(since_ms) >= TOLD_AFTER_MS;
-        is_long && !std::mem::replace(&mut self.is_failure_told, true)
+        let is_long = clocks.uptime_ms.saturating_sub(since_ms) >= FAILURE_REPORT_DELAY_MS;
+        is_long && !std::mem::replace(&mut self.is_failure_reported, true)
     }
 
     /// Records that a recovery point or a write found no space. Returns whether this closes an open window, in which
     /// case all its recovery points must be dropped.
-    pub fn lacked_room(&mut self, clocks: Clocks) -> bool {
+    pub fn ran_out_of_space(&mut self, clocks: Clocks) -> bool {
         if !std::mem::replace(&mut self.has_begun, true) {
             // The lack of space may date from long ago. If it persists, the next reply reports it again.
             return false;
@@ -124,13 +126,13 @@ impl Progress {
     }
 
     /// Decides which recovery points to drop.
-    pub fn due(&mut self, clocks: Clocks, look: Look) -> Due {
+    pub fn due(&mut self, clocks: Clocks, look: WindowUsage) -> Due {
         let oldest_ms = self.past.before_ms(clocks, look.window_ms);
         let is_past = |then_ms: Option<u64>, pause_ms: u64| {
             then_ms.is_none_or(|then_ms| clocks.uptime_ms.saturating_sub(then_ms) >= pause_ms)
         };
         if look.window_ms == 0 || self.is_closed {
-            return match is_past(self.dropped_ms, BETWEEN_DROPS_OF_ALL_MS) {
+            return match is_past(self.dropped_ms, CLEANUP_INTERVAL_MS) {
                 true => Due::Drop(PruneRule::All),
                 false => Due::Nothing,
             };
@@ -142,10 +144,10 @@ impl Progress {
         } else if is_past(self.shortened.map(|(then_ms, _)| then_ms), RECOUNT_MS) {
             return Due::Shorten;
         }
-        if look.moments >= MOST_MOMENTS {
+        if look.moments >= THINNING_THRESHOLD {
             return Due::Drop(PruneRule::EverySecond);
         }
-        match is_past(self.dropped_ms, (look.window_ms / DROPS_A_WINDOW).min(LONGEST_BETWEEN_DROPS_MS)) {
+        match is_past(self.dropped_ms, (look.window_ms / DROPS_PER_WINDOW).min(MAX_DROP_INTERVAL_MS)) {
             true => Due::Drop(PruneRule::Before(oldest_ms)),
             false => Due::Nothing,
         }
@@ -154,22 +156,22 @@ impl Progress {
 
 /// The count at which recovery points are thinned out. It is more than a window normally holds, and leaves headroom for
 /// new ones during the thinning.
-const MOST_MOMENTS: u64 = MAX_RECOVERY_POINTS as u64 * 15 / 16;
+const THINNING_THRESHOLD: u64 = MAX_RECOVERY_POINTS as u64 * 15 / 16;
 /// Maximum recovery points that a resync copies: redundancy matters more than a fine-grained window.
-pub(super) const MOST_FOR_REPLICA: usize = 1024;
+pub(super) const MAX_RESYNC_POINTS: usize = 1024;
 /// How long the other node may be down before recovery points are taken less often. Enough for a server to reboot.
-const FINE_ALONE_MS: u64 = 600_000;
+const SOLO_GRACE_MS: u64 = 600_000;
 /// After that, the interval is the downtime divided by this number. After a day, the node still lacks fewer recovery
 /// points than a resync copies.
-const PACES_ALONE: u64 = 64;
+const SOLO_INTERVAL_DIVISOR: u64 = 64;
 /// The maximum interval between recovery points, which also applies during a resync.
-const SLOWEST_PACE_MS: u64 = 900_000;
+const MAX_INTERVAL_MS: u64 = 900_000;
 /// How many times expired recovery points are dropped per window length. A window can exceed its length by one such
 /// step.
-const DROPS_A_WINDOW: u64 = 64;
-const LONGEST_BETWEEN_DROPS_MS: u64 = 900_000;
+const DROPS_PER_WINDOW: u64 = 64;
+const MAX_DROP_INTERVAL_MS: u64 = 900_000;
 /// How often a volume without a window is checked for recovery points that clones no longer need.
-const BETWEEN_DROPS_OF_ALL_MS: u64 = 10_000;
+const CLEANUP_INTERVAL_MS: u64 = 10_000;
 /// Map merges account for freed space gradually. The accounting is considered complete once usage has not fallen for
 /// this long.
 const RECOUNT_MS: u64 = 60_000;
@@ -178,7 +180,7 @@ const RECOUNT_MS: u64 = 60_000;
 const PAUSE_MS: u64 = 600_000;
 const LONGEST_PAUSE_MS: u64 = 86_400_000;
 /// How long taking recovery points must fail before that is reported.
-const TOLD_AFTER_MS: u64 = 60_000;
+const FAILURE_REPORT_DELAY_MS: u64 = 60_000;
 
 #[cfg(test)]
 mod tests {
@@ -193,41 +195,41 @@ mod tests {
         Clocks { unix_ms: steady_ms + ahead_ms, steady_ms, uptime_ms }
     }
 
-    fn look() -> Look {
-        Look { window_ms: 8 * HOUR, moments: 100, is_short: false, used_bytes: 90 }
+    fn look() -> WindowUsage {
+        WindowUsage { window_ms: 8 * HOUR, moments: 100, is_short: false, used_bytes: 90 }
     }
 
     #[test]
-    fn without_room_there_is_no_window_until_there_has_been_room_for_a_while() {
+    fn a_closed_window_reopens_after_space_has_been_available_for_a_while() {
         let mut progress = Progress::default();
-        assert!(progress.is_moment_due(clocks(0, 0), 900));
+        assert!(progress.is_point_due(clocks(0, 0), 900));
         assert!(!progress.taken(clocks(0, 0)));
-        assert!(!progress.is_moment_due(clocks(500, 0), 900) && progress.is_moment_due(clocks(900, 0), 900));
-        assert!(progress.lacked_room(clocks(1000, 0)), "all recovery points are dropped");
-        assert!(!progress.lacked_room(clocks(5000, 0)), "the window is already closed");
-        assert!(!progress.is_moment_due(clocks(4000 + PAUSE_MS, 0), 900));
+        assert!(!progress.is_point_due(clocks(500, 0), 900) && progress.is_point_due(clocks(900, 0), 900));
+        assert!(progress.ran_out_of_space(clocks(1000, 0)), "all recovery points are dropped");
+        assert!(!progress.ran_out_of_space(clocks(5000, 0)), "the window is already closed");
+        assert!(!progress.is_point_due(clocks(4000 + PAUSE_MS, 0), 900));
         // Recovery points that could not be dropped at once are dropped later.
         assert_eq!(progress.due(clocks(6000, 0), look()), Due::Drop(PruneRule::All));
-        assert!(progress.is_moment_due(clocks(5000 + PAUSE_MS, 0), 900));
+        assert!(progress.is_point_due(clocks(5000 + PAUSE_MS, 0), 900));
         assert!(progress.taken(clocks(5000 + PAUSE_MS, 0)), "a new window");
         // If space runs out again soon, the pause is longer.
-        assert!(progress.lacked_room(clocks(2 * PAUSE_MS, 0)));
-        assert!(!progress.is_moment_due(clocks(3 * PAUSE_MS, 0), 900));
-        assert!(progress.is_moment_due(clocks(4 * PAUSE_MS, 0), 900));
+        assert!(progress.ran_out_of_space(clocks(2 * PAUSE_MS, 0)));
+        assert!(!progress.is_point_due(clocks(3 * PAUSE_MS, 0), 900));
+        assert!(progress.is_point_due(clocks(4 * PAUSE_MS, 0), 900));
         progress.ended();
         assert!(
-            progress.is_moment_due(clocks(2 * PAUSE_MS, 0), 900),
+            progress.is_point_due(clocks(2 * PAUSE_MS, 0), 900),
             "a window that is set again begins at once"
         );
-        assert!(!progress.lacked_room(clocks(2 * PAUSE_MS, 0)), "the lack of space predates the window");
-        assert!(progress.is_moment_due(clocks(4 * PAUSE_MS, 0), 900));
+        assert!(!progress.ran_out_of_space(clocks(2 * PAUSE_MS, 0)), "the lack of space predates the window");
+        assert!(progress.is_point_due(clocks(4 * PAUSE_MS, 0), 900));
     }
 
     #[test]
     fn a_window_is_shortened_once_until_its_space_is_counted() {
         let mut progress = Progress::default();
         progress.dropped(clocks(0, 0));
-        let short = |used_bytes| Look { is_short: true, used_bytes, ..look() };
+        let short = |used_bytes| WindowUsage { is_short: true, used_bytes, ..look() };
         assert_eq!(progress.due(clocks(0, 0), short(90)), Due::Shorten);
         assert!(progress.shortened(clocks(0, 0), 90));
         assert_eq!(progress.due(clocks(5000, 0), short(91)), Due::Nothing);
@@ -240,50 +242,50 @@ mod tests {
     }
 
     #[test]
-    fn there_is_always_room_for_a_moment() {
+    fn thinning_leaves_headroom_for_new_recovery_points() {
         let mut progress = Progress::default();
-        let look = Look { window_ms: 720 * HOUR, moments: MOST_MOMENTS, ..look() };
+        let look = WindowUsage { window_ms: 720 * HOUR, moments: THINNING_THRESHOLD, ..look() };
         assert_eq!(progress.due(clocks(0, 0), look), Due::Drop(PruneRule::EverySecond));
-        assert!(MOST_MOMENTS < MAX_RECOVERY_POINTS as u64 - 1000);
+        assert!(THINNING_THRESHOLD < MAX_RECOVERY_POINTS as u64 - 1000);
         for (hours, step) in [(1, 1), (8, 1), (9, 2), (24, 3), (168, 21), (720, 90)] {
             let seconds = hours * 3600;
             assert_eq!(gemel_volume::recovery_point_interval_seconds(seconds), step);
             assert!(
-                (seconds + seconds / DROPS_A_WINDOW) / step < MOST_MOMENTS,
+                (seconds + seconds / DROPS_PER_WINDOW) / step < THINNING_THRESHOLD,
                 "a normal window is not thinned"
             );
         }
     }
 
     #[test]
-    fn only_a_long_resync_makes_moments_rare() {
+    fn only_a_long_resync_slows_recovery_points() {
         let mut progress = Progress::default();
         progress.taken(clocks(0, 0));
         let mut is_due = |is_resyncing, uptime_ms| {
-            progress.looked(clocks(uptime_ms, 0), true, is_resyncing);
-            progress.is_moment_due(clocks(uptime_ms, 0), 900)
+            progress.observe_replica(clocks(uptime_ms, 0), true, is_resyncing);
+            progress.is_point_due(clocks(uptime_ms, 0), 900)
         };
-        assert!(is_due(true, 5000) && !is_due(true, 10_000) && is_due(true, SLOWEST_PACE_MS));
-        assert!(is_due(false, SLOWEST_PACE_MS - 1));
+        assert!(is_due(true, 5000) && !is_due(true, 10_000) && is_due(true, MAX_INTERVAL_MS));
+        assert!(is_due(false, MAX_INTERVAL_MS - 1));
     }
 
     #[test]
-    fn a_node_that_is_away_for_a_day_lacks_no_more_than_it_is_given() {
+    fn a_day_of_downtime_stays_within_the_resync_limit() {
         let (mut progress, mut taken) = (Progress::default(), Vec::new());
         for second in 0..=24 * 3600 {
             let now = clocks(second * 1000, 0);
-            progress.looked(now, true, false);
-            if progress.is_moment_due(now, 900) {
+            progress.observe_replica(now, true, false);
+            if progress.is_point_due(now, 900) {
                 progress.taken(now);
                 taken.push(second);
             }
         }
         assert!(taken[..=600].iter().copied().eq(0..=600), "each second, at first");
-        assert!(taken.len() < MOST_FOR_REPLICA, "{}", taken.len());
+        assert!(taken.len() < MAX_RESYNC_POINTS, "{}", taken.len());
         assert!(taken.windows(2).all(|pair| pair[1] > 3600 || pair[1] - pair[0] <= 60));
         let back = clocks(taken[taken.len() - 1] * 1000 + 1000, 0);
-        progress.looked(back, false, false);
-        assert!(progress.is_moment_due(back, 900));
+        progress.observe_replica(back, false, false);
+        assert!(progress.is_point_due(back, 900));
     }
 
     #[test]
@@ -302,11 +304,14 @@ mod tests {
     }
 
     #[test]
-    fn that_none_can_be_taken_is_told_once() {
+    fn a_lasting_failure_is_reported_once() {
         let mut progress = Progress::default();
-        assert!(!progress.failed(clocks(0, 0)) && !progress.failed(clocks(TOLD_AFTER_MS - 1, 0)));
-        assert!(progress.failed(clocks(TOLD_AFTER_MS, 0)) && !progress.failed(clocks(TOLD_AFTER_MS * 2, 0)));
-        progress.taken(clocks(TOLD_AFTER_MS * 2, 0));
-        assert!(!progress.failed(clocks(TOLD_AFTER_MS * 4, 0)));
+        assert!(!progress.failed(clocks(0, 0)) && !progress.failed(clocks(FAILURE_REPORT_DELAY_MS - 1, 0)));
+        assert!(
+            progress.failed(clocks(FAILURE_REPORT_DELAY_MS, 0))
+                && !progress.failed(clocks(FAILURE_REPORT_DELAY_MS * 2, 0))
+        );
+        progress.taken(clocks(FAILURE_REPORT_DELAY_MS * 2, 0));
+        assert!(!progress.failed(clocks(FAILURE_REPORT_DELAY_MS * 4, 0)));
     }
 }
