@@ -25,8 +25,8 @@ pub mod daemon {
     pub use gemel_daemon::{gateway, run, services, start};
     pub use gemel_data_plane::{formatting, iscsi_server, memory, pool_keys};
     pub use gemel_node::{
-        config, control_requests, engine, event_log, others, own_addresses, state_directory, steady_clock,
-        syslog, unused_disks,
+        config, control_requests, engine, event_log, own_addresses, peer_clients, state_directory,
+        steady_clock, syslog, unused_disks,
     };
     pub use gemel_service::{listen, notify};
 
@@ -43,7 +43,7 @@ pub mod daemon {
         /// The node's record of its disks.
         pub mod disk_book {
             pub use gemel_data_plane::data::disk_book::*;
-            pub use gemel_node::disks::{Priority, ScrubPages};
+            pub use gemel_node::disks::{Priority, ScrubProgress};
         }
 
         /// Changes to the pool's disks.
@@ -59,9 +59,9 @@ pub mod daemon {
     }
 
     /// Recreating a pool whose map is damaged.
-    pub mod pool_renewal {
-        pub use gemel_control::renewal_watch::wanted;
-        pub use gemel_node::pool_renewal::{check_proof, check_readable, tell_refused};
+    pub mod pool_recreation {
+        pub use gemel_control::recreation_watch::wait_until_needed;
+        pub use gemel_node::pool_recreation::{check_readable, check_scrubbed, report_postponed};
     }
 
     /// The UPS, and what a node does when the power fails.

@@ -13,7 +13,7 @@ use super::certificate::{CertificateError, read};
 use gemel_cluster::name::ClusterName;
 use gemel_cluster::state::ClusterUuid;
 use gemel_node::config::Config;
-use gemel_node::own_addresses::of_portals;
+use gemel_node::own_addresses::expand_portals;
 use gemel_peer::authority::{Authority, AuthorityError, self_signed, write_public, write_secret};
 use gemel_peer::console_authority::ConsoleAuthority;
 
@@ -108,7 +108,7 @@ fn names(config: &Config) -> Vec<String> {
     if let Some(pair) = &config.pair {
         addresses.extend(&pair.listen);
         // With a trusted CA, a new address causes no new browser warning, so include all addresses.
-        addresses.extend(of_portals(&config.console.listen).into_iter().map(|(address, _)| address));
+        addresses.extend(expand_portals(&config.console.listen).into_iter().map(|(address, _)| address));
     }
     addresses.extend(&config.iscsi.portals);
     let addresses = addresses.iter().map(SocketAddr::ip).chain(config.floating_addresses());

@@ -13,7 +13,7 @@ use super::own_certificate::AUTHORITY_NAME;
 use super::visitor::{FORM_KEY, Fields, Member, Visitor, language_cookie, session_cookie};
 use super::words::Language;
 use gemel_cluster::state::user::Role;
-use gemel_control::accounts::{LONGEST_SESSION, Notice, SignInError};
+use gemel_control::accounts::{MAX_SESSION_AGE, Notice, SignInError};
 use gemel_message::ToMessage;
 use gemel_node::ldap::DirectoryError;
 
@@ -195,7 +195,7 @@ fn begun(console: &Console, key: &str, language: Language, next: &str) -> Respon
     let is_own =
         next.starts_with('/') && !next.starts_with("//") && next.bytes().all(|byte| byte.is_ascii_graphic());
     let next = if is_own && !next.contains('\\') { next } else { "/" };
-    let session = session_cookie_text(console.is_tls(), key, LONGEST_SESSION.as_secs());
+    let session = session_cookie_text(console.is_tls(), key, MAX_SESSION_AGE.as_secs());
     let language = language_cookie(language.words().code);
     let cookies =
         axum::response::AppendHeaders([(header::SET_COOKIE, session), (header::SET_COOKIE, language)]);

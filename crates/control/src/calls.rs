@@ -38,14 +38,14 @@ pub struct Actor {
     /// The caller's role.
     pub role: Role,
     /// The interface that the caller used.
-    pub way: Way,
+    pub way: CallSource,
     /// The caller's address.
     pub from: String,
 }
 
 /// The interface through which a call arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum CallSource {
     /// The command line.
     CommandLine,
     /// The console.
@@ -56,7 +56,7 @@ pub enum Way {
     Member,
 }
 
-impl Way {
+impl CallSource {
     fn as_str(self) -> &'static str {
         match self {
             Self::CommandLine => "command line",
@@ -112,7 +112,7 @@ impl Calls {
     }
 
     fn audit(&self, actor: &Actor, act: &str, refusal: Option<Message>) {
-        if actor.way == Way::Member {
+        if actor.way == CallSource::Member {
             return;
         }
         let Actor { name, role, way, from } = actor;
@@ -144,7 +144,7 @@ impl Calls {
         self.events.log_info("audit", message, &evidence);
     }
 
-    fn note_answer(&self, actor: &Actor, act: Option<String>, refusal: Option<&Status>) {
+    fn audit_result(&self, actor: &Actor, act: Option<String>, refusal: Option<&Status>) {
         if let Some(act) = act {
             self.audit(actor, &act, refusal.map(error::message));
         }
@@ -214,15 +214,15 @@ fn actor_of<T>(request: &mut Request<T>) -> Result<Actor, Status> {
             None => "somebody".to_owned(),
         };
         let from = THIS_MACHINE.to_owned();
-        Actor { name, role: Role::Administrator, way: Way::CommandLine, from }
+        Actor { name, role: Role::Administrator, way: CallSource::CommandLine, from }
     });
     let actor = extensions.get::<Actor>().cloned().or(local);
     let actor =
         actor.ok_or_else(|| error::status(Code::Unauthenticated, message!("caller-unauthenticated")))?;
     request.extensions_mut().insert(actor.clone());
-    if actor.way != Way::Member {
+    if actor.way != CallSource::Member {
         // Only a node may forward requests.
-        gemel_node::others::not_passed_on(request);
+        gemel_node::peer_clients::clear_forwarded(request);
     }
     Ok(actor)
 }
@@ -250,7 +250,7 @@ macro_rules! calls {
                 let (least, act) = (least(request.get_ref(), &actor), act(request.get_ref()));
                 self.admit(&actor, least, act.as_deref(), stringify!($method))?;
                 let answered = self.service.$method(request).await;
-                self.note_answer(&actor, act, answered.as_ref().err());
+                self.audit_result(&actor, act, answered.as_ref().err());
                 answered
             })*
 
@@ -261,7 +261,7 @@ macro_rules! calls {
                 let (least, act) = (least(request.get_ref(), &actor), act(request.get_ref()));
                 self.admit(&actor, least, act.as_deref(), stringify!($other_method))?;
                 let answered = self.service.$other_method(request).await;
-                self.note_answer(&actor, act, answered.as_ref().err());
+                self.audit_result(&actor, act, answered.as_ref().err());
                 answered
             })*
 
@@ -282,11 +282,11 @@ macro_rules! calls {
                     // Digests of single blocks reveal information about their contents.
                     (if message.digests { Role::Operator } else { Role::Viewer }, None)
                 } else {
-                    (Role::Operator, say(format!("volume export {}@{}", message.volume, message.snapshot)))
+                    (Role::Operator, audited(format!("volume export {}@{}", message.volume, message.snapshot)))
                 };
                 self.admit(&actor, least, act.as_deref(), "read_volume")?;
                 let answered = self.service.read_volume(request).await;
-                self.note_answer(&actor, act, answered.as_ref().err());
+                self.audit_result(&actor, act, answered.as_ref().err());
                 answered
             }
 
@@ -295,7 +295,7 @@ macro_rules! calls {
                 mut request: Request<Streaming<JoinSnapshotGroupRequest>>,
             ) -> Answer<Self::JoinSnapshotGroupStream> {
                 match actor_of(&mut request)?.way {
-                    Way::Member => self.service.join_snapshot_group(request).await,
+                    CallSource::Member => self.service.join_snapshot_group(request).await,
                     _ => Err(error::status(Code::PermissionDenied, message!("call-reserved-for-nodes"))),
                 }
             }
@@ -306,10 +306,10 @@ macro_rules! calls {
             ) -> Answer<Self::WriteVolumeStream> {
                 let actor = actor_of(&mut request)?;
                 // The volume's name arrives later, in the stream.
-                let act = say("volume import".to_owned());
+                let act = audited("volume import".to_owned());
                 self.admit(&actor, Role::Administrator, act.as_deref(), "write_volume")?;
                 let answered = self.service.write_volume(request).await;
-                self.note_answer(&actor, act, answered.as_ref().err());
+                self.audit_result(&actor, act, answered.as_ref().err());
                 answered
             }
         }
@@ -345,62 +345,62 @@ macro_rules! calls {
 
 calls! {
     json {
-        get_status(GetStatusRequest) -> gemel_rpc::management::Status, view, nothing;
-        get_cluster(GetClusterRequest) -> Cluster, view, nothing;
-        list_volumes(ListVolumesRequest) -> ListVolumesResponse, view, nothing;
-        get_volume(GetVolumeRequest) -> Volume, view, nothing;
-        list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse, view, nothing;
-        list_disks(ListDisksRequest) -> ListDisksResponse, view, nothing;
-        get_pool(GetPoolRequest) -> Pool, view, nothing;
-        list_access(ListAccessRequest) -> ListAccessResponse, view, nothing;
-        list_host_groups(ListHostGroupsRequest) -> ListHostGroupsResponse, view, nothing;
-        list_alerts(ListAlertsRequest) -> ListAlertsResponse, view, nothing;
+        get_status(GetStatusRequest) -> gemel_rpc::management::Status, view, not_audited;
+        get_cluster(GetClusterRequest) -> Cluster, view, not_audited;
+        list_volumes(ListVolumesRequest) -> ListVolumesResponse, view, not_audited;
+        get_volume(GetVolumeRequest) -> Volume, view, not_audited;
+        list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse, view, not_audited;
+        list_disks(ListDisksRequest) -> ListDisksResponse, view, not_audited;
+        get_pool(GetPoolRequest) -> Pool, view, not_audited;
+        list_access(ListAccessRequest) -> ListAccessResponse, view, not_audited;
+        list_host_groups(ListHostGroupsRequest) -> ListHostGroupsResponse, view, not_audited;
+        list_alerts(ListAlertsRequest) -> ListAlertsResponse, view, not_audited;
 
         create_volume(CreateVolumeRequest) -> Volume, operate, |m| {
             let local = if m.local { " --local" } else { "" };
-            say(format!("volume create {} --size {}{local}", m.name, size(m.size_bytes)))
+            audited(format!("volume create {} --size {}{local}", m.name, size(m.size_bytes)))
         };
         resize_volume(ResizeVolumeRequest) -> Volume,
             |m, _| if m.shrink { Role::Administrator } else { Role::Operator }, |m| {
             let shrink = if m.shrink { " --shrink" } else { "" };
-            say(format!("volume resize {} --size {}{shrink}", m.name, size(m.size_bytes)))
+            audited(format!("volume resize {} --size {}{shrink}", m.name, size(m.size_bytes)))
         };
-        move_volume(MoveVolumeRequest) -> Volume, operate, |m| say(format!("volume move {} --to {}", m.name, m.to));
+        move_volume(MoveVolumeRequest) -> Volume, operate, |m| audited(format!("volume move {} --to {}", m.name, m.to));
         set_volume_home(SetVolumeHomeRequest) -> Volume, operate,
-            |m| say(format!("volume home {} {}", m.name, if m.home.is_empty() { "none" } else { &m.home }));
+            |m| audited(format!("volume home {} {}", m.name, if m.home.is_empty() { "none" } else { &m.home }));
         set_volume(SetVolumeRequest) -> Volume, operate, |m| {
             let iops = m.iops.map(|limit| format!(" --iops {limit}"));
             let bytes = m.bandwidth_bytes_per_second.map(|limit| format!(" --bandwidth {}", size(limit)));
             let quota = m.quota_bytes.map(|bytes| format!(" --quota {}", size(bytes)));
             let reserved = m.reserved_bytes.map(|bytes| format!(" --reserve {}", size(bytes)));
             let limits = [iops, bytes, quota, reserved].map(Option::unwrap_or_default);
-            say(format!("volume set {}{}", m.name, limits.concat()))
+            audited(format!("volume set {}{}", m.name, limits.concat()))
         };
         delete_volume(DeleteVolumeRequest) -> DeleteVolumeResponse, administer,
-            |m| say(format!("volume delete {}{}", m.name, forced(m.force)));
+            |m| audited(format!("volume delete {}{}", m.name, forced(m.force)));
         adopt_volumes(AdoptVolumesRequest) -> ListVolumesResponse, administer,
-            |m| say(format!("volume adopt {}", m.name).trim_end().to_owned());
+            |m| audited(format!("volume adopt {}", m.name).trim_end().to_owned());
         force_primary(ForcePrimaryRequest) -> Volume, administer,
-            |m| say(format!("force primary {} --on {}", m.name, m.node));
+            |m| audited(format!("force primary {} --on {}", m.name, m.node));
 
         create_snapshot(CreateSnapshotRequest) -> Snapshot, operate, |m| {
             let name = if m.name.is_empty() { String::new() } else { format!("@{}", m.name) };
             let until = m.protected_until_ms.map(gemel_rpc::time::show_seconds);
             let until = until.map_or_else(String::new, |until| format!(" --protect-until {until}"));
-            say(format!("snapshot create {}{name}{until}", m.volume))
+            audited(format!("snapshot create {}{name}{until}", m.volume))
         };
         create_snapshot_group(CreateSnapshotGroupRequest) -> ListSnapshotsResponse, operate,
-            |m| say(format!("snapshot create {}@{}", m.volumes.join(" "), m.name));
+            |m| audited(format!("snapshot create {}@{}", m.volumes.join(" "), m.name));
         roll_back_snapshot(RollBackSnapshotRequest) -> Snapshot, administer,
-            |m| say(format!("snapshot rollback {}{}{}", m.volume, looked_at(&m.name, m.at_ms), forced(m.force)));
+            |m| audited(format!("snapshot rollback {}{}{}", m.volume, source_argument(&m.name, m.at_ms), forced(m.force)));
         clone_volume(CloneVolumeRequest) -> Volume, operate, |m| {
-            say(format!("volume clone {}{} {}", m.volume, looked_at(&m.snapshot, m.at_ms), m.name))
+            audited(format!("volume clone {}{} {}", m.volume, source_argument(&m.snapshot, m.at_ms), m.name))
         };
         delete_snapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse, administer,
-            |m| say(format!("snapshot delete {}@{}", m.volume, m.name));
+            |m| audited(format!("snapshot delete {}@{}", m.volume, m.name));
         // Keeping fewer snapshots, or shortening the window, deletes data.
         set_retention_window(SetRetentionWindowRequest) -> Volume, administer,
-            |m| say(format!("snapshot window {} {}s", m.volume, m.seconds.unwrap_or_default()));
+            |m| audited(format!("snapshot window {} {}s", m.volume, m.seconds.unwrap_or_default()));
         set_snapshot_schedule(SetSnapshotScheduleRequest) -> Volume, administer, |m| {
             let when = match (&m.schedule, m.every_seconds) {
                 (Some(when), _) if when.protect_seconds > 0 => {
@@ -411,88 +411,88 @@ calls! {
                 (None, 0) => "--off".to_owned(),
                 (None, every) => format!("--every {every}s --off"),
             };
-            say(format!("snapshot schedule {} {when}", m.volume))
+            audited(format!("snapshot schedule {} {when}", m.volume))
         };
 
         allow_access(AllowAccessRequest) -> AllowAccessResponse, operate,
-            |m| say(format!("access allow {} {}", m.volume, m.initiator));
+            |m| audited(format!("access allow {} {}", m.volume, m.initiator));
         deny_access(DenyAccessRequest) -> DenyAccessResponse, operate,
-            |m| say(format!("access deny {} {}", m.volume, m.initiator));
+            |m| audited(format!("access deny {} {}", m.volume, m.initiator));
         change_host_group(ChangeHostGroupRequest) -> HostGroup, operate, |m| {
             let part = |what: &str, names: &[String]| match names {
                 [] => String::new(),
                 names => format!(" {what} {}", names.join(" ")),
             };
-            say(format!("access group change {}{}{}", m.name, part("--add", &m.added), part("--remove", &m.removed)))
+            audited(format!("access group change {}{}{}", m.name, part("--add", &m.added), part("--remove", &m.removed)))
         };
         remove_host_group(RemoveHostGroupRequest) -> RemoveHostGroupResponse, operate,
-            |m| say(format!("access group remove {}", m.name));
-        set_chap(SetChapRequest) -> SetChapResponse, operate, |m| say(format!("access chap set {}", m.initiator));
+            |m| audited(format!("access group remove {}", m.name));
+        set_chap(SetChapRequest) -> SetChapResponse, operate, |m| audited(format!("access chap set {}", m.initiator));
         clear_chap(ClearChapRequest) -> ClearChapResponse, operate,
-            |m| say(format!("access chap clear {}", m.initiator));
+            |m| audited(format!("access chap clear {}", m.initiator));
 
         fail_disk(FailDiskRequest) -> Disk, administer,
-            |m| say(format!("disk fail {}{}{}", m.disk, on(&m.node), forced(m.force)));
+            |m| audited(format!("disk fail {}{}{}", m.disk, on(&m.node), forced(m.force)));
         replace_disk(ReplaceDiskRequest) -> Disk,
             |m, _| if m.force { Role::Administrator } else { Role::Operator },
-            |m| say(format!("disk replace {} {}{}{}", m.disk, m.path, on(&m.node), forced(m.force)));
+            |m| audited(format!("disk replace {} {}{}{}", m.disk, m.path, on(&m.node), forced(m.force)));
         change_spare(ChangeSpareRequest) -> Pool, operate, |m| {
             let verb = if m.keep { "add" } else { "remove" };
-            say(format!("disk spare {verb} {}{}", m.path, on(&m.node)))
+            audited(format!("disk spare {verb} {}{}", m.path, on(&m.node)))
         };
         set_rebuild_priority(SetRebuildPriorityRequest) -> Pool, operate,
-            |m| say(format!("pool rebuild-priority {}{}", m.priority, on(&m.node)));
+            |m| audited(format!("pool rebuild-priority {}{}", m.priority, on(&m.node)));
         control_scrub(ControlScrubRequest) -> Scrub,
             |m, _| if m.action == "status" { Role::Viewer } else { Role::Operator },
             |m| (m.action != "status").then(|| format!("pool scrub {}{}", m.action, on(&m.node)));
 
         set_maintenance(SetMaintenanceRequest) -> Node, operate,
-            |m| say(format!("node maintenance {} {}", if m.on { "on" } else { "off" }, m.node));
-        set_room(SetRoomRequest) -> SetRoomResponse, operate, |m| say(format!("node room {} '{}'", m.name, m.room));
+            |m| audited(format!("node maintenance {} {}", if m.on { "on" } else { "off" }, m.node));
+        set_room(SetRoomRequest) -> SetRoomResponse, operate, |m| audited(format!("node room {} '{}'", m.name, m.room));
         shutdown_node(ShutdownNodeRequest) -> ShutdownNodeResponse, administer,
-            |m| say(format!("node shutdown {}{}", m.node, forced(m.force)));
+            |m| audited(format!("node shutdown {}{}", m.node, forced(m.force)));
         shutdown_cluster(ShutdownClusterRequest) -> ShutdownClusterResponse, administer,
-            |m| say(format!("cluster shutdown{}", forced(m.force)));
+            |m| audited(format!("cluster shutdown{}", forced(m.force)));
         change_settings(ChangeSettingsRequest) -> Cluster, administer, |m| {
             let limit = m.resync_limit_bytes_per_second.map(|limit| format!(" --resync-limit {}", size(limit)));
             let warning = m.space_warning_percent.map(|percent| format!(" --space-warning {percent}"));
             let error = m.space_error_percent.map(|percent| format!(" --space-error {percent}"));
             let settings = [limit, warning, error].map(Option::unwrap_or_default);
-            say(format!("cluster set{}", settings.concat()))
+            audited(format!("cluster set{}", settings.concat()))
         };
-        replace_member(ReplaceMemberRequest) -> Cluster, administer, |m| say(format!("node replace {}", m.name));
-        remove_member(RemoveMemberRequest) -> Cluster, administer, |m| say(format!("cluster remove {}", m.name));
+        replace_member(ReplaceMemberRequest) -> Cluster, administer, |m| audited(format!("node replace {}", m.name));
+        remove_member(RemoveMemberRequest) -> Cluster, administer, |m| audited(format!("cluster remove {}", m.name));
         revoke_administrator(RevokeAdministratorRequest) -> RevokeAdministratorResponse, administer,
-            |m| say(format!("cluster administrator revoke {}", m.name));
+            |m| audited(format!("cluster administrator revoke {}", m.name));
         create_join_token(CreateJoinTokenRequest) -> JoinToken, administer,
-            |m| say(format!("cluster token {}", m.name));
+            |m| audited(format!("cluster token {}", m.name));
 
         set_alert(SetAlertRequest) -> Alert, administer, |m| {
-            say(format!("alert add {}", m.alert.as_ref().map_or("", |alert| alert.name.as_str())))
+            audited(format!("alert add {}", m.alert.as_ref().map_or("", |alert| alert.name.as_str())))
         };
         remove_alert(RemoveAlertRequest) -> RemoveAlertResponse, administer,
-            |m| say(format!("alert remove {}", m.name));
-        test_alerts(TestAlertsRequest) -> TestAlertsResponse, operate, |m| say(format!("alert test {}", m.name));
+            |m| audited(format!("alert remove {}", m.name));
+        test_alerts(TestAlertsRequest) -> TestAlertsResponse, operate, |m| audited(format!("alert test {}", m.name));
 
-        list_users(ListUsersRequest) -> ListUsersResponse, administer, nothing;
-        add_user(AddUserRequest) -> UserAccess, administer, |m| say(format!("user add {} --role {}", m.name, m.role));
-        remove_user(RemoveUserRequest) -> RemoveUserResponse, administer, |m| say(format!("user remove {}", m.name));
-        set_user_role(SetUserRoleRequest) -> User, administer, |m| say(format!("user role {} {}", m.name, m.role));
+        list_users(ListUsersRequest) -> ListUsersResponse, administer, not_audited;
+        add_user(AddUserRequest) -> UserAccess, administer, |m| audited(format!("user add {} --role {}", m.name, m.role));
+        remove_user(RemoveUserRequest) -> RemoveUserResponse, administer, |m| audited(format!("user remove {}", m.name));
+        set_user_role(SetUserRoleRequest) -> User, administer, |m| audited(format!("user role {} {}", m.name, m.role));
         set_password(SetPasswordRequest) -> UserAccess, administer, |m| {
             let link = if m.password.is_empty() { " --link" } else { "" };
-            say(format!("user password {}{link}", m.name))
+            audited(format!("user password {}{link}", m.name))
         };
         create_api_token(CreateApiTokenRequest) -> ApiToken, |m, actor| own(&m.user, actor),
-            |m| say(format!("user token create {} {}", m.user, m.name));
+            |m| audited(format!("user token create {} {}", m.user, m.name));
         remove_api_token(RemoveApiTokenRequest) -> RemoveApiTokenResponse, |m, actor| own(&m.user, actor),
-            |m| say(format!("user token remove {} {}", m.user, m.name));
+            |m| audited(format!("user token remove {} {}", m.user, m.name));
     }
     other {
-        get_activity(GetActivityRequest) -> GetActivityResponse, view, nothing;
+        get_activity(GetActivityRequest) -> GetActivityResponse, view, not_audited;
         create_administrator(CreateAdministratorRequest) -> Administrator, administer,
-            |m| say(format!("cluster administrator add {}", m.name));
-        get_backup(GetBackupRequest) -> Backup, administer, |_| say("cluster backup".to_owned());
-        stop_volumes(StopVolumesRequest) -> StopVolumesResponse, administer, |_| say("volumes stopped".to_owned());
+            |m| audited(format!("cluster administrator add {}", m.name));
+        get_backup(GetBackupRequest) -> Backup, administer, |_| audited("cluster backup".to_owned());
+        stop_volumes(StopVolumesRequest) -> StopVolumesResponse, administer, |_| audited("volumes stopped".to_owned());
     }
 }
 
@@ -508,11 +508,11 @@ fn administer<T>(_: &T, _: &Actor) -> Role {
     Role::Administrator
 }
 
-fn say(act: String) -> Option<String> {
+fn audited(act: String) -> Option<String> {
     Some(act.trim_end().to_owned())
 }
 
-fn nothing<T>(_: &T) -> Option<String> {
+fn not_audited<T>(_: &T) -> Option<String> {
     None
 }
 
@@ -521,7 +521,7 @@ fn forced(force: bool) -> &'static str {
 }
 
 /// The command-line form of a source: a snapshot or a point in time.
-fn looked_at(snapshot: &str, at_ms: Option<u64>) -> String {
+fn source_argument(snapshot: &str, at_ms: Option<u64>) -> String {
     match at_ms {
         Some(at_ms) => format!(" --at {}", gemel_rpc::time::show_seconds(at_ms)),
         None if snapshot.is_empty() => String::new(),
@@ -535,7 +535,7 @@ fn on(node: &str) -> String {
 
 /// Any console user may create and remove their own API tokens. A token does not grant that right.
 fn own(user: &str, actor: &Actor) -> Role {
-    if user == actor.name && actor.way == Way::Console { Role::Viewer } else { Role::Administrator }
+    if user == actor.name && actor.way == CallSource::Console { Role::Viewer } else { Role::Administrator }
 }
 
 #[cfg(test)]
@@ -543,7 +543,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_refused_again_and_again_fills_no_log() {
+    fn repeated_refusals_do_not_flood_the_log() {
         let (mut refusals, start) = (Refusals::default(), Instant::now());
         let noted = |refusals: &mut Refusals, name: &str, now| {
             (0..10_000).filter_map(|_| refusals.count(name, now)).collect::<Vec<_>>()
@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_is_noted_in_short() {
+    fn refused_text_is_truncated() {
         assert_eq!(shortened("volume delete data"), "volume delete data");
         let long = shortened(&"é".repeat(60_000));
         assert_eq!((long.chars().count(), long.ends_with('…')), (LONGEST_REFUSED + 1, true));

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use super::control::{Control, Refusal};
 use gemel_cluster::name::NodeName;
 use gemel_message::message;
-use gemel_node::others::{Others, passed_on};
+use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_rpc::error;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{AloneVolume, ShutdownClusterResponse, ShutdownNodeRequest, StopVolumesRequest};
@@ -28,32 +28,35 @@ struct Other {
 impl Other {
     async fn stop_volumes(&mut self, how_long: Duration) -> Result<(), Status> {
         let milliseconds = u64::try_from(how_long.as_millis()).unwrap_or(u64::MAX);
-        let request = passed_on(StopVolumesRequest { milliseconds });
-        in_time(LONGEST_ANSWER, self.client.stop_volumes(request)).await
+        let request = forwarded(StopVolumesRequest { milliseconds });
+        with_timeout(CALL_TIMEOUT, self.client.stop_volumes(request)).await
     }
 
     async fn shut_down(&mut self, power: bool) -> Result<(), Status> {
         let request = ShutdownNodeRequest { node: self.name.to_string(), force: true, cluster: true, power };
-        in_time(LONGEST_ANSWER, self.client.shutdown_node(passed_on(request))).await
+        with_timeout(CALL_TIMEOUT, self.client.shutdown_node(forwarded(request))).await
     }
 }
 
 /// Applies a timeout to a call. The other node may have failed silently, and no volume is served while this one waits.
-async fn in_time<T>(patience: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<(), Status> {
+async fn with_timeout<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<(), Status> {
     let silent = |_| {
         error::status(
             Code::DeadlineExceeded,
-            message!("cluster-stop-call-timed-out", seconds = patience.as_secs()),
+            message!("cluster-stop-call-timed-out", seconds = limit.as_secs()),
         )
     };
-    tokio::time::timeout(patience, call).await.map_err(silent)?.map(drop)
+    tokio::time::timeout(limit, call).await.map_err(silent)?.map(drop)
 }
 
 /// Shuts down both nodes, for a power failure (`power`) or on request. If this is refused or fails, all volumes are
 /// back in service within seconds.
 pub async fn run(
     control: &Control,
-    others: Option<&Others>,
+    others: Option<&PeerClients>,
     force: bool,
     power: bool,
 ) -> Result<ShutdownClusterResponse, Status> {
@@ -87,10 +90,10 @@ pub async fn run(
 async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: bool) -> Result<(), Status> {
     let since = Instant::now();
     loop {
-        control.stop_volumes(KEPT).await.map_err(refused)?;
+        control.stop_volumes(STOP_LEASE).await.map_err(refused)?;
         if let Some(other) = &mut other {
-            let told = other.stop_volumes(KEPT).await;
-            told.map_err(|status| gone(&other.name, &status))?;
+            let told = other.stop_volumes(STOP_LEASE).await;
+            told.map_err(|status| node_lost(&other.name, &status))?;
         }
         let progress = control.stop_progress();
         if !force && !progress.alone.is_empty() {
@@ -100,25 +103,25 @@ async fn stop_volumes(control: &Control, mut other: Option<&mut Other>, force: b
         if progress.open.is_empty() {
             return Ok(());
         }
-        if since.elapsed() > LONGEST_STOP {
+        if since.elapsed() > STOP_TIMEOUT {
             let reason = message!("cluster-stop-volumes-timed-out", volumes = progress.open_in_words());
             return Err(error::status(Code::FailedPrecondition, reason));
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Shuts down the other node. From here on, no volume is restarted.
 async fn stop_other(control: &Control, other: Option<&mut Other>, power: bool) -> Result<(), Status> {
-    control.stop_volumes(FOR_GOOD).await.map_err(refused)?;
+    control.stop_volumes(FINAL_STOP_LEASE).await.map_err(refused)?;
     let Some(other) = other else { return Ok(()) };
-    let failed = |name: &NodeName, status: Status| gone(name, &status);
-    other.stop_volumes(FOR_GOOD).await.map_err(|status| failed(&other.name, status))?;
+    let failed = |name: &NodeName, status: Status| node_lost(name, &status);
+    other.stop_volumes(FINAL_STOP_LEASE).await.map_err(|status| failed(&other.name, status))?;
     other.shut_down(power).await.map_err(|status| failed(&other.name, status))?;
     let since = Instant::now();
     // Give the other node time to log out its hosts. If it takes longer, both nodes shut down concurrently.
-    while control.is_reachable(&other.name) && since.elapsed() < LONGEST_END {
-        tokio::time::sleep(LOOK).await;
+    while control.is_reachable(&other.name) && since.elapsed() < EXIT_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -131,7 +134,7 @@ async fn undo(control: &Control, other: Option<&mut Other>) {
     }
 }
 
-fn gone(name: &NodeName, status: &Status) -> Status {
+fn node_lost(name: &NodeName, status: &Status) -> Status {
     let reason = message!("cluster-stop-node-lost", node = name, error = error::message(status));
     error::status(Code::FailedPrecondition, reason)
 }
@@ -141,27 +144,27 @@ fn refused(refusal: Refusal) -> Status {
 }
 
 /// How long a node keeps volumes stopped unless the request is renewed.
-const KEPT: Duration = Duration::from_secs(5);
+const STOP_LEASE: Duration = Duration::from_secs(5);
 /// Longer than a process takes to exit.
-const FOR_GOOD: Duration = Duration::from_secs(60);
+const FINAL_STOP_LEASE: Duration = Duration::from_secs(60);
 /// Timeout for the other node to acknowledge a request.
-const LONGEST_ANSWER: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for stopping the volumes.
-const LONGEST_STOP: Duration = Duration::from_secs(15);
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for the other process to exit.
-const LONGEST_END: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Polling interval.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_node_that_says_nothing_is_not_waited_for() {
-        let patience = Duration::from_millis(10);
-        let silent = in_time(patience, std::future::pending::<Result<(), Status>>()).await;
+    async fn a_call_to_an_unresponsive_node_times_out() {
+        let limit = Duration::from_millis(10);
+        let silent = with_timeout(limit, std::future::pending::<Result<(), Status>>()).await;
         assert_eq!(silent.unwrap_err().code(), tonic::Code::DeadlineExceeded);
-        assert!(in_time(patience, async { Ok(()) }).await.is_ok());
+        assert!(with_timeout(limit, async { Ok(()) }).await.is_ok());
     }
 }

@@ -18,15 +18,15 @@ use gemel_peer::authority::write_public;
 use gemel_volume::statistics::OperationKind;
 
 /// Sampling interval.
-pub const LOOK: Duration = Duration::from_secs(10);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of fine samples kept.
 const FINE: usize = 360;
 /// Fine samples per coarse sample.
-const LOOKS_A_COARSE: usize = 30;
+const FINE_PER_COARSE: usize = 30;
 /// Number of coarse samples kept: thirty days.
 const COARSE: usize = 8640;
 /// The time that the coarse samples cover.
-const KEPT_MS: u64 = COARSE as u64 * LOOKS_A_COARSE as u64 * LOOK.as_secs() * 1000;
+const KEPT_MS: u64 = COARSE as u64 * FINE_PER_COARSE as u64 * SAMPLE_INTERVAL.as_secs() * 1000;
 /// Maximum number of samples in a chart.
 const POINTS: usize = 360;
 /// Name of the file.
@@ -84,7 +84,7 @@ struct Rings {
 }
 
 /// A pending update of the file.
-enum Keep {
+enum FileUpdate {
     Append(Sample),
     /// The file has grown too long.
     Rewrite(Vec<Sample>),
@@ -115,12 +115,12 @@ impl History {
                 && let Some(keep) = self.add(now_ms(), &report)
             {
                 let file = self.file.clone();
-                let kept = tokio::task::spawn_blocking(move || keep.carry_out(&file)).await;
+                let kept = tokio::task::spawn_blocking(move || keep.apply(&file)).await;
                 if let Ok(Err(error)) = kept {
                     tracing::warn!(%error, "cannot save the performance history");
                 }
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
         }
     }
 
@@ -128,10 +128,10 @@ impl History {
     #[must_use]
     pub fn activity(&self, node: &str) -> Activity {
         let rings = self.rings.lock().unwrap_or_else(PoisonError::into_inner);
-        Activity { node: node.to_owned(), hour: thinned(&rings.fine), month: thinned(&rings.coarse) }
+        Activity { node: node.to_owned(), hour: downsampled(&rings.fine), month: downsampled(&rings.coarse) }
     }
 
-    fn add(&self, now_ms: u64, report: &EngineReport) -> Option<Keep> {
+    fn add(&self, now_ms: u64, report: &EngineReport) -> Option<FileUpdate> {
         let mut rings = self.rings.lock().unwrap_or_else(PoisonError::into_inner);
         let totals = Totals::of(report);
         let (before_ms, before) = rings.before.replace((now_ms, totals.clone()))?;
@@ -162,10 +162,10 @@ impl Rings {
         rings
     }
 
-    fn push(&mut self, sample: Sample) -> Option<Keep> {
+    fn push(&mut self, sample: Sample) -> Option<FileUpdate> {
         keep(&mut self.fine, sample, FINE);
         self.pending.push(sample);
-        if self.pending.len() < LOOKS_A_COARSE {
+        if self.pending.len() < FINE_PER_COARSE {
             return None;
         }
         let sample = mean(&self.pending);
@@ -173,15 +173,15 @@ impl Rings {
         self.pending.clear();
         self.lines += 1;
         if self.lines <= 2 * COARSE {
-            return Some(Keep::Append(sample));
+            return Some(FileUpdate::Append(sample));
         }
         self.lines = self.coarse.len();
-        Some(Keep::Rewrite(self.coarse.iter().copied().collect()))
+        Some(FileUpdate::Rewrite(self.coarse.iter().copied().collect()))
     }
 }
 
-impl Keep {
-    fn carry_out(self, file: &Path) -> std::io::Result<()> {
+impl FileUpdate {
+    fn apply(self, file: &Path) -> std::io::Result<()> {
         match self {
             // The line break comes first, so that a line truncated by a crash does not corrupt the next one.
             Self::Append(sample) => {
@@ -243,7 +243,7 @@ fn keep(ring: &mut VecDeque<Sample>, sample: Sample, most: usize) {
 }
 
 /// Downsamples evenly to the size of a chart, always including the newest sample.
-fn thinned(ring: &VecDeque<Sample>) -> Vec<Sample> {
+fn downsampled(ring: &VecDeque<Sample>) -> Vec<Sample> {
     let step = ring.len().div_ceil(POINTS).max(1);
     ring.iter().skip(ring.len().saturating_sub(1) % step).step_by(step).copied().collect()
 }
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_and_latencies_are_those_between_two_looks() {
+    fn rates_and_latencies_cover_one_interval() {
         let place = tempfile::tempdir().unwrap();
         let history = History::open(place.path());
         let mut latencies = vec![100; 50];
@@ -318,7 +318,7 @@ mod tests {
             let _ = history.add(look * 10_000, &report(if look % 2 == 0 { &[100] } else { &[] }));
         }
         let rings = history.rings.lock().unwrap();
-        assert_eq!((rings.fine.len(), rings.coarse.len()), (FINE, 19_999 / LOOKS_A_COARSE));
+        assert_eq!((rings.fine.len(), rings.coarse.len()), (FINE, 19_999 / FINE_PER_COARSE));
         assert!(rings.fine.iter().all(|sample| sample.operations[1] <= 0.1));
     }
 
@@ -327,7 +327,7 @@ mod tests {
         for count in [0, 1, POINTS, POINTS + 1, 5000, COARSE] {
             let ring: VecDeque<_> =
                 (0..count as u64).map(|time_ms| Sample { time_ms, ..Sample::default() }).collect();
-            let shown = thinned(&ring);
+            let shown = downsampled(&ring);
             assert!(shown.len() <= POINTS && shown.len() >= count.min(POINTS / 2), "{count}");
             assert_eq!(shown.last(), ring.back());
         }
@@ -341,20 +341,20 @@ mod tests {
         let sample = |time_ms| Sample { time_ms, pool_use: 0.5, ..Sample::default() };
         let day_ms = 24 * 3600 * 1000;
         let times = [now_ms - KEPT_MS - 1, now_ms - day_ms, now_ms - 2 * day_ms, now_ms - 1, now_ms + day_ms];
-        times.into_iter().for_each(|time_ms| Keep::Append(sample(time_ms)).carry_out(&file).unwrap());
+        times.into_iter().for_each(|time_ms| FileUpdate::Append(sample(time_ms)).apply(&file).unwrap());
         // A crash in the middle of a line, and another sample after it.
         let mut text = std::fs::read_to_string(&file).unwrap();
         text.push_str("\n{\"time_ms\":17");
         std::fs::write(&file, text).unwrap();
-        Keep::Append(sample(now_ms)).carry_out(&file).unwrap();
+        FileUpdate::Append(sample(now_ms)).apply(&file).unwrap();
         let mut rings = Rings::load(&file, now_ms);
         let kept: Vec<u64> = rings.coarse.iter().map(|sample| sample.time_ms).collect();
         assert_eq!((kept, rings.lines), (vec![now_ms - day_ms, now_ms - 1, now_ms], 7));
         assert_eq!(rings.coarse[0], sample(now_ms - day_ms));
 
-        for look in 0..2 * COARSE * LOOKS_A_COARSE {
+        for look in 0..2 * COARSE * FINE_PER_COARSE {
             if let Some(keep) = rings.push(sample(now_ms + look as u64)) {
-                keep.carry_out(&file).unwrap();
+                keep.apply(&file).unwrap();
             }
         }
         let lines = std::fs::read_to_string(&file).unwrap().lines().filter(|line| !line.is_empty()).count();

@@ -11,7 +11,7 @@ use super::control::{Refusal, images};
 use super::management::{ManagementService, status};
 use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_message::message;
-use gemel_node::others::{is_passed_on, passed_on};
+use gemel_node::peer_clients::{forwarded, is_forwarded};
 use gemel_rpc::error;
 use gemel_rpc::management::{
     GetVolumeRequest, ReadVolumeRequest, VolumePiece, WriteVolumeRequest, WriteVolumeResponse,
@@ -26,11 +26,11 @@ impl ManagementService {
         &self,
         request: Request<ReadVolumeRequest>,
     ) -> Result<Response<Answers<VolumePiece>>, Status> {
-        let was_passed_on = is_passed_on(&request);
+        let was_forwarded = is_forwarded(&request);
         let message = request.into_inner();
         let primary = self.control.primary_of(&message.volume);
-        if let Some(mut other) = self.elsewhere(primary, was_passed_on).await? {
-            let pieces = other.read_volume(passed_on(message)).await?.into_inner();
+        if let Some(mut other) = self.forwarding_client(primary, was_forwarded).await? {
+            let pieces = other.read_volume(forwarded(message)).await?.into_inner();
             return Ok(Response::new(Box::pin(pieces)));
         }
         let pieces = self.control.read_volume(message).await.map_err(status)?;
@@ -42,16 +42,16 @@ impl ManagementService {
         &self,
         request: Request<Streaming<WriteVolumeRequest>>,
     ) -> Result<Response<Answers<WriteVolumeResponse>>, Status> {
-        let was_passed_on = is_passed_on(&request);
+        let was_forwarded = is_forwarded(&request);
         let mut pieces = request.into_inner();
         let first = pieces.message().await?;
         let first =
             first.ok_or_else(|| error::status(Code::InvalidArgument, message!("write-stream-empty")))?;
         let primary = self.control.primary_of(&first.volume);
-        if !was_passed_on {
+        if !was_forwarded {
             self.check_unused(&first.volume).await?;
         }
-        if let Some(mut other) = self.elsewhere(primary, was_passed_on).await? {
+        if let Some(mut other) = self.forwarding_client(primary, was_forwarded).await? {
             // Relay the stream until it ends. An error also ends it on the other node.
             let (sender, receiver) = mpsc::channel(1);
             tokio::spawn(async move {
@@ -62,7 +62,7 @@ impl ManagementService {
                     }
                 }
             });
-            let answers = other.write_volume(passed_on(ReceiverStream::new(receiver))).await?.into_inner();
+            let answers = other.write_volume(forwarded(ReceiverStream::new(receiver))).await?.into_inner();
             return Ok(Response::new(Box::pin(answers)));
         }
         let answers = self.control.write_volume(first, Box::pin(pieces)).await.map_err(status)?;
@@ -83,8 +83,8 @@ impl ManagementService {
         let others: Vec<NodeName> = self.names_of_others().collect();
         for node in others.into_iter().filter(|node| self.control.is_reachable(node)) {
             let request = GetVolumeRequest { name: volume.to_owned() };
-            if let Some(mut other) = self.elsewhere(Some(node), false).await? {
-                match other.get_volume(passed_on(request)).await {
+            if let Some(mut other) = self.forwarding_client(Some(node), false).await? {
+                match other.get_volume(forwarded(request)).await {
                     Ok(volume) => sessions += u64::from(volume.into_inner().sessions),
                     // The other node does not know the volume yet.
                     Err(status) if status.code() == Code::NotFound => {}

@@ -16,7 +16,7 @@ pub mod metrics;
 pub mod pool_watch;
 pub mod power;
 mod quota_watch;
-pub mod renewal_watch;
+pub mod recreation_watch;
 pub mod snapshot_commands;
 
 gemel_message::catalog!("control", "services", "safe");

@@ -7,7 +7,7 @@
 
 mod events;
 #[macro_use]
-mod passing;
+mod forwarding;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,9 +18,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use self::events::{heeding_node, send_events};
-pub use self::passing::PEER_QUERY_TIMEOUT;
-use self::passing::{BETWEEN_TRIES, MOST_TRIES, merge};
+use self::events::{send_events, with_node_marker};
+pub use self::forwarding::PEER_QUERY_TIMEOUT;
+use self::forwarding::{MOST_TRIES, RETRY_DELAY, merge};
 use super::alerts::Alerts;
 use super::calls::role_of;
 use super::cluster_stop;
@@ -30,7 +30,7 @@ use super::images::Answers;
 use gemel_cluster::name::{NameError, NodeName};
 use gemel_message::{Message, ToMessage, argument, message};
 use gemel_node::event_log::EventLog;
-use gemel_node::others::{Others, is_passed_on, passed_on};
+use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
 use gemel_peer::backup::Backup;
 use gemel_peer::joining::service::{JoinService, JoinServiceError};
 use gemel_peer::joining::token_store::DEFAULT_VALIDITY;
@@ -49,7 +49,7 @@ pub struct ManagementService {
     events: EventLog,
     alerts: Arc<Alerts>,
     desk: Option<Arc<JoinService>>,
-    others: Option<Others>,
+    others: Option<PeerClients>,
     /// Addresses of this node's console.
     consoles: Vec<String>,
     history: Arc<History>,
@@ -63,7 +63,7 @@ impl ManagementService {
         events: EventLog,
         alerts: Arc<Alerts>,
         desk: Option<Arc<JoinService>>,
-        others: Option<Others>,
+        others: Option<PeerClients>,
         consoles: Vec<String>,
         history: Arc<History>,
     ) -> Self {
@@ -88,8 +88,8 @@ impl Management for ManagementService {
                 continue; // the status already shows it as unreachable
             }
             let asked = async {
-                let mut other = self.elsewhere(Some(node.clone()), false).await.ok()??;
-                other.get_status(passed_on(messages::GetStatusRequest {})).await.ok()
+                let mut other = self.forwarding_client(Some(node.clone()), false).await.ok()??;
+                other.get_status(forwarded(messages::GetStatusRequest {})).await.ok()
             };
             if let Ok(Some(theirs)) = tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await {
                 merge(&mut status, theirs.into_inner(), node.as_str());
@@ -120,7 +120,7 @@ impl Management for ManagementService {
         &self,
         request: Request<messages::CreateVolumeRequest>,
     ) -> Answer<messages::Volume> {
-        where_it_belongs!(
+        route_call!(
             self,
             request,
             create_volume,
@@ -158,7 +158,7 @@ impl Management for ManagementService {
             self.control.shutdown(&message).map(|()| messages::ShutdownNodeResponse {})
         };
         let node = self.known(&request.get_ref().node)?;
-        where_it_belongs!(self, request, shutdown_node, |message| node.clone(), shutdown)
+        route_call!(self, request, shutdown_node, |message| node.clone(), shutdown)
     }
 
     async fn shutdown_cluster(
@@ -189,7 +189,7 @@ impl Management for ManagementService {
             let peer = if message.reserved_bytes.is_some() { self.other_pool().await } else { None };
             self.control.set_volume(message, peer).await
         };
-        where_it_belongs!(self, request, set_volume, |message| self.control.primary_of(&message.name), set)
+        route_call!(self, request, set_volume, |message| self.control.primary_of(&message.name), set)
     }
 
     async fn force_primary(
@@ -197,7 +197,7 @@ impl Management for ManagementService {
         request: Request<messages::ForcePrimaryRequest>,
     ) -> Answer<messages::Volume> {
         let node = self.known(&request.get_ref().node)?;
-        where_it_belongs!(self, request, force_primary, |message| node.clone(), |message| self
+        route_call!(self, request, force_primary, |message| node.clone(), |message| self
             .control
             .force_primary(message))
     }
@@ -207,7 +207,7 @@ impl Management for ManagementService {
         request: Request<messages::AdoptVolumesRequest>,
     ) -> Answer<messages::ListVolumesResponse> {
         match self.named(&request, &request.get_ref().node).await? {
-            Some(mut other) => other.adopt_volumes(passed_on(request.into_inner())).await,
+            Some(mut other) => other.adopt_volumes(forwarded(request.into_inner())).await,
             None => answer(self.control.adopt_volumes(request.into_inner()).await),
         }
     }
@@ -223,17 +223,17 @@ impl Management for ManagementService {
     async fn get_volume(&self, request: Request<messages::GetVolumeRequest>) -> Answer<messages::Volume> {
         // The primary has more detail. If it is unreachable, return what this node knows.
         let primary = self.control.primary_of(&request.get_ref().name);
-        let was_passed_on = is_passed_on(&request);
-        let primary = primary.filter(|node| !was_passed_on && self.control.is_reachable(node));
+        let was_forwarded = is_forwarded(&request);
+        let primary = primary.filter(|node| !was_forwarded && self.control.is_reachable(node));
         let message = request.into_inner();
         let asked = async {
-            let mut other = self.elsewhere(primary, false).await.ok()??;
-            other.get_volume(passed_on(message.clone())).await.ok()
+            let mut other = self.forwarding_client(primary, false).await.ok()??;
+            other.get_volume(forwarded(message.clone())).await.ok()
         };
         match tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await {
             Ok(Some(theirs)) => Ok(theirs),
             // The other node relies on this session count before it deletes a volume, so stale data is not acceptable.
-            _ if was_passed_on => answer(self.control.volume(&message.name).await),
+            _ if was_forwarded => answer(self.control.volume(&message.name).await),
             _ => answer(self.control.look_at_volume(&message.name).await),
         }
     }
@@ -242,7 +242,7 @@ impl Management for ManagementService {
         &self,
         request: Request<messages::CreateSnapshotRequest>,
     ) -> Answer<messages::Snapshot> {
-        where_it_belongs!(
+        route_call!(
             self,
             request,
             create_snapshot,
@@ -256,11 +256,11 @@ impl Management for ManagementService {
         request: Request<messages::CreateSnapshotGroupRequest>,
     ) -> Answer<messages::ListSnapshotsResponse> {
         let create = async |message: messages::CreateSnapshotGroupRequest| {
-            let reach = async |node| self.elsewhere(Some(node), false).await;
+            let reach = async |node| self.forwarding_client(Some(node), false).await;
             let snapshots = self.control.create_snapshot_group(message, reach).await;
             snapshots.map(|snapshots| messages::ListSnapshotsResponse { snapshots })
         };
-        where_it_belongs!(
+        route_call!(
             self,
             request,
             create_snapshot_group,
@@ -288,14 +288,14 @@ impl Management for ManagementService {
             let snapshots = self.control.set_aside(&volume).await.map_err(status)?;
             return Ok(Response::new(messages::ListSnapshotsResponse { snapshots }));
         }
-        let is_passed_on = is_passed_on(&request);
+        let is_forwarded = is_forwarded(&request);
         let mut snapshots = if volume.is_empty() {
             let mut snapshots = self.control.snapshots("").await.map_err(status)?;
             for node in self.other_nodes(&request) {
                 // Skip the volumes of an unreachable node; `status` reports that it is down.
-                if let Ok(Some(mut other)) = self.elsewhere(Some(node), false).await {
+                if let Ok(Some(mut other)) = self.forwarding_client(Some(node), false).await {
                     let message = messages::ListSnapshotsRequest::default();
-                    snapshots.extend(other.list_snapshots(passed_on(message)).await?.into_inner().snapshots);
+                    snapshots.extend(other.list_snapshots(forwarded(message)).await?.into_inner().snapshots);
                 }
             }
             snapshots
@@ -304,7 +304,7 @@ impl Management for ManagementService {
                 let snapshots = self.control.snapshots(&message.volume).await;
                 snapshots.map(|snapshots| messages::ListSnapshotsResponse { snapshots })
             };
-            let listed = where_it_belongs!(
+            let listed = route_call!(
                 self,
                 request,
                 list_snapshots,
@@ -313,7 +313,7 @@ impl Management for ManagementService {
             );
             listed?.into_inner().snapshots
         };
-        if !is_passed_on {
+        if !is_forwarded {
             // An unreachable node is skipped here and reported by `status`.
             snapshots.extend(self.set_aside(&volume).await.0);
             snapshots.sort_by(|one, other| (&one.volume, one.taken_ms).cmp(&(&other.volume, other.taken_ms)));
@@ -329,7 +329,7 @@ impl Management for ManagementService {
             let deleted = self.control.delete_snapshot(message).await;
             deleted.map(|()| messages::DeleteSnapshotResponse {})
         };
-        where_it_belongs!(
+        route_call!(
             self,
             request,
             delete_snapshot,
@@ -343,7 +343,7 @@ impl Management for ManagementService {
         request: Request<messages::RollBackSnapshotRequest>,
     ) -> Answer<messages::Snapshot> {
         let sessions = self.sessions_of(&request.get_ref().volume).await?;
-        where_it_belongs!(
+        route_call!(
             self,
             request,
             roll_back_snapshot,
@@ -353,7 +353,7 @@ impl Management for ManagementService {
     }
 
     async fn clone_volume(&self, request: Request<messages::CloneVolumeRequest>) -> Answer<messages::Volume> {
-        where_it_belongs!(
+        route_call!(
             self,
             request,
             clone_volume,
@@ -394,7 +394,7 @@ impl Management for ManagementService {
         &self,
         request: Request<messages::ResizeVolumeRequest>,
     ) -> Answer<messages::Volume> {
-        where_it_belongs!(
+        route_call!(
             self,
             request,
             resize_volume,
@@ -404,13 +404,9 @@ impl Management for ManagementService {
     }
 
     async fn move_volume(&self, request: Request<messages::MoveVolumeRequest>) -> Answer<messages::Volume> {
-        where_it_belongs!(
-            self,
-            request,
-            move_volume,
-            |message| self.control.primary_of(&message.name),
-            |message| self.control.move_volume(message)
-        )
+        route_call!(self, request, move_volume, |message| self.control.primary_of(&message.name), |message| {
+            self.control.move_volume(message)
+        })
     }
 
     async fn delete_volume(
@@ -424,17 +420,11 @@ impl Management for ManagementService {
             return Err(failed_precondition(message!("volume-delete-has-sessions", volume = name, sessions)));
         }
         let delete = async |message: messages::DeleteVolumeRequest| {
-            self.check_nothing_aside(&message.name).await?;
+            self.check_no_set_aside_snapshots(&message.name).await?;
             let deleted = self.control.delete_volume(message).await;
             deleted.map(|()| messages::DeleteVolumeResponse {})
         };
-        where_it_belongs!(
-            self,
-            request,
-            delete_volume,
-            |message| self.control.primary_of(&message.name),
-            delete
-        )
+        route_call!(self, request, delete_volume, |message| self.control.primary_of(&message.name), delete)
     }
 
     async fn list_disks(
@@ -442,14 +432,14 @@ impl Management for ManagementService {
         request: Request<messages::ListDisksRequest>,
     ) -> Answer<messages::ListDisksResponse> {
         // Skip the disks of an unreachable node; `status` reports that it is down.
-        let (listed, _) = self.disks_and_silent(self.other_nodes(&request)).await?;
+        let (listed, _) = self.collect_disks(self.other_nodes(&request)).await?;
         Ok(Response::new(listed))
     }
 
     async fn fail_disk(&self, request: Request<messages::FailDiskRequest>) -> Answer<messages::Disk> {
         let messages::FailDiskRequest { node, disk, .. } = request.get_ref();
         match self.with_disk(&request, node, disk).await? {
-            Some(mut other) => other.fail_disk(passed_on(request.into_inner())).await,
+            Some(mut other) => other.fail_disk(forwarded(request.into_inner())).await,
             None => answer(self.control.fail_disk(request.into_inner()).await),
         }
     }
@@ -457,14 +447,14 @@ impl Management for ManagementService {
     async fn replace_disk(&self, request: Request<messages::ReplaceDiskRequest>) -> Answer<messages::Disk> {
         let messages::ReplaceDiskRequest { node, disk, .. } = request.get_ref();
         match self.with_disk(&request, node, disk).await? {
-            Some(mut other) => other.replace_disk(passed_on(request.into_inner())).await,
+            Some(mut other) => other.replace_disk(forwarded(request.into_inner())).await,
             None => answer(self.control.replace_disk(request.into_inner()).await),
         }
     }
 
     async fn change_spare(&self, request: Request<messages::ChangeSpareRequest>) -> Answer<messages::Pool> {
         match self.named(&request, &request.get_ref().node).await? {
-            Some(mut other) => other.change_spare(passed_on(request.into_inner())).await,
+            Some(mut other) => other.change_spare(forwarded(request.into_inner())).await,
             None => answer(self.control.change_spare(request.into_inner()).await),
         }
     }
@@ -474,7 +464,7 @@ impl Management for ManagementService {
         request: Request<messages::SetRebuildPriorityRequest>,
     ) -> Answer<messages::Pool> {
         match self.named(&request, &request.get_ref().node).await? {
-            Some(mut other) => other.set_rebuild_priority(passed_on(request.into_inner())).await,
+            Some(mut other) => other.set_rebuild_priority(forwarded(request.into_inner())).await,
             None => answer(self.control.set_rebuild_priority(request.into_inner()).await),
         }
     }
@@ -484,7 +474,7 @@ impl Management for ManagementService {
         request: Request<messages::ControlScrubRequest>,
     ) -> Answer<messages::Scrub> {
         match self.named(&request, &request.get_ref().node).await? {
-            Some(mut other) => other.control_scrub(passed_on(request.into_inner())).await,
+            Some(mut other) => other.control_scrub(forwarded(request.into_inner())).await,
             None => answer(self.control.control_scrub(request.into_inner()).await),
         }
     }
@@ -554,7 +544,7 @@ impl Management for ManagementService {
 
     async fn get_pool(&self, request: Request<messages::GetPoolRequest>) -> Answer<messages::Pool> {
         match self.named(&request, &request.get_ref().node).await? {
-            Some(mut other) => other.get_pool(passed_on(request.into_inner())).await,
+            Some(mut other) => other.get_pool(forwarded(request.into_inner())).await,
             None => answer(self.control.look_at_pool().await),
         }
     }
@@ -709,14 +699,14 @@ impl Management for ManagementService {
         request: Request<messages::StreamEventsRequest>,
     ) -> Answer<Self::StreamEventsStream> {
         if let Some(mut other) = self.named(&request, &request.get_ref().node).await? {
-            let events = other.stream_events(passed_on(request.into_inner())).await?.into_inner();
-            return Ok(heeding_node(Box::pin(events)));
+            let events = other.stream_events(forwarded(request.into_inner())).await?.into_inner();
+            return Ok(with_node_marker(Box::pin(events)));
         }
         let messages::StreamEventsRequest { limit, follow, .. } = request.into_inner();
         let (sender, receiver) = mpsc::channel(EVENT_BUFFER);
         let limit = usize::try_from(limit.min(EVENT_LIMIT)).unwrap_or(usize::MAX);
         tokio::spawn(send_events(self.events.clone(), limit, follow, sender));
-        Ok(heeding_node(Box::pin(ReceiverStream::new(receiver))))
+        Ok(with_node_marker(Box::pin(ReceiverStream::new(receiver))))
     }
 
     async fn get_activity(

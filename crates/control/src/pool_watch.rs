@@ -40,7 +40,7 @@ struct Growth {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
     #[default]
-    Well,
+    Normal,
     Warning,
     Error,
 }
@@ -65,14 +65,19 @@ pub async fn run(control: Arc<Control>, state_dir: PathBuf, events: EventReporte
             control.set_forecast(growth.forecast(now_ms, used, capacity));
             let thresholds = control.look(|state| state.settings().space_thresholds_percent());
             let next = level.after(used, capacity, thresholds);
-            tell(&events, control.node().as_str(), (level, next), (used, capacity));
+            report_level(&events, control.node().as_str(), (level, next), (used, capacity));
             level = next;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn tell(events: &EventReporter, node: &str, (before, now): (Level, Level), (used, capacity): (u64, u64)) {
+fn report_level(
+    events: &EventReporter,
+    node: &str,
+    (before, now): (Level, Level),
+    (used, capacity): (u64, u64),
+) {
     let percent = percent(used, capacity);
     let message =
         message!("pool-usage-level", node, percent, used = show_size(used), capacity = show_size(capacity));
@@ -83,7 +88,7 @@ fn tell(events: &EventReporter, node: &str, (before, now): (Level, Level), (used
     ];
     match now {
         _ if now == before => {}
-        Level::Well => events.log_info("pool-space-back", message, &evidence),
+        Level::Normal => events.log_info("pool-space-back", message, &evidence),
         Level::Warning if before == Level::Error => events.log_info("pool-space-back", message, &evidence),
         Level::Warning => events.log_warning("pool-filling", message, &evidence),
         Level::Error => events.log_error("pool-filling", message, &evidence),
@@ -102,7 +107,7 @@ impl Level {
             } else if is_above(warning) {
                 Self::Warning
             } else {
-                Self::Well
+                Self::Normal
             }
         };
         level(0).max(self.min(level(MARGIN_PERCENT)))
@@ -131,7 +136,7 @@ impl Growth {
         while self.looks.back().is_some_and(|(at, _)| *at > now_ms) {
             self.looks.pop_back();
         }
-        let is_early = self.looks.back().is_some_and(|(at, _)| now_ms - at < millis(BETWEEN_LOOKS));
+        let is_early = self.looks.back().is_some_and(|(at, _)| now_ms - at < millis(SAMPLE_INTERVAL));
         if is_early {
             return false;
         }
@@ -172,9 +177,9 @@ const fn millis(duration: Duration) -> u64 {
 /// Name of the file.
 const NAME: &str = "pool-growth.json";
 /// Interval between threshold checks.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between saved samples.
-const BETWEEN_LOOKS: Duration = Duration::from_secs(15 * 60);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// How long samples are kept.
 const KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Minimum time that the samples must cover for a forecast.
@@ -193,7 +198,7 @@ mod tests {
     const START_MS: u64 = 1_795_000_000_000;
 
     #[test]
-    fn a_level_is_told_once_and_falls_with_a_margin() {
+    fn a_level_is_reported_once_and_falls_with_a_margin() {
         let thresholds = (80, 90);
         let mut level = Level::default();
         let mut told = Vec::new();
@@ -210,15 +215,15 @@ mod tests {
                 (80, Level::Warning),
                 (90, Level::Error),
                 (87, Level::Warning),
-                (77, Level::Well),
+                (77, Level::Normal),
                 (95, Level::Error),
-                (10, Level::Well)
+                (10, Level::Normal)
             ]
         );
     }
 
     #[test]
-    fn steady_growth_tells_the_day() {
+    fn steady_growth_gives_a_forecast() {
         let mut growth = Growth::default();
         for hour in 0..5 {
             assert!(growth.look(START_MS + hour * HOUR_MS, 1000 + hour));
@@ -250,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn looks_are_kept_for_a_month_and_a_clock_may_go_back() {
+    fn samples_are_kept_for_a_month_and_the_clock_may_go_back() {
         let mut growth = Growth::default();
         for hour in 0..1000 {
             growth.look(START_MS + hour * HOUR_MS, hour);
@@ -263,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_kept_is_read_and_what_is_damaged_begun_anew() {
+    async fn saved_samples_are_loaded_and_a_damaged_file_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(NAME);
         assert!(Growth::load(&path).looks.is_empty());

@@ -45,7 +45,7 @@ mod tests {
     use gemel_node::state_directory::StateDirectory;
 
     #[test]
-    fn each_step_is_told_once_and_its_end_with_a_margin() {
+    fn each_level_is_reported_once_and_falls_with_a_margin() {
         let place = tempfile::tempdir().unwrap();
         let state = Arc::new(StateDirectory::open(place.path()).unwrap());
         let (reporter, log, writer) = event_log::open(state, 100).unwrap();

@@ -19,7 +19,7 @@ use gemel_node::event_log::EventReporter;
 
 /// The snapshot that is about to be taken.
 #[derive(Clone, Debug)]
-pub struct Occasion {
+pub struct SnapshotContext {
     /// Names of the volumes, separated by spaces.
     pub volumes: String,
     /// Name of the snapshot.
@@ -30,11 +30,11 @@ pub struct Occasion {
 
 /// A node's pre- and post-snapshot commands.
 pub struct SnapshotCommands {
-    site: Arc<Site>,
-    turn: Arc<Mutex<()>>,
+    site: Arc<CommandRunner>,
+    permit: Arc<Mutex<()>>,
 }
 
-struct Site {
+struct CommandRunner {
     config: SnapshotsConfig,
     node: String,
     events: EventReporter,
@@ -43,12 +43,12 @@ struct Site {
 }
 
 /// Guard that runs the post-snapshot command, even if the snapshot request is cancelled.
-struct Owed {
-    site: Arc<Site>,
-    occasion: Occasion,
+struct PostCommandGuard {
+    site: Arc<CommandRunner>,
+    occasion: SnapshotContext,
     is_taken: bool,
     /// `None` once the command has been started.
-    turn: Option<OwnedMutexGuard<()>>,
+    permit: Option<OwnedMutexGuard<()>>,
 }
 
 impl SnapshotCommands {
@@ -56,8 +56,8 @@ impl SnapshotCommands {
     #[must_use]
     pub fn new(config: SnapshotsConfig, node: String, events: EventReporter) -> Self {
         Self {
-            site: Arc::new(Site { config, node, events, trouble: std::sync::Mutex::default() }),
-            turn: Arc::default(),
+            site: Arc::new(CommandRunner { config, node, events, trouble: std::sync::Mutex::default() }),
+            permit: Arc::default(),
         }
     }
 
@@ -73,60 +73,65 @@ impl SnapshotCommands {
     /// The pre-snapshot command failed, and `work` was not run. A scheduled snapshot is taken despite that failure.
     pub async fn hold<T, E>(
         &self,
-        occasion: Occasion,
+        occasion: SnapshotContext,
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<Result<T, E>, String> {
         let config = &self.site.config;
         if config.before.is_empty() && config.after.is_empty() {
             return Ok(work.await);
         }
-        let turn = Some(self.turn.clone().lock_owned().await);
-        let mut owed = Owed { site: self.site.clone(), occasion, is_taken: false, turn };
-        let done = match self.site.run(&config.before, &owed.occasion, None).await {
-            Err(why) if !owed.occasion.is_scheduled => Err(String::from(why)),
+        let permit = Some(self.permit.clone().lock_owned().await);
+        let mut guard = PostCommandGuard { site: self.site.clone(), occasion, is_taken: false, permit };
+        let done = match self.site.run(&config.before, &guard.occasion, None).await {
+            Err(why) if !guard.occasion.is_scheduled => Err(String::from(why)),
             before => {
                 if let Err(why) = before {
-                    self.site.tell_before(&owed.occasion, &why);
+                    self.site.report_pre_failure(&guard.occasion, &why);
                 }
                 Ok(work.await)
             }
         };
-        owed.is_taken = matches!(done, Ok(Ok(_)));
-        owed.pay().await;
+        guard.is_taken = matches!(done, Ok(Ok(_)));
+        guard.finish().await;
         done
     }
 }
 
-impl Owed {
+impl PostCommandGuard {
     /// Runs the command in its own task, so that cancelling the caller does not abort it.
-    async fn pay(mut self) {
+    async fn finish(mut self) {
         if let Some(paying) = self.begin() {
             let _ = paying.await;
         }
     }
 
     fn begin(&mut self) -> Option<JoinHandle<()>> {
-        let turn = self.turn.take()?;
+        let permit = self.permit.take()?;
         let (site, occasion, is_taken) = (self.site.clone(), self.occasion.clone(), self.is_taken);
         Some(tokio::spawn(async move {
             let trouble = match site.run(&site.config.after, &occasion, Some(is_taken)).await {
                 Ok(()) => None,
-                Err(why) => Some(site.tell_after(&occasion, &why)),
+                Err(why) => Some(site.report_post_failure(&occasion, &why)),
             };
             *site.trouble.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = trouble;
-            drop(turn);
+            drop(permit);
         }))
     }
 }
 
-impl Drop for Owed {
+impl Drop for PostCommandGuard {
     fn drop(&mut self) {
         drop(self.begin());
     }
 }
 
-impl Site {
-    async fn run(&self, command: &[String], occasion: &Occasion, taken: Option<bool>) -> Result<(), Message> {
+impl CommandRunner {
+    async fn run(
+        &self,
+        command: &[String],
+        occasion: &SnapshotContext,
+        taken: Option<bool>,
+    ) -> Result<(), Message> {
         let Some((program, arguments)) = command.split_first() else { return Ok(()) };
         let limit = Duration::from_secs(self.config.limit_s.get());
         let mut child = tokio::process::Command::new(program);
@@ -155,13 +160,21 @@ impl Site {
         }
     }
 
-    fn tell_before(&self, Occasion { volumes, snapshot, .. }: &Occasion, reason: &Message) {
+    fn report_pre_failure(
+        &self,
+        SnapshotContext { volumes, snapshot, .. }: &SnapshotContext,
+        reason: &Message,
+    ) {
         let message = message!("pre-snapshot-command-failed", snapshot, volumes, reason);
         let evidence = [("volumes", volumes.clone()), ("snapshot", snapshot.clone())];
         self.events.log_warning("snapshot-command-failed", message, &evidence);
     }
 
-    fn tell_after(&self, Occasion { volumes, snapshot, .. }: &Occasion, reason: &Message) -> Message {
+    fn report_post_failure(
+        &self,
+        SnapshotContext { volumes, snapshot, .. }: &SnapshotContext,
+        reason: &Message,
+    ) -> Message {
         let message = message!("post-snapshot-command-failed", snapshot, volumes, reason);
         let evidence = [("volumes", volumes.clone()), ("snapshot", snapshot.clone())];
         self.events.log_error("snapshot-command-failed", message.clone(), &evidence);
@@ -191,8 +204,8 @@ mod tests {
         (SnapshotCommands::new(config, "a".to_owned(), events), log)
     }
 
-    fn occasion(is_scheduled: bool) -> Occasion {
-        Occasion { volumes: "db logs".to_owned(), snapshot: "monday".to_owned(), is_scheduled }
+    fn occasion(is_scheduled: bool) -> SnapshotContext {
+        SnapshotContext { volumes: "db logs".to_owned(), snapshot: "monday".to_owned(), is_scheduled }
     }
 
     fn say(text: &str, log: &Path) -> String {
@@ -209,7 +222,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hosts_hold_still_while_it_is_taken() {
+    async fn hosts_are_quiesced_during_the_snapshot() {
         let place = tempfile::tempdir().unwrap();
         let log = place.path().join("log");
         let (commands, events) = commands(place.path(), &say("before", &log), &say("after", &log));
@@ -253,7 +266,7 @@ mod tests {
 
     /// Hosts must not stay quiesced if the caller disconnects.
     #[tokio::test]
-    async fn hosts_go_on_when_nobody_waits_any_more() {
+    async fn hosts_resume_if_the_request_is_cancelled() {
         let place = tempfile::tempdir().unwrap();
         let log = place.path().join("log");
         let (commands, _) = commands(place.path(), "true", &say("after", &log));

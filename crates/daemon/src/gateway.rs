@@ -22,11 +22,11 @@ use gemel_message::message;
 use gemel_rpc::error::status;
 
 /// Routes that are set later in startup, after the cluster port is already open.
-pub type Late = Arc<OnceLock<Routes>>;
+pub type DeferredRoutes = Arc<OnceLock<Routes>>;
 
 /// Forwards calls to the service `N` on the control thread.
 pub struct Gateway<N> {
-    services: Late,
+    services: DeferredRoutes,
     control: Handle,
     service: PhantomData<fn() -> N>,
 }
@@ -34,7 +34,7 @@ pub struct Gateway<N> {
 impl<N> Gateway<N> {
     /// A gateway that runs calls to one of `services` on the runtime `control`.
     #[must_use]
-    pub fn new(services: Late, control: Handle) -> Self {
+    pub fn new(services: DeferredRoutes, control: Handle) -> Self {
         Self { services, control, service: PhantomData }
     }
 }

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tonic::service::Routes;
 use tonic::{Code, Request, Status};
 
-use super::gateway::{Gateway, Late};
+use super::gateway::{DeferredRoutes, Gateway};
 use gemel_cluster::state::user::Role;
 use gemel_console as console;
 use gemel_console::Console;
@@ -22,7 +22,7 @@ use gemel_console::certificate::{self, Certificate};
 use gemel_console::listener::{ConsoleListener, Peer};
 use gemel_control::accounts::Accounts;
 use gemel_control::alerts::Alerts;
-use gemel_control::calls::{Actor, Calls, Way};
+use gemel_control::calls::{Actor, CallSource, Calls};
 use gemel_control::control::Control;
 use gemel_control::disk_health;
 use gemel_control::history::History;
@@ -32,7 +32,7 @@ use gemel_control::power::Power;
 use gemel_message::{ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::{EventLog, EventReporter};
-use gemel_node::others::Others;
+use gemel_node::peer_clients::PeerClients;
 use gemel_peer::joining::service::{JoinEvent, JoinRpcService, JoinService, JoinServiceSetup, RecordKey};
 use gemel_peer::messages::joining_server::JoiningServer;
 use gemel_peer::tls::{Caller, Keys};
@@ -45,7 +45,7 @@ type Failure = Box<dyn std::error::Error>;
 
 /// The services that share the cluster port with the quorum protocol.
 #[must_use]
-pub fn beside_the_quorum(late: &Late) -> Routes {
+pub fn cluster_port_routes(late: &DeferredRoutes) -> Routes {
     let control = tokio::runtime::Handle::current();
     let management = Gateway::<ManagementServer<Calls>>::new(late.clone(), control.clone());
     let joining = Gateway::<JoiningServer<JoinRpcService>>::new(late.clone(), control);
@@ -58,7 +58,7 @@ pub struct Services {
     background: Vec<tokio::task::JoinHandle<()>>,
     _socket: LocalSocket,
     /// Clients for the other node, if there is one.
-    pub others: Option<Others>,
+    pub others: Option<PeerClients>,
 }
 
 impl Services {
@@ -68,7 +68,7 @@ impl Services {
         control: &Arc<Control>,
         log: EventLog,
         events: &EventReporter,
-        late: &Late,
+        late: &DeferredRoutes,
     ) -> Result<Self, Failure> {
         let (stopping, stop) = watch::channel(false);
         let keys = match &config.pair {
@@ -88,9 +88,9 @@ impl Services {
                     own: config.node.clone(),
                     settings: settings.clone(),
                     state_dir: config.state_dir.clone(),
-                    report: report_to(events.clone()),
+                    report: join_event_reporter(events.clone()),
                 });
-                (Some(Arc::new(desk)), Some(Others::new(settings, keys)))
+                (Some(Arc::new(desk)), Some(PeerClients::new(settings, keys)))
             }
             None => (None, None),
         };
@@ -138,7 +138,7 @@ impl Services {
             let check = move |request| check_caller(&keys, request);
             let guarded = tonic::service::interceptor::InterceptedService::new(management.clone(), check);
             let routes = Routes::new(guarded)
-                .add_service(JoiningServer::new(JoinRpcService { desk, record: record_in(control) }));
+                .add_service(JoiningServer::new(JoinRpcService { desk, record: key_recorder(control) }));
             // This is the only place that sets it.
             let _ = late.set(routes);
         }
@@ -207,11 +207,11 @@ fn check_caller(keys: &Keys, mut request: Request<()>) -> Result<Request<()>, St
     let actor = |name, way| Actor { name, role: Role::Administrator, way, from: from.clone() };
     match caller {
         Ok(Caller::Administrator(name)) => {
-            request.extensions_mut().insert(actor(name, Way::CommandLine));
+            request.extensions_mut().insert(actor(name, CallSource::CommandLine));
             Ok(request)
         }
         Ok(Caller::Node(name)) => {
-            request.extensions_mut().insert(actor(name, Way::Member));
+            request.extensions_mut().insert(actor(name, CallSource::Member));
             Ok(request)
         }
         Ok(Caller::Witness(name)) => {
@@ -222,7 +222,7 @@ fn check_caller(keys: &Keys, mut request: Request<()>) -> Result<Request<()>, St
 }
 
 /// Records the key of a joining machine in the cluster, so that the machine it replaces is refused from then on.
-fn record_in(control: &Arc<Control>) -> RecordKey {
+fn key_recorder(control: &Arc<Control>) -> RecordKey {
     let control = control.clone();
     Arc::new(move |name, kind, key| {
         let control = control.clone();
@@ -232,7 +232,7 @@ fn record_in(control: &Arc<Control>) -> RecordKey {
     })
 }
 
-fn report_to(events: EventReporter) -> Box<dyn Fn(JoinEvent) + Send + Sync> {
+fn join_event_reporter(events: EventReporter) -> Box<dyn Fn(JoinEvent) + Send + Sync> {
     Box::new(move |event| match event {
         JoinEvent::Joined { name, from } => {
             let message = message!("machine-joined", from, name);

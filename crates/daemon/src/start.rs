@@ -18,13 +18,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::LocalSet;
 
-use super::gateway::Late;
+use super::gateway::DeferredRoutes;
 use super::services::{self, Services};
 use gemel_cluster::quorum::SeatKind;
 use gemel_cluster::versions::VersionOverride;
 use gemel_control::control::{Control, OwnPortals};
 use gemel_control::power;
-use gemel_control::renewal_watch;
+use gemel_control::recreation_watch;
 use gemel_data_plane::data::mirrored::PairSetup;
 use gemel_data_plane::data::{self, Setup};
 use gemel_data_plane::formatting;
@@ -44,16 +44,16 @@ use gemel_service::logging;
 use gemel_service::notify;
 
 /// Environment variable that passes the ID of the pool to recreate to the re-executed process.
-const RENEWAL: &str = "GEMEL_RENEWAL";
+const RECREATE_POOL_VARIABLE: &str = "GEMEL_RENEWAL";
 /// Exit code when the daemon fails to start.
 const FAILED: u8 = 1;
 /// Exit code for a usage error (EX_USAGE).
 const USAGE: u8 = 64;
 /// Exit code after a shutdown for a power failure (EX_TEMPFAIL). The daemon should be restarted, and then waits for
 /// power.
-const WITHOUT_POWER: u8 = 75;
+const POWER_FAILURE: u8 = 75;
 /// Grace period at exit for saving the last events and answering open calls.
-const LAST_MOMENT: Duration = Duration::from_millis(200);
+const EXIT_GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// How long a node that cannot open its pool waits for a newer control state from the other members.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -148,11 +148,13 @@ pub fn run() -> ExitCode {
             .map(|()| ExitCode::SUCCESS)
             .map_err(Failure::from),
         Some(Task::Format { force, confirm }) => {
-            formatting::format(&arguments.config, *force, confirm).map(told)
+            formatting::format(&arguments.config, *force, confirm).map(print_result)
         }
-        Some(Task::AcceptPool { confirm }) => formatting::accept_pool(&arguments.config, confirm).map(told),
-        Some(Task::Key(task)) => commands::run(task, &arguments.config).map(told),
-        Some(Task::Erase { confirm }) => commands::erase(&arguments.config, confirm).map(told),
+        Some(Task::AcceptPool { confirm }) => {
+            formatting::accept_pool(&arguments.config, confirm).map(print_result)
+        }
+        Some(Task::Key(task)) => commands::run(task, &arguments.config).map(print_result),
+        Some(Task::Erase { confirm }) => commands::erase(&arguments.config, confirm).map(print_result),
         Some(Task::AfterStop { status }) => after_stop(status, &arguments.config),
         None => LocalSet::new().block_on(&runtime, serve(&arguments)),
     };
@@ -162,13 +164,13 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn told(message: String) -> ExitCode {
+fn print_result(message: String) -> ExitCode {
     println!("{message}");
     ExitCode::SUCCESS
 }
 
 fn after_stop(status: &str, config: &Path) -> Result<ExitCode, Failure> {
-    if status.parse() == Ok(WITHOUT_POWER) {
+    if status.parse() == Ok(POWER_FAILURE) {
         power::after_stop(Config::load(config)?.ups.as_ref());
     }
     Ok(ExitCode::SUCCESS)
@@ -209,7 +211,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
 
     let (engine, requests) = EngineHandle::channel();
     let (control_handle, decisions) = ControlHandle::channel();
-    let late = Late::default();
+    let late = DeferredRoutes::default();
     let quorum = start_quorum(&config, &state, &late)?;
     let control = Control::open(
         &config,
@@ -227,7 +229,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     // A node of a pair opens its volumes once there is quorum, which may take a while.
     let is_single = quorum.is_none();
-    let renewal = std::env::var(RENEWAL).ok();
+    let renewal = std::env::var(RECREATE_POOL_VARIABLE).ok();
     let setup = Setup {
         renewal,
         state: control.look(Clone::clone),
@@ -262,7 +264,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
             && handle.state_becomes(CATCH_UP_TIMEOUT, |state| only_on(state, &config.node).is_none()).await
         {
             stop_quorum(quorum).await?;
-            return Err(start_again(std::env::var(RENEWAL).ok().as_deref()).into());
+            return Err(reexec(std::env::var(RECREATE_POOL_VARIABLE).ok().as_deref()).into());
         }
         return Err(error.into());
     }
@@ -278,7 +280,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let ended = engine.closed();
     let renewal = async {
         match &services.others {
-            Some(others) => renewal_watch::wanted(&control, others, &config, &events).await,
+            Some(others) => recreation_watch::wait_until_needed(&control, others, &config, &events).await,
             None => std::future::pending().await,
         }
     };
@@ -309,7 +311,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
     drop((events, control));
     services.stop();
     // The writer exits when the last reporter is dropped, and a call in progress may still hold one.
-    let _ = tokio::time::timeout(LAST_MOMENT, saving).await;
+    let _ = tokio::time::timeout(EXIT_GRACE_PERIOD, saving).await;
     stopped?;
     stop_quorum(quorum).await?;
     data_thread.join().map_err(|_| "the data service panicked; see the log for details")?;
@@ -318,7 +320,7 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         if std::env::var_os("GEMEL_AFTER_STOP").is_none() {
             power::after_stop(config.ups.as_ref());
         }
-        return Ok(ExitCode::from(WITHOUT_POWER));
+        return Ok(ExitCode::from(POWER_FAILURE));
     }
     let Some(pool) = renewal else { return Ok(ExitCode::SUCCESS) };
     tokio::select! {
@@ -326,17 +328,21 @@ async fn serve(arguments: &Arguments) -> Result<ExitCode, Failure> {
         _ = terminate.recv() => Ok(ExitCode::SUCCESS),
         _ = interrupt.recv() => Ok(ExitCode::SUCCESS),
         // Wait just long enough for pending signals to be delivered.
-        () = tokio::time::sleep(Duration::from_millis(1)) => Err(start_again(pool.as_deref()).into()),
+        () = tokio::time::sleep(Duration::from_millis(1)) => Err(reexec(pool.as_deref()).into()),
     }
 }
 
 /// Re-executes the process, to recreate `pool` if one is given. The service manager sees no restart. Returns only on
 /// failure.
-fn start_again(pool: Option<&str>) -> std::io::Error {
+fn reexec(pool: Option<&str>) -> std::io::Error {
     let mut arguments = std::env::args_os();
     let program = arguments.next().unwrap_or_default();
     let mut command = std::process::Command::new(program);
-    command.args(arguments).env_remove(RENEWAL).envs(pool.map(|pool| (RENEWAL, pool))).exec()
+    command
+        .args(arguments)
+        .env_remove(RECREATE_POOL_VARIABLE)
+        .envs(pool.map(|pool| (RECREATE_POOL_VARIABLE, pool)))
+        .exec()
 }
 
 /// Handles the data plane's requests concurrently, because in a pair each takes a round trip to the other members.
@@ -353,7 +359,7 @@ type RunningQuorum = (QuorumHandle, std::thread::JoinHandle<()>);
 fn start_quorum(
     config: &Config,
     state: &StateDirectory,
-    late: &Late,
+    late: &DeferredRoutes,
 ) -> Result<Option<RunningQuorum>, Failure> {
     let Some(settings) = config.pair.clone() else { return Ok(None) };
     if state.control()?.is_some() {
@@ -371,7 +377,7 @@ fn start_quorum(
         directory: config.state_dir.join(quorum::NODE_DIRECTORY),
         listeners: listeners.collect::<Result<_, _>>()?,
         settings,
-        services: Some(services::beside_the_quorum(late)),
+        services: Some(services::cluster_port_routes(late)),
     };
     Ok(Some(quorum::start(setup)?))
 }

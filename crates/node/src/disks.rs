@@ -72,7 +72,7 @@ impl From<Priority> for RebuildPriority {
 /// Progress and results of the current or last scrub. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ScrubPages {
+pub struct ScrubProgress {
     /// Whether a scrub is running.
     pub is_running: bool,
     /// The segment at which it continues.

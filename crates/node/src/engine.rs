@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 pub use crate::disks::DiskChange;
-use crate::disks::{Priority, ScrubPages};
+use crate::disks::{Priority, ScrubProgress};
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_message::{Message, ToMessage, message};
@@ -150,7 +150,7 @@ pub enum Request {
     /// Delete a set-aside snapshot.
     DropSetAside(VolumeId, Version, Reply<()>),
     /// Find block runs in a view of a volume that this node serves.
-    LookAtRanges(RangesWanted, Reply<RangesFound>),
+    LookAtRanges(RangeQuery, Reply<RangeQueryResult>),
     /// Check whether shrinking a volume that this node serves has cut off data that a snapshot has at or after the
     /// given block, which is the volume's end.
     IsCutOff(VolumeId, Version, u64, Reply<bool>),
@@ -159,7 +159,7 @@ pub enum Request {
     /// Compute the digest of a block range of a volume that this node serves, from a snapshot or the live volume.
     Digest(VolumeId, Option<Version>, Range<u64>, Reply<u64>),
     /// Write whole blocks, starting at the given block, to a volume that this node serves.
-    Fill(VolumeId, u64, Filling, Reply<()>),
+    Fill(VolumeId, u64, FillData, Reply<()>),
     /// Cleanly stop the mirrored volumes that this node serves, and start none for the given time. The control state
     /// shows the progress. Zero cancels the stop.
     StopVolumes(Duration, Reply<()>),
@@ -222,7 +222,7 @@ pub struct VolumeSnapshot {
 
 /// A query for block runs of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RangesWanted {
+pub struct RangeQuery {
     /// The volume.
     pub volume: VolumeId,
     /// The snapshot to query. `None` for the live volume.
@@ -234,11 +234,11 @@ pub struct RangesWanted {
 }
 
 /// Block runs in ascending order, and the block at which to continue if there may be more.
-pub type RangesFound = (Vec<BlockRun>, Option<u64>);
+pub type RangeQueryResult = (Vec<BlockRun>, Option<u64>);
 
 /// The contents to write to blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Filling {
+pub enum FillData {
     /// These bytes.
     Data(Bytes),
     /// This many blocks of zeros, which take no space.
@@ -370,7 +370,7 @@ pub struct PoolReport {
     /// The rebuild priority.
     pub rebuild_priority: Priority,
     /// Progress and results of the scrub.
-    pub scrub: ScrubPages,
+    pub scrub: ScrubProgress,
     /// Number of segments, which is the number of steps in a scrub.
     pub segments: u32,
     /// Whether encryption is configured. Some disks may not be encrypted yet.

@@ -116,39 +116,44 @@ impl LdapConfig {
             return Err(DirectoryError::Wrong);
         }
         let tls = self.tls().map_err(|reason| DirectoryError::Trouble(reason.into()))?;
-        let mut troubles = Vec::new();
+        let mut failures = Vec::new();
         for ServerUrl(url) in &self.servers {
             let settings = LdapConnSettings::new()
-                .set_conn_timeout(PATIENCE)
+                .set_conn_timeout(TIMEOUT)
                 .set_starttls(url.starts_with("ldap://"))
                 .set_config(tls.clone());
             let asked = async {
                 let (connection, mut ldap) = LdapConnAsync::with_settings(settings, url).await?;
                 let driving = tokio::spawn(connection.drive());
-                let role = self.ask(&mut ldap, user, password).await;
+                let role = self.authenticate(&mut ldap, user, password).await;
                 // The connection is closed whether or not the unbind succeeds.
                 let _ = ldap.unbind().await;
                 driving.abort();
                 role
             };
-            match tokio::time::timeout(PATIENCE * 2, asked).await {
+            match tokio::time::timeout(TIMEOUT * 2, asked).await {
                 Ok(Ok(role)) => return role.ok_or(DirectoryError::InNoGroup),
                 Ok(Err(LdapError::LdapResult { result })) if result.rc == INVALID_CREDENTIALS => {
                     return Err(DirectoryError::Wrong);
                 }
-                Ok(Err(error)) => troubles.push(message!("ldap-server-failed", url, error)),
-                Err(_) => troubles.push(message!("ldap-server-timed-out", url)),
+                Ok(Err(error)) => failures.push(message!("ldap-server-failed", url, error)),
+                Err(_) => failures.push(message!("ldap-server-timed-out", url)),
             }
         }
-        Err(DirectoryError::Trouble(Message::list(troubles).into()))
+        Err(DirectoryError::Trouble(Message::list(failures).into()))
     }
 
-    async fn ask(&self, ldap: &mut Ldap, user: &str, password: &str) -> Result<Option<Role>, LdapError> {
+    async fn authenticate(
+        &self,
+        ldap: &mut Ldap,
+        user: &str,
+        password: &str,
+    ) -> Result<Option<Role>, LdapError> {
         let bind = self.bind.0.replace(USER, &dn_escape(user));
-        ldap.with_timeout(PATIENCE).simple_bind(&bind, password).await?.success()?;
+        ldap.with_timeout(TIMEOUT).simple_bind(&bind, password).await?.success()?;
         let filter = self.filter.replace(USER, &ldap_escape(user));
         let found =
-            ldap.with_timeout(PATIENCE).search(&self.base, Scope::Subtree, &filter, vec!["1.1"]).await?;
+            ldap.with_timeout(TIMEOUT).search(&self.base, Scope::Subtree, &filter, vec!["1.1"]).await?;
         // Skip referrals to other directories.
         let entries =
             found.success()?.0.into_iter().filter(|entry| !entry.is_ref() && !entry.is_intermediate());
@@ -199,7 +204,7 @@ impl LdapConfig {
 async fn is_member(ldap: &mut Ldap, group: &str, dn: &str, user: &str) -> Result<bool, LdapError> {
     let (dn, user) = (ldap_escape(dn), ldap_escape(user));
     let filter = format!("(|(member={dn})(uniqueMember={dn})(memberUid={user})(member:{IN_CHAIN}:={dn}))");
-    let found = ldap.with_timeout(PATIENCE).search(group, Scope::Base, &filter, vec!["1.1"]).await?;
+    let found = ldap.with_timeout(TIMEOUT).search(group, Scope::Base, &filter, vec!["1.1"]).await?;
     match found.success() {
         Ok((entries, _)) => Ok(entries.iter().any(|entry| !entry.is_ref())),
         Err(LdapError::LdapResult { result }) if result.rc == NO_SUCH_OBJECT => Ok(false),
@@ -221,7 +226,7 @@ fn default_filter() -> String {
 const USER: &str = "{user}";
 const LONGEST_NAME: usize = 64;
 /// Timeout of each LDAP operation.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Result codes (RFC 4511 section 4.1.9).
 const INVALID_CREDENTIALS: u32 = 49;
 const NO_SUCH_OBJECT: u32 = 32;

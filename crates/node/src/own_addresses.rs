@@ -12,7 +12,7 @@ pub type NamedPortal = (SocketAddr, Option<u8>);
 
 /// The addresses of these portals. A wildcard portal expands to every address that other machines can reach.
 #[must_use]
-pub fn of_portals(portals: &[SocketAddr]) -> Vec<NamedPortal> {
+pub fn expand_portals(portals: &[SocketAddr]) -> Vec<NamedPortal> {
     if !portals.iter().any(|portal| portal.ip().is_unspecified()) {
         return named(portals, &[]);
     }
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn the_kernel_is_understood() {
         let portal = "[::]:3260".parse().unwrap();
-        let addresses = of_portals(&[portal]);
+        let addresses = expand_portals(&[portal]);
         assert!(
             addresses
                 .iter()

@@ -31,7 +31,7 @@ const WRITE_TEST: &str = "write-test";
 /// With less free space than this the next write may fail.
 const MIN_FREE_BYTES: u64 = 1 << 20;
 /// How long to wait for a killed predecessor to release the lock.
-const LOCK_PATIENCE: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 /// The open, locked state directory.
@@ -129,7 +129,7 @@ impl StateDirectory {
     /// Why the directory is not writable, if it is not. After a failure this retries a write, so the result is current.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
-        if let Some(trouble) = file_system_trouble(&self.path) {
+        if let Some(trouble) = file_system_problem(&self.path) {
             return Some(trouble.into());
         }
         if locked(&self.failure).is_some() {
@@ -303,11 +303,11 @@ fn cause(path: &Path, error: &redb::Error) -> Message {
         redb::Error::Io(error) if error.kind() == std::io::ErrorKind::StorageFull => {
             message!("state-file-system-full")
         }
-        _ => file_system_trouble(path).unwrap_or_else(|| Message::plain(error)),
+        _ => file_system_problem(path).unwrap_or_else(|| Message::plain(error)),
     }
 }
 
-fn file_system_trouble(path: &Path) -> Option<Message> {
+fn file_system_problem(path: &Path) -> Option<Message> {
     let found = rustix::fs::statvfs(path).ok()?;
     let lacks_space = found.f_blocks > 0 && found.f_bavail.saturating_mul(found.f_frsize) < MIN_FREE_BYTES;
     let lacks_inodes = found.f_files > 0 && found.f_favail == 0;
@@ -324,7 +324,7 @@ fn locked_in_time(lock: &File) -> bool {
         if rustix::fs::flock(lock, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_ok() {
             return true;
         }
-        if started.elapsed() >= LOCK_PATIENCE {
+        if started.elapsed() >= LOCK_TIMEOUT {
             return false;
         }
         std::thread::sleep(LOCK_RETRY);
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn old_events_make_room() {
+    fn old_events_are_dropped() {
         let place = tempfile::tempdir().unwrap();
         let state = StateDirectory::open(place.path()).unwrap();
         let event = |sequence: u64| (sequence, vec![0]);

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_wrong_from_the_start_is_put_right() {
+    fn a_clock_that_was_wrong_from_the_start_is_corrected() {
         let place = tempfile::tempdir().unwrap();
         let clock = open(place.path(), 1, BEGIN + 1000 * HOUR, 0);
         assert_eq!(clock.read(BEGIN, 10), BEGIN);

@@ -75,7 +75,7 @@ impl Sender {
     }
 
     async fn send(&mut self, text: &str) {
-        let sent = tokio::time::timeout(LIMIT, self.try_send(text)).await;
+        let sent = tokio::time::timeout(SEND_TIMEOUT, self.try_send(text)).await;
         let sent = sent.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         if let Err(error) = &sent {
             self.stream = None;
@@ -109,7 +109,7 @@ impl Sender {
 
 /// Formats an event according to RFC 5424 section 6.
 fn message(event: &Event, node: &str, process: u32) -> String {
-    let facility = if PEOPLE.contains(&event.kind.as_str()) { AUTHPRIV } else { DAEMON };
+    let facility = if AUTHPRIV_KINDS.contains(&event.kind.as_str()) { AUTHPRIV } else { DAEMON };
     let severity = match event.severity {
         Severity::Info => 6,
         Severity::Warning => 4,
@@ -129,13 +129,13 @@ fn message(event: &Event, node: &str, process: u32) -> String {
     format!("<{}>1 {time} {node} gemeld {process} {kind} {data} {text}", facility * 8 + severity)
 }
 
-const PEOPLE: [&str; 4] = ["audit", "sign-in", "sign-in-refused", "password-set"];
+const AUTHPRIV_KINDS: [&str; 4] = ["audit", "sign-in", "sign-in-refused", "password-set"];
 const DAEMON: u8 = 3;
 const AUTHPRIV: u8 = 10;
 /// The private enterprise number that RFC 5612 reserves for documentation; gemel has none of its own.
 const ENTERPRISE: u32 = 32473;
 /// Timeout for sending one message.
-const LIMIT: Duration = Duration::from_secs(2);
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_arrive_by_each_way() {
+    fn messages_arrive_over_each_transport() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();

@@ -29,7 +29,7 @@ fn find_below(root: &Path, taken: &[PathBuf]) -> Vec<UnusedDisk> {
     let in_use: BTreeSet<PathBuf> =
         named.chain(taken.iter().cloned()).filter_map(|path| fs::canonicalize(path).ok()).collect();
     let Ok(devices) = fs::read_dir(root.join("sys/block")) else { return Vec::new() };
-    let names = lasting_names(root);
+    let names = persistent_names(root);
     let mut found: Vec<_> = devices
         .flatten()
         .filter_map(|device| {
@@ -59,7 +59,7 @@ fn read_number(path: &Path) -> Option<u64> {
 }
 
 /// The links under `/dev/disk/by-id`, sorted, with their target devices.
-fn lasting_names(root: &Path) -> Vec<(PathBuf, PathBuf)> {
+fn persistent_names(root: &Path) -> Vec<(PathBuf, PathBuf)> {
     let links = fs::read_dir(root.join("dev/disk/by-id")).into_iter().flatten().flatten();
     let mut names: Vec<_> =
         links.filter_map(|link| Some((link.path(), fs::canonicalize(link.path()).ok()?))).collect();

@@ -15,9 +15,9 @@ use gemel_message::{Message, ToMessage, message};
 /// The port of `upsd` (RFC 9271 section 4).
 const PORT: u16 = 3493;
 /// Timeout of a complete query.
-const LIMIT: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of bytes read in one query.
-const LONGEST: u64 = 16 << 10;
+const MAX_RESPONSE_BYTES: u64 = 16 << 10;
 
 /// A UPS as NUT names it: `NAME@HOST` or `NAME@HOST:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -76,7 +76,7 @@ impl Reading {
     /// # Errors
     /// [`UpsdError`].
     pub async fn take(address: &UpsAddress) -> Result<Self, UpsdError> {
-        tokio::time::timeout(LIMIT, ask(address)).await.unwrap_or(Err(UpsdError::Silent))
+        tokio::time::timeout(QUERY_TIMEOUT, query(address)).await.unwrap_or(Err(UpsdError::Silent))
     }
 
     fn of_status(status: &str) -> Self {
@@ -93,10 +93,10 @@ impl Reading {
     }
 }
 
-async fn ask(address: &UpsAddress) -> Result<Reading, UpsdError> {
+async fn query(address: &UpsAddress) -> Result<Reading, UpsdError> {
     let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
     let (reader, mut writer) = stream.into_split();
-    let mut reader = BufReader::new(reader.take(LONGEST));
+    let mut reader = BufReader::new(reader.take(MAX_RESPONSE_BYTES));
     let mut values = Vec::new();
     for variable in ["ups.status", "battery.charge", "battery.runtime"] {
         writer.write_all(format!("GET VAR {} {variable}\n", address.ups).as_bytes()).await?;
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_words() {
+    fn status_flags_are_parsed() {
         let low = Reading::of_status("OB DISCHRG LB");
         assert_eq!(
             (low.is_on_line, low.is_on_battery, low.is_low, low.is_forced),

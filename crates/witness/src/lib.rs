@@ -88,7 +88,7 @@ async fn serve(arguments: &Arguments) -> Result<(), Failure> {
     let (quorum, thread) =
         start(QuorumSetup { name, kind: SeatKind::Witness, directory, settings, listeners, services: None })?;
     notify::notify(notify::READY);
-    tokio::spawn(say_alive(quorum.clone()));
+    tokio::spawn(ping_watchdog(quorum.clone()));
     let mut status = quorum.watch_status();
     let ended = async {
         // An error means that the thread has exited.
@@ -107,7 +107,7 @@ async fn serve(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Pings the service manager's watchdog for as long as the quorum thread responds.
-async fn say_alive(quorum: QuorumHandle) {
+async fn ping_watchdog(quorum: QuorumHandle) {
     let Some(period) = notify::watchdog_period() else { return };
     while quorum.answers().await {
         notify::notify(notify::WATCHDOG);

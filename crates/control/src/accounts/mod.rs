@@ -20,8 +20,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::key::Key;
-use self::throttle::{Throttle, Tried};
-use super::calls::{Actor, Way};
+use self::throttle::{Throttle, ThrottleKey};
+use super::calls::{Actor, CallSource};
 use super::control::{Control, Refusal, now_ms};
 use gemel_cluster::name::UserName;
 use gemel_cluster::state::user::{PasswordHash, Role, User};
@@ -30,12 +30,12 @@ use gemel_node::event_log::EventReporter;
 use gemel_node::ldap::{DirectoryError, LdapConfig};
 
 /// Idle timeout of a session.
-pub const LONGEST_IDLE: Duration = Duration::from_secs(30 * 60);
+pub const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Maximum lifetime of a session.
-pub const LONGEST_SESSION: Duration = Duration::from_secs(12 * 3600);
+pub const MAX_SESSION_AGE: Duration = Duration::from_secs(12 * 3600);
 /// Maximum lifetime of an LDAP user's session. It is shorter because this node is not notified when the user is
 /// removed.
-pub const LONGEST_OF_DIRECTORY: Duration = Duration::from_secs(2 * 3600);
+pub const MAX_LDAP_SESSION_AGE: Duration = Duration::from_secs(2 * 3600);
 /// Maximum number of sessions. The least recently used one is evicted.
 const MOST_SESSIONS: usize = 1024;
 
@@ -51,13 +51,13 @@ pub struct Accounts {
 
 #[derive(Default)]
 struct Inner {
-    sessions: BTreeMap<Vec<u8>, Kept>,
+    sessions: BTreeMap<Vec<u8>, StoredSession>,
     throttle: Throttle,
 }
 
 /// A stored session, indexed by the digest of its key.
-struct Kept {
-    proof: Proof,
+struct StoredSession {
+    proof: Credential,
     form_key: String,
     from: IpAddr,
     began: Instant,
@@ -66,7 +66,7 @@ struct Kept {
 }
 
 /// Who signed in, and how they authenticated.
-enum Proof {
+enum Credential {
     /// A local user, with the password hash at the time of sign-in.
     Password(UserName, PasswordHash),
     /// An LDAP user, with the role at the time of sign-in.
@@ -145,53 +145,53 @@ impl Accounts {
     pub async fn sign_in(&self, name: &str, password: &str, from: IpAddr) -> Result<String, SignInError> {
         // LDAP ignores case, so a capital letter must not bypass a local user of the same name.
         let name = &name.to_ascii_lowercase();
-        let keys = [Tried::Address(network(from)), Tried::User(shown(name))];
+        let keys = [ThrottleKey::Address(network(from)), ThrottleKey::User(sanitized(name))];
         self.admit(&keys)?;
         let user = self.user(name);
         // A local user always takes precedence over an LDAP user, so whoever creates it decides the role.
         if user.is_none()
             && let Some(directory) = &self.directory
         {
-            return self.sign_in_by(directory, name, password, (from, &keys)).await;
+            return self.sign_in_by_ldap(directory, name, password, (from, &keys)).await;
         }
         let found = user.and_then(|(name, user)| Some((name, user.password?)));
         // An unknown user takes as long to refuse as a wrong password.
         let is_right = match &found {
             Some((_, hash)) => password::is_right(password, hash).await,
             None => {
-                password::waste(password).await;
+                password::dummy_verify(password).await;
                 false
             }
         };
         match found.filter(|_| is_right) {
             Some((name, hash)) => {
-                self.lock().throttle.forgive(&keys);
+                self.lock().throttle.refund(&keys);
                 self.events.log_info("sign-in", message!("user-signed-in", name, from), &[]);
-                self.begin(Proof::Password(name, hash), from)
+                self.begin(Credential::Password(name, hash), from)
             }
             None => {
-                self.tell_refusal(name, from, None);
+                self.report_failure(name, from, None);
                 Err(SignInError::Wrong)
             }
         }
     }
 
-    async fn sign_in_by(
+    async fn sign_in_by_ldap(
         &self,
         directory: &LdapConfig,
         name: &str,
         password: &str,
-        (from, keys): (IpAddr, &[Tried]),
+        (from, keys): (IpAddr, &[ThrottleKey]),
     ) -> Result<String, SignInError> {
         match directory.sign_in(name, password).await {
             Ok(role) => {
-                self.lock().throttle.forgive(keys);
+                self.lock().throttle.refund(keys);
                 let message = message!("ldap-user-signed-in", name, role, from);
                 self.events.log_info("sign-in", message, &[]);
-                self.begin(Proof::Directory(name.to_owned(), role), from)
+                self.begin(Credential::Directory(name.to_owned(), role), from)
             }
             Err(error) => {
-                self.tell_refusal(name, from, Some(&error));
+                self.report_failure(name, from, Some(&error));
                 Err(if error == DirectoryError::Wrong {
                     SignInError::Wrong
                 } else {
@@ -201,9 +201,9 @@ impl Accounts {
         }
     }
 
-    fn tell_refusal(&self, name: &str, from: IpAddr, error: Option<&DirectoryError>) {
+    fn report_failure(&self, name: &str, from: IpAddr, error: Option<&DirectoryError>) {
         // Escaped, so that the name cannot pass for the rest of the message.
-        let name = Message::plain(shown(name).escape_debug());
+        let name = Message::plain(sanitized(name).escape_debug());
         let message = match error {
             Some(error) => message!("ldap-sign-in-failed", name, from, error),
             None => message!("sign-in-failed", name, from),
@@ -223,14 +223,14 @@ impl Accounts {
         from: IpAddr,
     ) -> Result<String, SignInError> {
         // A link's key cannot be guessed, so wrong attempts from other addresses are not counted against the user.
-        let keys = [Tried::Address(network(from))];
+        let keys = [ThrottleKey::Address(network(from))];
         self.admit(&keys)?;
         let set = self.control.set_password_by_link(name, key, password).await;
         let (name, hash) = set?;
-        self.lock().throttle.forgive(&keys);
+        self.lock().throttle.refund(&keys);
         let message = message!("password-set-by-link", name, from);
         self.events.log_info("password-set", message, &[]);
-        self.begin(Proof::Password(name, hash), from)
+        self.begin(Credential::Password(name, hash), from)
     }
 
     /// Changes the signed-in user's password, given the current one. The user's other sessions end.
@@ -243,7 +243,7 @@ impl Accounts {
         present: &str,
         new: &str,
     ) -> Result<(), SignInError> {
-        let keys = [Tried::Member(session.actor.name.clone())];
+        let keys = [ThrottleKey::Member(session.actor.name.clone())];
         self.admit(&keys)?;
         let name: UserName = session.actor.name.parse().map_err(|_| SignInError::Wrong)?;
         let hash = self.control.look(|state| state.user(&name).and_then(|user| user.password.clone()));
@@ -251,11 +251,11 @@ impl Accounts {
         if !password::is_right(present, &hash).await {
             return Err(SignInError::Wrong);
         }
-        self.lock().throttle.forgive(&keys);
+        self.lock().throttle.refund(&keys);
         let set = self.control.set_own_password(&name, new).await;
         let hash = set?;
         if let Some(kept) = self.lock().sessions.get_mut(&session.key) {
-            kept.proof = Proof::Password(name.clone(), hash);
+            kept.proof = Credential::Password(name.clone(), hash);
         }
         self.events.log_info("password-set", message!("own-password-changed", name), &[]);
         Ok(())
@@ -270,18 +270,18 @@ impl Accounts {
         let kept = inner.sessions.get_mut(&key)?;
         let now = Instant::now();
         let (longest, who) = match &kept.proof {
-            Proof::Password(name, password) => {
+            Credential::Password(name, password) => {
                 let user = self.control.look(|state| state.user(name).cloned());
                 let user = user.filter(|user| user.password.as_ref() == Some(password));
-                (LONGEST_SESSION, user.map(|user| (name.to_string(), user.role)))
+                (MAX_SESSION_AGE, user.map(|user| (name.to_string(), user.role)))
             }
-            Proof::Directory(name, role) => {
+            Credential::Directory(name, role) => {
                 // A local user of the same name may have been created since the sign-in.
                 let is_his = self.user(name).is_none();
-                (LONGEST_OF_DIRECTORY, is_his.then(|| (name.clone(), *role)))
+                (MAX_LDAP_SESSION_AGE, is_his.then(|| (name.clone(), *role)))
             }
         };
-        let is_over = now - kept.used > LONGEST_IDLE || now - kept.began > longest;
+        let is_over = now - kept.used > SESSION_IDLE_TIMEOUT || now - kept.began > longest;
         let Some((name, role)) = who.filter(|_| !is_over) else {
             inner.sessions.remove(&key);
             return None;
@@ -290,8 +290,8 @@ impl Accounts {
             kept.used = now;
         }
         let notice = if is_visit { kept.notice.take() } else { None };
-        let actor = Actor { name, role, way: Way::Console, from: kept.from.to_string() };
-        let is_of_directory = matches!(kept.proof, Proof::Directory(..));
+        let actor = Actor { name, role, way: CallSource::Console, from: kept.from.to_string() };
+        let is_of_directory = matches!(kept.proof, Credential::Directory(..));
         Some(Session { actor, form_key: kept.form_key.clone(), notice, is_of_directory, key })
     }
 
@@ -318,7 +318,7 @@ impl Accounts {
         let is_good = is_right && token.until_unix_ms.is_none_or(|until| now_ms() <= until);
         let role: Role = token.role.min(user.role);
         let name = format!("{user_name}/{name}");
-        is_good.then(|| Actor { name, role, way: Way::Script, from: from.to_string() })
+        is_good.then(|| Actor { name, role, way: CallSource::Script, from: from.to_string() })
     }
 
     /// The local user with this name.
@@ -327,22 +327,22 @@ impl Accounts {
         self.control.look(|state| state.user(&name).cloned()).map(|user| (name, user))
     }
 
-    fn begin(&self, proof: Proof, from: IpAddr) -> Result<String, SignInError> {
+    fn begin(&self, proof: Credential, from: IpAddr) -> Result<String, SignInError> {
         let random = || Key::random().map_err(|error| SignInError::Refused(error.to_string()));
         let (key, form_key, now) = (random()?, random()?.to_string(), Instant::now());
         let mut inner = self.lock();
-        inner.sessions.retain(|_, kept| now - kept.used <= LONGEST_IDLE);
+        inner.sessions.retain(|_, kept| now - kept.used <= SESSION_IDLE_TIMEOUT);
         if inner.sessions.len() >= MOST_SESSIONS {
             let oldest = inner.sessions.iter().min_by_key(|(_, kept)| kept.used).map(|(key, _)| key.clone());
             oldest.and_then(|oldest| inner.sessions.remove(&oldest));
         }
-        let kept = Kept { proof, form_key, from, began: now, used: now, notice: None };
+        let kept = StoredSession { proof, form_key, from, began: now, used: now, notice: None };
         inner.sessions.insert(key.digest().0, kept);
         Ok(key.to_string())
     }
 
     /// Counts an attempt, or refuses it if there have been too many.
-    fn admit(&self, keys: &[Tried]) -> Result<(), SignInError> {
+    fn admit(&self, keys: &[ThrottleKey]) -> Result<(), SignInError> {
         let now = self.started.elapsed();
         self.lock().throttle.admit(now, keys).map_err(SignInError::TooMany)
     }
@@ -354,7 +354,7 @@ impl Accounts {
 }
 
 /// Sanitizes a user name from untrusted input, for storage and for events.
-fn shown(name: &str) -> String {
+fn sanitized(name: &str) -> String {
     name.chars().filter(|letter| !letter.is_control()).take(64).collect()
 }
 

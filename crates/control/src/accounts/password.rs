@@ -22,7 +22,7 @@ pub enum PasswordError {
 impl ToMessage for PasswordError {
     fn to_message(&self) -> Message {
         match self {
-            Self::Length => message!("password-length-invalid", min = SHORTEST, max = LONGEST),
+            Self::Length => message!("password-length-invalid", min = MIN_LENGTH, max = MAX_LENGTH),
             Self::Failed(reason) => message!("password-hashing-failed", reason),
         }
     }
@@ -33,11 +33,11 @@ impl ToMessage for PasswordError {
 /// # Errors
 /// [`PasswordError`].
 pub async fn hash(password: &str) -> Result<PasswordHash, PasswordError> {
-    if !(SHORTEST..=LONGEST).contains(&password.chars().count()) {
+    if !(MIN_LENGTH..=MAX_LENGTH).contains(&password.chars().count()) {
         return Err(PasswordError::Length);
     }
     let password = password.to_owned();
-    let hashed = apart(move || {
+    let hashed = run_blocking(move || {
         let hashed: Result<phc::PasswordHash, _> = Argon2::default().hash_password(password.as_bytes());
         hashed.map(|hash| PasswordHash::new(hash.to_string())).map_err(|error| error.to_string())
     });
@@ -46,11 +46,11 @@ pub async fn hash(password: &str) -> Result<PasswordHash, PasswordError> {
 
 /// Whether `password` matches `hash`.
 pub async fn is_right(password: &str, hash: &PasswordHash) -> bool {
-    if password.len() > 4 * LONGEST {
+    if password.len() > 4 * MAX_LENGTH {
         return false;
     }
     let (password, hash) = (password.to_owned(), hash.clone());
-    let compared = apart(move || {
+    let compared = run_blocking(move || {
         let parsed = phc::PasswordHash::new(hash.expose());
         parsed.is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok())
     });
@@ -58,21 +58,21 @@ pub async fn is_right(password: &str, hash: &PasswordHash) -> bool {
 }
 
 /// Takes as long as a password check. Used for a user who does not exist.
-pub async fn waste(password: &str) {
-    let filled: String = password.chars().chain(".".repeat(SHORTEST).chars()).take(LONGEST).collect();
+pub async fn dummy_verify(password: &str) {
+    let filled: String = password.chars().chain(".".repeat(MIN_LENGTH).chars()).take(MAX_LENGTH).collect();
     // Only the elapsed time matters.
     let _ = hash(&filled).await;
 }
 
-async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
-    let _turn = TURN.acquire().await.map_err(|error| error.to_string())?;
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
+    let _turn = HASHING_LOCK.acquire().await.map_err(|error| error.to_string())?;
     tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())
 }
 
-static TURN: Semaphore = Semaphore::const_new(1);
+static HASHING_LOCK: Semaphore = Semaphore::const_new(1);
 /// NIST SP 800-63B requires at least 8.
-const SHORTEST: usize = 10;
-const LONGEST: usize = 256;
+const MIN_LENGTH: usize = 10;
+const MAX_LENGTH: usize = 256;
 
 #[cfg(test)]
 mod tests {

@@ -13,13 +13,13 @@ const BURST: u32 = 10;
 /// Time for an address to regain one attempt.
 const INTERVAL: Duration = Duration::from_secs(6);
 /// A user gets this many times more attempts, across all addresses.
-const MORE_FOR_A_USER: u32 = 20;
+const USER_FACTOR: u32 = 20;
 /// Maximum number of tracked keys.
 const MOST_KEYS: usize = 4096;
 
 /// A key by which attempts are counted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Tried {
+pub enum ThrottleKey {
     /// The client's address.
     Address(IpAddr),
     /// The user whose password is being tried.
@@ -28,12 +28,12 @@ pub enum Tried {
     Member(String),
 }
 
-impl Tried {
+impl ThrottleKey {
     /// Time to regain one attempt.
     fn interval(&self) -> Duration {
         match self {
             Self::Address(_) | Self::Member(_) => INTERVAL,
-            Self::User(_) => INTERVAL / MORE_FOR_A_USER,
+            Self::User(_) => INTERVAL / USER_FACTOR,
         }
     }
 }
@@ -42,7 +42,7 @@ impl Tried {
 #[derive(Debug, Default)]
 pub struct Throttle {
     /// When each key will have regained all its attempts.
-    free_at: BTreeMap<Tried, Duration>,
+    free_at: BTreeMap<ThrottleKey, Duration>,
 }
 
 impl Throttle {
@@ -50,8 +50,8 @@ impl Throttle {
     ///
     /// # Errors
     /// How long to wait.
-    pub fn admit(&mut self, now: Duration, keys: &[Tried]) -> Result<(), Duration> {
-        let next = |throttle: &Self, key: &Tried| {
+    pub fn admit(&mut self, now: Duration, keys: &[ThrottleKey]) -> Result<(), Duration> {
+        let next = |throttle: &Self, key: &ThrottleKey| {
             throttle.free_at.get(key).copied().unwrap_or(now).max(now) + key.interval()
         };
         let wait = keys.iter().map(|key| next(self, key).saturating_sub(now + INTERVAL * BURST)).max();
@@ -73,7 +73,7 @@ impl Throttle {
     }
 
     /// Refunds the last attempt of each of `keys`.
-    pub fn forgive(&mut self, keys: &[Tried]) {
+    pub fn refund(&mut self, keys: &[ThrottleKey]) {
         for key in keys {
             if let Some(free_at) = self.free_at.get_mut(key) {
                 *free_at = free_at.saturating_sub(key.interval());
@@ -86,16 +86,16 @@ impl Throttle {
 mod tests {
     use super::*;
 
-    fn from(number: u32) -> Tried {
-        Tried::Address(IpAddr::from(number.to_be_bytes()))
+    fn from(number: u32) -> ThrottleKey {
+        ThrottleKey::Address(IpAddr::from(number.to_be_bytes()))
     }
 
-    fn user(name: &str) -> Tried {
-        Tried::User(name.to_owned())
+    fn user(name: &str) -> ThrottleKey {
+        ThrottleKey::User(name.to_owned())
     }
 
     #[test]
-    fn who_fails_too_often_waits_and_others_do_not() {
+    fn repeated_failures_throttle_only_their_source() {
         let (mut throttle, start) = (Throttle::default(), Duration::from_secs(1000));
         let mallory = [from(1), user("anne")];
         (0..BURST).for_each(|_| throttle.admit(start, &mallory).unwrap());
@@ -111,21 +111,21 @@ mod tests {
     #[test]
     fn a_user_is_not_tried_without_end_from_many_addresses() {
         let (mut throttle, start) = (Throttle::default(), Duration::from_secs(1000));
-        let most = BURST * MORE_FOR_A_USER;
+        let most = BURST * USER_FACTOR;
         (0..most).for_each(|number| throttle.admit(start, &[from(number), user("anne")]).unwrap());
-        let wait = INTERVAL / MORE_FOR_A_USER;
+        let wait = INTERVAL / USER_FACTOR;
         assert_eq!(throttle.admit(start, &[from(most), user("anne")]), Err(wait));
         throttle.admit(start + wait, &[from(most), user("anne")]).unwrap();
     }
 
     #[test]
-    fn who_succeeds_is_not_counted_and_memory_is_bounded() {
+    fn successes_are_refunded_and_memory_is_bounded() {
         let (mut throttle, start) = (Throttle::default(), Duration::from_secs(1000));
         for _ in 0..1000 {
             throttle.admit(start, &[from(0), user("a")]).unwrap();
-            throttle.forgive(&[from(0), user("a")]);
+            throttle.refund(&[from(0), user("a")]);
         }
-        let bad = [Tried::Member("bad".to_owned())];
+        let bad = [ThrottleKey::Member("bad".to_owned())];
         (0..BURST).for_each(|_| throttle.admit(start, &bad).unwrap());
         (0..2 * MOST_KEYS).for_each(|number| throttle.admit(start, &[user(&number.to_string())]).unwrap());
         assert_eq!(throttle.free_at.len(), MOST_KEYS);

@@ -22,9 +22,9 @@ use gemel_cluster::state::secret::Secret;
 use gemel_message::{ToMessage, message};
 
 /// Timeout of a delivery.
-const LONGEST: Duration = Duration::from_secs(20);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of response bytes to read.
-const LONGEST_ANSWER: usize = 64 << 10;
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// Substrings that identify Microsoft Teams URLs, for Workflows and for the older connectors.
 const TEAMS_URLS: [&str; 5] = [
     "/triggers/manual/paths/invoke",
@@ -85,7 +85,7 @@ impl ToMessage for DeliveryError {
             Self::Unreachable { host, reason } => message!("delivery-webhook-unreachable", host, reason),
             Self::Refused { host, status } => message!("delivery-webhook-refused", host, status),
             Self::Sealed => message!("delivery-secret-unreadable"),
-            Self::Late => message!("delivery-timed-out", seconds = LONGEST.as_secs()),
+            Self::Late => message!("delivery-timed-out", seconds = DELIVERY_TIMEOUT.as_secs()),
         }
     }
 }
@@ -105,7 +105,7 @@ pub async fn deliver(channel: &Channel, message: &Message) -> Result<(), Deliver
             Channel::Webhook { url, token } => post(url, token.as_ref(), message).await,
         }
     };
-    tokio::time::timeout(LONGEST, delivered).await.unwrap_or(Err(DeliveryError::Late))
+    tokio::time::timeout(DELIVERY_TIMEOUT, delivered).await.unwrap_or(Err(DeliveryError::Late))
 }
 
 fn mail(channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
@@ -144,7 +144,7 @@ fn mail(channel: &Channel, message: &Message) -> Result<(), DeliveryError> {
         .port(*port)
         .tls(tls)
         .hello_name(ClientId::Domain(host))
-        .timeout(Some(LONGEST / 2));
+        .timeout(Some(DELIVERY_TIMEOUT / 2));
     if let Some((user, password)) = credentials {
         let password = password.clear().ok_or(DeliveryError::Sealed)?.to_owned();
         transport = transport.credentials(Credentials::new(user.clone(), password));
@@ -217,7 +217,7 @@ async fn post(url: &Secret, token: Option<&Secret>, message: &Message) -> Result
     })?;
     let status = answer.status();
     // Drain the body so that the connection closes cleanly. Its content is irrelevant.
-    let _ = Limited::new(answer.into_body(), LONGEST_ANSWER).collect().await;
+    let _ = Limited::new(answer.into_body(), MAX_RESPONSE_BYTES).collect().await;
     if status.is_success() {
         return Ok(());
     }

@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
-use super::watch::{News, Notice};
+use super::watch::{Notice, Transition};
 use gemel_node::event_log::{Event, Severity as EventSeverity};
 use gemel_rpc::json::name;
 use gemel_rpc::management::{self, Attention, Health, Severity, Status};
@@ -78,39 +78,38 @@ impl Sender {
     pub fn news(&self, notices: &[Notice], status: &Status, events: &[Event]) -> Message {
         let mut text = String::new();
         for notice in notices {
-            let Notice { news, matter, lasted } = notice;
+            let Notice { news, alert, lasted } = notice;
             let lasted = show_duration(lasted.as_secs());
             // Writing to a string does not fail.
             let _ = match news {
-                News::Begun => writeln!(text, "{}: {}.", heading(matter), matter.message),
-                News::Still => writeln!(text, "STILL ACTIVE after {lasted}: {}.", matter.message),
-                News::Over => writeln!(text, "RESOLVED after {lasted}: {}.", matter.message),
+                Transition::Begun => writeln!(text, "{}: {}.", heading(alert), alert.message),
+                Transition::Still => writeln!(text, "STILL ACTIVE after {lasted}: {}.", alert.message),
+                Transition::Over => writeln!(text, "RESOLVED after {lasted}: {}.", alert.message),
             };
-            if *news != News::Over {
-                write_advice(&mut text, matter);
+            if *news != Transition::Over {
+                write_advice(&mut text, alert);
             }
             text.push('\n');
         }
         let others = status.attention.iter().filter(|item| {
-            item.severity() >= Severity::Warning
-                && !notices.iter().any(|notice| is_same(&notice.matter, item))
+            item.severity() >= Severity::Warning && !notices.iter().any(|notice| is_same(&notice.alert, item))
         });
         for item in others {
             let _ = writeln!(text, "Also active: {}.", item.message);
             write_advice(&mut text, item);
             text.push('\n');
         }
-        self.close(&mut text, status, events);
+        self.write_footer(&mut text, status, events);
         let first = notices.first();
         let subject = first.map_or_else(String::new, |notice| match notice.news {
-            News::Begun => format!("{}: {}", heading(&notice.matter), notice.matter.message),
-            News::Still => format!("still active: {}", notice.matter.message),
-            News::Over => format!("resolved: {}", notice.matter.message),
+            Transition::Begun => format!("{}: {}", heading(&notice.alert), notice.alert.message),
+            Transition::Still => format!("still active: {}", notice.alert.message),
+            Transition::Over => format!("resolved: {}", notice.alert.message),
         });
         let more =
             if notices.len() > 1 { format!(" (and {} more)", notices.len() - 1) } else { String::new() };
-        let bad = notices.iter().filter(|notice| notice.news != News::Over);
-        let severity = bad.map(|notice| notice.matter.severity()).max().unwrap_or(Severity::Info);
+        let bad = notices.iter().filter(|notice| notice.news != Transition::Over);
+        let severity = bad.map(|notice| notice.alert.severity()).max().unwrap_or(Severity::Info);
         let items = notices.iter().map(item).collect();
         self.message(severity, format!("{}{more}", cut(&subject)), text, items)
     }
@@ -119,9 +118,9 @@ impl Sender {
     pub fn summary(&self, status: &Status, events: &[Event]) -> Message {
         let health = name::<Health>(status.health);
         let mut text = format!("Health: {health}.\n\n");
-        for matter in &status.attention {
-            let _ = writeln!(text, "{}: {}.", heading(matter), matter.message);
-            write_advice(&mut text, matter);
+        for alert in &status.attention {
+            let _ = writeln!(text, "{}: {}.", heading(alert), alert.message);
+            write_advice(&mut text, alert);
             text.push('\n');
         }
         for pool in &status.pools {
@@ -134,7 +133,7 @@ impl Sender {
             );
         }
         let _ = writeln!(text, "Volumes: {}.\n", status.volumes.len());
-        self.close(&mut text, status, events);
+        self.write_footer(&mut text, status, events);
         let worst = status.attention.iter().map(Attention::severity).max().unwrap_or(Severity::Info);
         self.message(worst, format!("daily summary: {health}"), text, Vec::new())
     }
@@ -148,7 +147,7 @@ impl Sender {
         self.message(Severity::Info, "test message".to_owned(), text, Vec::new())
     }
 
-    fn close(&self, text: &mut String, status: &Status, events: &[Event]) {
+    fn write_footer(&self, text: &mut String, status: &Status, events: &[Event]) {
         if !status.summary.is_empty() {
             let _ = writeln!(text, "Impact of another failure: {}\n", status.summary);
         }
@@ -181,40 +180,40 @@ impl Sender {
 }
 
 /// Writes the events that led to an alert, what is safe, what to do, and the name of its runbook section.
-fn write_advice(text: &mut String, matter: &Attention) {
-    for event in &matter.why {
+fn write_advice(text: &mut String, alert: &Attention) {
+    for event in &alert.why {
         let _ = writeln!(text, "  Cause: {}.", event.line().trim_end_matches('.'));
     }
     // Nodes of older releases do not send this.
-    if !matter.safe.is_empty() {
-        let _ = writeln!(text, "  What is safe: {}", matter.safe);
+    if !alert.safe.is_empty() {
+        let _ = writeln!(text, "  What is safe: {}", alert.safe);
     }
-    let _ = writeln!(text, "  What to do: {}.", matter.action);
-    let _ = writeln!(text, "  Runbook section: {}", matter.kind);
+    let _ = writeln!(text, "  What to do: {}.", alert.action);
+    let _ = writeln!(text, "  Runbook section: {}", alert.kind);
 }
 
 fn item(notice: &Notice) -> Item {
-    let matter = &notice.matter;
+    let alert = &notice.alert;
     Item {
         news: match notice.news {
-            News::Begun => "begun",
-            News::Still => "still",
-            News::Over => "over",
+            Transition::Begun => "begun",
+            Transition::Still => "still",
+            Transition::Over => "over",
         },
-        severity: name::<Severity>(matter.severity),
-        kind: matter.kind.clone(),
-        about: matter.about.clone(),
-        of_node: matter.node.clone(),
-        message: matter.message.clone(),
-        why: matter.why.iter().map(management::Event::line).collect(),
-        safe: matter.safe.clone(),
-        action: matter.action.clone(),
+        severity: name::<Severity>(alert.severity),
+        kind: alert.kind.clone(),
+        about: alert.about.clone(),
+        of_node: alert.node.clone(),
+        message: alert.message.clone(),
+        why: alert.why.iter().map(management::Event::line).collect(),
+        safe: alert.safe.clone(),
+        action: alert.action.clone(),
         lasted_seconds: notice.lasted.as_secs(),
     }
 }
 
-fn heading(matter: &Attention) -> &'static str {
-    match matter.severity() {
+fn heading(alert: &Attention) -> &'static str {
+    match alert.severity() {
         Severity::Error => "ERROR",
         Severity::Warning => "WARNING",
         Severity::Info | Severity::Unspecified => "NOTE",
@@ -241,7 +240,7 @@ mod tests {
     use super::*;
     use gemel_rpc::management;
 
-    fn notice(news: News, severity: Severity, message: &str) -> Notice {
+    fn notice(news: Transition, severity: Severity, message: &str) -> Notice {
         let action = "start node b".to_owned();
         let (kind, message) = ("not-redundant".to_owned(), message.to_owned());
         let event = management::Event {
@@ -250,9 +249,9 @@ mod tests {
             ..Default::default()
         };
         let (why, safe) = (vec![event], "everything, on node a.".to_owned());
-        let matter =
+        let alert =
             Attention { severity: severity.into(), kind, message, action, why, safe, ..Attention::default() };
-        Notice { news, matter, lasted: Duration::from_secs(90) }
+        Notice { news, alert, lasted: Duration::from_secs(90) }
     }
 
     fn sender() -> Sender {
@@ -271,8 +270,8 @@ mod tests {
         };
         let status = Status { summary, attention: vec![other], ..Status::default() };
         let notices = [
-            notice(News::Begun, Severity::Warning, "volume x: only node a has all data"),
-            notice(News::Over, Severity::Error, "volume y: not served"),
+            notice(Transition::Begun, Severity::Warning, "volume x: only node a has all data"),
+            notice(Transition::Over, Severity::Error, "volume y: not served"),
         ];
         let message = sender().news(&notices, &status, &[]);
         assert_eq!(message.subject, "[gemel main] WARNING: volume x: only node a has all data (and 1 more)");
@@ -312,7 +311,8 @@ mod tests {
              Runbook: /usr/share/doc/gemel-tools/runbook.md on each machine\n"
         );
         status.health = Health::Degraded.into();
-        status.attention = vec![notice(News::Begun, Severity::Warning, "node b cannot be reached").matter];
+        status.attention =
+            vec![notice(Transition::Begun, Severity::Warning, "node b cannot be reached").alert];
         let bad = sender().summary(&status, &[]);
         assert_eq!((&*bad.subject, &*bad.severity), ("[gemel main] daily summary: degraded", "warning"));
         assert!(bad.text.contains("WARNING: node b cannot be reached.\n  Cause: "), "{}", bad.text);
@@ -322,7 +322,8 @@ mod tests {
     #[test]
     fn a_subject_is_one_line_of_bounded_length() {
         let long = format!("é\r\nBcc: x{}", "é".repeat(500));
-        let message = sender().news(&[notice(News::Still, Severity::Error, &long)], &Status::default(), &[]);
+        let message =
+            sender().news(&[notice(Transition::Still, Severity::Error, &long)], &Status::default(), &[]);
         assert!(!message.subject.contains(['\r', '\n']));
         assert!(message.subject.chars().count() < LONGEST_SUBJECT + 40);
     }

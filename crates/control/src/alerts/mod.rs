@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::message::{Message, Sender};
-use self::watch::{Heard, Watch};
+use self::watch::{AlertTracker, RecentEvents};
 use super::control::attention::Kind;
 use super::control::{Control, Refusal, now_ms};
 use gemel_cluster::name::AlertName;
@@ -29,7 +29,7 @@ use gemel_node::event_log::{Event, EventLog, EventReporter};
 use gemel_rpc::management::{AlertTest, Severity, Status};
 
 /// Status polling interval.
-const LOOK: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of queued messages for an unreachable recipient. The oldest are dropped.
 const MOST_WAITING: usize = 32;
 /// Initial and maximum delay before a failed delivery is retried.
@@ -60,17 +60,17 @@ pub struct Delivery {
 }
 
 /// A recipient, with what it has been sent and what is queued for it.
-struct Told {
+struct Recipient {
     target: AlertTarget,
-    watch: Watch,
-    heard: Heard,
+    watch: AlertTracker,
+    recent_events: RecentEvents,
     waiting: VecDeque<Message>,
     is_being_delivered: bool,
     retry_at: Option<Instant>,
     retry_after: Duration,
 }
 
-type Everyone = Rc<RefCell<BTreeMap<AlertName, Told>>>;
+type Recipients = Rc<RefCell<BTreeMap<AlertName, Recipient>>>;
 
 impl Alerts {
     /// The alerts of a node.
@@ -86,24 +86,24 @@ impl Alerts {
 
     /// Polls the status and sends alerts, forever.
     pub async fn run(self: Arc<Self>) {
-        let everyone = Everyone::default();
+        let recipients = Recipients::default();
         let started = Instant::now();
         let mut looked_ms = now_ms();
         let mut looked_through = self.log.newest_before_start();
         loop {
-            tokio::time::sleep(LOOK).await;
-            self.keep(&everyone, self.control.alert_targets().into_iter().collect());
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.sync_recipients(&recipients, self.control.alert_targets().into_iter().collect());
             let now = now_ms();
             // Skip the status query if there are no recipients.
-            if everyone.borrow().is_empty() {
+            if recipients.borrow().is_empty() {
                 looked_through = *self.log.newest().borrow();
             } else if let Ok(status) = self.control.status().await {
                 let events = self.log.after(looked_through, usize::MAX);
                 looked_through = events.last().map_or(looked_through, |event| event.sequence);
-                self.look(&everyone, started.elapsed(), (looked_ms, now), &status, &events);
+                self.look(&recipients, started.elapsed(), (looked_ms, now), &status, &events);
             }
             looked_ms = now;
-            self.send(&everyone);
+            self.send(&recipients);
         }
     }
 
@@ -136,16 +136,16 @@ impl Alerts {
     }
 
     /// Updates the recipients to match the control state.
-    fn keep(&self, everyone: &Everyone, targets: BTreeMap<AlertName, AlertTarget>) {
-        let mut everyone = everyone.borrow_mut();
-        everyone.retain(|name, told| targets.get(name) == Some(&told.target));
+    fn sync_recipients(&self, recipients: &Recipients, targets: BTreeMap<AlertName, AlertTarget>) {
+        let mut recipients = recipients.borrow_mut();
+        recipients.retain(|name, recipient| targets.get(name) == Some(&recipient.target));
         let mut deliveries = self.deliveries.lock().unwrap_or_else(PoisonError::into_inner);
         deliveries.retain(|name, _| targets.contains_key(name));
         for (name, target) in targets {
-            everyone.entry(name).or_insert_with(|| Told {
+            recipients.entry(name).or_insert_with(|| Recipient {
                 target,
-                watch: Watch::default(),
-                heard: Heard::default(),
+                watch: AlertTracker::default(),
+                recent_events: RecentEvents::default(),
                 waiting: VecDeque::new(),
                 is_being_delivered: false,
                 retry_at: None,
@@ -158,7 +158,7 @@ impl Alerts {
     /// events since the previous one.
     fn look(
         &self,
-        everyone: &Everyone,
+        recipients: &Recipients,
         now: Duration,
         between: (u64, u64),
         status: &Status,
@@ -169,13 +169,20 @@ impl Alerts {
         let is_mine = |item: &gemel_rpc::management::Attention| {
             item.node == own || (item.node.is_empty() && speaks_for_all)
         };
-        for told in everyone.borrow_mut().values_mut() {
-            let target = &told.target;
+        for recipient in recipients.borrow_mut().values_mut() {
+            let target = &recipient.target;
             let repeat = Some(target.repeat_hours).filter(|hours| *hours > 0);
             let repeat = repeat.map(|hours| Duration::from_secs(3600 * u64::from(hours)));
             let least = severity(target.least);
-            let mut notices = told.watch.look(now, &status.attention, least, repeat, is_mine);
-            notices.extend(told.heard.look(now, events, least, repeat, own, Kind::is_any_led_to_by));
+            let mut notices = recipient.watch.look(now, &status.attention, least, repeat, is_mine);
+            notices.extend(recipient.recent_events.look(
+                now,
+                events,
+                least,
+                repeat,
+                own,
+                Kind::is_any_led_to_by,
+            ));
             let mut messages = Vec::new();
             if !notices.is_empty() {
                 messages.push(self.sender().news(&notices, status, &self.log.after(0, EVENTS)));
@@ -184,37 +191,37 @@ impl Alerts {
                 messages.push(self.sender().summary(status, &self.log.after(0, EVENTS)));
             }
             for message in messages {
-                if told.waiting.len() >= MOST_WAITING {
-                    told.waiting.pop_front();
+                if recipient.waiting.len() >= MOST_WAITING {
+                    recipient.waiting.pop_front();
                 }
-                told.waiting.push_back(message);
+                recipient.waiting.push_back(message);
                 // A new message triggers an immediate retry.
-                told.retry_at = None;
+                recipient.retry_at = None;
             }
         }
     }
 
     /// Starts delivering queued messages, one at a time per recipient.
-    fn send(self: &Arc<Self>, everyone: &Everyone) {
+    fn send(self: &Arc<Self>, recipients: &Recipients) {
         let now = Instant::now();
-        for (name, told) in everyone.borrow_mut().iter_mut() {
-            if told.is_being_delivered || told.retry_at.is_some_and(|at| at > now) {
+        for (name, recipient) in recipients.borrow_mut().iter_mut() {
+            if recipient.is_being_delivered || recipient.retry_at.is_some_and(|at| at > now) {
                 continue;
             }
-            let Some(message) = told.waiting.front().cloned() else { continue };
-            told.is_being_delivered = true;
-            let (alerts, everyone, name) = (self.clone(), everyone.clone(), name.clone());
-            let channel = told.target.channel.clone();
+            let Some(message) = recipient.waiting.front().cloned() else { continue };
+            recipient.is_being_delivered = true;
+            let (alerts, recipients, name) = (self.clone(), recipients.clone(), name.clone());
+            let channel = recipient.target.channel.clone();
             tokio::task::spawn_local(async move {
                 let tried = deliver::deliver(&channel, &message).await;
-                alerts.delivered(&everyone, &name, &message, tried.err().map(|error| error.to_message()));
+                alerts.delivered(&recipients, &name, &message, tried.err().map(|error| error.to_message()));
             });
         }
     }
 
     fn delivered(
         &self,
-        everyone: &Everyone,
+        recipients: &Recipients,
         name: &AlertName,
         message: &Message,
         error: Option<gemel_message::Message>,
@@ -237,18 +244,21 @@ impl Alerts {
             }
             _ => {}
         }
-        let mut everyone = everyone.borrow_mut();
+        let mut recipients = recipients.borrow_mut();
         // The recipient may have been replaced in the meantime; its new entry did not start this delivery.
-        let Some(told) = everyone.get_mut(name).filter(|told| told.is_being_delivered) else { return };
-        told.is_being_delivered = false;
+        let Some(recipient) = recipients.get_mut(name).filter(|recipient| recipient.is_being_delivered)
+        else {
+            return;
+        };
+        recipient.is_being_delivered = false;
         if error.is_none() {
-            told.retry_after = RETRY[0];
-            if told.waiting.front() == Some(message) {
-                told.waiting.pop_front();
+            recipient.retry_after = RETRY[0];
+            if recipient.waiting.front() == Some(message) {
+                recipient.waiting.pop_front();
             }
         } else {
-            told.retry_at = Some(Instant::now() + told.retry_after);
-            told.retry_after = (told.retry_after * 2).min(RETRY[1]);
+            recipient.retry_at = Some(Instant::now() + recipient.retry_after);
+            recipient.retry_after = (recipient.retry_after * 2).min(RETRY[1]);
         }
     }
 

@@ -11,33 +11,33 @@ use gemel_node::event_log::{Event, Severity as EventSeverity};
 use gemel_rpc::management::{Attention, Severity};
 
 /// How long a warning must last before it is sent.
-const WARNING_LASTS: Duration = Duration::from_secs(30);
+const WARNING_DELAY: Duration = Duration::from_secs(30);
 /// How long an error must last before it is sent.
-const ERROR_LASTS: Duration = Duration::from_secs(10);
+const ERROR_DELAY: Duration = Duration::from_secs(10);
 /// How long an alert must be gone before it is reported as resolved.
-const GONE_LASTS: Duration = Duration::from_secs(30);
+const RESOLVED_DELAY: Duration = Duration::from_secs(30);
 
 /// How long duplicates of an event are suppressed if the recipient has no repeat interval.
-const EVENT_AGAIN: Duration = Duration::from_secs(24 * 3600);
+const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of subjects reported per event kind in that time, so that an event storm does not flood recipients.
 const MOST_SUBJECTS: usize = 20;
 /// Events that are sent even though they are only warnings.
-const TOLD_WARNINGS: [&str; 3] = ["certificate-expires", "snapshot-failed", "spare-unusable"];
+const NOTIFIED_WARNINGS: [&str; 3] = ["certificate-expires", "snapshot-failed", "spare-unusable"];
 
 /// A notification that is due.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Notice {
     /// Why it is due.
-    pub news: News,
+    pub news: Transition,
     /// The active or resolved alert.
-    pub matter: Attention,
+    pub alert: Attention,
     /// How long the alert has been, or was, active.
     pub lasted: Duration,
 }
 
 /// The reason for a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum Transition {
     /// The alert has become active.
     Begun,
     /// The alert is still active.
@@ -48,22 +48,22 @@ pub enum News {
 
 /// The alerts tracked for one recipient. Times come from any monotonic clock.
 #[derive(Debug, Default)]
-pub struct Watch {
-    matters: BTreeMap<Identity, Matter>,
+pub struct AlertTracker {
+    active: BTreeMap<Identity, ActiveAlert>,
 }
 
 /// Identifies an alert while its text changes: kind, subject and node.
 type Identity = (String, String, String);
 
 #[derive(Debug)]
-struct Matter {
+struct ActiveAlert {
     latest: Attention,
     began: Duration,
     last_seen: Duration,
-    told: Option<Duration>,
+    notified: Option<Duration>,
 }
 
-impl Watch {
+impl AlertTracker {
     /// The notifications that are due at `now`, given the active alerts `seen`. `least` is the minimum severity, and
     /// `repeat` the repeat interval. Alerts that `is_mine` rejects are tracked, but left for the other node to send.
     pub fn look(
@@ -76,57 +76,57 @@ impl Watch {
     ) -> Vec<Notice> {
         for item in seen.iter().filter(|item| item.severity >= i32::from(least)) {
             let identity = (item.kind.clone(), item.about.clone(), item.node.clone());
-            let matter = self.matters.entry(identity).or_insert_with(|| Matter {
+            let alert = self.active.entry(identity).or_insert_with(|| ActiveAlert {
                 latest: item.clone(),
                 began: now,
                 last_seen: now,
-                told: None,
+                notified: None,
             });
-            if item.severity > matter.latest.severity {
-                matter.told = None; // escalated since the last notification
+            if item.severity > alert.latest.severity {
+                alert.notified = None; // escalated since the last notification
             }
-            matter.latest = item.clone();
-            matter.last_seen = now;
+            alert.latest = item.clone();
+            alert.last_seen = now;
         }
         let mut notices = Vec::new();
-        self.matters.retain(|_, matter| {
+        self.active.retain(|_, alert| {
             let notice = |news, until: Duration| Notice {
                 news,
-                matter: matter.latest.clone(),
-                lasted: until.saturating_sub(matter.began),
+                alert: alert.latest.clone(),
+                lasted: until.saturating_sub(alert.began),
             };
-            if matter.last_seen < now {
-                let is_over = now.saturating_sub(matter.last_seen) >= GONE_LASTS;
-                if is_over && matter.told.is_some() {
-                    notices.push(notice(News::Over, matter.last_seen));
+            if alert.last_seen < now {
+                let is_over = now.saturating_sub(alert.last_seen) >= RESOLVED_DELAY;
+                if is_over && alert.notified.is_some() {
+                    notices.push(notice(Transition::Over, alert.last_seen));
                 }
                 return !is_over;
             }
             let must_last =
-                if matter.latest.severity() == Severity::Error { ERROR_LASTS } else { WARNING_LASTS };
-            let news = match matter.told {
-                None if now.saturating_sub(matter.began) >= must_last => Some(News::Begun),
-                Some(told) if repeat.is_some_and(|repeat| now.saturating_sub(told) >= repeat) => {
-                    Some(News::Still)
+                if alert.latest.severity() == Severity::Error { ERROR_DELAY } else { WARNING_DELAY };
+            let news = match alert.notified {
+                None if now.saturating_sub(alert.began) >= must_last => Some(Transition::Begun),
+                Some(notified) if repeat.is_some_and(|repeat| now.saturating_sub(notified) >= repeat) => {
+                    Some(Transition::Still)
                 }
                 _ => None,
             };
-            if let Some(news) = news.filter(|_| is_mine(&matter.latest)) {
+            if let Some(news) = news.filter(|_| is_mine(&alert.latest)) {
                 notices.push(notice(news, now));
-                matter.told = Some(now);
+                alert.notified = Some(now);
             }
             true
         });
-        notices.sort_by_key(|notice| std::cmp::Reverse(notice.matter.severity));
+        notices.sort_by_key(|notice| std::cmp::Reverse(notice.alert.severity));
         notices
     }
 }
 
 /// The events recently sent to one recipient, by kind and subject.
 #[derive(Debug, Default)]
-pub struct Heard(BTreeMap<(String, String), Duration>);
+pub struct RecentEvents(BTreeMap<(String, String), Duration>);
 
-impl Heard {
+impl RecentEvents {
     /// The notifications that are due at `now` for new events of `node`: errors, and some warnings. `is_in_status`
     /// identifies the kinds that appear as an active alert in the status, and are sent as that instead.
     pub fn look(
@@ -138,12 +138,12 @@ impl Heard {
         node: &str,
         is_in_status: impl Fn(&str) -> bool,
     ) -> Vec<Notice> {
-        self.0.retain(|_, told| now.saturating_sub(*told) < repeat.unwrap_or(EVENT_AGAIN));
+        self.0.retain(|_, notified| now.saturating_sub(*notified) < repeat.unwrap_or(EVENT_REPEAT_INTERVAL));
         let mut notices = Vec::new();
         for event in events {
             let severity = match event.severity {
                 EventSeverity::Error => Severity::Error,
-                _ if TOLD_WARNINGS.contains(&event.kind.as_str()) => Severity::Warning,
+                _ if NOTIFIED_WARNINGS.contains(&event.kind.as_str()) => Severity::Warning,
                 _ => continue,
             };
             let about = event.evidence.first().map_or_else(String::new, |(_, value)| value.clone());
@@ -157,7 +157,7 @@ impl Heard {
                 continue;
             }
             self.0.insert(identity, now);
-            let matter = Attention {
+            let alert = Attention {
                 severity: severity.into(),
                 message: event.message.trim_end_matches('.').to_owned(),
                 action: action(&event.kind, node),
@@ -167,7 +167,7 @@ impl Heard {
                 safe: safe(&event.kind),
                 ..Attention::default()
             };
-            notices.push(Notice { news: News::Begun, matter, lasted: Duration::ZERO });
+            notices.push(Notice { news: Transition::Begun, alert, lasted: Duration::ZERO });
         }
         notices
     }
@@ -216,38 +216,42 @@ mod tests {
         Event { sequence: 1, time_ms: 0, severity, kind, message, message_id, arguments, evidence }
     }
 
-    fn heard(heard: &mut Heard, now: u64, events: &[Event]) -> Vec<String> {
+    fn recent_events(recent_events: &mut RecentEvents, now: u64, events: &[Event]) -> Vec<String> {
         let repeat = Some(seconds(3600));
         let is_in_status = |kind: &str| kind == "pool-offline";
-        let notices = heard.look(seconds(now), events, Severity::Warning, repeat, "a", is_in_status);
-        notices.into_iter().map(|notice| notice.matter.message).collect()
+        let notices = recent_events.look(seconds(now), events, Severity::Warning, repeat, "a", is_in_status);
+        notices.into_iter().map(|notice| notice.alert.message).collect()
     }
 
     #[test]
-    fn an_event_that_is_an_error_is_told_once_in_a_while() {
-        let mut memory = Heard::default();
+    fn an_error_event_is_sent_once_per_interval() {
+        let mut memory = RecentEvents::default();
         let stuck = [event(EventSeverity::Error, "pool-stuck", "")];
-        assert_eq!(heard(&mut memory, 0, &stuck), ["pool-stuck "]);
-        assert!(heard(&mut memory, 5, &stuck).is_empty());
-        assert!(heard(&mut memory, 3599, &stuck).is_empty());
-        assert_eq!(heard(&mut memory, 3600, &stuck).len(), 1);
+        assert_eq!(recent_events(&mut memory, 0, &stuck), ["pool-stuck "]);
+        assert!(recent_events(&mut memory, 5, &stuck).is_empty());
+        assert!(recent_events(&mut memory, 3599, &stuck).is_empty());
+        assert_eq!(recent_events(&mut memory, 3600, &stuck).len(), 1);
         let others = [
             event(EventSeverity::Error, "pool-offline", ""),
             event(EventSeverity::Warning, "disk-missing", "x"),
             event(EventSeverity::Warning, "snapshot-failed", "mail"),
             event(EventSeverity::Error, "chap-unreadable", "host"),
         ];
-        assert_eq!(heard(&mut memory, 3601, &others), ["snapshot-failed mail", "chap-unreadable host"]);
+        assert_eq!(
+            recent_events(&mut memory, 3601, &others),
+            ["snapshot-failed mail", "chap-unreadable host"]
+        );
     }
 
     #[test]
     fn an_event_comes_with_what_is_safe_and_what_to_do() {
         let stuck = [event(EventSeverity::Error, "pool-stuck", "")];
-        let notices = Heard::default().look(Duration::ZERO, &stuck, Severity::Warning, None, "b", |_| false);
-        let Attention { action, safe, .. } = &notices[0].matter;
+        let notices =
+            RecentEvents::default().look(Duration::ZERO, &stuck, Severity::Warning, None, "b", |_| false);
+        let Attention { action, safe, .. } = &notices[0].alert;
         assert!(action.contains("restart gemeld on node b"), "{action}");
         assert!(safe.starts_with("everything that was acknowledged"), "{safe}");
-        assert!(TOLD_WARNINGS.iter().all(|kind| !super::safe(kind).is_empty()));
+        assert!(NOTIFIED_WARNINGS.iter().all(|kind| !super::safe(kind).is_empty()));
         // A pool that has stopped cannot resync the other node.
         assert!(super::action("map-damaged", "b").contains("wait until"));
         assert!(!super::action("pool-map-lost", "b").contains("wait until"));
@@ -255,35 +259,36 @@ mod tests {
 
     #[test]
     fn a_storm_of_events_is_no_storm_of_mails() {
-        let mut memory = Heard::default();
+        let mut memory = RecentEvents::default();
         let about = |number: usize| event(EventSeverity::Error, "chap-unreadable", &number.to_string());
-        let told = (0..1000).map(|number| heard(&mut memory, 1, &[about(number)]).len()).sum::<usize>();
-        assert_eq!(told, MOST_SUBJECTS);
-        assert_eq!(heard(&mut memory, 2, &[event(EventSeverity::Error, "map-damaged", "")]).len(), 1);
+        let notified =
+            (0..1000).map(|number| recent_events(&mut memory, 1, &[about(number)]).len()).sum::<usize>();
+        assert_eq!(notified, MOST_SUBJECTS);
+        assert_eq!(recent_events(&mut memory, 2, &[event(EventSeverity::Error, "map-damaged", "")]).len(), 1);
     }
 
     fn seconds(count: u64) -> Duration {
         Duration::from_secs(count)
     }
 
-    fn matter(severity: Severity, message: &str) -> Attention {
+    fn alert(severity: Severity, message: &str) -> Attention {
         let severity = severity.into();
         let (kind, message) = ("not-redundant".to_owned(), message.to_owned());
         Attention { severity, kind, message, ..Attention::default() }
     }
 
-    struct Told {
-        watch: Watch,
+    struct Recipient {
+        watch: AlertTracker,
         repeat: Option<Duration>,
         is_mine: bool,
     }
 
-    impl Told {
+    impl Recipient {
         fn new(repeat: Option<Duration>) -> Self {
-            Self { watch: Watch::default(), repeat, is_mine: true }
+            Self { watch: AlertTracker::default(), repeat, is_mine: true }
         }
 
-        fn at(&mut self, now: u64, seen: &[Attention]) -> Vec<(News, u64)> {
+        fn at(&mut self, now: u64, seen: &[Attention]) -> Vec<(Transition, u64)> {
             let mine = self.is_mine;
             let notices = self.watch.look(seconds(now), seen, Severity::Warning, self.repeat, |_| mine);
             notices.iter().map(|notice| (notice.news, notice.lasted.as_secs())).collect()
@@ -291,60 +296,60 @@ mod tests {
     }
 
     #[test]
-    fn what_lasts_is_told_once_and_so_is_its_end() {
-        let mut told = Told::new(None);
-        assert_eq!(told.at(0, &[matter(Severity::Warning, "10 %")]), []);
-        assert_eq!(told.at(20, &[matter(Severity::Warning, "20 %")]), []);
-        assert_eq!(told.at(30, &[matter(Severity::Warning, "30 %")]), [(News::Begun, 30)]);
-        assert_eq!(told.at(4000, &[matter(Severity::Warning, "90 %")]), []);
-        assert_eq!(told.at(4001, &[]), []);
-        assert_eq!(told.at(4030, &[]), [(News::Over, 4000)]);
-        assert_eq!(told.at(4031, &[]), []);
+    fn a_lasting_alert_and_its_resolution_are_sent_once() {
+        let mut notified = Recipient::new(None);
+        assert_eq!(notified.at(0, &[alert(Severity::Warning, "10 %")]), []);
+        assert_eq!(notified.at(20, &[alert(Severity::Warning, "20 %")]), []);
+        assert_eq!(notified.at(30, &[alert(Severity::Warning, "30 %")]), [(Transition::Begun, 30)]);
+        assert_eq!(notified.at(4000, &[alert(Severity::Warning, "90 %")]), []);
+        assert_eq!(notified.at(4001, &[]), []);
+        assert_eq!(notified.at(4030, &[]), [(Transition::Over, 4000)]);
+        assert_eq!(notified.at(4031, &[]), []);
     }
 
     #[test]
-    fn what_comes_and_goes_is_not_told() {
-        let mut told = Told::new(None);
-        let error = [matter(Severity::Error, "gone")];
-        assert_eq!(told.at(0, &error), []);
-        assert_eq!(told.at(9, &error), []);
-        assert_eq!(told.at(10, &[]), []);
-        assert_eq!(told.at(60, &[]), []);
-        assert!(told.watch.matters.is_empty());
+    fn a_transient_alert_is_not_sent() {
+        let mut notified = Recipient::new(None);
+        let error = [alert(Severity::Error, "gone")];
+        assert_eq!(notified.at(0, &error), []);
+        assert_eq!(notified.at(9, &error), []);
+        assert_eq!(notified.at(10, &[]), []);
+        assert_eq!(notified.at(60, &[]), []);
+        assert!(notified.watch.active.is_empty());
         // A short gap does not resolve the alert.
-        told.at(100, &error);
-        assert_eq!(told.at(110, &error), [(News::Begun, 10)]);
-        assert_eq!(told.at(111, &[]), []);
-        assert_eq!(told.at(139, &error), []);
-        assert_eq!(told.at(140, &error), []);
+        notified.at(100, &error);
+        assert_eq!(notified.at(110, &error), [(Transition::Begun, 10)]);
+        assert_eq!(notified.at(111, &[]), []);
+        assert_eq!(notified.at(139, &error), []);
+        assert_eq!(notified.at(140, &error), []);
     }
 
     #[test]
-    fn it_is_told_again_in_time_and_at_once_when_it_gets_worse() {
-        let mut told = Told::new(Some(seconds(3600)));
-        let warning = [matter(Severity::Warning, "bad")];
-        told.at(0, &warning);
-        assert_eq!(told.at(30, &warning), [(News::Begun, 30)]);
-        assert_eq!(told.at(3629, &warning), []);
-        assert_eq!(told.at(3630, &warning), [(News::Still, 3630)]);
-        assert_eq!(told.at(3631, &[matter(Severity::Error, "worse")]), [(News::Begun, 3631)]);
+    fn an_alert_is_repeated_on_schedule_and_on_escalation() {
+        let mut notified = Recipient::new(Some(seconds(3600)));
+        let warning = [alert(Severity::Warning, "bad")];
+        notified.at(0, &warning);
+        assert_eq!(notified.at(30, &warning), [(Transition::Begun, 30)]);
+        assert_eq!(notified.at(3629, &warning), []);
+        assert_eq!(notified.at(3630, &warning), [(Transition::Still, 3630)]);
+        assert_eq!(notified.at(3631, &[alert(Severity::Error, "worse")]), [(Transition::Begun, 3631)]);
     }
 
     #[test]
-    fn what_is_not_bad_enough_or_another_nodes_is_not_told() {
-        let mut told = Told::new(None);
-        let info = [matter(Severity::Info, "maintenance")];
-        told.at(0, &info);
-        assert_eq!(told.at(100, &info), []);
-        told.is_mine = false;
-        let warning = [matter(Severity::Warning, "bad")];
-        told.at(200, &warning);
-        assert_eq!(told.at(300, &warning), []);
+    fn minor_alerts_and_those_of_the_other_node_are_not_sent() {
+        let mut notified = Recipient::new(None);
+        let info = [alert(Severity::Info, "maintenance")];
+        notified.at(0, &info);
+        assert_eq!(notified.at(100, &info), []);
+        notified.is_mine = false;
+        let warning = [alert(Severity::Warning, "bad")];
+        notified.at(200, &warning);
+        assert_eq!(notified.at(300, &warning), []);
         // The other node has gone down, so this node sends the alert.
-        told.is_mine = true;
-        assert_eq!(told.at(301, &warning), [(News::Begun, 101)]);
+        notified.is_mine = true;
+        assert_eq!(notified.at(301, &warning), [(Transition::Begun, 101)]);
         // The node that sent an alert also sends its resolution.
-        told.is_mine = false;
-        assert_eq!(told.at(400, &[]), [(News::Over, 101)]);
+        notified.is_mine = false;
+        assert_eq!(notified.at(400, &[]), [(Transition::Over, 101)]);
     }
 }

@@ -20,7 +20,7 @@ use gemel_cluster::name::{NodeName, VolumeName};
 use gemel_cluster::state::Rejection;
 use gemel_message::{ToMessage, message};
 use gemel_node::engine::{EngineError, Request};
-use gemel_node::others::passed_on;
+use gemel_node::peer_clients::forwarded;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
     CreateSnapshotGroupRequest, JoinSnapshotGroupRequest, JoinSnapshotGroupResponse, ListSnapshotsResponse,
@@ -147,7 +147,7 @@ impl Control {
         let number = first.number;
         let ((arrived, arrivals), (go_on, goings)) = (steps::unbounded(), steps::unbounded());
         let done = stream::once(ready(first)).chain(goings.map(|()| JoinSnapshotGroupRequest::default()));
-        let joining = tokio::time::timeout(JOIN_TIMEOUT, client.join_snapshot_group(passed_on(done)));
+        let joining = tokio::time::timeout(JOIN_TIMEOUT, client.join_snapshot_group(forwarded(done)));
         let joined = joining.await.map_err(|_| self.timed_out(other))?;
         let mut answers = joined.map_err(|status| peer_refusal(other, &status))?.into_inner();
         let (in_step, own) = group_barrier();

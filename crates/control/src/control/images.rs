@@ -21,7 +21,7 @@ use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
 use gemel_cluster::name::VolumeName;
 use gemel_message::{Message, message};
 use gemel_node::engine::{
-    EngineError, EngineHandle, Filling, RangesFound, RangesWanted, Request, VolumeSnapshot,
+    EngineError, EngineHandle, FillData, RangeQuery, RangeQueryResult, Request, VolumeSnapshot,
 };
 use gemel_rpc::management as messages;
 use gemel_rpc::management::{ReadVolumeRequest, VolumePiece, WriteVolumeRequest, WriteVolumeResponse};
@@ -317,8 +317,12 @@ impl ReadStream {
         self.sender.send(Ok(piece)).await.map_err(|_| StreamError::Disconnected)
     }
 
-    async fn query_ranges(&self, since: Option<Version>, blocks: Range<u64>) -> Result<RangesFound, Refusal> {
-        let wanted = RangesWanted { volume: self.volume, at: self.at, since, blocks };
+    async fn query_ranges(
+        &self,
+        since: Option<Version>,
+        blocks: Range<u64>,
+    ) -> Result<RangeQueryResult, Refusal> {
+        let wanted = RangeQuery { volume: self.volume, at: self.at, since, blocks };
         self.engine.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)
     }
 
@@ -348,7 +352,7 @@ impl WriteStream {
             let mut block = 0;
             while block < self.size_bytes / BLOCK_BYTES {
                 let count = CLEAR_BLOCKS.min(self.size_bytes / BLOCK_BYTES - block);
-                self.fill(block, Filling::Zeros(count)).await?;
+                self.fill(block, FillData::Zeros(count)).await?;
                 block += count;
             }
         }
@@ -394,7 +398,7 @@ impl WriteStream {
     }
 
     /// Validates a piece. Returns its first block, its contents, and its end offset in bytes.
-    fn checked(&self, piece: WriteVolumeRequest, through: u64) -> Result<(u64, Filling, u64), Refusal> {
+    fn checked(&self, piece: WriteVolumeRequest, through: u64) -> Result<(u64, FillData, u64), Refusal> {
         let messages::WriteVolumeRequest { offset, zeros, data, .. } = piece;
         let length = if data.is_empty() { zeros } else { data.len() as u64 };
         let end = offset.checked_add(length).filter(|end| *end <= self.size_bytes);
@@ -406,15 +410,15 @@ impl WriteStream {
             return Err(Refusal::Invalid(message.into()));
         };
         let filling = match data.is_empty() {
-            true => Filling::Zeros(zeros / BLOCK_BYTES),
-            false => Filling::Data(data.into()),
+            true => FillData::Zeros(zeros / BLOCK_BYTES),
+            false => FillData::Data(data.into()),
         };
         Ok((offset / BLOCK_BYTES, filling, end))
     }
 
     /// Writes one piece, waiting for a volume that was just created or is restarting. The import is the only writer, so
     /// a write can safely be repeated.
-    async fn fill(&self, block: u64, filling: Filling) -> Result<(), Refusal> {
+    async fn fill(&self, block: u64, filling: FillData) -> Result<(), Refusal> {
         let mut tries = 0;
         loop {
             self.transaction.as_ref().map_or(Ok(()), Transaction::check)?;

@@ -14,7 +14,7 @@ use gemel_cluster::state::recovery::IDENTITY_FORMAT;
 use gemel_cluster::state::volume::VolumeRecord;
 use gemel_cluster::state::{Command, ControlState};
 use gemel_message::{Message, ToMessage, message};
-use gemel_node::engine::{Filling, RangesWanted, Request};
+use gemel_node::engine::{FillData, RangeQuery, Request};
 use gemel_rpc::management::{Attention, DeleteVolumeRequest, Severity};
 use gemel_rpc::size::show as show_size;
 use gemel_volume::snapshot::SnapshotKind;
@@ -174,7 +174,7 @@ impl Control {
         let refusal = |error| snapshots::refusal(name, "", error);
         let mut next = Some(0);
         while let Some(from) = next {
-            let wanted = RangesWanted { volume, at: None, since: Some(since), blocks: from..u64::MAX };
+            let wanted = RangeQuery { volume, at: None, since: Some(since), blocks: from..u64::MAX };
             let (runs, rest) =
                 self.engine.ask(|reply| Request::LookAtRanges(wanted, reply)).await.map_err(refusal)?;
             let mut written: Vec<(u64, u64)> = Vec::new();
@@ -187,7 +187,7 @@ impl Control {
                 }
             }
             for (first, count) in written {
-                let unmap = |reply| Request::Fill(volume, first, Filling::Zeros(count), reply);
+                let unmap = |reply| Request::Fill(volume, first, FillData::Zeros(count), reply);
                 self.engine.ask(unmap).await.map_err(refusal)?;
             }
             next = rest;

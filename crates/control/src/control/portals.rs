@@ -74,7 +74,7 @@ impl Control {
             node.filter(|_| state.format() >= PORTALS_FORMAT).map(|(_, node)| node.portals.clone())
         });
         let Some(known) = known else { return };
-        let portals = own.to_publish(&own_addresses::of_portals(&own.config.portals), &known);
+        let portals = own.to_publish(&own_addresses::expand_portals(&own.config.portals), &known);
         if portals != known {
             let command = Command::SetPortals { node: self.node.clone(), portals };
             if let Err(refusal) = self.machine.apply(vec![command]).await {

@@ -1,7 +1,7 @@
 //! Commands for snapshots, which run on the volume's primary. Scheduled snapshots are taken in [`super::schedules`].
 
 use super::{Control, Refusal, now_ms, random_failed};
-use crate::snapshot_commands::Occasion;
+use crate::snapshot_commands::SnapshotContext;
 use gemel_base::units::VolumeId;
 use gemel_cluster::name::VolumeName;
 use gemel_message::message;
@@ -116,7 +116,7 @@ impl Control {
         taking: impl Future<Output = Result<T, Refusal>>,
     ) -> Result<T, Refusal> {
         let volumes = volumes.iter().map(|volume| volume.as_str()).collect::<Vec<_>>().join(" ");
-        let occasion = Occasion { volumes, snapshot: name.to_owned(), is_scheduled };
+        let occasion = SnapshotContext { volumes, snapshot: name.to_owned(), is_scheduled };
         match self.snapshot_commands.hold(occasion, taking).await {
             Ok(taken) => taken,
             Err(reason) => Err(Refusal::Impossible(message!("snapshot-not-quiesced", reason).into())),

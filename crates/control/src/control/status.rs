@@ -259,7 +259,7 @@ impl Control {
             engine: report.engine.to_owned(),
             power: self.power().map(|power| power.message()),
             reaches_witness: self.witness().map(|witness| witness.state() == WitnessState::Up),
-            addresses: own_addresses::of_portals(&report.portals)
+            addresses: own_addresses::expand_portals(&report.portals)
                 .iter()
                 .map(|(at, _)| at.to_string())
                 .collect(),

@@ -6,7 +6,7 @@
 //!
 //! The pool itself handles disks that fail a write or hang.
 
-mod conduct;
+mod behaviour;
 mod smart;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use self::conduct::Conduct;
+use self::behaviour::DiskBehaviour;
 use super::control::Control;
 use gemel_message::message;
 use gemel_node::engine::{DiskReport, DiskState, PoolReport};
@@ -61,18 +61,18 @@ pub type HealthByPath = BTreeMap<String, Health>;
 /// Monitors the disks forever. Retires failing disks if `retires` is set.
 pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
     let (mut devices, mut known, mut conduct) =
-        (HealthByPath::new(), HealthByPath::new(), Conduct::default());
+        (HealthByPath::new(), HealthByPath::new(), DiskBehaviour::default());
     let (mut asked, mut refused) = (None::<Instant>, BTreeSet::new());
     let mut suspicions = BTreeMap::new();
     loop {
         if let Ok(report) = control.report().await {
             let disks: Vec<&DiskReport> = report.pool.disks.iter().filter(is_there).collect();
-            if asked.is_none_or(|asked| asked.elapsed() >= BETWEEN_QUESTIONS) {
+            if asked.is_none_or(|asked| asked.elapsed() >= SMART_INTERVAL) {
                 asked = Some(Instant::now());
                 devices.clear();
                 for disk in &disks {
                     let suspicions = suspicions.entry((disk.id.clone(), disk.path.clone())).or_default();
-                    devices.insert(disk.path.clone(), smart::look(Path::new(&disk.path), suspicions).await);
+                    devices.insert(disk.path.clone(), smart::poll(Path::new(&disk.path), suspicions).await);
                 }
             }
             let mut now = devices.clone();
@@ -80,7 +80,7 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
             now.extend(failing.into_iter().map(|(path, reason)| (path, Health::Failing(reason))));
             for disk in disks {
                 if let Some(health) = now.get(&disk.path) {
-                    tell(&events, control.node().as_str(), disk, known.get(&disk.path), health);
+                    report_change(&events, control.node().as_str(), disk, known.get(&disk.path), health);
                 }
             }
             known.clone_from(&now);
@@ -93,7 +93,7 @@ pub async fn run(control: Arc<Control>, events: EventReporter, retires: bool) {
                 refused.insert(disk.id.clone());
             }
         }
-        tokio::time::sleep(BETWEEN_LOOKS).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -119,7 +119,13 @@ fn to_be_retired<'a>(pool: &'a PoolReport, known: &'a HealthByPath) -> Option<(&
     }
 }
 
-fn tell(events: &EventReporter, node: &str, disk: &DiskReport, before: Option<&Health>, now: &Health) {
+fn report_change(
+    events: &EventReporter,
+    node: &str,
+    disk: &DiskReport,
+    before: Option<&Health>,
+    now: &Health,
+) {
     let evidence =
         [("disk", disk.id.clone()), ("path", disk.path.clone()), ("detail", now.detail().to_owned())];
     let was_failing = matches!(before, Some(Health::Failing(_)));
@@ -137,9 +143,9 @@ fn tell(events: &EventReporter, node: &str, disk: &DiskReport, before: Option<&H
 }
 
 /// Interval between polls of the pool's counters.
-const BETWEEN_LOOKS: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Approximate interval between SMART queries.
-const BETWEEN_QUESTIONS: Duration = Duration::from_secs(15 * 60);
+const SMART_INTERVAL: Duration = Duration::from_secs(15 * 60);
 
 #[cfg(test)]
 mod tests {

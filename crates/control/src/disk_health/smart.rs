@@ -9,7 +9,7 @@ use super::Health;
 use gemel_message::{Message, message};
 
 /// Queries the device behind `path`. `suspicions` counts the consecutive queries that reported bad sectors.
-pub(super) async fn look(path: &Path, suspicions: &mut u32) -> Health {
+pub(super) async fn poll(path: &Path, suspicions: &mut u32) -> Health {
     let device = match device_under(path) {
         Ok(Some(device)) => device,
         Ok(None) => return Health::File,
@@ -22,14 +22,14 @@ pub(super) async fn look(path: &Path, suspicions: &mut u32) -> Health {
     let mut command = tokio::process::Command::new(PROGRAM);
     command.args(["--json", "--info", "--health", "--attributes"]).arg(&device).kill_on_drop(true);
     command.stdin(std::process::Stdio::null()).stderr(std::process::Stdio::null());
-    match tokio::time::timeout(LIMIT, command.output()).await {
+    match tokio::time::timeout(TIMEOUT, command.output()).await {
         // The exit status is redundant: the output has the same information.
-        Ok(Ok(output)) => understand(&output.stdout, suspicions),
+        Ok(Ok(output)) => parse_output(&output.stdout, suspicions),
         Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => {
             Health::Unknown(message!("smartctl-not-installed").into())
         }
         Ok(Err(error)) => Health::Unknown(message!("smartctl-not-started", error).into()),
-        Err(_) => Health::Unknown(message!("smartctl-timed-out", seconds = LIMIT.as_secs()).into()),
+        Err(_) => Health::Unknown(message!("smartctl-timed-out", seconds = TIMEOUT.as_secs()).into()),
     }
 }
 
@@ -122,14 +122,14 @@ struct NvmeHealth {
     media_errors: u64,
 }
 
-fn understand(text: &[u8], suspicions: &mut u32) -> Health {
+fn parse_output(text: &[u8], suspicions: &mut u32) -> Health {
     let answer: Answer = match serde_json::from_slice(text) {
         Ok(answer) => answer,
         Err(error) => return Health::Unknown(message!("smartctl-output-invalid", error).into()),
     };
     let (mut failing, bad_sectors) = (answer.failing(), answer.bad_sectors());
     *suspicions = if bad_sectors.is_empty() { 0 } else { suspicions.saturating_add(1) };
-    if *suspicions >= ANSWERS_IN_A_ROW {
+    if *suspicions >= BAD_SECTOR_READINGS {
         failing.extend(bad_sectors);
     }
     if !failing.is_empty() {
@@ -214,21 +214,21 @@ fn nvme_warning(bit: u8) -> Option<Message> {
 
 const PROGRAM: &str = "smartctl";
 /// Timeout of `smartctl`.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// ATA attributes: reallocated, pending and offline uncorrectable sectors.
 const REALLOCATED: &[&str] = &["Reallocated_Sector_Ct"];
 const PENDING: &[&str] = &["Current_Pending_Sector", "Pending_Sector_Count"];
 const UNCORRECTABLE: &[&str] =
     &["Offline_Uncorrectable", "Uncorrectable_Sector_Ct", "Offline_Scan_UNC_SectCt"];
 /// Healthy SSDs of some makes report a pending sector for minutes at a time.
-const ANSWERS_IN_A_ROW: u32 = 3;
+const BAD_SECTOR_READINGS: u32 = 3;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn what_devices_say_is_understood() {
+    fn smartctl_output_is_parsed() {
         let good = |text: &str| Health::Good(text.to_owned());
         let failing = |text: &str| Health::Failing(text.to_owned());
         let unknown = |text: &str| Health::Unknown(text.to_owned());
@@ -264,9 +264,9 @@ mod tests {
             ),
             ("{}", unknown("the device does not support SMART")),
         ] {
-            assert_eq!(understand(answer.as_bytes(), &mut 9), health, "{answer}");
+            assert_eq!(parse_output(answer.as_bytes(), &mut 9), health, "{answer}");
         }
-        assert!(matches!(understand(b"no", &mut 0), Health::Unknown(why) if why.contains("cannot parse")));
+        assert!(matches!(parse_output(b"no", &mut 0), Health::Unknown(why) if why.contains("cannot parse")));
     }
 
     #[test]
@@ -275,7 +275,7 @@ mod tests {
         let names = [1, 0, 1, 1, 0, 1, 1, 8, 8, 0].map(|sectors| {
             let table = serde_json::json!([{ "id": 197, "name": "Current_Pending_Sector", "raw": { "value": sectors } }]);
             let answer = serde_json::json!({ "smart_status": { "passed": true }, "ata_smart_attributes": { "table": table } });
-            understand(answer.to_string().as_bytes(), &mut suspicions).detail().to_owned()
+            parse_output(answer.to_string().as_bytes(), &mut suspicions).detail().to_owned()
         });
         let failing = "8 unreadable (pending) sectors";
         assert_eq!(names, ["", "", "", "", "", "", "", failing, failing, ""]);
@@ -286,8 +286,8 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let file = place.path().join("disk");
         std::fs::write(&file, "").unwrap();
-        assert_eq!(look(&file, &mut 0).await, Health::File);
-        let gone = look(&place.path().join("gone"), &mut 0).await;
+        assert_eq!(poll(&file, &mut 0).await, Health::File);
+        let gone = poll(&place.path().join("gone"), &mut 0).await;
         assert!(
             matches!(gone, Health::Unknown(why) if why.starts_with("cannot access") && why.contains("gone:"))
         );

@@ -9,7 +9,7 @@ use gemel_node::event_log::EventLog;
 use gemel_rpc::{NODE_FILTER_KEY, management as messages};
 
 /// A response marked to show that the events are those of the requested node.
-pub(super) fn heeding_node(events: Events) -> Response<Events> {
+pub(super) fn with_node_marker(events: Events) -> Response<Events> {
     let mut response = Response::new(events);
     response.metadata_mut().insert(NODE_FILTER_KEY, MetadataValue::from_static("1"));
     response

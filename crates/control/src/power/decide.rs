@@ -34,7 +34,7 @@ pub enum Other {
     /// Its node cannot be reached.
     Unreachable,
     /// Its node reports this state.
-    Says(Supply),
+    Reports(Supply),
 }
 
 /// The action to take.
@@ -101,24 +101,24 @@ impl Supply {
 /// both batteries are low, the first node shuts down both; the second node does so if the first does not.
 #[must_use]
 pub fn decide(own: Supply, since: Duration, other: Other, is_first: bool) -> Step {
-    if own != Supply::Low || since < SURE {
+    if own != Supply::Low || since < LOW_CONFIRMATION {
         return Step::Wait;
     }
     match other {
         Other::None | Other::Unreachable => Step::StopAlone,
-        Other::Says(Supply::Low) if !is_first && since < PATIENCE => Step::Wait,
-        Other::Says(Supply::Low | Supply::OnBattery) => Step::StopBoth,
+        Other::Reports(Supply::Low) if !is_first && since < FIRST_NODE_TIMEOUT => Step::Wait,
+        Other::Reports(Supply::Low | Supply::OnBattery) => Step::StopBoth,
         // A room whose power state is unknown is assumed to have power.
-        Other::Says(Supply::Online | Supply::Unknown) => Step::HandOver,
+        Other::Reports(Supply::Online | Supply::Unknown) => Step::HandOver,
     }
 }
 
 /// A low battery must be confirmed by a second poll.
-const SURE: Duration = Duration::from_secs(1);
+const LOW_CONFIRMATION: Duration = Duration::from_secs(1);
 /// Matches `DEADTIME` of NUT's upsmon.
 const SILENCE_ON_BATTERY: Duration = Duration::from_secs(15);
 /// How long the second node waits for the first one.
-const PATIENCE: Duration = Duration::from_secs(30);
+const FIRST_NODE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
@@ -160,20 +160,20 @@ mod tests {
         let long = Duration::from_secs(10);
         let step = |own, other| decide(own, long, other, true);
         for own in [Supply::Online, Supply::OnBattery, Supply::Unknown] {
-            for other in [Other::None, Other::Unreachable, Other::Says(Supply::Low)] {
+            for other in [Other::None, Other::Unreachable, Other::Reports(Supply::Low)] {
                 assert_eq!(step(own, other), Step::Wait);
             }
         }
-        assert_eq!(step(Supply::Low, Other::Says(Supply::Online)), Step::HandOver);
-        assert_eq!(step(Supply::Low, Other::Says(Supply::Unknown)), Step::HandOver);
-        assert_eq!(step(Supply::Low, Other::Says(Supply::OnBattery)), Step::StopBoth);
+        assert_eq!(step(Supply::Low, Other::Reports(Supply::Online)), Step::HandOver);
+        assert_eq!(step(Supply::Low, Other::Reports(Supply::Unknown)), Step::HandOver);
+        assert_eq!(step(Supply::Low, Other::Reports(Supply::OnBattery)), Step::StopBoth);
         assert_eq!(step(Supply::Low, Other::Unreachable), Step::StopAlone);
         assert_eq!(step(Supply::Low, Other::None), Step::StopAlone);
         assert_eq!(decide(Supply::Low, Duration::ZERO, Other::None, true), Step::Wait, "seen once only");
         // Both are low: the first node acts, and the second only if the first does not.
-        let both = Other::Says(Supply::Low);
+        let both = Other::Reports(Supply::Low);
         assert_eq!(decide(Supply::Low, long, both, true), Step::StopBoth);
         assert_eq!(decide(Supply::Low, long, both, false), Step::Wait);
-        assert_eq!(decide(Supply::Low, PATIENCE, both, false), Step::StopBoth);
+        assert_eq!(decide(Supply::Low, FIRST_NODE_TIMEOUT, both, false), Step::StopBoth);
     }
 }

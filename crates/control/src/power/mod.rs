@@ -19,7 +19,7 @@ use super::control::Control;
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::ups::UpsConfig;
 use gemel_node::event_log::EventReporter;
-use gemel_node::others::{Others, passed_on};
+use gemel_node::peer_clients::{PeerClients, forwarded};
 use gemel_node::upsd::{Reading, UpsdError};
 use gemel_rpc::management::{self as messages, GetStatusRequest, ShutdownNodeRequest};
 use gemel_rpc::time::show_duration;
@@ -30,7 +30,7 @@ use gemel_service::notify;
 fn limits(config: &UpsConfig) -> Limits {
     let charge_percent = u32::try_from(config.low_charge_percent.get()).unwrap_or(0);
     let low = config.low_runtime_s.get();
-    let needed = config.warn_hosts_s.get() + FOR_THE_NODES.as_secs() + 1;
+    let needed = config.warn_hosts_s.get() + NODE_SHUTDOWN_TIME.as_secs() + 1;
     // Zero leaves the decision to the UPS.
     let is_enough = low == 0 || config.warn_hosts.is_empty();
     Limits { charge_percent, runtime_seconds: if is_enough { low } else { low.max(needed) } }
@@ -66,21 +66,21 @@ impl PowerReport {
 
     /// The active power alert of `node`, if any.
     #[must_use]
-    pub fn matter(&self, node: &str) -> Option<PowerMatter> {
+    pub fn matter(&self, node: &str) -> Option<PowerAlert> {
         match self.supply {
-            Supply::OnBattery => Some(PowerMatter {
+            Supply::OnBattery => Some(PowerAlert {
                 is_silence: false,
                 is_error: false,
                 message: self.on_battery(node).into(),
                 action: message!("power-on-battery-action").into(),
             }),
-            Supply::Low => Some(PowerMatter {
+            Supply::Low => Some(PowerAlert {
                 is_silence: false,
                 is_error: true,
                 message: self.battery_low(node).into(),
                 action: message!("no-action-battery-low").into(),
             }),
-            Supply::Unknown if self.is_silent_for_long => Some(PowerMatter {
+            Supply::Unknown if self.is_silent_for_long => Some(PowerAlert {
                 is_silence: true,
                 is_error: false,
                 message: message!("power-state-unknown", node, reason = self.trouble).into(),
@@ -114,7 +114,7 @@ impl PowerReport {
 }
 
 /// An active alert about a room's power.
-pub struct PowerMatter {
+pub struct PowerAlert {
     /// The UPS is not reporting its state.
     pub is_silence: bool,
     /// Whether service or redundancy is about to be lost.
@@ -129,10 +129,10 @@ pub struct PowerMatter {
 pub struct Power {
     config: UpsConfig,
     control: Arc<Control>,
-    others: Option<Arc<Others>>,
+    others: Option<Arc<PeerClients>>,
     events: EventReporter,
     /// The last shutdown message, so that it is not repeated.
-    said: Message,
+    last_stop_message: Message,
     /// Whether hosts have been warned since the battery became low.
     is_warned: bool,
 }
@@ -143,10 +143,10 @@ impl Power {
     pub fn new(
         config: UpsConfig,
         control: Arc<Control>,
-        others: Option<Arc<Others>>,
+        others: Option<Arc<PeerClients>>,
         events: EventReporter,
     ) -> Self {
-        Self { config, control, others, events, said: Message::default(), is_warned: false }
+        Self { config, control, others, events, last_stop_message: Message::default(), is_warned: false }
     }
 
     /// Monitors the UPS until it shuts the node down.
@@ -165,7 +165,7 @@ impl Power {
                 supply => last_said = (supply, now),
             }
             if known.is_none_or(|(supply, _)| supply != report.supply) {
-                self.tell(known.map(|(supply, _)| supply), &report);
+                self.report_change(known.map(|(supply, _)| supply), &report);
                 known = Some((report.supply, now));
             }
             let since = known.map_or(Duration::ZERO, |(_, since)| now - since);
@@ -181,7 +181,7 @@ impl Power {
 
     fn report(&self, taken: Result<Reading, UpsdError>, silent_for: Duration) -> PowerReport {
         let ups = self.config.name.to_string();
-        let is_silent_for_long = silent_for >= SILENT;
+        let is_silent_for_long = silent_for >= UPS_ALERT_DELAY;
         match taken {
             Ok(reading) => {
                 let supply = Supply::of(reading, limits(&self.config));
@@ -202,7 +202,7 @@ impl Power {
         }
     }
 
-    fn tell(&self, before: Option<Supply>, report: &PowerReport) {
+    fn report_change(&self, before: Option<Supply>, report: &PowerReport) {
         let node = self.control.node().as_str();
         match report.supply {
             Supply::OnBattery => self.events.log_warning("power-lost", report.on_battery(node), &[]),
@@ -224,7 +224,7 @@ impl Power {
 
     /// Acts on a low battery. Returns whether the node is shutting down.
     async fn act(&mut self, since: Duration) -> bool {
-        let (began, is_late) = (Instant::now(), since >= LATE);
+        let (began, is_late) = (Instant::now(), since >= FORCE_SHUTDOWN_AFTER);
         let mut step = self.decide(since).await;
         if matches!(step, Step::StopAlone | Step::StopBoth) && self.warn_hosts().await {
             // Warning the hosts may have taken minutes, and power may be back in either room.
@@ -238,10 +238,13 @@ impl Power {
             Step::HandOver => self.stop_alone(is_late, message!("power-stop-handover")),
             Step::StopAlone => self.stop_alone(true, message!("power-stop-alone")),
             Step::StopBoth => {
-                self.say(message!("power-stop-both"));
+                self.report_stop(message!("power-stop-both"));
                 let stopped = cluster_stop::run(&self.control, self.others.as_deref(), is_late, true).await;
                 if let Err(status) = &stopped {
-                    self.say(message!("power-stop-both-failed", error = gemel_rpc::error::message(status)));
+                    self.report_stop(message!(
+                        "power-stop-both-failed",
+                        error = gemel_rpc::error::message(status)
+                    ));
                 }
                 stopped.is_ok()
             }
@@ -259,16 +262,16 @@ impl Power {
         let request = ShutdownNodeRequest { force, power: true, ..ShutdownNodeRequest::default() };
         let stopped = self.control.shutdown(&request);
         match &stopped {
-            Ok(()) => self.say(message),
-            Err(refusal) => self.say(message!("power-stop-delayed", refusal)),
+            Ok(()) => self.report_stop(message),
+            Err(refusal) => self.report_stop(message!("power-stop-delayed", refusal)),
         }
         stopped.is_ok()
     }
 
-    fn say(&mut self, message: Message) {
-        if self.said != message {
+    fn report_stop(&mut self, message: Message) {
+        if self.last_stop_message != message {
             self.events.log_warning("power-stop", message.clone(), &[]);
-            self.said = message;
+            self.last_stop_message = message;
         }
     }
 
@@ -279,17 +282,17 @@ impl Power {
         };
         let asked = async {
             let mut client = self.others.as_ref()?.client(&name).await.ok()?;
-            let status = client.get_status(passed_on(GetStatusRequest {})).await.ok()?.into_inner();
+            let status = client.get_status(forwarded(GetStatusRequest {})).await.ok()?.into_inner();
             status.nodes.into_iter().find(|node| node.name == name.as_str())
         };
         let answered = if self.control.is_reachable(&name) {
-            tokio::time::timeout(ASK, asked).await.ok().flatten()
+            tokio::time::timeout(PEER_TIMEOUT, asked).await.ok().flatten()
         } else {
             None
         };
         let says = |node: messages::Node| {
             let state = node.power.map(|power| power.state);
-            Other::Says(Supply::named(state.as_deref().unwrap_or_default()))
+            Other::Reports(Supply::named(state.as_deref().unwrap_or_default()))
         };
         (answered.map_or(Other::Unreachable, says), Some(name.to_string()))
     }
@@ -374,13 +377,13 @@ pub async fn wait_for_power(config: Option<&UpsConfig>, state_dir: &Path) {
                 }
                 Ok(Supply::OnBattery | Supply::Low) => (online_since, silent_since) = (None, None),
                 Ok(Supply::Unknown) | Err(_) => {
-                    if now - *silent_since.get_or_insert(now) >= GIVE_UP {
+                    if now - *silent_since.get_or_insert(now) >= STARTUP_UPS_TIMEOUT {
                         tracing::warn!(ups = %config.name, "the UPS is not responding: starting with unknown power state");
                         break;
                     }
                 }
             }
-            tokio::time::sleep(poll_interval(config).min(needed.max(SHORTEST))).await;
+            tokio::time::sleep(poll_interval(config).min(needed.max(MIN_POLL_INTERVAL))).await;
         }
     }
     if let Err(error) = std::fs::remove_file(&marker) {
@@ -403,14 +406,14 @@ fn marker(state_dir: &Path) -> PathBuf {
 }
 
 /// Time that both nodes need to shut down after the hosts have stopped.
-const FOR_THE_NODES: Duration = Duration::from_secs(30);
+const NODE_SHUTDOWN_TIME: Duration = Duration::from_secs(30);
 /// A UPS that is unresponsive for this long raises an alert.
-const SILENT: Duration = Duration::from_secs(60);
+const UPS_ALERT_DELAY: Duration = Duration::from_secs(60);
 /// After the battery has been low for this long, the shutdown is forced.
-const LATE: Duration = Duration::from_secs(120);
+const FORCE_SHUTDOWN_AFTER: Duration = Duration::from_secs(120);
 /// Timeout for querying the other room's power state.
-const ASK: Duration = Duration::from_secs(3);
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// At startup, stop waiting for a UPS that has been unresponsive for this long.
-const GIVE_UP: Duration = Duration::from_secs(120);
+const STARTUP_UPS_TIMEOUT: Duration = Duration::from_secs(120);
 /// Minimum polling interval.
-const SHORTEST: Duration = Duration::from_secs(1);
+const MIN_POLL_INTERVAL: Duration = Duration::from_secs(1);

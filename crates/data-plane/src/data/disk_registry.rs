@@ -12,7 +12,7 @@ use futures::lock::Mutex;
 use serde::{Deserialize, Serialize};
 
 use gemel_message::{argument, message};
-use gemel_node::disks::{Priority, ScrubPages};
+use gemel_node::disks::{Priority, ScrubProgress};
 use gemel_peer::authority::write_secret;
 
 /// The disk registry of a node.
@@ -36,7 +36,7 @@ pub struct RegistryContents {
     /// The rebuild priority.
     pub rebuild_priority: Priority,
     /// The state of the scrub.
-    pub scrub: ScrubPages,
+    pub scrub: ScrubProgress,
     /// While the pool is being recreated: the pools that the disks may hold parts of. The next start finishes the
     /// recreation. Otherwise empty.
     pub being_made: Vec<String>,

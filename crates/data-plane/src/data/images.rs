@@ -7,12 +7,12 @@ use bytes::Bytes;
 use super::DataThread;
 use super::pool::Pool;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
-use gemel_node::engine::{EngineError, Filling, RangesFound, RangesWanted};
+use gemel_node::engine::{EngineError, FillData, RangeQuery, RangeQueryResult};
 use gemel_volume::device::BlockDevice;
 
 impl<P: Pool> DataThread<P> {
     /// Runs of blocks in a view of a volume.
-    pub(super) async fn list_ranges(&self, wanted: RangesWanted) -> Result<RangesFound, EngineError> {
+    pub(super) async fn list_ranges(&self, wanted: RangeQuery) -> Result<RangeQueryResult, EngineError> {
         let volume = self.device(wanted.volume)?;
         Ok(volume.ranges(wanted.at, wanted.since, wanted.blocks).await?)
     }
@@ -40,13 +40,13 @@ impl<P: Pool> DataThread<P> {
     }
 
     /// Writes blocks as a host does.
-    pub(super) async fn fill(&self, id: VolumeId, block: u64, filling: Filling) -> Result<(), EngineError> {
+    pub(super) async fn fill(&self, id: VolumeId, block: u64, filling: FillData) -> Result<(), EngineError> {
         let volume = self.device(id)?;
         let per_block = BLOCK_SIZE as u64 / u64::from(volume.geometry().logical_block_bytes);
         let address = block * per_block;
         match filling {
-            Filling::Data(data) => volume.write(address, vec![data]).await?,
-            Filling::Zeros(count) => volume.unmap(address, count * per_block).await?,
+            FillData::Data(data) => volume.write(address, vec![data]).await?,
+            FillData::Zeros(count) => volume.unmap(address, count * per_block).await?,
         }
         Ok(())
     }

@@ -39,8 +39,8 @@ use gemel_disk::{Disk, Engine, OpenOptions};
 use gemel_message::{Message, ToMessage, argument, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::EventReporter;
-use gemel_node::others::Others;
-use gemel_node::pool_renewal;
+use gemel_node::peer_clients::PeerClients;
+use gemel_node::pool_recreation;
 use gemel_node::volume_names::only_on;
 use gemel_peer::tls::Keys;
 use gemel_rpc::management::{Status, VolumeState};
@@ -118,7 +118,7 @@ impl<'a> PoolRecreator<'a> {
             trouble: "lost",
             disks,
             pages: RegistryContents::default(),
-            check_other: pool_renewal::check_readable,
+            check_other: pool_recreation::check_readable,
         })
         .await
     }
@@ -143,7 +143,7 @@ impl<'a> PoolRecreator<'a> {
                 trouble: "damaged",
                 disks,
                 pages,
-                check_other: |name, status| pool_renewal::check_proof(name, status, 0),
+                check_other: |name, status| pool_recreation::check_scrubbed(name, status, 0),
             })
             .await;
         // On failure the old pool stays in service.
@@ -179,7 +179,8 @@ impl<'a> PoolRecreator<'a> {
         }
         // Parity can reconstruct one disk.
         let is_readable = left + 1 == disks.len();
-        let check_other: PeerCheck = if is_readable { pool_renewal::check_readable } else { |_, _| Ok(()) };
+        let check_other: PeerCheck =
+            if is_readable { pool_recreation::check_readable } else { |_, _| Ok(()) };
         self.make(OldPool { pools, trouble: "interrupted", disks, pages, check_other }).await
     }
 
@@ -263,7 +264,7 @@ async fn refuse_unless_of(pools: &[String], disk: &Rc<dyn Disk>) -> Result<(), M
 async fn until_not_needed(config: &Config, pair: &PairSetup, check_other: PeerCheck) -> Result<(), Message> {
     let settings = config.pair.as_ref().ok_or_else(|| message!("pool-recreation-single-node"))?;
     let keys = Keys::load(&settings.tls_dir, settings.cluster_uuid).map_err(|error| argument!(error))?;
-    let others = Others::new(settings, keys.knowing(pair.quorum.watch()));
+    let others = PeerClients::new(settings, keys.knowing(pair.quorum.watch()));
     let since = Instant::now();
     loop {
         // A no-op as a read barrier: once it is committed and applied here, the local state is current.
@@ -291,7 +292,7 @@ async fn until_not_needed(config: &Config, pair: &PairSetup, check_other: PeerCh
 async fn why_needed(
     state: &ControlState,
     pair: &PairSetup,
-    others: &Others,
+    others: &PeerClients,
     check_other: PeerCheck,
 ) -> Option<Message> {
     let peer = &pair.peer;

@@ -55,7 +55,7 @@ use gemel_node::config::{Config, EngineChoice};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::{AccessRules, EngineError, EngineReport, Reply, Request, VolumeSpec};
 use gemel_node::event_log::EventReporter;
-use gemel_node::pool_renewal;
+use gemel_node::pool_recreation;
 use gemel_pair::ForceRefused;
 use gemel_service::notify;
 use lost_pool::PoolRecreator;
@@ -171,7 +171,7 @@ async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static 
         if let Some(pool) = &setup.renewal
             && let Err(reason) = maker.renew(pool).await
         {
-            pool_renewal::tell_refused(&setup.events, &setup.config.node, &String::from(reason));
+            pool_recreation::report_postponed(&setup.events, &setup.config.node, &String::from(reason));
         }
         maker.finish().await?;
     }

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use super::disk_registry::{DiskRegistry, RegistryContents};
 use gemel_array::SegmentIndex;
 use gemel_message::{ToMessage, message};
-use gemel_node::disks::ScrubPages;
+use gemel_node::disks::ScrubProgress;
 use gemel_node::event_log::EventReporter;
 use gemel_store::{ScrubReport, Store};
 
@@ -38,15 +38,15 @@ impl Scrubber {
 
     /// Starts a scrub, unless one is running.
     pub async fn start(&self) -> Result<(), String> {
-        let begin = |scrub: &mut ScrubPages| {
+        let begin = |scrub: &mut ScrubProgress| {
             if !scrub.is_running {
-                let ScrubPages { finished_unix_ms, first_seen_unix_ms, .. } = *scrub;
-                *scrub = ScrubPages {
+                let ScrubProgress { finished_unix_ms, first_seen_unix_ms, .. } = *scrub;
+                *scrub = ScrubProgress {
                     is_running: true,
                     started_unix_ms: Some(now_ms()),
                     finished_unix_ms,
                     first_seen_unix_ms,
-                    ..ScrubPages::default()
+                    ..ScrubProgress::default()
                 };
             }
         };
@@ -97,7 +97,7 @@ impl Scrubber {
 
     /// Scrubs until it is time to save the progress.
     async fn scrub_some(&self) -> Result<(), String> {
-        let ScrubPages { next_segment: mut next, started_unix_ms, .. } = self.registry.pages().scrub;
+        let ScrubProgress { next_segment: mut next, started_unix_ms, .. } = self.registry.pages().scrub;
         let count = self.store.array().geometry().segment_count;
         if next >= count {
             return self.finish(started_unix_ms).await;

@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_directory_is_one() {
+    fn the_documented_ldap_section_is_valid() {
         let example = include_str!("../../../../deploy/gemeld.toml");
         let (single, rest) = example.split_once("# [ldap]\n").unwrap();
         let section = rest.lines().map_while(|line| line.strip_prefix('#')).map(str::trim_start);
@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_pair_is_one() {
+    fn the_documented_pair_section_is_valid() {
         let example = include_str!("../../../../deploy/gemeld.toml");
         let (single, pair) = example.split_once("# [pair]\n").unwrap();
         let pair = pair.lines().map(|line| line.strip_prefix("# ").unwrap_or(line.trim_start_matches('#')));
@@ -585,7 +585,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_ups_is_one_and_shows_the_defaults() {
+    fn the_documented_ups_section_is_valid_and_shows_the_defaults() {
         let example = include_str!("../../../../deploy/gemeld.toml");
         let (_, ups) = example.split_once("# [ups]\n").unwrap();
         let lines = ups.lines().map_while(|line| line.strip_prefix('#')).map(str::trim_start);

@@ -19,19 +19,24 @@ use gemel_message::{ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::engine::PoolReport;
 use gemel_node::event_log::EventReporter;
-use gemel_node::others::Others;
-use gemel_node::pool_renewal::{check_disks, check_peer, check_proof, tell_refused};
+use gemel_node::peer_clients::PeerClients;
+use gemel_node::pool_recreation::{check_disks, check_peer, check_scrubbed, report_postponed};
 use gemel_store_api::pool::MapDamage;
 
 /// Completes when the process should restart to recreate its pool. Returns the pool's ID.
-pub async fn wanted(control: &Control, others: &Others, config: &Config, events: &EventReporter) -> String {
+pub async fn wait_until_needed(
+    control: &Control,
+    others: &PeerClients,
+    config: &Config,
+    events: &EventReporter,
+) -> String {
     let tried = config.state_dir.join(TRIED_NAME);
     let last = std::fs::metadata(&tried).and_then(|file| file.modified()).ok();
-    let age = last.and_then(|at| at.elapsed().ok()).unwrap_or(AFTER_A_TRY);
-    tokio::time::sleep(AFTER_A_TRY.saturating_sub(age)).await;
+    let age = last.and_then(|at| at.elapsed().ok()).unwrap_or(RETRY_DELAY);
+    tokio::time::sleep(RETRY_DELAY.saturating_sub(age)).await;
     let (mut told, mut proof) = (String::new(), None);
     loop {
-        tokio::time::sleep(BETWEEN_LOOKS).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Ok(report) = control.report().await else { continue };
         if report.pool.map_damage != Some(MapDamage::StopsMerges) {
             continue;
@@ -46,7 +51,7 @@ pub async fn wanted(control: &Control, others: &Others, config: &Config, events:
                 return report.pool.id.clone();
             }
             Err(reason) if reason != told => {
-                tell_refused(events, node, &reason);
+                report_postponed(events, node, &reason);
                 told = reason;
             }
             Err(_) => {}
@@ -58,7 +63,7 @@ pub async fn wanted(control: &Control, others: &Others, config: &Config, events:
 /// node: its start time by that node's clock, and when it was requested.
 async fn is_dispensable(
     control: &Control,
-    others: &Others,
+    others: &PeerClients,
     configured: &[PathBuf],
     pool: &PoolReport,
     proof: &mut Option<(u64, Instant)>,
@@ -78,18 +83,18 @@ async fn is_dispensable(
     control.look(|state| check_peer(state, control.node(), peer, &theirs))?;
     // An older scrub says nothing about more recent damage.
     let since_ms = match *proof {
-        Some((began_ms, asked)) if asked.elapsed() < BETWEEN_SCRUBS => began_ms,
+        Some((began_ms, asked)) if asked.elapsed() < SCRUB_RETRY_INTERVAL => began_ms,
         _ => {
             let began_ms = others.scrub(peer).await?.started_ms;
             *proof = Some((began_ms, Instant::now()));
             began_ms
         }
     };
-    check_proof(peer, &theirs, since_ms)
+    check_scrubbed(peer, &theirs, since_ms)
 }
 
-const BETWEEN_LOOKS: Duration = Duration::from_secs(10);
-const AFTER_A_TRY: Duration = Duration::from_secs(3600);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(3600);
 /// Marker file in the state directory, written at each attempt.
 const TRIED_NAME: &str = "pool-renewal-tried";
-const BETWEEN_SCRUBS: Duration = Duration::from_secs(24 * 3600);
+const SCRUB_RETRY_INTERVAL: Duration = Duration::from_secs(24 * 3600);

@@ -12,7 +12,7 @@ use gemel_node::engine::{DiskReport, DiskState};
 
 /// The observed behaviour of the disks.
 #[derive(Default)]
-pub(super) struct Conduct {
+pub(super) struct DiskBehaviour {
     /// By disk ID.
     disks: BTreeMap<String, Record>,
 }
@@ -30,7 +30,7 @@ struct Record {
     slowness: Option<(Duration, Duration)>,
 }
 
-impl Conduct {
+impl DiskBehaviour {
     /// Records the disks' counters. Returns the failing disks by path, each with the reason.
     pub(super) fn observe(&mut self, now: Instant, disks: &[DiskReport]) -> BTreeMap<String, String> {
         let members: Vec<&DiskReport> = disks.iter().filter(|disk| disk.state == DiskState::Ok).collect();
@@ -47,7 +47,7 @@ impl Conduct {
             if let (Some(own), Some(others)) = (lately[index], others) {
                 record.compare(own, others);
             }
-            if let Some(reason) = record.blame() {
+            if let Some(reason) = record.failure_reason() {
                 blamed.insert(disk.path.clone(), String::from(reason));
             }
         }
@@ -80,24 +80,24 @@ impl Record {
         let (count_before, busy_before) = std::mem::replace(&mut self.operations, disk.operations);
         let count = u32::try_from(count.checked_sub(count_before)?).ok()?;
         let busy = busy.checked_sub(busy_before)?;
-        (count >= FEWEST_OPERATIONS).then(|| busy / count)
+        (count >= MIN_OPERATIONS).then(|| busy / count)
     }
 
     fn compare(&mut self, own: Duration, others: Duration) {
         if own >= SLOW && own >= others * TIMES_SLOWER {
             (self.slow, self.well) = (self.slow + 1, 0);
-            if self.slow >= LOOKS_TO_BLAME {
+            if self.slow >= POLLS_TO_FLAG {
                 self.slowness = Some((own, others));
             }
         } else {
             (self.slow, self.well) = (0, self.well + 1);
-            if self.well >= LOOKS_TO_ACQUIT {
+            if self.well >= POLLS_TO_CLEAR {
                 self.slowness = None;
             }
         }
     }
 
-    fn blame(&self) -> Option<Message> {
+    fn failure_reason(&self) -> Option<Message> {
         let errors = match (self.errors.front(), self.errors.back()) {
             (Some((_, first)), Some((_, last))) => last - first,
             _ => 0,
@@ -123,21 +123,21 @@ const STEP: Duration = Duration::from_secs(600);
 /// More errors per day than a healthy disk has: manufacturers specify fewer than one per 10^14 bits read.
 const MANY_ERRORS: u64 = 100;
 /// Minimum number of operations between two polls for a meaningful mean.
-const FEWEST_OPERATIONS: u32 = 20;
+const MIN_OPERATIONS: u32 = 20;
 /// A disk with a lower latency is never flagged as slow.
 const SLOW: Duration = Duration::from_millis(50);
 const TIMES_SLOWER: u32 = 8;
-const LOOKS_TO_BLAME: u32 = 30;
-const LOOKS_TO_ACQUIT: u32 = 360;
+const POLLS_TO_FLAG: u32 = 30;
+const POLLS_TO_CLEAR: u32 = 360;
 
 #[cfg(test)]
 mod tests {
-    use super::super::BETWEEN_LOOKS;
+    use super::super::POLL_INTERVAL;
     use super::*;
 
     struct Pool {
         now: Instant,
-        conduct: Conduct,
+        conduct: DiskBehaviour,
         disks: Vec<DiskReport>,
     }
 
@@ -148,12 +148,12 @@ mod tests {
                 path: format!("disk{n}"),
                 ..DiskReport::default()
             };
-            Self { now: Instant::now(), conduct: Conduct::default(), disks: (0..3).map(disk).collect() }
+            Self { now: Instant::now(), conduct: DiskBehaviour::default(), disks: (0..3).map(disk).collect() }
         }
 
         /// Simulates one poll interval in which each disk did `count` operations of the given duration.
-        fn look(&mut self, count: u64, millis: [u64; 3]) -> Vec<String> {
-            self.now += BETWEEN_LOOKS;
+        fn poll(&mut self, count: u64, millis: [u64; 3]) -> Vec<String> {
+            self.now += POLL_INTERVAL;
             for (disk, millis) in self.disks.iter_mut().zip(millis) {
                 disk.operations.0 += count;
                 disk.operations.1 += Duration::from_millis(millis * count);
@@ -163,39 +163,39 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_alone_is_slow_for_minutes_is_blamed_and_acquitted() {
+    fn a_disk_that_alone_is_slow_for_minutes_is_flagged_and_cleared() {
         let mut pool = Pool::new();
         let (well, slow) = ([5, 5, 5], [5, 400, 5]);
         for _ in 0..29 {
-            assert!(pool.look(100, slow).is_empty());
+            assert!(pool.poll(100, slow).is_empty());
         }
-        assert!(pool.look(100, well).is_empty());
+        assert!(pool.poll(100, well).is_empty());
         for _ in 0..29 {
-            assert!(pool.look(100, slow).is_empty());
+            assert!(pool.poll(100, slow).is_empty());
         }
         let blamed = "high latency: 400 ms per operation, compared with 5.0 ms on the other disks";
-        assert_eq!(pool.look(100, slow), [blamed]);
+        assert_eq!(pool.poll(100, slow), [blamed]);
         assert!(pool.conduct.is_slow(&pool.disks[1]) && !pool.conduct.is_slow(&pool.disks[0]));
-        assert_eq!(pool.look(10, well), [blamed], "too little to tell");
+        assert_eq!(pool.poll(10, well), [blamed], "too little to tell");
         for _ in 0..359 {
-            assert_eq!(pool.look(100, well), [blamed]);
+            assert_eq!(pool.poll(100, well), [blamed]);
         }
-        assert!(pool.look(100, well).is_empty());
+        assert!(pool.poll(100, well).is_empty());
     }
 
     #[test]
     fn load_makes_nobody_slow() {
         let mut pool = Pool::new();
         for _ in 0..100 {
-            assert!(pool.look(1000, [400, 380, 600]).is_empty());
-            assert!(pool.look(1000, [1, 40, 1]).is_empty(), "it is fast enough");
+            assert!(pool.poll(1000, [400, 380, 600]).is_empty());
+            assert!(pool.poll(1000, [1, 40, 1]).is_empty(), "it is fast enough");
         }
     }
 
     #[test]
     fn errors_count_for_a_day() {
         let mut pool = Pool::new();
-        let minutes = |pool: &mut Pool, count: u64| (0..6 * count).map(|_| pool.look(0, [0; 3])).last();
+        let minutes = |pool: &mut Pool, count: u64| (0..6 * count).map(|_| pool.poll(0, [0; 3])).last();
         pool.disks[2].errors[0] = 70;
         assert_eq!(minutes(&mut pool, 10), Some(vec![]), "they were there at the start");
         pool.disks[2].errors[0] = 170;

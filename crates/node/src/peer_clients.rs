@@ -17,12 +17,12 @@ use gemel_rpc::management::management_client::ManagementClient;
 
 /// Management clients for the other nodes.
 #[derive(Clone)]
-pub struct Others {
+pub struct PeerClients {
     keys: Keys,
     nodes: Vec<PeerAddress>,
 }
 
-impl Others {
+impl PeerClients {
     /// Clients for the nodes in the configuration.
     #[must_use]
     pub fn new(settings: &PeerSettings, keys: Keys) -> Self {
@@ -59,8 +59,8 @@ impl Others {
     /// A node's status, as reported by that node.
     pub async fn status(&self, name: &NodeName) -> Result<messages::Status, String> {
         let asked =
-            async { self.client(name).await?.get_status(passed_on(messages::GetStatusRequest {})).await };
-        match tokio::time::timeout(LONGEST_ANSWER, asked).await {
+            async { self.client(name).await?.get_status(forwarded(messages::GetStatusRequest {})).await };
+        match tokio::time::timeout(STATUS_TIMEOUT, asked).await {
             Ok(Ok(answer)) => Ok(answer.into_inner()),
             Ok(Err(status)) => {
                 Err(message!("node-status-query-failed", node = name, error = rpc::error::message(&status))
@@ -73,7 +73,7 @@ impl Others {
     /// Starts a scrub on a node, unless one is already running.
     pub async fn scrub(&self, name: &NodeName) -> Result<messages::Scrub, String> {
         let wanted = messages::ControlScrubRequest { action: "start".to_owned(), node: name.to_string() };
-        let asked = async { self.client(name).await?.control_scrub(passed_on(wanted)).await };
+        let asked = async { self.client(name).await?.control_scrub(forwarded(wanted)).await };
         let answer = asked.await.map_err(|status| {
             message!("node-scrub-request-failed", node = name, error = rpc::error::message(&status))
         })?;
@@ -81,29 +81,29 @@ impl Others {
     }
 
     async fn connect(&self, name: &NodeName, address: &str) -> Result<Channel, String> {
-        dial(&self.keys, (name, SeatKind::Node), address, |endpoint| endpoint.timeout(LONGEST_CALL)).await
+        dial(&self.keys, (name, SeatKind::Node), address, |endpoint| endpoint.timeout(CALL_TIMEOUT)).await
     }
 }
 
 /// A request marked as forwarded, so that it is not forwarded again.
-pub fn passed_on<T>(message: T) -> Request<T> {
+pub fn forwarded<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert(PASSED_ON, tonic::metadata::MetadataValue::from_static("1"));
+    request.metadata_mut().insert(FORWARDED_KEY, tonic::metadata::MetadataValue::from_static("1"));
     request
 }
 
 /// Whether the other node forwarded this request.
-pub fn is_passed_on<T>(request: &Request<T>) -> bool {
-    request.metadata().contains_key(PASSED_ON)
+pub fn is_forwarded<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(FORWARDED_KEY)
 }
 
 /// Removes the forwarded mark from a request.
-pub fn not_passed_on<T>(request: &mut Request<T>) {
-    request.metadata_mut().remove(PASSED_ON);
+pub fn clear_forwarded<T>(request: &mut Request<T>) {
+    request.metadata_mut().remove(FORWARDED_KEY);
 }
 
-const PASSED_ON: &str = "gemel-passed-on";
+const FORWARDED_KEY: &str = "gemel-passed-on";
 /// Longer than any command waits for quorum or for a volume move.
-const LONGEST_CALL: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of a status query.
-const LONGEST_ANSWER: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use gemel_message::message;
 use gemel_rpc::management::{Pool, PoolState, Scrub, Status, WitnessState};
 
 /// Reports why a pool with a damaged map cannot be recreated yet.
-pub fn tell_refused(events: &EventReporter, node: &NodeName, reason: &str) {
+pub fn report_postponed(events: &EventReporter, node: &NodeName, reason: &str) {
     let message = message!("pool-recreation-postponed", node, reason);
     events.log_warning("pool-not-renewed", message, &[("node", node.to_string())]);
 }
@@ -33,7 +33,7 @@ pub fn check_disks(pool: &PoolReport, configured: &[PathBuf]) -> Result<(), Stri
 
 /// Checks that a node has all its disks, and has completed a scrub that found no unreadable data or map damage. The
 /// scrub must have started at or after `since_ms`, by that node's clock.
-pub fn check_proof(name: &NodeName, status: &Status, since_ms: u64) -> Result<(), String> {
+pub fn check_scrubbed(name: &NodeName, status: &Status, since_ms: u64) -> Result<(), String> {
     let pool = status.pools.first().filter(|pool| pool.state() == PoolState::Ok);
     let pool = pool.ok_or_else(|| message!("recreation-peer-degraded", node = name))?;
     let is_whole = |scrub: &Scrub| {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pool_is_given_up_only_when_the_other_node_has_everything_and_can_serve() {
+    fn a_pool_is_recreated_only_if_the_other_node_has_all_data_and_can_serve() {
         use Redundancy::{Local, Mirrored};
         use Transition::{Restart, Shrink};
         let began = epoch(0, Restart, &["a", "b"]);
@@ -165,7 +165,7 @@ mod tests {
         let refusal = |state: PoolState, map_damaged, scrub: Scrub| {
             let pool = Pool { state: state.into(), map_damaged, scrub: Some(scrub), ..Pool::default() };
             let status = Status { pools: vec![pool], ..Status::default() };
-            check_proof(&"b".parse().unwrap(), &status, 5).err().unwrap_or_default()
+            check_scrubbed(&"b".parse().unwrap(), &status, 5).err().unwrap_or_default()
         };
         // Damage to data that is no longer live does not matter.
         let whole = Scrub { started_ms: 5, finished_ms: 9, found: 2, ..Scrub::default() };

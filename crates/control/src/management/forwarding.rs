@@ -12,7 +12,7 @@ use crate::control::{NextLoss, Refusal};
 use crate::history::Activity;
 use gemel_cluster::name::NodeName;
 use gemel_message::{ToMessage, message};
-use gemel_node::others::{Others, is_passed_on, passed_on};
+use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
 use gemel_rpc::error;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_client::ManagementClient;
@@ -20,12 +20,12 @@ use gemel_rpc::time::show_seconds;
 
 impl ManagementService {
     /// A client for `node` if the call has to be forwarded to it. `None` if this node handles the call.
-    pub(crate) async fn elsewhere(
+    pub(crate) async fn forwarding_client(
         &self,
         node: Option<NodeName>,
-        is_passed_on: bool,
+        is_forwarded: bool,
     ) -> Result<Option<ManagementClient<Channel>>, Status> {
-        let node = node.filter(|node| !is_passed_on && *node != *self.control.node());
+        let node = node.filter(|node| !is_forwarded && *node != *self.control.node());
         match (node, &self.others) {
             (Some(node), Some(others)) => others.client(&node).await.map(Some),
             _ => Ok(None),
@@ -44,11 +44,11 @@ impl ManagementService {
 
     /// The other node's pool, if that node responds.
     pub(super) async fn other_pool(&self) -> Option<messages::Pool> {
-        let other = self.others.iter().flat_map(Others::names).next()?.clone();
+        let other = self.others.iter().flat_map(PeerClients::names).next()?.clone();
         let asked = async {
-            let mut client = self.elsewhere(Some(other.clone()), false).await.ok()??;
+            let mut client = self.forwarding_client(Some(other.clone()), false).await.ok()??;
             let request = messages::GetPoolRequest { node: other.to_string() };
-            client.get_pool(passed_on(request)).await.ok()
+            client.get_pool(forwarded(request)).await.ok()
         };
         let answered = tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok()??;
         Some(answered.into_inner())
@@ -66,9 +66,9 @@ impl ManagementService {
         };
         for node in self.names_of_others().filter(|node| self.control.is_member(node)) {
             let asked = async {
-                let mut other = self.elsewhere(Some(node.clone()), false).await.ok()??;
+                let mut other = self.forwarding_client(Some(node.clone()), false).await.ok()??;
                 let message = messages::ListSnapshotsRequest { volume: volume.to_owned(), only_here: true };
-                Some(other.list_snapshots(passed_on(message)).await.ok()?.into_inner().snapshots)
+                Some(other.list_snapshots(forwarded(message)).await.ok()?.into_inner().snapshots)
             };
             match tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok().flatten() {
                 // An older release ignores `only_here` and returns the volume's regular snapshots.
@@ -80,7 +80,7 @@ impl ManagementService {
     }
 
     /// Refuses while a node has, or may have, protected set-aside snapshots of the volume.
-    pub(super) async fn check_nothing_aside(&self, volume: &str) -> Result<(), Refusal> {
+    pub(super) async fn check_no_set_aside_snapshots(&self, volume: &str) -> Result<(), Refusal> {
         let (aside, silent) = self.set_aside(volume).await;
         let why = match (aside.first(), silent) {
             (Some(messages::Snapshot { name, only_on, protected_until_ms, .. }), _) => {
@@ -99,8 +99,8 @@ impl ManagementService {
         let others: Vec<NodeName> = self.names_of_others().collect();
         for node in others.into_iter().filter(|node| self.control.is_reachable(node)) {
             let asked = async {
-                let mut other = self.elsewhere(Some(node), false).await.ok()??;
-                let told = other.get_activity(passed_on(messages::GetActivityRequest {})).await.ok()?;
+                let mut other = self.forwarding_client(Some(node), false).await.ok()??;
+                let told = other.get_activity(forwarded(messages::GetActivityRequest {})).await.ok()?;
                 serde_json::from_slice::<Activity>(&told.into_inner().activity).ok()
             };
             activities.extend(tokio::time::timeout(PEER_QUERY_TIMEOUT, asked).await.ok().flatten());
@@ -118,7 +118,7 @@ impl ManagementService {
         request: &Request<T>,
         node: &str,
     ) -> Result<Option<ManagementClient<Channel>>, Status> {
-        self.elsewhere(self.known(node)?, is_passed_on(request)).await
+        self.forwarding_client(self.known(node)?, is_forwarded(request)).await
     }
 
     /// Validates a node name. `None` if the name is empty.
@@ -129,7 +129,7 @@ impl ManagementService {
         }
         let node: NodeName = node.parse().map_err(invalid_name)?;
         let is_known = node == *self.control.node()
-            || self.others.iter().flat_map(Others::names).any(|other| *other == node);
+            || self.others.iter().flat_map(PeerClients::names).any(|other| *other == node);
         if !is_known {
             return Err(error::status(Code::NotFound, message!("node-name-unknown", node)));
         }
@@ -144,10 +144,10 @@ impl ManagementService {
         node: &str,
         disk: &str,
     ) -> Result<Option<ManagementClient<Channel>>, Status> {
-        if !node.is_empty() || disk.is_empty() || is_passed_on(request) {
+        if !node.is_empty() || disk.is_empty() || is_forwarded(request) {
             return self.named(request, node).await;
         }
-        let (listed, silent) = self.disks_and_silent(self.names_of_others().collect()).await?;
+        let (listed, silent) = self.collect_disks(self.names_of_others().collect()).await?;
         let having = listed.node_with(disk).map_err(|reason| error::status(Code::InvalidArgument, reason))?;
         // Only disk IDs are unique: the same path or slot can exist on both nodes.
         match silent.filter(|_| listed.disks.iter().all(|known| known.id != disk)) {
@@ -158,16 +158,16 @@ impl ManagementService {
     }
 
     /// The disks of this node and of `others`. Also returns a node that did not respond, if any.
-    pub(super) async fn disks_and_silent(
+    pub(super) async fn collect_disks(
         &self,
         others: Vec<NodeName>,
     ) -> Result<(messages::ListDisksResponse, Option<NodeName>), Status> {
         let (mut disks, mut silent) = (self.control.look_at_disks().await.map_err(status)?, None);
         for node in others {
             let asked = async {
-                let mut other = self.elsewhere(Some(node.clone()), false).await.ok()??;
+                let mut other = self.forwarding_client(Some(node.clone()), false).await.ok()??;
                 Some(
-                    other.list_disks(passed_on(messages::ListDisksRequest {})).await.ok()?.into_inner().disks,
+                    other.list_disks(forwarded(messages::ListDisksRequest {})).await.ok()?.into_inner().disks,
                 )
             };
             match asked.await {
@@ -181,32 +181,32 @@ impl ManagementService {
 
     /// The other nodes.
     pub(crate) fn names_of_others(&self) -> impl Iterator<Item = NodeName> {
-        self.others.iter().flat_map(Others::names).cloned()
+        self.others.iter().flat_map(PeerClients::names).cloned()
     }
 
     /// The other nodes, or none if the request was forwarded by one of them.
     pub(super) fn other_nodes<T>(&self, request: &Request<T>) -> Vec<NodeName> {
-        let others = self.others.iter().filter(|_| !is_passed_on(request));
-        others.flat_map(Others::names).cloned().collect()
+        let others = self.others.iter().filter(|_| !is_forwarded(request));
+        others.flat_map(PeerClients::names).cloned().collect()
     }
 }
 
 /// Runs a call on the node given by `$node`, an expression of the request. Re-evaluates it and retries if the volume
 /// has moved.
-macro_rules! where_it_belongs {
+macro_rules! route_call {
     ($self:ident, $request:ident, $method:ident, |$message:ident| $node:expr, $here:expr) => {{
-        let was_passed_on = is_passed_on(&$request);
+        let was_forwarded = is_forwarded(&$request);
         let $message = $request.into_inner();
         let mut tries = 0;
         loop {
-            let answered = match $self.elsewhere($node, was_passed_on).await? {
-                Some(mut other) => other.$method(passed_on($message.clone())).await,
+            let answered = match $self.forwarding_client($node, was_forwarded).await? {
+                Some(mut other) => other.$method(forwarded($message.clone())).await,
                 None => answer($here($message.clone()).await),
             };
             tries += 1;
             match answered {
-                Err(status) if status.code() == Code::Aborted && !was_passed_on && tries < MOST_TRIES => {
-                    tokio::time::sleep(BETWEEN_TRIES).await;
+                Err(status) if status.code() == Code::Aborted && !was_forwarded && tries < MOST_TRIES => {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 answered => break answered,
             }
@@ -255,11 +255,11 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
     }
 }
 
-/// Maximum number of attempts to route a call. With `BETWEEN_TRIES`, this is long enough to outlast a failover.
+/// Maximum number of attempts to route a call. With `RETRY_DELAY`, this is long enough to outlast a failover.
 pub(super) const MOST_TRIES: u32 = 10;
 /// Timeout of a query to the other node.
 pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-pub(super) const BETWEEN_TRIES: Duration = Duration::from_millis(300);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 #[cfg(test)]
 mod tests {
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_the_matter_at_the_other_node_is_so_everywhere() {
+    fn alerts_of_the_other_node_affect_the_health() {
         let item = |severity: Severity| Attention {
             severity: severity.into(),
             node: "b".to_owned(),
