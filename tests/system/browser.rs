@@ -161,7 +161,7 @@ fn the_console_does_what_is_done_daily() {
     let drawn = json!([["Witness ✓", true], node("a"), node("b")]);
     wait_until("the diagram shows which node", || picture(browser) == drawn);
     browser.keep_screenshot("one-node");
-    nobody_loses_his_place(browser);
+    refresh_preserves_position(browser);
     visit.goto("/?lang=fr");
     let matter = format!("a des données à jour ; le nœud {lost} est injoignable");
     wait_until("the alert is shown in French", || browser.text().contains(&matter));
@@ -211,7 +211,7 @@ fn picture(browser: &Browser) -> Value {
 }
 
 /// A refresh preserves keyboard focus, text selection and the scroll position of a table.
-fn nobody_loses_his_place(browser: &Browser) {
+fn refresh_preserves_position(browser: &Browser) {
     browser.be_telephone(360, 800);
     browser.find("#live .matters a");
     let looks = || {

@@ -44,7 +44,7 @@ fn audit(service: &Service) -> Vec<String> {
 }
 
 #[test]
-fn nobody_sees_anything_before_he_has_signed_in() {
+fn pages_require_signing_in() {
     let service = Service::serving();
     let mut web = web(&service);
     for page in PAGES {
@@ -115,7 +115,7 @@ fn the_first_user_comes_by_a_link_and_a_wrong_one_is_slowed_down() {
 }
 
 #[test]
-fn each_role_does_what_it_may_and_everything_is_noted() {
+fn roles_are_enforced_and_actions_are_audited() {
     let service = Service::serving();
     let (mut viewer, mut operator) = (signed_in(&service, "viewer"), signed_in(&service, "operator"));
     let mut administrator = signed_in(&service, "administrator");
@@ -346,7 +346,7 @@ fn check_description(mut document: Value) {
 }
 
 #[test]
-fn a_script_is_told_what_is_wrong_with_its_request() {
+fn an_invalid_request_gets_a_specific_error() {
     let service = Service::serving();
     service.succeed(&["volume", "create", "data", "--size", "64M"]);
     add_user(&service, "anne", "administrator");
@@ -380,7 +380,7 @@ fn a_script_is_told_what_is_wrong_with_its_request() {
 }
 
 /// Expects that volume `data` was created and that this disk was taken out of service.
-fn the_node_is_heard_in_french(mut web: Web, disk: &str) {
+fn node_messages_are_in_french(mut web: Web, disk: &str) {
     web.headers.push(("Accept-Language".to_owned(), "fr".to_owned()));
     let first = web.get("/").body;
     for part in [
@@ -445,7 +445,7 @@ fn pages_are_whole_in_both_languages_and_need_nothing_from_elsewhere() {
     assert!(!web.get("/disks").body.contains(&disk), "a failed disk cannot be failed again");
     let body = web.get("/").body;
     assert!(body.contains("Yes, but a pool has lost a disk.") && body.contains("Yes: see below."), "{body}");
-    the_node_is_heard_in_french(web.clone(), &disk);
+    node_messages_are_in_french(web.clone(), &disk);
 
     // Metrics can be restricted to clients with a token.
     service.extra = "open_metrics = \"nobody\"\n".into();
@@ -508,7 +508,7 @@ fn the_plots_of_the_last_days_are_there_after_a_restart() {
 }
 
 #[test]
-fn the_sites_own_certificate_is_shown_and_its_end_is_told() {
+fn a_custom_certificate_is_used_and_its_expiry_is_reported() {
     let mut service = Service::new(4);
     let [certificate, key] = ["site.pem", "site.key"].map(|name| service.folder.path().join(name));
     let secret = rcgen::KeyPair::generate().unwrap();

@@ -166,7 +166,7 @@ fn add_user(service: &Service, name: &str, role: &str) {
 }
 
 #[test]
-fn who_the_directory_knows_is_let_in_by_his_groups() {
+fn directory_users_get_roles_from_their_groups() {
     let place = tempfile::tempdir().unwrap();
     let mut directory = Directory::start(place.path());
     let mut service = Service::new(3);
@@ -217,7 +217,7 @@ fn who_the_directory_knows_is_let_in_by_his_groups() {
 }
 
 #[test]
-fn a_directory_that_is_not_trusted_is_told_no_password() {
+fn an_untrusted_directory_receives_no_password() {
     let place = tempfile::tempdir().unwrap();
     let directory = Directory::start(place.path());
     let other = place.path().join("other.pem");

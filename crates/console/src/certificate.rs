@@ -13,17 +13,17 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use sha2::{Digest, Sha256};
 
-use super::own_certificate::{OwnCertificate, host, is_plain, last_day};
+use super::generated_certificate::{GeneratedCertificate, host, is_plain, last_day};
 use gemel_message::{Message, ToMessage, message};
 use gemel_node::config::Config;
 use gemel_node::event_log::EventReporter;
 use gemel_peer::authority::self_signed;
 
 /// How often the files are checked.
-const LOOK: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// How long before a custom certificate expires the warning starts, and how often it is repeated.
-const SOON: Duration = Duration::from_secs(21 * 24 * 3600);
-const AGAIN: Duration = Duration::from_secs(7 * 24 * 3600);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(21 * 24 * 3600);
+const WARNING_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The certificate in use.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub struct Certificate {
     certificate: PathBuf,
     key: PathBuf,
     /// The generated certificate; `None` if a custom one is configured.
-    own: Option<OwnCertificate>,
+    own: Option<GeneratedCertificate>,
     // A lock because connections are made by tasks that may move between threads; held for copies only.
     now: RwLock<Arc<CertifiedKey>>,
 }
@@ -60,7 +60,7 @@ impl Certificate {
             _ => {
                 let [certificate, key] =
                     ["console.pem", "console.key"].map(|name| config.state_dir.join(name));
-                (certificate, key, Some(OwnCertificate::new(config)))
+                (certificate, key, Some(GeneratedCertificate::new(config)))
             }
         };
         if let Some(own) = &own
@@ -102,19 +102,19 @@ impl Certificate {
         loop {
             match self.warning(SystemTime::now()) {
                 None => told = None,
-                Some(warning) if told.is_none_or(|at| at.elapsed() >= AGAIN) => {
+                Some(warning) if told.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) => {
                     events.log_warning("certificate-expires", warning, &[]);
                     told = Some(Instant::now());
                 }
                 Some(_) => {}
             }
-            tokio::time::sleep(LOOK).await;
-            self.look(&mut seen);
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            self.reload_if_changed(&mut seen);
         }
     }
 
     /// Reloads the certificate if its files have changed since `seen`.
-    fn look(&self, seen: &mut [Option<SystemTime>; 2]) {
+    fn reload_if_changed(&self, seen: &mut [Option<SystemTime>; 2]) {
         let made = self.own.as_ref().map_or(Ok(()), |own| {
             // A missing CA was logged at startup.
             let _ = own.find_authority();
@@ -140,7 +140,7 @@ impl Certificate {
         if self.own.is_some() {
             return None;
         }
-        let end = last_second(self.shown().cert.first()?).filter(|end| *end <= now + SOON)?;
+        let end = expiry(self.shown().cert.first()?).filter(|end| *end <= now + EXPIRY_WARNING_PERIOD)?;
         let (path, end) = (self.certificate.display(), humantime::format_rfc3339_seconds(end));
         Some(message!("console-certificate-expires", path, end))
     }
@@ -195,7 +195,7 @@ fn server(certificate: Arc<dyn ResolvesServerCert>) -> Result<Arc<ServerConfig>,
 }
 
 /// When a certificate expires.
-fn last_second(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
+fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let seconds = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
     Some(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sites_own_is_read_again_when_it_is_whole_and_its_end_is_told() {
+    fn a_custom_certificate_is_reloaded_and_warns_before_expiry() {
         let place = tempfile::tempdir().unwrap();
         let (certificate, key) = (place.path().join("site.pem"), place.path().join("site.key"));
         let [old, new] = [2030, 2031].map(|year| self_signed(&["a".to_owned()], (year, 1, 1)).unwrap());
@@ -275,18 +275,18 @@ mod tests {
         std::fs::write(&site.certificate, &new.0).unwrap();
         let later = SystemTime::now() + Duration::from_secs(60);
         std::fs::File::options().write(true).open(&site.certificate).unwrap().set_modified(later).unwrap();
-        site.look(&mut seen);
+        site.reload_if_changed(&mut seen);
         assert!(is_shown(&old.0), "the new one has no key yet");
         std::fs::write(&site.key, &new.1).unwrap();
-        site.look(&mut seen);
+        site.reload_if_changed(&mut seen);
         assert!(is_shown(&new.0));
 
         let end = humantime::parse_rfc3339("2031-01-01T00:00:00Z").unwrap();
-        assert_eq!(site.warning(end - SOON - Duration::from_secs(1)), None);
-        assert!(site.warning(end - SOON).unwrap().contains("until 2031-01-01"));
+        assert_eq!(site.warning(end - EXPIRY_WARNING_PERIOD - Duration::from_secs(1)), None);
+        assert!(site.warning(end - EXPIRY_WARNING_PERIOD).unwrap().contains("until 2031-01-01"));
         // The node renews a generated certificate automatically.
         assert_eq!(
-            Certificate { own: Some(OwnCertificate::new(&config(place.path()))), ..site }.warning(end),
+            Certificate { own: Some(GeneratedCertificate::new(&config(place.path()))), ..site }.warning(end),
             None
         );
     }

@@ -12,7 +12,7 @@ use super::html::{
     Form, View, cell, check, choice, day, failed, hidden, secret, suggested, suggestions, table, text, time,
 };
 use super::sign_in::roles;
-use super::visitor::Member;
+use super::visitor::SignedInUser;
 use super::words::Language;
 use gemel_cluster::state::user::Role;
 use gemel_control::management::PEER_QUERY_TIMEOUT;
@@ -26,7 +26,10 @@ use gemel_rpc::size::show as size;
 use gemel_rpc::time::show_duration;
 
 /// `GET /disks`
-pub async fn disks(State(console): State<Console>, Member { session, language }: Member) -> Response {
+pub async fn disks(
+    State(console): State<Console>,
+    SignedInUser { session, language }: SignedInUser,
+) -> Response {
     let view = View { console: &console, session: &session, language };
     let pools = match console.calls.status().await {
         Ok(status) => status.pools,
@@ -245,7 +248,10 @@ fn scrub_part(view: View<'_>, pool: &Pool) -> Markup {
 }
 
 /// `GET /nodes`
-pub async fn nodes(State(console): State<Console>, Member { session, language }: Member) -> Response {
+pub async fn nodes(
+    State(console): State<Console>,
+    SignedInUser { session, language }: SignedInUser,
+) -> Response {
     let view = View { console: &console, session: &session, language };
     let (status, cluster) = match console.calls.status().await {
         Ok(status) => (status, console.control.cluster()),
@@ -348,7 +354,10 @@ fn room_form(view: View<'_>, member: &str, room: &str) -> Markup {
 }
 
 /// `GET /users`
-pub async fn users(State(console): State<Console>, Member { session, language }: Member) -> Response {
+pub async fn users(
+    State(console): State<Console>,
+    SignedInUser { session, language }: SignedInUser,
+) -> Response {
     let view = View { console: &console, session: &session, language };
     if !view.may(Role::Administrator) {
         return StatusCode::FORBIDDEN.into_response();

@@ -9,7 +9,7 @@ use tonic::Request;
 
 use super::Console;
 use super::html::{Form, View, cell, failed, hidden, secret, suggested, suggestions, table, text};
-use super::visitor::Member;
+use super::visitor::SignedInUser;
 use gemel_cluster::state::user::Role;
 use gemel_message::message;
 use gemel_rpc::management::management_server::Management;
@@ -25,7 +25,7 @@ pub fn known_initiators(access: &[AccessEntry], groups: &[HostGroup], nodes: &[N
 }
 
 /// Links to the events about rejected logins. Each node logs only its own rejections.
-pub fn refused_part(view: View<'_>) -> Markup {
+pub fn rejected_logins_part(view: View<'_>) -> Markup {
     let nodes: Vec<String> =
         view.console.control.look(|state| state.nodes().map(|(name, _)| name.to_string()).collect());
     html! {
@@ -95,7 +95,10 @@ fn group_part(view: View<'_>, groups: &[HostGroup]) -> Markup {
 }
 
 /// `GET /hosts`
-pub async fn hosts(State(console): State<Console>, Member { session, language }: Member) -> Response {
+pub async fn hosts(
+    State(console): State<Console>,
+    SignedInUser { session, language }: SignedInUser,
+) -> Response {
     let view = View { console: &console, session: &session, language };
     let wanted = Request::new(ListAccessRequest::default());
     let (listed, status) = tokio::join!(console.calls.look().list_access(wanted), console.calls.status());
@@ -115,7 +118,7 @@ pub async fn hosts(State(console): State<Console>, Member { session, language }:
     let main = html! {
         (table(view, &[view.label("console-initiator"), view.label("console-volume"), "CHAP"], &rows))
         p { (view.label("console-access-help")) }
-        (refused_part(view))
+        (rejected_logins_part(view))
         (group_part(view, &groups))
         (view.folded(view.label("console-set-chap-title"), Form {
             call: "set_chap",

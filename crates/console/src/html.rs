@@ -80,7 +80,7 @@ impl View<'_> {
         html! {
             (DOCTYPE)
             html lang=(words.code) {
-                (head(title, if is_live { ANEW } else { PreEscaped("") }))
+                (head(title, if is_live { AUTO_REFRESH } else { PreEscaped("") }))
                 body {
                     a.skip href="#content" { (self.label("console-skip-to-content")) }
                     header { (self.menu(here)) (self.corner()) }
@@ -146,7 +146,7 @@ impl View<'_> {
                 (form.fields)
                 @if let Some((name, consequence)) = form.danger {
                     p.danger { (consequence) }
-                    (typed_back(self.label("console-type-to-confirm"), name, true))
+                    (confirmation_field(self.label("console-type-to-confirm"), name, true))
                 }
                 button class=[form.danger.map(|_| "danger")] { (form.button) }
             }
@@ -178,13 +178,13 @@ pub fn head(title: &str, own: impl Render) -> Markup {
 }
 
 /// Makes a page refresh itself.
-const ANEW: PreEscaped<&str> = PreEscaped(concat!(
+const AUTO_REFRESH: PreEscaped<&str> = PreEscaped(concat!(
     r#"<noscript><meta http-equiv="refresh" content="5"></noscript>"#,
     r#"<script src="/refresh.js" defer></script>"#
 ));
 
 /// A field in which the user types a name to confirm. It is optional where only some changes need confirmation.
-pub fn typed_back(label: &str, name: &str, is_required: bool) -> Markup {
+pub fn confirmation_field(label: &str, name: &str, is_required: bool) -> Markup {
     html! {
         label {
             (label) " " code { (name) }
@@ -267,7 +267,7 @@ pub fn cell(text: impl AsRef<str>) -> Markup {
 
 /// The English text of a message, in the user's language if this process created the message. On a French page,
 /// untranslated text is marked as English.
-pub fn said(language: Language, sentence: &str) -> Markup {
+pub fn localized(language: Language, sentence: &str) -> Markup {
     language.render(&sentence.to_message())
 }
 

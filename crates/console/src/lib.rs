@@ -6,17 +6,17 @@
 //! [`Calls`], as it does from the command line. Text is escaped and pages run only the console's own script (no XSS).
 //! Another site cannot submit a form on a user's behalf (no CSRF).
 
-mod acts;
+mod actions;
 pub mod certificate;
 mod cluster_pages;
-mod figures;
+mod event_pages;
+mod generated_certificate;
 mod host_pages;
 pub mod html;
 pub mod listener;
 mod locale;
-mod message_pages;
+mod monitoring;
 mod openapi;
-mod own_certificate;
 mod page;
 mod picture;
 mod plot;
@@ -37,9 +37,9 @@ use axum::routing::{any, get, post};
 use serde::Deserialize;
 
 use self::certificate::Certificate;
+use self::generated_certificate::AUTHORITY_NAME;
 use self::html::View;
-use self::own_certificate::AUTHORITY_NAME;
-use self::visitor::Member;
+use self::visitor::SignedInUser;
 pub use self::words::Language;
 use gemel_control::accounts::Accounts;
 use gemel_control::calls::Calls;
@@ -69,7 +69,7 @@ pub struct Console {
 /// The style sheet of all pages.
 pub const STYLE: &str = include_str!("style.css");
 /// Maximum size of a request body, in bytes.
-const LARGEST_BODY: usize = 64 << 10;
+const MAX_BODY_BYTES: usize = 64 << 10;
 
 /// The routes of a node's console.
 pub fn router(console: Console) -> Router {
@@ -84,28 +84,28 @@ pub fn router(console: Console) -> Router {
         .route("/disks", get(cluster_pages::disks))
         .route("/nodes", get(cluster_pages::nodes))
         .route("/users", get(cluster_pages::users))
-        .route("/events", get(message_pages::events))
-        .route("/alerts", get(message_pages::alerts))
+        .route("/events", get(event_pages::events))
+        .route("/alerts", get(event_pages::alerts))
         .route("/account", get(sign_in::account))
         .route("/account/password", post(sign_in::change_password))
         .route("/login", get(sign_in::ask).post(sign_in::sign_in))
         .route("/logout", post(sign_in::sign_out))
         .route("/welcome", get(sign_in::ask_for_password).post(sign_in::accept))
-        .route("/act/{call}", post(acts::act))
+        .route("/act/{call}", post(actions::act))
         .route("/api/v1/{*path}", any(rest::answer))
-        .route("/metrics", get(figures::metrics))
-        .route("/health", get(figures::health))
+        .route("/metrics", get(monitoring::metrics))
+        .route("/health", get(monitoring::health))
         .route(&format!("/{AUTHORITY_NAME}"), get(authority))
         .route("/style.css", fixed("text/css; charset=utf-8", STYLE))
         .route("/refresh.js", fixed("text/javascript; charset=utf-8", include_str!("refresh.js")))
-        .layer(DefaultBodyLimit::max(LARGEST_BODY))
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(axum::middleware::from_fn_with_state(console.clone(), visitor::guard))
         .with_state(console)
 }
 
 /// Query parameters of the status page.
 #[derive(Deserialize)]
-struct Wanted {
+struct StatusQuery {
     /// `main`: return only the part that is refreshed.
     part: Option<String>,
 }
@@ -134,10 +134,10 @@ impl Console {
     }
 }
 
-async fn first_page(
+async fn show_status(
     State(console): State<Console>,
-    Query(wanted): Query<Wanted>,
-    Member { session, language }: Member,
+    Query(wanted): Query<StatusQuery>,
+    SignedInUser { session, language }: SignedInUser,
 ) -> Response {
     // Concurrently, because the page is polled every three seconds.
     let (status, activities) = tokio::join!(console.calls.status(), console.calls.look().activities());
@@ -154,7 +154,7 @@ async fn first_page(
 }
 
 /// Adds security headers: only the console's own scripts and styles, no framing, no caching.
-pub fn protected(mut response: Response) -> Response {
+pub fn with_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, POLICY),

@@ -1,7 +1,7 @@
 //! The console's listener. It accepts TLS and plain HTTP on one port, so that an `http://` URL can be redirected and a
 //! local Prometheus needs no certificates.
 //!
-//! Guarantees: at most [`MOST`] connections at a time, with a lower limit per address. Stalled handshakes and idle
+//! Guarantees: at most [`MAX_CONNECTIONS`] connections at a time, with a lower limit per address. Stalled handshakes and idle
 //! connections time out. The handlers decide what may be served without TLS, based on [`Peer`].
 
 use std::io;
@@ -24,13 +24,13 @@ use gemel_control::accounts::network;
 use gemel_peer::incoming::{ConnectionLimiter, ConnectionPermit};
 
 /// The maximum number of concurrent connections.
-const MOST: usize = 256;
+const MAX_CONNECTIONS: usize = 256;
 /// How long a handshake may take.
-const HANDSHAKE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection is closed after this long without traffic, for example when a laptop was suspended.
 const LONGEST_IDLE: Duration = Duration::from_secs(5 * 60);
 /// The delay after `accept` fails, for example because file descriptors have run out.
-const PAUSE: Duration = Duration::from_millis(200);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// First byte of a TLS record that begins a handshake (RFC 8446 section 5.1).
 const HANDSHAKE_RECORD: u8 = 22;
 
@@ -87,21 +87,21 @@ async fn accept_all(
     tls: Option<TlsAcceptor>,
     sender: mpsc::Sender<(Connection, Peer)>,
 ) {
-    let (permits, census) = (Arc::new(Semaphore::new(MOST)), ConnectionLimiter::default());
+    let (permits, census) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), ConnectionLimiter::default());
     loop {
         let Ok(permit) = permits.clone().acquire_owned().await else { return };
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::debug!(%error, "the console cannot accept a connection");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }
         };
         let Some(place) = census.enter(network(address.ip())) else { continue };
         let (tls, sender) = (tls.clone(), sender.clone());
         tokio::spawn(async move {
-            let begun = tokio::time::timeout(HANDSHAKE, begin(stream, tls)).await;
+            let begun = tokio::time::timeout(HANDSHAKE_TIMEOUT, begin(stream, tls)).await;
             // A failed handshake is not worth logging.
             if let Ok(Ok(stream)) = begun {
                 let is_tls = matches!(stream, Stream::Tls(_));
@@ -211,7 +211,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
-    fn nobody_keeps_all_connections_to_himself() {
+    fn one_address_cannot_take_all_connections() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -54,7 +54,7 @@ pub fn main_part(status: &Status, words: &Words, activities: &[Activity]) -> Str
     }
     page.push_str("</div>");
     page.push_str(&picture::draw(status, words));
-    matters(&mut page, status, words);
+    active_alerts(&mut page, status, words);
     activity(&mut page, words, activities);
     tables(&mut page, status, words);
     page
@@ -91,12 +91,12 @@ pub fn served(status: &Status, words: &Words) -> Answer {
 
 /// Must I do something?
 pub fn must_act(status: &Status, words: &Words) -> Answer {
-    let matters = || status.attention.iter().filter(|item| item.severity() >= Severity::Warning);
-    if !matters().all(needs_no_action) {
-        let is_bad = matters().any(|item| item.severity() == Severity::Error);
+    let active_alerts = || status.attention.iter().filter(|item| item.severity() >= Severity::Warning);
+    if !active_alerts().all(needs_no_action) {
+        let is_bad = active_alerts().any(|item| item.severity() == Severity::Error);
         return (if is_bad { Grade::Bad } else { Grade::Warn }, words.act.to_owned());
     }
-    let answer = if matters().next().is_some() { words.heals } else { words.nothing };
+    let answer = if active_alerts().next().is_some() { words.heals } else { words.nothing };
     (Grade::Good, answer.to_owned())
 }
 
@@ -108,7 +108,7 @@ fn needs_no_action(alert: &Attention) -> bool {
     }
 }
 
-fn matters(page: &mut String, status: &Status, words: &Words) {
+fn active_alerts(page: &mut String, status: &Status, words: &Words) {
     let shown = |message: Message| words.language.render(&message).into_string();
     let colon = words.language.say(":", " :");
     let _ = write!(page, "<section id=\"matters\" tabindex=\"-1\">");
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_safe_is_said_in_french_of_every_kind_of_matter() {
+    fn every_alert_kind_has_french_text_for_what_is_safe() {
         for kind in Kind::ALL {
             let alert =
                 Attention { kind: kind.name().into(), safe: "everything".into(), ..Attention::default() };
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_matter_is_said_in_the_language_of_the_page_as_far_as_that_is_known() {
+    fn an_alert_is_translated_where_a_translation_exists() {
         let mut status = status(VolumeState::Solo, PoolState::Ok, "start node b");
         let alert = &mut status.attention[0];
         (alert.message, alert.message_text) = encode(&message!("console-node-timed-out", node = "a"));

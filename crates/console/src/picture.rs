@@ -18,7 +18,7 @@ const TOP: u32 = 100;
 /// Side length of a disk, and the pitch between disks.
 const DISK: [u32; 2] = [16, 22];
 /// Disks per row of a node.
-const DISKS_A_ROW: usize = 9;
+const DISKS_PER_ROW: usize = 9;
 /// Characters of a room's name that fit beside the witness and under a node.
 const ROOM_CHARACTERS: usize = 32;
 
@@ -28,11 +28,11 @@ pub fn draw(status: &Status, words: &Words) -> String {
     let mut told = Vec::new();
     let nodes: Vec<_> = status.nodes.iter().take(2).collect();
     let rows =
-        status.pools.iter().map(|pool| pool.disks.len().div_ceil(DISKS_A_ROW)).max().unwrap_or(1).max(1);
+        status.pools.iter().map(|pool| pool.disks.len().div_ceil(DISKS_PER_ROW)).max().unwrap_or(1).max(1);
     let height = 70 + DISK[1] * rows as u32;
     // Writing to a string does not fail.
     if let Some(witness) = &status.witness {
-        let is_there = is_witness_there(&nodes);
+        let is_up = is_witness_up(&nodes);
         for (index, node) in nodes.iter().enumerate() {
             let class = outline(node.reaches_witness);
             let x = center(index, nodes.len());
@@ -42,7 +42,7 @@ pub fn draw(status: &Status, words: &Words) -> String {
                 WIDTH / 2
             );
         }
-        let class = outline(is_there);
+        let class = outline(is_up);
         let _ = write!(
             shapes,
             "<rect class=\"box {class}\" x=\"{}\" y=\"10\" width=\"120\" height=\"40\" rx=\"8\"/>\
@@ -50,10 +50,15 @@ pub fn draw(status: &Status, words: &Words) -> String {
             WIDTH / 2 - 60,
             WIDTH / 2,
             words.witness,
-            mark(is_there)
+            mark(is_up)
         );
         shapes += &room([WIDTH / 2 + 70, 35], "start", &witness.room);
-        told.push(format!("{}{} {}", words.witness, in_room(&escape(&witness.room)), said(is_there, words)));
+        told.push(format!(
+            "{}{} {}",
+            words.witness,
+            in_room(&escape(&witness.room)),
+            screen_reader_state(is_up, words)
+        ));
     }
     if nodes.len() == 2 {
         let is_mirrored = status.volumes.iter().all(|volume| volume.state() == VolumeState::InSync);
@@ -71,8 +76,8 @@ pub fn draw(status: &Status, words: &Words) -> String {
     }
     for (index, node) in nodes.iter().enumerate() {
         let pool = status.pools.iter().find(|pool| pool.node == node.name);
-        let is_there = is_node_there(node);
-        let class = match (is_there, pool.map(|pool| pool.state())) {
+        let is_up = is_node_up(node);
+        let class = match (is_up, pool.map(|pool| pool.state())) {
             (Some(true), Some(PoolState::Offline)) => "gone",
             (Some(true), Some(PoolState::Ok)) => "ok",
             (Some(true), _) => "reduced",
@@ -88,12 +93,12 @@ pub fn draw(status: &Status, words: &Words) -> String {
             left + 12,
             TOP + 24,
             words.node,
-            mark(is_there),
+            mark(is_up),
             left + 12,
             TOP + 44,
             words.volumes,
         );
-        if is_there.is_none() {
+        if is_up.is_none() {
             let _ = write!(shapes, "<text x=\"{}\" y=\"{}\">{}</text>", left + 12, TOP + 64, words.unseen);
         }
         for (place, disk) in pool.iter().flat_map(|pool| &pool.disks).enumerate() {
@@ -102,8 +107,8 @@ pub fn draw(status: &Status, words: &Words) -> String {
                 DiskState::Spare | DiskState::Rebuilding | DiskState::Failing => "reduced",
                 _ => "gone",
             };
-            let x = left + 12 + DISK[1] * (place % DISKS_A_ROW) as u32;
-            let y = TOP + 56 + DISK[1] * (place / DISKS_A_ROW) as u32;
+            let x = left + 12 + DISK[1] * (place % DISKS_PER_ROW) as u32;
+            let y = TOP + 56 + DISK[1] * (place / DISKS_PER_ROW) as u32;
             let title = escape(&format!("{} {}", disk.path, words.state_of::<DiskState>(disk.state)));
             let _ = write!(
                 shapes,
@@ -113,7 +118,12 @@ pub fn draw(status: &Status, words: &Words) -> String {
             );
         }
         shapes += &room([center(index, nodes.len()), TOP + height + 18], "middle", &node.room);
-        told.push(format!("{} {name}{} {}", words.node, in_room(&escape(&node.room)), said(is_there, words)));
+        told.push(format!(
+            "{} {name}{} {}",
+            words.node,
+            in_room(&escape(&node.room)),
+            screen_reader_state(is_up, words)
+        ));
     }
     format!(
         "<svg class=\"picture\" role=\"img\" aria-label=\"{}\" viewBox=\"0 0 {WIDTH} {}\">{shapes}</svg>",
@@ -150,19 +160,19 @@ fn is_reached(node: &Node) -> bool {
 }
 
 /// Whether a node is up. For an unreachable node only the witness can tell; otherwise the state is unknown.
-fn is_node_there(node: &Node) -> Option<bool> {
+fn is_node_up(node: &Node) -> Option<bool> {
     (is_reached(node) || node.reaches_witness == Some(true)).then_some(true)
 }
 
 /// Whether the witness is up: yes if any node reaches it, no only if all nodes report that they do not.
-fn is_witness_there(nodes: &[&Node]) -> Option<bool> {
+fn is_witness_up(nodes: &[&Node]) -> Option<bool> {
     let is_said = |reaches: Option<bool>| nodes.iter().any(|node| node.reaches_witness == reaches);
     if is_said(Some(true)) { Some(true) } else { (!is_said(None)).then_some(false) }
 }
 
 /// The CSS class for up, down or unknown.
-fn outline(is_there: Option<bool>) -> &'static str {
-    match is_there {
+fn outline(is_up: Option<bool>) -> &'static str {
+    match is_up {
         Some(true) => "ok",
         Some(false) => "gone",
         None => "unknown",
@@ -170,8 +180,8 @@ fn outline(is_there: Option<bool>) -> &'static str {
 }
 
 /// A symbol for the state, independent of colour.
-fn mark(is_there: Option<bool>) -> &'static str {
-    match is_there {
+fn mark(is_up: Option<bool>) -> &'static str {
+    match is_up {
         Some(true) => "✓",
         Some(false) => "✕",
         None => "?",
@@ -179,8 +189,8 @@ fn mark(is_there: Option<bool>) -> &'static str {
 }
 
 /// The state for screen readers.
-fn said(is_there: Option<bool>, words: &Words) -> &'static str {
-    if is_there.is_none() { words.unseen } else { mark(is_there) }
+fn screen_reader_state(is_up: Option<bool>, words: &Words) -> &'static str {
+    if is_up.is_none() { words.unseen } else { mark(is_up) }
 }
 
 #[cfg(test)]
@@ -205,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_drawn_dead_that_is_only_not_seen() {
+    fn an_unknown_state_is_not_drawn_as_down() {
         for (state, reaches_witness, told) in [
             (NodeState::Up, [Some(true); 2], "Witness ✓, Node a ✓, Node b ✓"),
             // Only the link between the rooms is down, and the witness confirms that.

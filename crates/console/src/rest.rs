@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 use tonic::{Code, Status};
 
-use super::message_pages::EventQuery;
+use super::event_pages::EventQuery;
 use super::visitor::Visitor;
 use super::{Console, Language, openapi};
 use gemel_control::calls::Actor;

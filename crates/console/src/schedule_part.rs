@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 
-use super::html::{Form, View, cell, hidden, table, text, typed_back};
+use super::html::{Form, View, cell, confirmation_field, hidden, table, text};
 use gemel_cluster::state::user::Role;
 use gemel_rpc::management::Volume;
 
@@ -47,7 +47,7 @@ pub fn schedule_part(view: View<'_>, volume: &Volume, here: &str) -> Markup {
                 (text("schedule.every_seconds", view.label("console-schedule-interval-field"), "", true))
                 (text("schedule.keep", view.label("console-schedule-keep"), "", true))
                 (text("schedule.protect_seconds", view.label("console-schedule-protection-field"), "", false))
-                (typed_back(view.label("console-schedule-warning"), &volume.name, false))
+                (confirmation_field(view.label("console-schedule-warning"), &volume.name, false))
             },
         }))
     }

@@ -8,9 +8,9 @@ use cookie::{Cookie, SameSite};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::Console;
+use super::generated_certificate::AUTHORITY_NAME;
 use super::html::{Form, View, cell, choice, head, hidden, secret, table, text, time};
-use super::own_certificate::AUTHORITY_NAME;
-use super::visitor::{FORM_KEY, Fields, Member, Visitor, language_cookie, session_cookie};
+use super::visitor::{FORM_KEY, Fields, SignedInUser, Visitor, language_cookie, session_cookie};
 use super::words::Language;
 use gemel_cluster::state::user::Role;
 use gemel_control::accounts::{MAX_SESSION_AGE, Notice, SignInError};
@@ -31,7 +31,7 @@ pub async fn sign_in(State(console): State<Console>, visitor: Visitor, body: Byt
     let from = visitor.peer.address.ip();
     let next = fields.get("next");
     match console.accounts.sign_in(fields.get("name"), fields.get("password"), from).await {
-        Ok(key) => begun(&console, &key, visitor.language, next),
+        Ok(key) => start_session(&console, &key, visitor.language, next),
         Err(error) => {
             let page = login_page(&console, visitor.language, next, Some(&error));
             refused(&error, page)
@@ -42,7 +42,7 @@ pub async fn sign_in(State(console): State<Console>, visitor: Visitor, body: Byt
 /// `POST /logout`
 pub async fn sign_out(
     State(console): State<Console>,
-    Member { session, .. }: Member,
+    SignedInUser { session, .. }: SignedInUser,
     body: Bytes,
 ) -> Response {
     if !Fields::parse(&body).is_of(&session) {
@@ -70,13 +70,16 @@ pub async fn accept(State(console): State<Console>, visitor: Visitor, body: Byte
         Err(SignInError::Different)
     };
     match accepted {
-        Ok(key) => begun(&console, &key, visitor.language, "/"),
+        Ok(key) => start_session(&console, &key, visitor.language, "/"),
         Err(error) => refused(&error, welcome_page(visitor.language, user, key, Some(&error))),
     }
 }
 
 /// `GET /account`
-pub async fn account(State(console): State<Console>, Member { session, language }: Member) -> Response {
+pub async fn account(
+    State(console): State<Console>,
+    SignedInUser { session, language }: SignedInUser,
+) -> Response {
     let view = View { console: &console, session: &session, language };
     let user = console.control.users().into_iter().find(|user| user.name == session.actor.name);
     let tokens = user.map(|user| user.tokens).unwrap_or_default();
@@ -105,13 +108,13 @@ pub async fn account(State(console): State<Console>, Member { session, language 
         p { (view.label("console-your-role")) " " strong { (language.words().term(session.actor.role.as_str())) } }
         @if session.is_of_directory {
             p { (view.label("console-directory-account")) }
-        } @else { (own_account(view, &rows, &head)) }
+        } @else { (local_account(view, &rows, &head)) }
     };
     view.page("/account", &session.actor.name, main).into_response()
 }
 
 /// The password and API tokens of a local user.
-fn own_account(view: View<'_>, rows: &[Vec<Markup>], head: &[&str]) -> Markup {
+fn local_account(view: View<'_>, rows: &[Vec<Markup>], head: &[&str]) -> Markup {
     let session = view.session;
     html! {
         h2 { (view.label("console-password")) }
@@ -147,7 +150,7 @@ fn own_account(view: View<'_>, rows: &[Vec<Markup>], head: &[&str]) -> Markup {
 /// `POST /account/password`
 pub async fn change_password(
     State(console): State<Console>,
-    Member { session, language }: Member,
+    SignedInUser { session, language }: SignedInUser,
     body: Bytes,
 ) -> Response {
     let fields = Fields::parse(&body);
@@ -191,7 +194,7 @@ fn refused(error: &SignInError, page: Markup) -> Response {
 }
 
 /// Sets the session cookie and redirects to the requested page.
-fn begun(console: &Console, key: &str, language: Language, next: &str) -> Response {
+fn start_session(console: &Console, key: &str, language: Language, next: &str) -> Response {
     let is_own =
         next.starts_with('/') && !next.starts_with("//") && next.bytes().all(|byte| byte.is_ascii_graphic());
     let next = if is_own && !next.contains('\\') { next } else { "/" };
@@ -230,7 +233,7 @@ fn login_page(console: &Console, language: Language, next: &str, error: Option<&
             }
         }
     };
-    outside(language, language.label("console-sign-in-title"), error, &main, "/login")
+    signed_out_page(language, language.label("console-sign-in-title"), error, &main, "/login")
 }
 
 fn welcome_page(language: Language, user: &str, key: &str, error: Option<&SignInError>) -> Markup {
@@ -247,11 +250,11 @@ fn welcome_page(language: Language, user: &str, key: &str, error: Option<&SignIn
             button { (language.label("console-continue")) }
         }
     };
-    outside(language, language.label("console-welcome"), error, &main, "")
+    signed_out_page(language, language.label("console-welcome"), error, &main, "")
 }
 
 /// A page for a user who has not signed in.
-fn outside(
+fn signed_out_page(
     language: Language,
     title: &str,
     error: Option<&SignInError>,

@@ -26,7 +26,7 @@ pub struct Visitor {
 }
 
 /// A user who has signed in.
-pub struct Member {
+pub struct SignedInUser {
     /// The user's session.
     pub session: Session,
     /// The user's language.
@@ -48,7 +48,7 @@ impl FromRequestParts<Console> for Visitor {
     }
 }
 
-impl FromRequestParts<Console> for Member {
+impl FromRequestParts<Console> for SignedInUser {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Response> {
@@ -75,7 +75,7 @@ pub async fn guard(State(console): State<Console>, request: Request, next: Next)
     if console.is_tls() && !peer.is_tls && !is_open {
         return to_tls(&request);
     }
-    if !request.method().is_safe() && is_foreign(request.headers()) {
+    if !request.method().is_safe() && is_cross_site(request.headers()) {
         return (StatusCode::FORBIDDEN, "cross-site request rejected").into_response();
     }
     answer(request, next).await
@@ -86,7 +86,7 @@ pub async fn answer(request: Request, next: Next) -> Response {
     let query = request.uri().query().unwrap_or_default();
     let chosen =
         ["fr", "en"].into_iter().find(|code| query.split('&').any(|part| part == format!("lang={code}")));
-    let mut response = super::protected(next.run(request).await);
+    let mut response = super::with_security_headers(next.run(request).await);
     if let Some(code) = chosen {
         // The cookie is ASCII, so it always parses.
         language_cookie(code)
@@ -141,7 +141,7 @@ fn to_tls(request: &Request) -> Response {
 
 /// Whether the browser marks the request as cross-site (Fetch Metadata; RFC 6454 section 7).
 #[must_use]
-pub fn is_foreign(headers: &HeaderMap) -> bool {
+pub fn is_cross_site(headers: &HeaderMap) -> bool {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     match (text("sec-fetch-site"), text("origin"), text("host")) {
         (Some(site), ..) => !["same-origin", "none"].contains(&site),
@@ -218,14 +218,14 @@ mod tests {
     }
 
     #[test]
-    fn what_another_site_sends_is_foreign() {
+    fn cross_site_requests_are_detected() {
         let host = ("host", "node-a:3262");
         for own in [
             &[host][..],
             &[host, ("origin", "https://node-a:3262")],
             &[host, ("sec-fetch-site", "same-origin"), ("origin", "null")],
         ] {
-            assert!(!is_foreign(&headers(own)), "{own:?}");
+            assert!(!is_cross_site(&headers(own)), "{own:?}");
         }
         for foreign in [
             &[host, ("origin", "https://evil.example")][..],
@@ -234,7 +234,7 @@ mod tests {
             &[host, ("sec-fetch-site", "cross-site")],
             &[host, ("sec-fetch-site", "same-site"), ("origin", "https://node-a:3262")],
         ] {
-            assert!(is_foreign(&headers(foreign)), "{foreign:?}");
+            assert!(is_cross_site(&headers(foreign)), "{foreign:?}");
         }
     }
 

@@ -6,12 +6,13 @@ use maud::{Markup, html};
 use tonic::Request;
 
 use super::Console;
-use super::host_pages::{known_initiators, refused_part};
+use super::host_pages::{known_initiators, rejected_logins_part};
 use super::html::{
-    Form, View, cell, check, choice, failed, hidden, suggested, suggestions, table, text, time, typed_back,
+    Form, View, cell, check, choice, confirmation_field, failed, hidden, suggested, suggestions, table, text,
+    time,
 };
 use super::schedule_part::schedule_part;
-use super::visitor::Member;
+use super::visitor::SignedInUser;
 use super::words::Language;
 use gemel_cluster::state::user::Role;
 use gemel_control::management::PEER_QUERY_TIMEOUT;
@@ -25,7 +26,10 @@ use gemel_rpc::management::{
 use gemel_rpc::size::show as size;
 
 /// `GET /volumes`
-pub async fn list(State(console): State<Console>, Member { session, language }: Member) -> Response {
+pub async fn list(
+    State(console): State<Console>,
+    SignedInUser { session, language }: SignedInUser,
+) -> Response {
     let view = View { console: &console, session: &session, language };
     let volumes = match console.calls.look().list_volumes(Request::new(ListVolumesRequest {})).await {
         Ok(listed) => listed.into_inner().volumes,
@@ -86,7 +90,7 @@ pub async fn one(
     State(console): State<Console>,
     Path(name): Path<String>,
     RawQuery(query): RawQuery,
-    Member { session, language }: Member,
+    SignedInUser { session, language }: SignedInUser,
 ) -> Response {
     let view = View { console: &console, session: &session, language };
     let calls = console.calls.look();
@@ -107,7 +111,7 @@ pub async fn one(
     let access = access.map(|listed| listed.into_inner().entries).unwrap_or_default();
     let here = format!("/volumes/{name}");
     let main = html! {
-        (facts(view, &volume, &nodes))
+        (details(view, &volume, &nodes))
         h2 { (view.label("console-host-access")) }
         (access_part(view, &volume, &access, &nodes, &here))
         h2 { (view.label("console-snapshots")) }
@@ -133,7 +137,7 @@ pub(super) async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<
     Some(listed.ok()?.ok()?.into_inner().snapshots)
 }
 
-fn facts(view: View<'_>, volume: &Volume, nodes: &[Node]) -> Markup {
+fn details(view: View<'_>, volume: &Volume, nodes: &[Node]) -> Markup {
     let resync = volume
         .resync
         .as_ref()
@@ -156,7 +160,7 @@ fn facts(view: View<'_>, volume: &Volume, nodes: &[Node]) -> Markup {
         (view.label("console-home-node"), cell(&volume.home)),
         (view.label("console-sessions"), cell(volume.sessions.to_string())),
         (view.label("console-target"), cell(format!("{} LUN 0", volume.target))),
-        (view.label("console-portals"), cell(reached_at(view, volume, nodes))),
+        (view.label("console-portals"), cell(portals_by_node(view, volume, nodes))),
     ];
     html! {
         dl {
@@ -168,7 +172,7 @@ fn facts(view: View<'_>, volume: &Volume, nodes: &[Node]) -> Markup {
 }
 
 /// The portals of each node that exports the volume. A node that reports none is shown with its state.
-fn reached_at(view: View<'_>, volume: &Volume, nodes: &[Node]) -> String {
+fn portals_by_node(view: View<'_>, volume: &Volume, nodes: &[Node]) -> String {
     let is_on = |node: &&Node| volume.mirrored != Some(false) || node.name == volume.primary;
     let told = nodes.iter().filter(is_on).map(|node| {
         // An older release reports only its portals.
@@ -233,7 +237,7 @@ fn access_part(
             },
         }))
         (suggestions("initiators", others.map(|name| (name, String::new()))))
-        (refused_part(view))
+        (rejected_logins_part(view))
     }
 }
 
@@ -369,7 +373,7 @@ fn window_part(view: View<'_>, volume: &Volume, here: &str) -> Markup {
                 (hidden("volume", &volume.name))
                 (text("seconds", view.label("console-retention-field"), &window, true))
                 @if volume.retention_seconds > 0 {
-                    (typed_back(view.label("console-retention-warning"), &volume.name, false))
+                    (confirmation_field(view.label("console-retention-warning"), &volume.name, false))
                 }
             },
         }))

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn every_state_is_said_in_french() {
+    fn every_state_has_a_french_label() {
         fn check<E: Named>() {
             for number in (0..64).filter(|number| E::try_from(*number).is_ok()) {
                 let word = name::<E>(number);

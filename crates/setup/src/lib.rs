@@ -7,10 +7,10 @@
 //! Guarantees: access requires TLS and the link that the command prints. Nothing is written to a disk until the user has
 //! typed the machine's name, and a disk that contains data needs a second confirmation.
 
-mod carry_out;
 mod locale;
 mod pages;
 mod plan;
+mod steps;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -29,15 +29,15 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_rustls::TlsAcceptor;
 
-use self::carry_out::{Order, Progress, Step, Wanted};
 use self::plan::Plan;
+use self::steps::{Action, ActionRequest, Progress, Step};
 use gemel_cli::cluster::args::LocalArguments;
 use gemel_cli::error::CliError;
 use gemel_cli::setup_args::SetupArguments;
 use gemel_console::certificate;
 use gemel_console::listener::{ConsoleListener, Peer};
-use gemel_console::visitor::{Fields, answer, cookie, is_foreign, language_of};
-use gemel_console::{Language, STYLE, protected};
+use gemel_console::visitor::{Fields, answer, cookie, is_cross_site, language_of};
+use gemel_console::{Language, STYLE, with_security_headers};
 use gemel_control::accounts::key::{Key, is_same_text};
 use gemel_message::message;
 
@@ -50,9 +50,9 @@ struct Setup {
     local: LocalArguments,
     // Locks because pages are made by tasks that may move between threads; held for copies only.
     progress: Mutex<Option<Progress>>,
-    orders: mpsc::Sender<Order>,
+    orders: mpsc::Sender<ActionRequest>,
     /// The last page has been shown.
-    is_over: Notify,
+    is_complete: Notify,
 }
 
 /// Runs the command line of this process, including `gemel setup`, and returns its exit code.
@@ -97,13 +97,13 @@ async fn run(arguments: SetupArguments) -> Result<(), CliError> {
         local: arguments.local,
         progress: Mutex::default(),
         orders,
-        is_over: Notify::new(),
+        is_complete: Notify::new(),
     });
     let pages = router(setup.clone()).into_make_service_with_connect_info::<Peer>();
     tokio::select! {
         served = async { axum::serve(listener, pages).await } => served.map_err(|error| local(&error)),
-        () = carry_out::work(&setup, queue, arguments.start.as_deref()) => Ok(()),
-        () = async { setup.is_over.notified().await; tokio::time::sleep(LAST_MOMENT).await } => Ok(()),
+        () = steps::work(&setup, queue, arguments.start.as_deref()) => Ok(()),
+        () = async { setup.is_complete.notified().await; tokio::time::sleep(SHUTDOWN_DELAY).await } => Ok(()),
         _ = tokio::signal::ctrl_c() => Ok(()),
     }
 }
@@ -117,7 +117,7 @@ fn router(setup: Arc<Setup>) -> Router {
         .route("/user", post(add_user))
         .layer(axum::middleware::from_fn_with_state(setup.clone(), guard))
         .route("/style.css", get(|| async { ([(header::CONTENT_TYPE, "text/css; charset=utf-8")], STYLE) }))
-        .layer(DefaultBodyLimit::max(LARGEST_BODY))
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .with_state(setup)
 }
 
@@ -127,30 +127,30 @@ async fn guard(State(setup): State<Arc<Setup>>, request: Request, next: Next) ->
     if !peer.is_some_and(|peer| peer.is_tls) {
         return (StatusCode::FORBIDDEN, "HTTPS is required").into_response();
     }
-    if !request.method().is_safe() && is_foreign(request.headers()) {
+    if !request.method().is_safe() && is_cross_site(request.headers()) {
         return (StatusCode::FORBIDDEN, "cross-site request rejected").into_response();
     }
-    let wish = Fields::parse(request.uri().query().unwrap_or_default().as_bytes());
-    if is_same_text(wish.get("code"), &setup.code) {
+    let form = Fields::parse(request.uri().query().unwrap_or_default().as_bytes());
+    if is_same_text(form.get("code"), &setup.code) {
         let cookie = Cookie::build((COOKIE, setup.code.as_str())).path("/").same_site(SameSite::Strict);
         let cookie = cookie.http_only(true).secure(true).to_string();
-        return protected(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response());
+        return with_security_headers(([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response());
     }
     if !cookie(request.headers(), COOKIE).is_some_and(|code| is_same_text(code, &setup.code)) {
         let text = "open the link that `gemel setup` printed";
-        return protected((StatusCode::FORBIDDEN, text).into_response());
+        return with_security_headers((StatusCode::FORBIDDEN, text).into_response());
     }
     answer(request, next).await
 }
 
 /// The client of a request.
-struct Reader {
+struct Client {
     language: Language,
     /// The address at which the client reaches this machine, without the port.
     host: String,
 }
 
-impl Reader {
+impl Client {
     fn of(headers: &HeaderMap, query: &str) -> Self {
         let host = headers.get(header::HOST).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let host = host.rsplit_once(':').map_or(host, |(host, _)| host).to_owned();
@@ -160,54 +160,54 @@ impl Reader {
 
 async fn show(State(setup): State<Arc<Setup>>, headers: HeaderMap, uri: axum::http::Uri) -> Response {
     let query = uri.query().unwrap_or_default();
-    let (reader, asked) = (Reader::of(&headers, query), Fields::parse(query.as_bytes()));
+    let (reader, asked) = (Client::of(&headers, query), Fields::parse(query.as_bytes()));
     if !asked.get("new").is_empty() {
         setup.forget_failure();
     }
     let Some(progress) = setup.progress() else {
         return pages::ask(&reader, &setup, &Fields::default(), None).into_response();
     };
-    if progress.is_over() {
-        setup.is_over.notify_one();
+    if progress.is_complete() {
+        setup.is_complete.notify_one();
     }
     pages::progress(&reader, &progress, !asked.get("mismatch").is_empty()).into_response()
 }
 
 async fn review(State(setup): State<Arc<Setup>>, headers: HeaderMap, body: Bytes) -> Response {
-    let (reader, wish) = (Reader::of(&headers, ""), Fields::parse(&body));
-    match Plan::of(&wish, &setup.local) {
-        Ok(plan) => pages::review(&reader, &wish, &plan).into_response(),
-        Err(reason) => refused(pages::ask(&reader, &setup, &wish, Some(&reason))),
+    let (reader, form) = (Client::of(&headers, ""), Fields::parse(&body));
+    match Plan::of(&form, &setup.local) {
+        Ok(plan) => pages::review(&reader, &form, &plan).into_response(),
+        Err(reason) => refused(pages::ask(&reader, &setup, &form, Some(&reason))),
     }
 }
 
 async fn go(State(setup): State<Arc<Setup>>, headers: HeaderMap, body: Bytes) -> Response {
-    let (reader, wish) = (Reader::of(&headers, ""), Fields::parse(&body));
-    let plan = match Plan::of(&wish, &setup.local) {
+    let (reader, form) = (Client::of(&headers, ""), Fields::parse(&body));
+    let plan = match Plan::of(&form, &setup.local) {
         Ok(plan) => plan,
-        Err(reason) => return refused(pages::ask(&reader, &setup, &wish, Some(&reason))),
+        Err(reason) => return refused(pages::ask(&reader, &setup, &form, Some(&reason))),
     };
-    if wish.get("confirm") != plan.name().as_str() {
-        return refused(pages::ask(&reader, &setup, &wish, Some(&message!("setup-name-mismatch"))));
+    if form.get("confirm") != plan.name().as_str() {
+        return refused(pages::ask(&reader, &setup, &form, Some(&message!("setup-name-mismatch"))));
     }
-    setup.order(Wanted::Go(Box::new(plan))).await
+    setup.order(Action::Go(Box::new(plan))).await
 }
 
 async fn again(State(setup): State<Arc<Setup>>, body: Bytes) -> Response {
-    let wish = Fields::parse(&body);
+    let form = Fields::parse(&body);
     let name = setup.progress().map(|progress| progress.name.to_string());
-    let with_force = !wish.get("force").is_empty();
+    let with_force = !form.get("force").is_empty();
     // Forcing destroys the data on the disks, so the name must be typed again.
-    if with_force && name.as_deref() != Some(wish.get("confirm")) {
+    if with_force && name.as_deref() != Some(form.get("confirm")) {
         return Redirect::to("/?mismatch=1").into_response();
     }
-    setup.order(Wanted::Again { with_force }).await
+    setup.order(Action::Again { with_force }).await
 }
 
 async fn add_user(State(setup): State<Arc<Setup>>, headers: HeaderMap, body: Bytes) -> Response {
     let name = Fields::parse(&body).get("user").trim().to_owned();
-    let host = Reader::of(&headers, "").host;
-    setup.order(Wanted::AddUser { name, host }).await
+    let host = Client::of(&headers, "").host;
+    setup.order(Action::AddUser { name, host }).await
 }
 
 fn refused(page: maud::Markup) -> Response {
@@ -231,20 +231,20 @@ impl Setup {
 
     /// Queues a request and redirects to the progress page. If the short queue is full, the request is dropped as a
     /// repeated click.
-    async fn order(&self, wanted: Wanted) -> Response {
+    async fn order(&self, wanted: Action) -> Response {
         let (seen, shown) = oneshot::channel();
-        if self.orders.try_send(Order { wanted, seen }).is_ok() {
+        if self.orders.try_send(ActionRequest { wanted, seen }).is_ok() {
             // The page shows the current state even after a timeout.
-            let _ = tokio::time::timeout(PATIENCE, shown).await;
+            let _ = tokio::time::timeout(REQUEST_TIMEOUT, shown).await;
         }
         Redirect::to("/").into_response()
     }
 }
 
 /// Maximum size of a form, in bytes.
-const LARGEST_BODY: usize = 64 << 10;
+const MAX_BODY_BYTES: usize = 64 << 10;
 const COOKIE: &str = "gemel-setup";
 /// How long to wait for the worker to accept a request.
-const PATIENCE: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for the last page to arrive.
-const LAST_MOMENT: Duration = Duration::from_secs(3);
+const SHUTDOWN_DELAY: Duration = Duration::from_secs(3);

@@ -1,10 +1,10 @@
 //! Renders the labels and messages of the setup pages in the user's language, from `locales/*/setup.ftl`.
 
-use super::Reader;
+use super::Client;
 use gemel_console::Language;
 use gemel_message::{Catalog, Message};
 
-impl Reader {
+impl Client {
     /// The text of a catalogue entry that has no arguments.
     pub(super) fn label(&self, id: &'static str) -> &'static str {
         let label = self.catalog().label(id);

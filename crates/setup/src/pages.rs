@@ -2,17 +2,17 @@
 
 use maud::{DOCTYPE, Markup, html};
 
-use super::carry_out::{Progress, Step};
 use super::plan::Plan;
-use super::{Reader, Setup};
+use super::steps::{Progress, Step};
+use super::{Client, Setup};
 use gemel_cli::cluster::disks::offered;
 use gemel_cli::cluster::init::Token;
 use gemel_cluster::quorum::SeatKind;
-use gemel_console::html::{head, hidden, text, typed_back};
+use gemel_console::html::{confirmation_field, head, hidden, text};
 use gemel_console::visitor::Fields;
 use gemel_message::Message;
 
-fn page(reader: &Reader, is_working: bool, main: &Markup) -> Markup {
+fn page(reader: &Client, is_working: bool, main: &Markup) -> Markup {
     let language = reader.language;
     let (other, name) = language.other();
     let anew = html! { @if is_working { meta http-equiv="refresh" content="2"; } };
@@ -29,16 +29,16 @@ fn page(reader: &Reader, is_working: bool, main: &Markup) -> Markup {
 }
 
 /// The first page: choose this machine's role and settings.
-pub fn ask(reader: &Reader, setup: &Setup, wish: &Fields, refusal: Option<&Message>) -> Markup {
-    let is_first = wish.get("kind").is_empty();
-    let value = |name: &str, proposal: &str| match wish.get(name) {
+pub fn ask(reader: &Client, setup: &Setup, form: &Fields, refusal: Option<&Message>) -> Markup {
+    let is_first = form.get("kind").is_empty();
+    let value = |name: &str, proposal: &str| match form.get(name) {
         "" if is_first => proposal.to_owned(),
         value => value.to_owned(),
     };
     let line = |name: &str, label: &str, proposal: &str| text(name, label, &value(name, proposal), true);
-    let room = |name: &str, label: &str| text(name, label, wish.get(name), false);
+    let room = |name: &str, label: &str| text(name, label, form.get(name), false);
     let button = reader.label("setup-continue");
-    let is_kind = |kind: &str| wish.get("kind") == kind;
+    let is_kind = |kind: &str| form.get("kind") == kind;
     let main = html! {
         h1 { (reader.label("setup-heading")) }
         @if let Some(refusal) = refusal { p.notice.bad role="alert" { (reader.translate(refusal)) } }
@@ -57,7 +57,7 @@ pub fn ask(reader: &Reader, setup: &Setup, wish: &Fields, refusal: Option<&Messa
                 (line("witness_name", reader.label("setup-witness-name"), "w"))
                 (line("witness_address", reader.label("setup-witness-address"), ""))
                 (room("witness_room", reader.label("setup-witness-room")))
-                (on_this_machine(reader, setup, wish))
+                (on_this_machine(reader, setup, form))
                 button { (button) }
             }
         }
@@ -65,9 +65,9 @@ pub fn ask(reader: &Reader, setup: &Setup, wish: &Fields, refusal: Option<&Messa
             summary { (reader.label("setup-join-cluster")) }
             form.act method="post" action="/plan" {
                 (hidden("kind", "join"))
-                (text("token", reader.label("setup-join-token-field"), wish.get("token"), true))
+                (text("token", reader.label("setup-join-token-field"), form.get("token"), true))
                 p { (reader.label("setup-witness-needs-no-disks")) }
-                (on_this_machine(reader, setup, wish))
+                (on_this_machine(reader, setup, form))
                 button { (button) }
             }
         }
@@ -78,7 +78,7 @@ pub fn ask(reader: &Reader, setup: &Setup, wish: &Fields, refusal: Option<&Messa
                 p { (reader.label("setup-single-node-note")) }
                 (line("cluster", reader.label("setup-cluster-name-field"), "main"))
                 (line("name", reader.label("setup-node-name"), "a"))
-                (on_this_machine(reader, setup, wish))
+                (on_this_machine(reader, setup, form))
                 button { (button) }
             }
         }
@@ -86,9 +86,9 @@ pub fn ask(reader: &Reader, setup: &Setup, wish: &Fields, refusal: Option<&Messa
     page(reader, false, &main)
 }
 
-fn on_this_machine(reader: &Reader, setup: &Setup, wish: &Fields) -> Markup {
-    let is_first = wish.get("kind").is_empty();
-    let is_chosen = |disk: &str| wish.all("disk").any(|chosen| chosen == disk);
+fn on_this_machine(reader: &Client, setup: &Setup, form: &Fields) -> Markup {
+    let is_first = form.get("kind").is_empty();
+    let is_chosen = |disk: &str| form.all("disk").any(|chosen| chosen == disk);
     html! {
         fieldset {
             legend { (reader.label("setup-pool-disks")) }
@@ -99,10 +99,10 @@ fn on_this_machine(reader: &Reader, setup: &Setup, wish: &Fields) -> Markup {
                 }
             }
         }
-        (text("more_disks", reader.label("setup-other-disks"), wish.get("more_disks"), false))
+        (text("more_disks", reader.label("setup-other-disks"), form.get("more_disks"), false))
         @if setup.local.console.is_none() {
             label.check {
-                input type="checkbox" name="console" value="on" checked[is_first || !wish.get("console").is_empty()];
+                input type="checkbox" name="console" value="on" checked[is_first || !form.get("console").is_empty()];
                 (reader.label("setup-remote-console"))
             }
         }
@@ -110,7 +110,7 @@ fn on_this_machine(reader: &Reader, setup: &Setup, wish: &Fields) -> Markup {
 }
 
 /// The summary to confirm.
-pub fn review(reader: &Reader, wish: &Fields, plan: &Plan) -> Markup {
+pub fn review(reader: &Client, form: &Fields, plan: &Plan) -> Markup {
     let name = plan.name().as_str();
     let what = match (plan, plan.kind()) {
         (Plan::Make(init), _) if init.single => reader.label("setup-role-single"),
@@ -153,8 +153,8 @@ pub fn review(reader: &Reader, wish: &Fields, plan: &Plan) -> Markup {
         }
         p { (reader.label("setup-used-disks-note")) }
         form.act method="post" action="/go" {
-            @for (field, value) in wish.request() { (hidden(field, value)) }
-            (typed_back(reader.label("setup-type-name"), name, true))
+            @for (field, value) in form.request() { (hidden(field, value)) }
+            (confirmation_field(reader.label("setup-type-name"), name, true))
             button { (reader.label("setup-start")) }
         }
         p { a href="/" { (reader.label("setup-start-over")) } }
@@ -163,7 +163,7 @@ pub fn review(reader: &Reader, wish: &Fields, plan: &Plan) -> Markup {
 }
 
 /// The progress page, with the next action.
-pub fn progress(reader: &Reader, progress: &Progress, is_mismatch: bool) -> Markup {
+pub fn progress(reader: &Client, progress: &Progress, is_mismatch: bool) -> Markup {
     let is_node = progress.kind == SeatKind::Node;
     let steps = [
         (Step::Configure, true, reader.label("setup-step-configure")),
@@ -197,7 +197,7 @@ pub fn progress(reader: &Reader, progress: &Progress, is_mismatch: bool) -> Mark
                 button { (reader.label("setup-continue")) }
             }
         }
-        @if progress.is_over() {
+        @if progress.is_complete() {
             p.notice.good role="status" { (reader.label("setup-complete")) }
             @if let Some(link) = &progress.link {
                 p { a #console href=(link) { (reader.label("setup-open-console")) } }
@@ -208,7 +208,7 @@ pub fn progress(reader: &Reader, progress: &Progress, is_mismatch: bool) -> Mark
     page(reader, progress.is_working(), &main)
 }
 
-fn failed(reader: &Reader, progress: &Progress, failure: &str) -> Markup {
+fn failed(reader: &Client, progress: &Progress, failure: &str) -> Markup {
     html! {
         p.notice.bad role="alert" lang="en" { (failure) }
         @match progress.step {
@@ -222,7 +222,7 @@ fn failed(reader: &Reader, progress: &Progress, failure: &str) -> Markup {
                     form.act method="post" action="/again" {
                         (hidden("force", "on"))
                         p.danger { (reader.label("setup-erase-warning")) }
-                        (typed_back(reader.label("setup-type-to-confirm"), progress.name.as_str(), true))
+                        (confirmation_field(reader.label("setup-type-to-confirm"), progress.name.as_str(), true))
                         button.danger { (reader.label("setup-erase")) }
                     }
                 }
@@ -232,7 +232,7 @@ fn failed(reader: &Reader, progress: &Progress, failure: &str) -> Markup {
 }
 
 /// Instructions and join tokens for the other machines.
-fn others(reader: &Reader, progress: &Progress) -> Markup {
+fn others(reader: &Client, progress: &Progress) -> Markup {
     html! {
         h2 { (reader.label("setup-other-machines")) }
         p { (reader.label("setup-other-machines-help")) }
@@ -245,10 +245,10 @@ fn others(reader: &Reader, progress: &Progress) -> Markup {
     }
 }
 
-fn members(reader: &Reader, progress: &Progress) -> Markup {
+fn members(reader: &Client, progress: &Progress) -> Markup {
     html! {
         h2 { (reader.label("setup-members")) }
-        @if !progress.silence.is_empty() { p lang="en" { (progress.silence) } }
+        @if !progress.members_error.is_empty() { p lang="en" { (progress.members_error) } }
         ul {
             @for member in &progress.members {
                 li {

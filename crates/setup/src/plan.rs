@@ -28,30 +28,30 @@ impl Plan {
     ///
     /// # Errors
     /// A message for the user that names the invalid field.
-    pub fn of(wish: &Fields, given: &LocalArguments) -> Result<Self, Message> {
-        if wish.get("kind") == "join" {
-            let token: JoinToken = parsed(wish, "token", &message!("setup-join-token"))?;
+    pub fn of(form: &Fields, given: &LocalArguments) -> Result<Self, Message> {
+        if form.get("kind") == "join" {
+            let token: JoinToken = parsed(form, "token", &message!("setup-join-token"))?;
             let (name, kind, text) = (token.name.clone(), token.kind, token.to_string());
             let is_witness = kind == SeatKind::Witness;
             let local = if is_witness {
                 LocalArguments { dir: given.dir.clone(), ..LocalArguments::default() }
             } else {
-                node_on_this_machine(wish, given)?
+                node_on_this_machine(form, given)?
             };
             let join = JoinArguments { token: text, witness: is_witness, local };
             return Ok(Self::Join(Box::new(join), name, kind));
         }
-        let is_single = wish.get("kind") == "single";
+        let is_single = form.get("kind") == "single";
         let seat = |which: &str, field: Message| -> Result<Option<MemberArgument>, Message> {
             if is_single {
                 return Ok(None);
             }
-            let name = wish.get(&format!("{which}_name")).trim();
-            let addresses = words(wish.get(&format!("{which}_address"))).collect::<Vec<_>>().join(",");
+            let name = form.get(&format!("{which}_name")).trim();
+            let addresses = words(form.get(&format!("{which}_address"))).collect::<Vec<_>>().join(",");
             let seat = format!("{name}={addresses}").parse::<MemberArgument>();
             Ok(Some(seat.map_err(|error| invalid(&field, error))?))
         };
-        let addresses = words(wish.get("address")).filter(|_| !is_single);
+        let addresses = words(form.get("address")).filter(|_| !is_single);
         let address = addresses
             .map(|text| {
                 text.parse::<MemberAddress>()
@@ -59,22 +59,22 @@ impl Plan {
             })
             .collect::<Result<Vec<_>, _>>()?;
         let rooms = [("name", "room"), ("peer_name", "peer_room"), ("witness_name", "witness_room")];
-        let rooms = rooms.into_iter().filter(|(_, room)| !wish.get(room).trim().is_empty());
+        let rooms = rooms.into_iter().filter(|(_, room)| !form.get(room).trim().is_empty());
         let room = rooms
             .map(|(name, room)| {
                 let field = message!("setup-room");
-                Ok(RoomArgument { member: parsed(wish, name, &field)?, room: parsed(wish, room, &field)? })
+                Ok(RoomArgument { member: parsed(form, name, &field)?, room: parsed(form, room, &field)? })
             })
             .collect::<Result<Vec<_>, Message>>()?;
         let init = InitArguments {
-            cluster_name: parsed(wish, "cluster", &message!("setup-cluster-name"))?,
-            name: parsed(wish, "name", &message!("setup-node-name"))?,
+            cluster_name: parsed(form, "cluster", &message!("setup-cluster-name"))?,
+            name: parsed(form, "name", &message!("setup-node-name"))?,
             address,
             peer: seat("peer", message!("setup-peer"))?,
             witness: seat("witness", message!("setup-witness"))?,
             room,
             single: is_single,
-            local: node_on_this_machine(wish, given)?,
+            local: node_on_this_machine(form, given)?,
         };
         Ok(Self::Make(Box::new(init)))
     }
@@ -104,19 +104,19 @@ impl Plan {
     }
 }
 
-fn node_on_this_machine(wish: &Fields, given: &LocalArguments) -> Result<LocalArguments, Message> {
+fn node_on_this_machine(form: &Fields, given: &LocalArguments) -> Result<LocalArguments, Message> {
     let disk: Vec<PathBuf> =
-        wish.all("disk").chain(words(wish.get("more_disks"))).map(PathBuf::from).collect();
+        form.all("disk").chain(words(form.get("more_disks"))).map(PathBuf::from).collect();
     if disk.is_empty() {
         return Err(message!("setup-no-disks"));
     }
     disks::check(&disk).map_err(|error| invalid(&message!("setup-disks"), error))?;
-    let console = given.console.or((!wish.get("console").is_empty()).then_some(CONSOLE));
+    let console = given.console.or((!form.get("console").is_empty()).then_some(CONSOLE));
     Ok(LocalArguments { disk, console, ..given.clone() })
 }
 
-fn parsed<T: FromStr<Err: Display>>(wish: &Fields, name: &str, field: &Message) -> Result<T, Message> {
-    wish.get(name).trim().parse().map_err(|error| invalid(field, error))
+fn parsed<T: FromStr<Err: Display>>(form: &Fields, name: &str, field: &Message) -> Result<T, Message> {
+    form.get(name).trim().parse().map_err(|error| invalid(field, error))
 }
 
 fn invalid(field: &Message, error: impl Display) -> Message {

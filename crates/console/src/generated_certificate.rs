@@ -21,13 +21,13 @@ use gemel_peer::console_authority::ConsoleAuthority;
 pub const AUTHORITY_NAME: &str = "console-ca.crt";
 
 /// The validity period.
-const GOOD: Duration = Duration::from_secs(397 * 24 * 3600);
+const VALIDITY: Duration = Duration::from_secs(397 * 24 * 3600);
 /// The age at which the certificate is renewed.
-const OLD: Duration = Duration::from_secs(300 * 24 * 3600);
+const RENEWAL_AGE: Duration = Duration::from_secs(300 * 24 * 3600);
 
 /// The inputs for a node's generated certificate.
 #[derive(Debug)]
-pub struct OwnCertificate {
+pub struct GeneratedCertificate {
     names: Vec<String>,
     /// The cluster and its key directory; `None` for a single node.
     cluster: Option<(ClusterName, ClusterUuid, PathBuf)>,
@@ -35,7 +35,7 @@ pub struct OwnCertificate {
     authority: OnceLock<ConsoleAuthority>,
 }
 
-impl OwnCertificate {
+impl GeneratedCertificate {
     /// For the console of this node. Nothing is read or written yet.
     pub fn new(config: &Config) -> Self {
         let cluster = config
@@ -77,7 +77,7 @@ impl OwnCertificate {
         }
         let head = format!("Made by gemeld for {}\n", self.names.join(", "));
         let age = std::fs::metadata(certificate).and_then(|file| file.modified());
-        let is_new = age.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < OLD));
+        let is_new = age.is_ok_and(|at| at.elapsed().is_ok_and(|age| age < RENEWAL_AGE));
         let is_ours = std::fs::read_to_string(certificate)
             .is_ok_and(|text| text.starts_with(&head) && text.ends_with(issuer));
         if is_new && is_ours && read(certificate, key).is_ok() {
@@ -96,7 +96,7 @@ impl OwnCertificate {
 
 /// The expiry date (year, month, day) of a certificate that is generated now.
 pub fn last_day() -> (i32, u8, u8) {
-    let text = humantime::format_rfc3339_seconds(SystemTime::now() + GOOD).to_string();
+    let text = humantime::format_rfc3339_seconds(SystemTime::now() + VALIDITY).to_string();
     let mut parts = text[..10].split('-').map(|part| part.parse::<i32>().unwrap_or(1));
     let mut next = || parts.next().unwrap_or(1);
     (next(), u8::try_from(next()).unwrap_or(1), u8::try_from(next()).unwrap_or(1))
@@ -145,7 +145,7 @@ mod tests {
     const CLUSTER: ClusterUuid = ClusterUuid([3; 16]);
 
     /// A node's certificate inputs, and the directory with its certificate and keys.
-    struct Node(OwnCertificate, tempfile::TempDir);
+    struct Node(GeneratedCertificate, tempfile::TempDir);
 
     impl Node {
         fn new(names: &[&str], authority: Option<&Authority>) -> Self {
@@ -155,13 +155,13 @@ mod tests {
             }
             let cluster = authority.map(|_| ("main".parse().unwrap(), CLUSTER, place.path().to_owned()));
             let names = names.iter().map(|name| (*name).to_owned()).collect();
-            Self(OwnCertificate { names, cluster, authority: OnceLock::new() }, place)
+            Self(GeneratedCertificate { names, cluster, authority: OnceLock::new() }, place)
         }
 
         /// As after a start with these names.
         fn called(self, names: &[&str]) -> Self {
             let names = names.iter().map(|name| (*name).to_owned()).collect();
-            Self(OwnCertificate { names, authority: OnceLock::new(), ..self.0 }, self.1)
+            Self(GeneratedCertificate { names, authority: OnceLock::new(), ..self.0 }, self.1)
         }
 
         fn file(&self, name: &str) -> PathBuf {
@@ -180,7 +180,7 @@ mod tests {
         }
 
         fn grow_old(&self) {
-            let old = SystemTime::now() - OLD - Duration::from_secs(1);
+            let old = SystemTime::now() - RENEWAL_AGE - Duration::from_secs(1);
             let file = std::fs::File::options().write(true).open(self.file("console.pem")).unwrap();
             file.set_modified(old).unwrap();
         }
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn who_trusts_the_authority_of_one_node_trusts_the_other_one_too() {
+    fn the_ca_of_one_node_also_validates_the_other() {
         let authority = Authority::create(CLUSTER).unwrap();
         let names = [["a", "storage-a.example.org", "192.0.2.1"], ["b", "2001:db8::2", "192.0.2.2"]];
         let [a, b] = names.map(|names| Node::new(&names, Some(&authority)));
@@ -264,13 +264,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_begins_and_goes_on_with_what_it_has() {
+    fn a_node_without_the_ca_key_keeps_a_usable_certificate() {
         // A single node's certificate, as earlier releases made it in clusters too.
         let node = Node::new(&["a"], None);
         let alone = node.kept();
         let authority = Authority::create(CLUSTER).unwrap();
         let cluster = Some(("main".parse().unwrap(), CLUSTER, node.1.path().to_owned()));
-        let node = Node(OwnCertificate { cluster, ..node.0 }, node.1);
+        let node = Node(GeneratedCertificate { cluster, ..node.0 }, node.1);
         assert!(node.0.find_authority().is_err());
         assert_eq!(node.kept(), alone, "the authority's key is not there");
         authority.save(node.1.path()).unwrap();

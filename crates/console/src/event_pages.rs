@@ -11,7 +11,7 @@ use tonic::{Code, Request, Status};
 
 use super::Console;
 use super::html::{Form, View, cell, choice, failed, hidden, secret, table, text, time};
-use super::visitor::Member;
+use super::visitor::SignedInUser;
 use super::words::Language;
 use gemel_cluster::state::user::Role;
 use gemel_message::message;
@@ -44,7 +44,7 @@ impl EventQuery {
     pub async fn find(&self, console: &Console, language: Language) -> Result<Vec<Event>, Status> {
         let (query, all) = (self.clone(), self.all(console).await?);
         // Translating the whole log would block the control thread for too long.
-        let found = tokio::task::spawn_blocking(move || query.among(all.into_iter().rev(), language));
+        let found = tokio::task::spawn_blocking(move || query.select(all.into_iter().rev(), language));
         found.await.map_err(|error| Status::internal(error.to_string()))
     }
 
@@ -69,7 +69,7 @@ impl EventQuery {
         answered.map_err(late)?
     }
 
-    fn among(&self, newest_first: impl Iterator<Item = Event>, language: Language) -> Vec<Event> {
+    fn select(&self, newest_first: impl Iterator<Item = Event>, language: Language) -> Vec<Event> {
         let words: Vec<String> = self.search.split_whitespace().map(as_typed).collect();
         let least = match self.severity.as_str() {
             "error" => Severity::Error,
@@ -81,19 +81,19 @@ impl EventQuery {
             if language == Language::French {
                 text += &language.translate(&decode(&event.message, &event.message_text));
             }
-            let text = as_typed(&text);
+            let text = normalize(&text);
             words.iter().all(|word| text.contains(word))
         };
         let is_wanted = |event: &Event| {
             let is_earlier = self.before == 0 || event.sequence < self.before;
             is_earlier && event.severity() >= least && (words.is_empty() || has_words(event))
         };
-        newest_first.filter(is_wanted).take(self.limit.unwrap_or(PAGE).min(MOST)).collect()
+        newest_first.filter(is_wanted).take(self.limit.unwrap_or(PAGE_SIZE).min(MAX_RESULTS)).collect()
     }
 }
 
 /// Normalizes text for searching: lower case, no accents, no ligatures and no typographic apostrophes.
-fn as_typed(text: &str) -> String {
+fn normalize(text: &str) -> String {
     let bare = |letter| match letter {
         'à' | 'â' => 'a',
         'ç' => 'c',
@@ -107,9 +107,9 @@ fn as_typed(text: &str) -> String {
     text.to_lowercase().replace('œ', "oe").chars().map(bare).collect()
 }
 
-const PAGE: usize = 100;
+const PAGE_SIZE: usize = 100;
 /// The maximum number of results of one search.
-const MOST: usize = 10_000;
+const MAX_RESULTS: usize = 10_000;
 /// How long another node may take to return its events.
 const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -117,7 +117,7 @@ const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub async fn events(
     State(console): State<Console>,
     Query(query): Query<EventQuery>,
-    Member { session, language }: Member,
+    SignedInUser { session, language }: SignedInUser,
 ) -> Response {
     let view = View { console: &console, session: &session, language };
     let nodes: Vec<String> =
@@ -128,7 +128,7 @@ pub async fn events(
         Ok(found) => (found, None),
         Err(refusal) => (Vec::new(), Some(refusal)),
     };
-    let last = found.last().map(|event| event.sequence).filter(|_| found.len() == PAGE);
+    let last = found.last().map(|event| event.sequence).filter(|_| found.len() == PAGE_SIZE);
     let severities = severities(language);
     let older = last.map(|before| {
         let query = [("search", query.search.as_str()), ("severity", &query.severity), ("node", node)];
@@ -173,7 +173,10 @@ fn event_row(language: Language, event: &Event) -> Vec<Markup> {
 }
 
 /// `GET /alerts`
-pub async fn alerts(State(console): State<Console>, Member { session, language }: Member) -> Response {
+pub async fn alerts(
+    State(console): State<Console>,
+    SignedInUser { session, language }: SignedInUser,
+) -> Response {
     let view = View { console: &console, session: &session, language };
     let alerts = match console.calls.look().list_alerts(Request::new(ListAlertsRequest {})).await {
         Ok(listed) => listed.into_inner().alerts,

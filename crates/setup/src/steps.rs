@@ -19,15 +19,15 @@ use gemel_node::config::Config;
 use gemel_rpc::management::{AddUserRequest, GetClusterRequest, Member};
 
 /// A request from the pages to the worker.
-pub struct Order {
+pub struct ActionRequest {
     /// The action.
-    pub wanted: Wanted,
+    pub wanted: Action,
     /// Dropped once the progress reflects the request.
     pub seen: oneshot::Sender<()>,
 }
 
 /// An action that the user requests.
-pub enum Wanted {
+pub enum Action {
     /// Run the whole plan.
     Go(Box<Plan>),
     /// Retry the failed step. `with_force` formats disks that contain data.
@@ -71,7 +71,7 @@ pub struct Progress {
     /// The cluster's members.
     pub members: Vec<Member>,
     /// Why the members cannot be listed.
-    pub silence: String,
+    pub members_error: String,
     /// Whether this machine created the cluster.
     pub is_first: bool,
     /// The link at which the first user sets a password.
@@ -91,14 +91,14 @@ impl Progress {
             failure: None,
             tokens: Vec::new(),
             members: Vec::new(),
-            silence: String::new(),
+            members_error: String::new(),
             is_first: matches!(plan, Plan::Make(_)),
             link: None,
         }
     }
 
     /// Whether setup is complete on this machine.
-    pub fn is_over(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.step == Step::Over && self.failure.is_none()
     }
 
@@ -109,18 +109,18 @@ impl Progress {
 }
 
 /// Processes requests until the channel closes.
-pub async fn work(setup: &Setup, mut orders: mpsc::Receiver<Order>, start: Option<&str>) {
+pub async fn work(setup: &Setup, mut orders: mpsc::Receiver<ActionRequest>, start: Option<&str>) {
     let mut current: Option<(Box<Plan>, Progress)> = None;
-    while let Some(Order { wanted, seen }) = orders.recv().await {
+    while let Some(ActionRequest { wanted, seen }) = orders.recv().await {
         let mut with_force = false;
         match (wanted, &mut current) {
             // A plan that has started is not started again.
-            (Wanted::Go(plan), None) => {
+            (Action::Go(plan), None) => {
                 let progress = Progress::new(&plan);
                 current = Some((plan, progress));
             }
-            (Wanted::Again { with_force: force }, Some(_)) => with_force = force,
-            (Wanted::AddUser { name, host }, Some((plan, progress))) if progress.step == Step::AddUser => {
+            (Action::Again { with_force: force }, Some(_)) => with_force = force,
+            (Action::AddUser { name, host }, Some((plan, progress))) if progress.step == Step::AddUser => {
                 match add_user(plan, name, &host).await {
                     Ok(link) => {
                         progress.link = Some(link);
@@ -138,7 +138,7 @@ pub async fn work(setup: &Setup, mut orders: mpsc::Receiver<Order>, start: Optio
         progress.failure = None;
         setup.set_progress(progress);
         drop(seen);
-        if let Err(error) = go_on(setup, plan, progress, (start, with_force)).await {
+        if let Err(error) = run_steps(setup, plan, progress, (start, with_force)).await {
             progress.failure = Some(error.to_string());
             // Nothing was created, so the user can submit a new plan.
             if progress.step == Step::Configure {
@@ -152,7 +152,7 @@ pub async fn work(setup: &Setup, mut orders: mpsc::Receiver<Order>, start: Optio
     }
 }
 
-async fn go_on(
+async fn run_steps(
     setup: &Setup,
     plan: &Plan,
     progress: &mut Progress,
@@ -187,7 +187,7 @@ async fn go_on(
                 if plan.kind() == SeatKind::Node { Step::Gather } else { Step::Over }
             }
             Step::Gather => {
-                gather(setup, &places.socket, progress).await;
+                wait_for_members(setup, &places.socket, progress).await;
                 if progress.is_first { Step::AddUser } else { Step::Over }
             }
             Step::AddUser | Step::Over => return Ok(()),
@@ -206,7 +206,7 @@ async fn configure(plan: &Plan, progress: &mut Progress) -> Result<(), CliError>
 }
 
 /// Waits until the service responds and every member is reachable and can vote.
-async fn gather(setup: &Setup, socket: &Path, progress: &mut Progress) {
+async fn wait_for_members(setup: &Setup, socket: &Path, progress: &mut Progress) {
     let endpoint = [format!("unix:{}", socket.display())];
     loop {
         let asked = async {
@@ -215,17 +215,17 @@ async fn gather(setup: &Setup, socket: &Path, progress: &mut Progress) {
         };
         match asked.await {
             Ok(cluster) => {
-                (progress.members, progress.silence) = (cluster.members, String::new());
+                (progress.members, progress.members_error) = (cluster.members, String::new());
                 if cluster.has_majority
                     && progress.members.iter().all(|member| member.votes && member.reachable)
                 {
                     return;
                 }
             }
-            Err(error) => progress.silence = error.to_string(),
+            Err(error) => progress.members_error = error.to_string(),
         }
         setup.set_progress(progress);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -264,4 +264,4 @@ fn program(name: &str) -> PathBuf {
 }
 
 /// The interval at which the members are polled.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);

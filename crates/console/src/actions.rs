@@ -11,7 +11,7 @@ use tonic::{Request, Status};
 
 use super::Console;
 use super::html::cell;
-use super::visitor::{Fields, Member};
+use super::visitor::{Fields, SignedInUser};
 use super::volume_pages::snapshots_of;
 use super::words::Language;
 use gemel_control::accounts::Notice;
@@ -25,7 +25,7 @@ use gemel_rpc::schema;
 pub async fn act(
     State(console): State<Console>,
     Path(call): Path<String>,
-    Member { session, language }: Member,
+    SignedInUser { session, language }: SignedInUser,
     body: Bytes,
 ) -> Response {
     let fields = Fields::parse(&body);
@@ -64,7 +64,7 @@ async fn run(
 ) -> Result<Markup, Status> {
     if call != "test_alerts" {
         let answer = console.calls.call(actor, call, Value::Object(request)).await?;
-        return Ok(told(call, &answer, language));
+        return Ok(success_notice(call, &answer, language));
     }
     // Called directly, because the JSON response omits the identifiers that are needed to translate the errors.
     let name = request.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -105,7 +105,7 @@ async fn is_loss(console: &Console, call: &str, request: &Map<String, Value>) ->
             };
             // While the volume is offline its snapshots cannot be counted, so assume a loss.
             let snapshots = snapshots_of(console, &text("volume")).await;
-            snapshots.is_none_or(|snapshots| is_any_superfluous(&snapshots, every_seconds, keep))
+            snapshots.is_none_or(|snapshots| would_delete_any(&snapshots, every_seconds, keep))
         }
         "change_host_group" if request.contains_key("removed") => {
             let (name, groups) = (text("name"), console.control.host_groups());
@@ -117,7 +117,7 @@ async fn is_loss(console: &Console, call: &str, request: &Map<String, Value>) ->
 
 /// Whether a schedule that keeps `keep` snapshots may delete any of these. It deletes the oldest first, and skips those
 /// that have clones. A snapshot from an older release does not record which schedule took it.
-fn is_any_superfluous(snapshots: &[Snapshot], every_seconds: u64, keep: u64) -> bool {
+fn would_delete_any(snapshots: &[Snapshot], every_seconds: u64, keep: u64) -> bool {
     let is_own = |snapshot: &&Snapshot| {
         snapshot.kind == "schedule" && [0, every_seconds].contains(&snapshot.every_seconds)
     };
@@ -153,7 +153,7 @@ fn unconfirmed<'a>(
 }
 
 /// The notice after a successful call. It includes secrets that are shown only once.
-fn told(call: &str, answer: &Value, language: Language) -> Markup {
+fn success_notice(call: &str, answer: &Value, language: Language) -> Markup {
     let text = |field: &str| answer[field].as_str().unwrap_or_default();
     let once = language.label("console-shown-once");
     match call {
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_dangerous_has_to_be_typed_back() {
+    fn destructive_calls_need_confirmation() {
         let request = |text: &str| match serde_json::from_str(text).unwrap() {
             Value::Object(request) => request,
             other => panic!("{other}"),
@@ -220,14 +220,14 @@ mod tests {
             ..Snapshot::default()
         };
         let (plain, cloned) = (|| snapshot("schedule", &[]), || snapshot("schedule", &["copy"]));
-        assert!(is_any_superfluous(&[plain(), plain()], 3600, 1));
-        assert!(!is_any_superfluous(&[plain(), plain()], 3600, 2));
-        assert!(!is_any_superfluous(&[plain(), plain()], 86_400, 1), "it took none of them");
+        assert!(would_delete_any(&[plain(), plain()], 3600, 1));
+        assert!(!would_delete_any(&[plain(), plain()], 3600, 2));
+        assert!(!would_delete_any(&[plain(), plain()], 86_400, 1), "it took none of them");
         let older = Snapshot { every_seconds: 0, ..plain() };
-        assert!(is_any_superfluous(&[older, plain()], 3600, 1), "it may have taken both");
-        assert!(!is_any_superfluous(&[snapshot("manual", &[]), plain()], 3600, 1));
-        assert!(!is_any_superfluous(&[cloned(), plain()], 3600, 1));
-        assert!(is_any_superfluous(&[plain(), cloned()], 3600, 1), "the clone's counts as one that is kept");
+        assert!(would_delete_any(&[older, plain()], 3600, 1), "it may have taken both");
+        assert!(!would_delete_any(&[snapshot("manual", &[]), plain()], 3600, 1));
+        assert!(!would_delete_any(&[cloned(), plain()], 3600, 1));
+        assert!(would_delete_any(&[plain(), cloned()], 3600, 1), "the clone's counts as one that is kept");
     }
 
     #[test]
