@@ -63,7 +63,7 @@ fn run(blocks: u64, memory: u64, is_random: bool) {
     };
     fill(&mut tree, &files, ("random overwrites", blocks / 4), &mut sequence, |_| next());
     look_up(&tree, &mut next);
-    go_through(&tree, blocks);
+    scan(&tree, blocks);
     let usage = tree.usage();
     println!(
         "memory: indexes {} MiB ({:.2} bits per block), cache {} MiB, known space {} MiB; resident {} MiB, \
@@ -125,7 +125,7 @@ fn insert(tree: &mut LsmMap<Files>, sequence: &mut u64, address: u64) {
     let checksum = Crc32((row as u32).wrapping_mul(0x9e37_79b9));
     let version = Version { epoch: 1, sequence: *sequence };
     let entry = MapEntry { version, value: MapValue::Data { place, checksum } };
-    tree.apply(VOLUME, BlockAddress(address), entry, &[], &mut Nobody);
+    tree.apply(VOLUME, BlockAddress(address), entry, &[], &mut NoReferences);
 }
 
 fn look_up(tree: &LsmMap<Files>, next: &mut impl FnMut() -> u64) {
@@ -145,7 +145,7 @@ fn look_up(tree: &LsmMap<Files>, next: &mut impl FnMut() -> u64) {
 }
 
 /// Times the map lookups of sequential 1 MiB reads, and those of a resync after the random overwrites.
-fn go_through(tree: &LsmMap<Files>, blocks: u64) {
+fn scan(tree: &LsmMap<Files>, blocks: u64) {
     let (lineage, end, began) = (Lineage::newest(VOLUME), blocks.min(1 << 18), processor_time());
     for first in (0..end).step_by(256) {
         let found = |_, shown: Option<_>| assert!(shown.is_some());
@@ -213,9 +213,9 @@ fn status(field: &str) -> u64 {
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() >> 10
 }
 
-struct Nobody;
+struct NoReferences;
 
-impl References for Nobody {
+impl References for NoReferences {
     fn gained(&mut self, _: Location) {}
     fn lost(&mut self, _: Location) {}
 }

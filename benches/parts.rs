@@ -108,9 +108,9 @@ fn codec(criterion: &mut Criterion) {
 }
 
 /// Counts no references.
-struct Nobody;
+struct NoReferences;
 
-impl References for Nobody {
+impl References for NoReferences {
     fn gained(&mut self, _: Location) {}
     fn lost(&mut self, _: Location) {}
 }
@@ -126,7 +126,7 @@ fn map(criterion: &mut Criterion) {
     };
     let mut map = MemoryMap::default();
     for address in 0..MAP_BLOCKS {
-        map.apply(volume, BlockAddress(address), entry(address), &[], &mut Nobody);
+        map.apply(volume, BlockAddress(address), entry(address), &[], &mut NoReferences);
     }
     let (mut state, mut sequence) = (1u64, MAP_BLOCKS);
     let mut random = move || {
@@ -141,14 +141,14 @@ fn map(criterion: &mut Criterion) {
     group.bench_function("random overwrite", |bencher| {
         bencher.iter(|| {
             sequence += 1;
-            map.apply(volume, random(), entry(sequence), &[], &mut Nobody);
+            map.apply(volume, random(), entry(sequence), &[], &mut NoReferences);
         });
     });
     let snapshot = [entry(sequence).version];
     group.bench_function("random overwrite under a snapshot", |bencher| {
         bencher.iter(|| {
             sequence += 1;
-            map.apply(volume, random(), entry(sequence), &snapshot, &mut Nobody);
+            map.apply(volume, random(), entry(sequence), &snapshot, &mut NoReferences);
         });
     });
 }

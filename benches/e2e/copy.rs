@@ -62,7 +62,7 @@ pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
 }
 
 /// The cost of a copy.
-struct Took {
+struct CopyCost {
     elapsed: Duration,
     usage: Usage,
 }
@@ -71,14 +71,14 @@ struct Took {
 fn in_rounds(
     folder: &Path,
     title: &str,
-    measure: impl Fn(&Path, Method) -> Result<[Took; 2], Box<dyn Error>>,
+    measure: impl Fn(&Path, Method) -> Result<[CopyCost; 2], Box<dyn Error>>,
 ) -> Result<(), Box<dyn Error>> {
     println!("{NAME}: {title}");
     for (how, method) in METHODS {
         let round = |_| measure(tempfile::tempdir_in(folder)?.path(), method);
         let rounds = (0..setting("ROUNDS", 3)).map(round).collect::<Result<Vec<_>, _>>()?;
         for (index, which) in ["", " more"].into_iter().enumerate() {
-            let all = |of: fn(&Took) -> f64| rounds.iter().map(move |round| of(&round[index]));
+            let all = |of: fn(&CopyCost) -> f64| rounds.iter().map(move |round| of(&round[index]));
             let seconds = || all(|took| took.elapsed.as_secs_f64());
             println!(
                 "{NAME}: {} GiB{which} by {how} in {:.2} s (at most {:.2}), {:.2} s of CPU, {:.1} MiB written, {:.1} MiB read",
@@ -95,7 +95,7 @@ fn in_rounds(
 }
 
 /// Copies between volumes that `create` makes from a name and a size.
-fn copy_twice(method: Method, create: impl Fn(&str, u64) -> Portal) -> Result<[Took; 2], Box<dyn Error>> {
+fn copy_twice(method: Method, create: impl Fn(&str, u64) -> Portal) -> Result<[CopyCost; 2], Box<dyn Error>> {
     // Each copy has its own source, because blocks with very many sharers are copied physically.
     let sources = ["source", "other-source"].map(|name| create(name, SOURCE_BYTES));
     let targets = ["target", "other-target"].map(|name| create(name, COPIES * SOURCE_BYTES));
@@ -104,12 +104,15 @@ fn copy_twice(method: Method, create: impl Fn(&str, u64) -> Portal) -> Result<[T
     Ok([copy(0)?, copy(1)?])
 }
 
-fn time(source: &Portal, copy: impl FnOnce() -> Result<(), Box<dyn Error>>) -> Result<Took, Box<dyn Error>> {
+fn time(
+    source: &Portal,
+    copy: impl FnOnce() -> Result<(), Box<dyn Error>>,
+) -> Result<CopyCost, Box<dyn Error>> {
     // Let the node and the disk finish earlier work.
     std::thread::sleep(PAUSE);
     let (before, start) = (Usage::of(&source.processes)?, Instant::now());
     copy()?;
-    Ok(Took { elapsed: start.elapsed(), usage: Usage::of(&source.processes)?.since(&before) })
+    Ok(CopyCost { elapsed: start.elapsed(), usage: Usage::of(&source.processes)?.since(&before) })
 }
 
 fn copy_extended(source: &Portal, target: &Portal) -> Result<(), Box<dyn Error>> {

@@ -50,13 +50,13 @@ const TARGET_CPU: usize = 0;
 const LOAD_CPU: usize = 1;
 
 /// Measurements that start their own node. They run first.
-const ALONE: [(&str, Alone); 4] = [
+const STANDALONE: [(&str, StandaloneRun); 4] = [
     (copy::NAME, copy::run),
     (unmapped::NAME, unmapped::run),
     (scrub::NAME, scrub::run),
     (cleaning::NAME, cleaning::run),
 ];
-type Alone = fn(&Path, Duration) -> Result<(), Box<dyn Error>>;
+type StandaloneRun = fn(&Path, Duration) -> Result<(), Box<dyn Error>>;
 
 /// Something that a case can be run against.
 trait Target {
@@ -74,7 +74,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let base = std::env::var("BENCH_DIR").unwrap_or_else(|_| "target".to_owned());
     let folder = tempfile::Builder::new().prefix("bench-").tempdir_in(std::fs::canonicalize(base)?)?;
     let is_all = arguments.is_empty();
-    for (name, run) in ALONE {
+    for (name, run) in STANDALONE {
         let wanted = arguments.extract_if(.., |argument| argument == name).count() > 0;
         if is_all || wanted {
             run(folder.path(), duration)?;

@@ -34,10 +34,10 @@ const GOALS: &[Goal] = &[
     Goal { case: "write-1m", peer: "tgtd-direct", ratio: 1.5 },
 ];
 /// After random writes and time to defragment, sequential reads must regain this share of their earlier rate.
-const ORDER_CASE: &str = "read-1m-quiet";
-const ORDER_BEFORE: &str = "read-1m";
-const ORDER_LOST_BY: &str = "random-write-32";
-const ORDER_GOAL: f64 = 0.7;
+const DEFRAG_CASE: &str = "read-1m-quiet";
+const DEFRAG_BASELINE: &str = "read-1m";
+const DEFRAG_FRAGMENTED_BY: &str = "random-write-32";
+const DEFRAG_GOAL: f64 = 0.7;
 /// The share of a local volume's rate that a mirrored volume must reach, with both nodes on one disk and two
 /// processors.
 const MIRROR_CASE: &str = "random-write-32";
@@ -105,14 +105,14 @@ impl Report {
             );
         }
         if let (Some(now), Some(before), Some(_)) = (
-            self.rate(ORDER_CASE, "gemeld"),
-            self.rate(ORDER_BEFORE, "gemeld"),
-            self.rate(ORDER_LOST_BY, "gemeld"),
+            self.rate(DEFRAG_CASE, "gemeld"),
+            self.rate(DEFRAG_BASELINE, "gemeld"),
+            self.rate(DEFRAG_FRAGMENTED_BY, "gemeld"),
         ) {
             let ratio = now / before;
-            let verdict = if ratio >= ORDER_GOAL { "reached" } else { "MISSED" };
+            let verdict = if ratio >= DEFRAG_GOAL { "reached" } else { "MISSED" };
             println!(
-                "goal {ORDER_CASE:<17} {ratio:>6.2}x {ORDER_BEFORE:<13} (minimum {ORDER_GOAL}x): {verdict}"
+                "goal {DEFRAG_CASE:<17} {ratio:>6.2}x {DEFRAG_BASELINE:<13} (minimum {DEFRAG_GOAL}x): {verdict}"
             );
         }
         for case in CPU_CASES {

@@ -18,7 +18,7 @@ pub const NAME: &str = "unmapped";
 const VOLUME_BYTES: u64 = 256 << 30;
 /// Sectors per UNMAP: the maximum that a volume accepts.
 const SECTORS: u32 = 1 << 20;
-const PATIENCE: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Prints a line for the resync, and one for the rollback.
 pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
@@ -39,7 +39,7 @@ pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
 
 fn time(what: &str, is_done: impl FnMut() -> bool) -> Result<(), Box<dyn Error>> {
     let start = Instant::now();
-    if !holds_within(PATIENCE, is_done) {
+    if !holds_within(TIMEOUT, is_done) {
         return Err(format!("timed out waiting until {what}").into());
     }
     println!("{NAME}: {} GiB were unmapped; {what} after {:.1?}", VOLUME_BYTES >> 30, start.elapsed());

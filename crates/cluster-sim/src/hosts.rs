@@ -13,7 +13,7 @@ use futures::future::{Either, select};
 use super::command::{self, compare_and_write, read, unmap, write};
 use super::oracle::{Kind, Operation, Outcome};
 use super::reservations::{Action, Answer, Entry};
-use super::room::Life;
+use super::room::Incarnation;
 use super::unit::{Unit, target_port};
 use super::{Cluster, VOLUMES, micros};
 use gemel_base::runtime::Runtime;
@@ -49,12 +49,12 @@ pub(super) struct Host {
     /// The number of commands that completed with GOOD.
     pub answered: Cell<u64>,
     /// A fixed command timeout. Without one, each command draws a random timeout.
-    pub patience: Cell<Option<Duration>>,
+    pub timeout: Cell<Option<Duration>>,
 }
 
 /// A session of a host with a node.
 struct Session {
-    life: Rc<Life>,
+    incarnation: Rc<Incarnation>,
     unit: Rc<Unit>,
     nexus: NexusId,
     /// The host has abandoned the session.
@@ -77,7 +77,7 @@ impl Hosts {
                     cluster.clock.spawn(Box::pin(async move {
                         while !is_ending.get() {
                             host.cluster.clock.sleep(micros(host.cluster.random.below(1500))).await;
-                            host.do_something().await;
+                            host.random_operation().await;
                         }
                         working.set(working.get() - 1);
                     }));
@@ -88,7 +88,7 @@ impl Hosts {
     }
 
     /// Starts another task that stops together with the hosts.
-    pub(super) fn beside(&self, start: impl FnOnce(&Rc<Cell<bool>>, &Rc<Cell<usize>>)) {
+    pub(super) fn spawn_alongside(&self, start: impl FnOnce(&Rc<Cell<bool>>, &Rc<Cell<usize>>)) {
         start(&self.is_ending, &self.working);
     }
 
@@ -108,7 +108,7 @@ impl Host {
             sessions: Default::default(),
             key: Cell::new(0),
             answered: Cell::new(0),
-            patience: Cell::default(),
+            timeout: Cell::default(),
         })
     }
 
@@ -121,7 +121,7 @@ impl Host {
         }
     }
 
-    async fn do_something(self: &Rc<Self>) {
+    async fn random_operation(self: &Rc<Self>) {
         let random = &self.cluster.random;
         let node = self.choose_node();
         let (first_block, blocks) = USED[usize::from(random.below(4) == 0)];
@@ -153,7 +153,7 @@ impl Host {
         let data = response.data_in.concat();
         match command::numbers_in(self.volume, range.0, &data) {
             Ok(numbers) if numbers.len() as u64 == range.1 => {
-                self.cluster.meet("reads");
+                self.cluster.count_event("reads");
                 self.answered.set(self.answered.get() + 1);
                 self.cluster.oracle.end(&operation, |now| Outcome::Read(now, numbers.clone()));
                 Some(numbers)
@@ -175,7 +175,7 @@ impl Host {
         let command = write(self.volume, operation.number, range.0, range.1);
         let is_good = self.change(&operation, command, "writes").await;
         if !is_good && self.has_conflict(&operation) && self.cluster.random.below(4) == 0 {
-            self.cluster.meet("reservation conflicts");
+            self.cluster.count_event("reservation conflicts");
             self.register(node).await;
         }
         is_good
@@ -206,11 +206,11 @@ impl Host {
         let Some(response) = self.send(operation, command).await else { return false };
         let is_good = command::is_good(&response);
         if is_good {
-            self.cluster.meet(what);
+            self.cluster.count_event(what);
             self.answered.set(self.answered.get() + 1);
             self.cluster.oracle.end(operation, Outcome::Good);
         } else if let (Some(at), Kind::Exchange(_)) = (command::miscompare(&response), &operation.kind) {
-            self.cluster.meet("miscompares");
+            self.cluster.count_event("miscompares");
             self.cluster.oracle.end(operation, |now| Outcome::Differs(now, at));
         } else if command::is_conflict(&response) {
             operation.had_conflict.set(true);
@@ -273,7 +273,7 @@ impl Host {
     /// Sends PREEMPT AND ABORT. Returns whether it completed with GOOD.
     pub(super) async fn preempt_key(self: &Rc<Self>, node: usize, victim: u64) -> bool {
         let Some(preempt) = self.begin_preempt(node, victim).await else { return false };
-        self.look_at_fence(node, &preempt).await;
+        self.check_holder(node, &preempt).await;
         true
     }
 
@@ -286,13 +286,13 @@ impl Host {
         let is_good = answer == Some(Answer::Good);
         self.cluster.end_reservation(self.volume, &entry, answer);
         is_good.then(|| {
-            self.cluster.meet("preemptions");
+            self.cluster.count_event("preemptions");
             entry
         })
     }
 
     /// Reads the reservation after a PREEMPT AND ABORT. Returns the holder's key.
-    pub(super) async fn look_at_fence(self: &Rc<Self>, node: usize, preempt: &Entry) -> Option<u64> {
+    pub(super) async fn check_holder(self: &Rc<Self>, node: usize, preempt: &Entry) -> Option<u64> {
         let holder = self.read_reservation(node).await.and_then(|keys| keys.first().copied())?;
         self.cluster.fence(self.volume, preempt, holder);
         Some(holder)
@@ -327,9 +327,9 @@ impl Host {
         let entry = self.cluster.begin_reservation(self.volume, self.index, node, action);
         let answer = self.reserve_with(node, command::reserve_out(code, self.key.get(), new_key)).await;
         self.cluster.end_reservation(self.volume, &entry, answer.clone());
-        self.cluster.tell(|| format!("host {} {action:?}: {answer:?}", self.index));
+        self.cluster.trace(|| format!("host {} {action:?}: {answer:?}", self.index));
         if answer == Some(Answer::Good) {
-            self.cluster.meet("reservation changes");
+            self.cluster.count_event("reservation changes");
         }
         answer
     }
@@ -348,19 +348,21 @@ impl Host {
 
     /// Returns the session with a node, and logs in if there is none.
     async fn session(self: &Rc<Self>, node: usize) -> Option<Rc<Session>> {
-        let life = self.cluster.life(node)?;
+        let incarnation = self.cluster.incarnation(node)?;
         let known = self.sessions[node].borrow().clone();
-        let is_usable = |session: &&Rc<Session>| session.life.number == life.number && !session.is_left.get();
+        let is_usable = |session: &&Rc<Session>| {
+            session.incarnation.number == incarnation.number && !session.is_left.get()
+        };
         if let Some(session) = known.as_ref().filter(is_usable) {
             return Some(session.clone());
         }
-        let before = known.filter(|session| session.life.number == life.number);
-        let unit = life.data()?.faces.borrow().get(&self.volume).map(|face| face.unit.clone())?;
+        let before = known.filter(|session| session.incarnation.number == incarnation.number);
+        let unit = incarnation.data()?.luns.borrow().get(&self.volume).map(|lun| lun.unit.clone())?;
         let (sender, logged_in) = oneshot::channel();
         let (name, index, volume) =
             (format!("iqn.2007-10.test:host-{}", self.index), self.index as u8, self.volume);
-        let at = life.clone();
-        life.world.spawn(Box::pin(async move {
+        let at = incarnation.clone();
+        incarnation.world.spawn(Box::pin(async move {
             // Session reinstatement waits until the commands of the old session have ended.
             if let Some(before) = before {
                 before.leave();
@@ -369,7 +371,7 @@ impl Host {
             let initiator = InitiatorPort { name, isid: [0x80, 0, 0, volume.0 as u8, 0, index] };
             let nexus = unit.attach(Nexus { initiator, target_port: target_port(node) });
             let _ = sender.send(Rc::new(Session {
-                life: at,
+                incarnation: at,
                 unit,
                 nexus,
                 is_left: Cell::default(),
@@ -378,7 +380,7 @@ impl Host {
                 over: Signal::default(),
             }));
         }));
-        let ended = select(life.ended.wait(), self.cluster.clock.sleep(micros(30_000)));
+        let ended = select(incarnation.ended.wait(), self.cluster.clock.sleep(micros(30_000)));
         let session = match select(logged_in, ended).await {
             Either::Left((session, _)) => session.ok()?,
             Either::Right(_) => return None,
@@ -386,7 +388,7 @@ impl Host {
         let other = self.sessions[node].borrow().clone();
         match other {
             // Another command of this host logged in first.
-            Some(other) if other.life.number == life.number && !other.is_left.get() => {
+            Some(other) if other.incarnation.number == incarnation.number && !other.is_left.get() => {
                 session.leave();
                 Some(other)
             }
@@ -400,7 +402,7 @@ impl Host {
     /// Drops the session with a node.
     pub(super) fn leave(&self, node: usize) {
         if let Some(session) = &*self.sessions[node].borrow() {
-            self.cluster.meet("sessions lost");
+            self.cluster.count_event("sessions lost");
             session.leave();
         }
     }
@@ -426,30 +428,30 @@ impl Host {
         let node = operation.node;
         let session = self.session(node).await?;
         let answer = session.clone().submit(operation, command);
-        let patience = self.patience.get().unwrap_or(micros(20_000 + self.cluster.random.below(60_000)));
-        let patience = self.cluster.clock.sleep(patience);
-        let given_up = select(session.life.ended.wait(), patience);
+        let timeout = self.timeout.get().unwrap_or(micros(20_000 + self.cluster.random.below(60_000)));
+        let timeout = self.cluster.clock.sleep(timeout);
+        let given_up = select(session.incarnation.ended.wait(), timeout);
         match select(answer, given_up).await {
             // Responses on an abandoned session are ignored.
             Either::Left((answer, _)) => answer.ok().filter(|_| !session.is_left.get()),
             Either::Right((Either::Left(_), _)) => None,
             Either::Right((Either::Right(_), answer)) => {
                 drop(answer);
-                self.give_up(&session, operation).await;
+                self.abort_or_leave(&session, operation).await;
                 None
             }
         }
     }
 
     /// Aborts a command that has timed out, or abandons the session.
-    async fn give_up(&self, session: &Rc<Session>, operation: &Rc<Operation>) {
+    async fn abort_or_leave(&self, session: &Rc<Session>, operation: &Rc<Operation>) {
         if self.cluster.random.coin() {
-            self.cluster.meet("sessions abandoned");
+            self.cluster.count_event("sessions abandoned");
             return session.leave();
         }
-        self.cluster.meet("commands aborted");
-        let patience = self.cluster.clock.sleep(micros(20_000));
-        if let Either::Right(_) = select(session.clone().abort(operation), patience).await {
+        self.cluster.count_event("commands aborted");
+        let timeout = self.cluster.clock.sleep(micros(20_000));
+        if let Either::Right(_) = select(session.clone().abort(operation), timeout).await {
             session.leave();
         }
     }
@@ -457,19 +459,19 @@ impl Host {
 
 impl Session {
     fn delay(&self) -> Duration {
-        micros(10 + self.life.cluster.random.below(60))
+        micros(10 + self.incarnation.cluster.random.below(60))
     }
 
     fn submit(self: Rc<Self>, operation: &Rc<Operation>, command: Command) -> oneshot::Receiver<Response> {
         let (sender, answer) = oneshot::channel();
         let operation = operation.clone();
         self.open.borrow_mut().insert(operation.number, operation.clone());
-        let world = self.life.world.clone();
+        let world = self.incarnation.world.clone();
         world.spawn(Box::pin(async move {
-            self.life.world.sleep(self.delay()).await;
+            self.incarnation.world.sleep(self.delay()).await;
             operation.has_arrived.set(true);
             let response = self.execute(&operation, command).await;
-            self.life.world.sleep(self.delay()).await;
+            self.incarnation.world.sleep(self.delay()).await;
             self.open.borrow_mut().remove(&operation.number);
             if let Some(response) = response {
                 // The host may have stopped waiting.
@@ -480,8 +482,8 @@ impl Session {
     }
 
     async fn execute(&self, operation: &Rc<Operation>, command: Command) -> Option<Response> {
-        let oracle = &self.life.cluster.oracle;
-        let random = &self.life.cluster.random;
+        let oracle = &self.incarnation.cluster.oracle;
+        let random = &self.incarnation.cluster.random;
         let attribute = match random.below(60) {
             0 => TaskAttribute::Ordered,
             1 => TaskAttribute::HeadOfQueue,
@@ -493,7 +495,7 @@ impl Session {
         };
         // The command's data is still in transit.
         if random.below(8) == 0 {
-            self.life.world.sleep(micros(random.below(500))).await;
+            self.incarnation.world.sleep(micros(random.below(500))).await;
         }
         let mut execution = Box::pin(self.unit.execute(task, command));
         poll_fn(|context| {
@@ -509,16 +511,16 @@ impl Session {
     fn abort(self: Rc<Self>, operation: &Rc<Operation>) -> oneshot::Receiver<()> {
         let (sender, answer) = oneshot::channel();
         let operation = operation.clone();
-        let world = self.life.world.clone();
+        let world = self.incarnation.world.clone();
         world.spawn(Box::pin(async move {
-            self.life.world.sleep(self.delay()).await;
+            self.incarnation.world.sleep(self.delay()).await;
             while !operation.has_arrived.get() {
-                self.life.world.sleep(micros(20)).await;
+                self.incarnation.world.sleep(micros(20)).await;
             }
             if let Some(drain) = self.unit.abort_task(self.nexus, operation.number) {
                 drain.wait().await;
             }
-            self.life.cluster.acknowledge_end(&operation);
+            self.incarnation.cluster.acknowledge_end(&operation);
             let _ = sender.send(());
         }));
         answer
@@ -530,11 +532,11 @@ impl Session {
             return;
         }
         let session = self.clone();
-        self.life.world.spawn(Box::pin(async move {
-            session.life.world.sleep(session.delay()).await;
+        self.incarnation.world.spawn(Box::pin(async move {
+            session.incarnation.world.sleep(session.delay()).await;
             session.unit.detach(session.nexus).wait().await;
             let open: Vec<_> = session.open.borrow().values().cloned().collect();
-            open.iter().for_each(|operation| session.life.cluster.acknowledge_end(operation));
+            open.iter().for_each(|operation| session.incarnation.cluster.acknowledge_end(operation));
             session.is_over.set(true);
             session.over.notify();
         }));

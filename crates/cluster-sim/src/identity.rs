@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use super::room::{Data, Life, Room, recorded_coverage};
+use super::room::{DataPlane, Incarnation, Room, recorded_coverage};
 use super::{Cluster, NAMES, VOLUMES, micros, name};
 use gemel_array::Array;
 use gemel_array::owner::{Expected, Owner, Verdict};
@@ -31,12 +31,12 @@ impl Room {
     }
 
     pub(super) fn put_pool(&self, copies: &[MediumCopy]) {
-        assert!(self.life().is_none(), "the machine is on");
+        assert!(self.incarnation().is_none(), "the machine is on");
         self.media.iter().zip(copies).for_each(|(medium, copy)| medium.put_back(copy));
     }
 }
 
-impl Life {
+impl Incarnation {
     /// Rejects a pool that must not be opened. Returns whether it is an older copy of the node's own pool.
     pub(super) fn verify_pool(&self, array: &Array) -> Result<bool, String> {
         let seen = &self.cluster.rooms[self.index].pool_seen;
@@ -49,7 +49,7 @@ impl Life {
         match array.verify(&expected) {
             Verdict::Own => Ok(false),
             Verdict::Foreign(whose) => {
-                self.cluster.meet("foreign pools refused");
+                self.cluster.count_event("foreign pools refused");
                 Err(whose)
             }
             Verdict::Stale(why)
@@ -62,7 +62,7 @@ impl Life {
                 Err(why)
             }
             Verdict::Stale(_) => {
-                self.cluster.meet("pools that were rolled back");
+                self.cluster.count_event("pools that were rolled back");
                 seen.set(Some((array.pool(), u64::MAX)));
                 Ok(true)
             }
@@ -84,13 +84,13 @@ impl Life {
     }
 }
 
-impl Data {
+impl DataPlane {
     /// Reports the pool's inventory whenever the control state needs an update about one of its replicas.
     pub(super) async fn report_pool(self: Rc<Self>) {
-        let life = self.life();
-        let own = name(life.index);
+        let incarnation = self.incarnation();
+        let own = name(incarnation.index);
         loop {
-            life.world.sleep(micros(5000)).await;
+            incarnation.world.sleep(micros(5000)).await;
             let describe = |(id, _, newest): (_, _, Version)| {
                 let is_partial = recorded_coverage(&self.store, id) != Coverage::Whole;
                 let copy = StoredCopy { newest: newest.into(), is_partial, ..StoredCopy::default() };
@@ -98,23 +98,25 @@ impl Data {
             };
             let volumes = self.store.volumes().into_iter().map(describe).collect();
             let pool = ClusterUuid(self.store.array().pool().0);
-            let (state, inventory) =
-                (life.member.state(), Inventory { pool, last_volume_id: 0, is_rolled_back: false, volumes });
+            let (state, inventory) = (
+                incarnation.member.state(),
+                Inventory { pool, last_volume_id: 0, is_rolled_back: false, volumes },
+            );
             if state.format() >= IDENTITY_FORMAT && !state.copies_to_report(&own, &inventory).is_empty() {
-                drop(life.member.propose(state.pool_report(&own, &inventory)));
+                drop(incarnation.member.propose(state.pool_report(&own, &inventory)));
             }
         }
     }
 }
 
 /// Powers a node off and starts it with a clone of the other node's pool, or with an older copy of its own.
-pub(super) async fn mix_up_pool(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
+pub(super) async fn swap_or_roll_back_pool(cluster: &Rc<Cluster>, node: usize) -> Result<(), String> {
     let room = &cluster.rooms[node];
     cluster.crash(node);
     let own = room.copy_pool();
     let other = &cluster.rooms[1 - node];
     if cluster.random.below(3) == 0 && room.pool_seen.get().is_some() && other.pool_seen.get().is_some() {
-        cluster.tell(|| format!("{} gets a clone of the other pool", NAMES[node]));
+        cluster.trace(|| format!("{} gets a clone of the other pool", NAMES[node]));
         room.put_pool(&other.copy_pool());
         cluster.start(node)?;
         cluster.clock.sleep(micros(cluster.random.below(30_000))).await;
@@ -131,7 +133,7 @@ pub(super) async fn mix_up_pool(cluster: &Rc<Cluster>, node: usize) -> Result<()
         || cluster.newest_state.borrow().volumes().any(|record| record.in_sync.iter().eq([&name(node)]));
     let can_be_lost = || VOLUMES.iter().all(is_not_needed) && !holds_only_copy();
     if cluster.until("the other node runs solo", 60, can_be_lost).await.is_ok() {
-        cluster.tell(|| format!("the pool of {} is rolled back", NAMES[node]));
+        cluster.trace(|| format!("the pool of {} is rolled back", NAMES[node]));
         room.put_pool(&own);
     }
     Ok(())

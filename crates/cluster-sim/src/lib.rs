@@ -43,7 +43,7 @@ use std::time::Duration;
 use self::network::Network;
 use self::oracle::Oracle;
 use self::reservations::Reservations;
-use self::room::{Life, Room};
+use self::room::{Incarnation, Room};
 use self::snapshots::Snapshots;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
@@ -78,7 +78,7 @@ fn micros(count: u64) -> Duration {
 
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
-struct Setting {
+struct RunSettings {
     /// No random faults or delays, so that a scenario runs as written.
     is_orderly: bool,
     /// Volumes are rolled back now and then.
@@ -108,7 +108,7 @@ struct Cluster {
     oracle: Oracle,
     reservations: Reservations,
     snapshots: Snapshots,
-    setting: Setting,
+    setting: RunSettings,
     /// By node: how long its next epoch proposal is delayed.
     hold_next_proposal: [Cell<Option<Duration>>; 2],
     /// The same, for the first volume only.
@@ -122,10 +122,10 @@ struct Cluster {
     /// The volume records that any member has applied, by volume and epoch.
     records: RefCell<BTreeMap<(VolumeId, u32), VolumeRecord>>,
     newest_state: RefCell<ControlState>,
-    lives: Cell<u64>,
+    incarnations: Cell<u64>,
     problem: RefCell<Option<String>>,
     history: RefCell<Vec<String>>,
-    met: RefCell<BTreeMap<&'static str, u64>>,
+    coverage_counts: RefCell<BTreeMap<&'static str, u64>>,
 }
 
 impl Cluster {
@@ -133,7 +133,7 @@ impl Cluster {
     fn new(seed: u64, is_orderly: bool) -> Rc<Self> {
         let executor = Rc::new(Executor::new(seed));
         let random = Random::new(seed ^ 0x9a12);
-        let setting = Setting {
+        let setting = RunSettings {
             is_orderly,
             rolls_back: seed.is_multiple_of(4),
             has_clones: !is_orderly && seed % 4 == 1,
@@ -160,27 +160,27 @@ impl Cluster {
             cut_after_proposal: Cell::default(),
             records: RefCell::default(),
             newest_state: RefCell::new(ControlState::new()),
-            lives: Cell::new(0),
+            incarnations: Cell::new(0),
             problem: RefCell::default(),
             history: RefCell::default(),
-            met: RefCell::default(),
+            coverage_counts: RefCell::default(),
         });
         if cluster.setting.is_upgraded {
             (0..3).for_each(|member| cluster.network.install(member, upgrade::older_release()));
         }
-        cluster.clock.spawn(Box::pin(network::keep(cluster.clone())));
+        cluster.clock.spawn(Box::pin(network::maintain_connections(cluster.clone())));
         cluster.clock.spawn(Box::pin(oracle::watch(cluster.clone())));
         cluster
     }
 
     /// Starts all machines for the first time, and creates the cluster and the volumes.
-    async fn found(self: &Rc<Self>) -> Result<(), String> {
+    async fn bootstrap(self: &Rc<Self>) -> Result<(), String> {
         for member in 0..3 {
             self.start(member)?;
         }
         let is_seated = |member: usize| {
-            self.life(member).is_some_and(|life| {
-                let view = life.member.view();
+            self.incarnation(member).is_some_and(|incarnation| {
+                let view = incarnation.member.view();
                 view.voters.len() == 3 && view.is_voter()
             })
         };
@@ -199,8 +199,8 @@ impl Cluster {
                 // A random value: nothing may depend on the wall clock.
                 created_unix_ms: self.random.next() >> 20,
             };
-            let life = self.life(0).ok_or("the first node is down")?;
-            drop(life.member.propose(create));
+            let incarnation = self.incarnation(0).ok_or("the first node is down")?;
+            drop(incarnation.member.propose(create));
         }
         let is_served = |volume: &VolumeId| self.server(*volume).is_some();
         self.until("volumes are served", 2000, || VOLUMES.iter().all(is_served)).await
@@ -221,23 +221,23 @@ impl Cluster {
 
     // Machines.
 
-    fn life(&self, member: usize) -> Option<Rc<Life>> {
-        self.rooms[member].life()
+    fn incarnation(&self, member: usize) -> Option<Rc<Incarnation>> {
+        self.rooms[member].incarnation()
     }
 
     fn start(self: &Rc<Self>, member: usize) -> Result<(), String> {
-        if self.life(member).is_some() {
+        if self.incarnation(member).is_some() {
             return Ok(());
         }
-        self.tell(|| format!("{} starts", NAMES[member]));
-        Life::start(self, member)
+        self.trace(|| format!("{} starts", NAMES[member]));
+        Incarnation::start(self, member)
     }
 
     /// Cuts a member's power. Data that is not on stable media may be lost.
     fn crash(&self, member: usize) {
         if self.rooms[member].end(room::End::PowerFails) {
-            self.tell(|| format!("{} loses power", NAMES[member]));
-            self.meet("power failures");
+            self.trace(|| format!("{} loses power", NAMES[member]));
+            self.count_event("power failures");
         }
     }
 
@@ -250,59 +250,60 @@ impl Cluster {
     /// Kills the process. The machine stays up.
     fn kill(&self, member: usize) {
         if self.rooms[member].end(room::End::Killed) {
-            self.tell(|| format!("{} is killed", NAMES[member]));
-            self.meet("kills");
+            self.trace(|| format!("{} is killed", NAMES[member]));
+            self.count_event("kills");
         }
     }
 
     /// Makes a member's log writable again. A member whose log has failed is killed, because only a restart lets it
     /// vote again.
-    fn mend_log(&self, member: usize) {
+    fn repair_log(&self, member: usize) {
         self.rooms[member].file.set_broken(false);
-        if self.life(member).is_some_and(|life| life.member.view().failure.is_some()) {
+        if self.incarnation(member).is_some_and(|incarnation| incarnation.member.view().failure.is_some()) {
             self.kill(member);
         }
     }
 
     /// Pauses or resumes a machine.
     fn set_paused(&self, member: usize, is_paused: bool) {
-        let life = self.life(member).filter(|life| life.world.is_paused() != is_paused);
-        let Some(life) = life else { return };
-        self.tell(|| format!("{} is paused: {is_paused}", NAMES[member]));
+        let incarnation =
+            self.incarnation(member).filter(|incarnation| incarnation.world.is_paused() != is_paused);
+        let Some(incarnation) = incarnation else { return };
+        self.trace(|| format!("{} is paused: {is_paused}", NAMES[member]));
         if is_paused {
-            self.meet("pauses");
-            life.paused_since.set(Some(self.clock.now()));
-            life.world.pause();
+            self.count_event("pauses");
+            incarnation.paused_since.set(Some(self.clock.now()));
+            incarnation.world.pause();
         } else {
-            life.paused_since.set(None);
-            life.world.resume();
+            incarnation.paused_since.set(None);
+            incarnation.world.resume();
         }
     }
 
     /// Cuts a node or the witness off from the others, in one direction or in both.
     fn set_isolated(&self, member: usize, sends: bool, hears: bool) {
         for other in (0..3).filter(|other| *other != member) {
-            self.set_passes(member, other, sends);
-            self.set_passes(other, member, hears);
+            self.set_one_way_link(member, other, sends);
+            self.set_one_way_link(other, member, hears);
         }
     }
 
     /// Opens or cuts the link from one member to another, in that direction only.
-    fn set_passes(&self, from: usize, to: usize, passes: bool) {
-        if self.network.set_passes(from, to, passes) != passes {
-            self.tell(|| format!("link from {} to {} is up: {passes}", NAMES[from], NAMES[to]));
+    fn set_one_way_link(&self, from: usize, to: usize, passes: bool) {
+        if self.network.set_one_way_link(from, to, passes) != passes {
+            self.trace(|| format!("link from {} to {} is up: {passes}", NAMES[from], NAMES[to]));
             if !passes {
-                self.meet("cuts");
+                self.count_event("cuts");
             }
         }
     }
 
     fn set_link(&self, one: usize, other: usize, is_up: bool) {
-        self.set_passes(one, other, is_up);
-        self.set_passes(other, one, is_up);
+        self.set_one_way_link(one, other, is_up);
+        self.set_one_way_link(other, one, is_up);
     }
 
-    fn mend_network(&self) {
+    fn restore_network(&self) {
         for member in 0..3 {
             self.set_isolated(member, true, true);
         }
@@ -325,11 +326,13 @@ impl Cluster {
     }
 
     fn serves(&self, node: usize, volume: VolumeId) -> bool {
-        self.life(node).and_then(|life| life.data()).is_some_and(|data| data.node.may_serve(volume))
+        self.incarnation(node)
+            .and_then(|incarnation| incarnation.data())
+            .is_some_and(|data| data.node.may_serve(volume))
     }
 
     /// Checks and records a control state that a member has applied.
-    fn saw(&self, member: usize, state: &ControlState) {
+    fn record_state(&self, member: usize, state: &ControlState) {
         for record in state.volumes() {
             let key = (record.id, record.epoch);
             let mut records = self.records.borrow_mut();
@@ -343,7 +346,7 @@ impl Cluster {
                     }
                 }
                 None => {
-                    self.meet(match record.began_by {
+                    self.count_event(match record.began_by {
                         Some(Transition::TakeOver) => "failovers",
                         Some(Transition::Shrink) => "shrinks",
                         Some(Transition::Expand) => "expansions",
@@ -353,7 +356,7 @@ impl Cluster {
                         Some(Transition::Start) => "starts from a certificate",
                         _ => "other epochs",
                     });
-                    self.tell(|| format!("{} applies {}", NAMES[member], describe(record)));
+                    self.trace(|| format!("{} applies {}", NAMES[member], describe(record)));
                     records.insert(key, record.clone());
                 }
             }
@@ -366,7 +369,7 @@ impl Cluster {
     // Failures, coverage counters and the trace.
 
     fn fail(&self, problem: String) {
-        self.tell(|| format!("PROBLEM {problem}"));
+        self.trace(|| format!("PROBLEM {problem}"));
         self.problem.borrow_mut().get_or_insert(problem);
     }
 
@@ -374,12 +377,12 @@ impl Cluster {
         self.problem.borrow().clone().map_or(Ok(()), Err)
     }
 
-    fn meet(&self, what: &'static str) {
-        *self.met.borrow_mut().entry(what).or_insert(0) += 1;
+    fn count_event(&self, what: &'static str) {
+        *self.coverage_counts.borrow_mut().entry(what).or_insert(0) += 1;
     }
 
-    fn tell(&self, what: impl FnOnce() -> String) {
-        if !is_told() {
+    fn trace(&self, what: impl FnOnce() -> String) {
+        if !is_tracing() {
             return;
         }
         let now = self.clock.now().0 / 1000;
@@ -407,9 +410,9 @@ fn describe(record: &VolumeRecord) -> String {
 }
 
 /// Whether tracing is on. `HISTORY=1` prints the trace of a failing seed, and `LIVE=1` prints each line as it happens.
-fn is_told() -> bool {
+fn is_tracing() -> bool {
     thread_local! {
-        static IS_TOLD: bool = std::env::var("HISTORY").is_ok() || std::env::var("LIVE").is_ok();
+        static IS_TRACING: bool = std::env::var("HISTORY").is_ok() || std::env::var("LIVE").is_ok();
     }
-    IS_TOLD.with(|is_told| *is_told)
+    IS_TRACING.with(|is_told| *is_told)
 }

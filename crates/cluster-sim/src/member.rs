@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::channel::oneshot;
 
-use super::room::Life;
+use super::room::Incarnation;
 use super::{Cluster, WITNESS, micros, name};
 use gemel_base::runtime::Runtime;
 use gemel_base::signal::Signal;
@@ -27,7 +27,7 @@ use gemel_testkit::random::Random;
 /// One consensus tick: a tenth of a second of cluster time.
 const TICK: Duration = micros_const(1000);
 /// Simulated nanoseconds per millisecond of cluster time.
-const NANOS_A_MILLI: u64 = 10_000;
+const NANOS_PER_MILLI: u64 = 10_000;
 const CLUSTER: [u8; 16] = [7; 16];
 
 const fn micros_const(count: u64) -> Duration {
@@ -133,7 +133,7 @@ impl Clock {
 
     fn now_ms(&self, world: &World) -> u64 {
         let nanos = world.now().0 as i64;
-        self.offset_ms + (nanos + nanos / 1000 * self.rate) as u64 / NANOS_A_MILLI
+        self.offset_ms + (nanos + nanos / 1000 * self.rate) as u64 / NANOS_PER_MILLI
     }
 }
 
@@ -337,7 +337,7 @@ impl Member {
 
     fn send(&self, to: usize, frame: Frame) {
         // During startup the incarnation is not registered yet, and there are no links.
-        let life = self.cluster.life(self.index);
+        let life = self.cluster.incarnation(self.index);
         if let Some(life) = life.filter(|life| Rc::ptr_eq(&life.world, &self.world)) {
             self.cluster.network.send(&life, to, frame);
         }
@@ -352,7 +352,7 @@ impl Member {
                     self.send(super::member_named(&to), Frame::Message(message.encode()));
                 }
                 Some(Effect::StateChanged(state)) => {
-                    self.cluster.saw(self.index, &state);
+                    self.cluster.record_state(self.index, &state);
                     *self.state.borrow_mut() = state;
                     self.changed.notify();
                 }
@@ -362,7 +362,7 @@ impl Member {
                 }
                 Some(Effect::Decided { number, result }) => {
                     if matches!(result, Err(ProposalError::Unknown)) {
-                        self.cluster.meet("proposals with unknown outcome");
+                        self.cluster.count_event("proposals with unknown outcome");
                     }
                     if let Some(waiting) = self.waiting.borrow_mut().remove(&number) {
                         // The proposer of an epoch does not wait for the outcome.
@@ -372,12 +372,12 @@ impl Member {
             }
         }
         if let Some(failure) = self.quorum.borrow().view().failure {
-            self.cluster.tell(|| format!("{} has no vote: {failure}", super::NAMES[self.index]));
+            self.cluster.trace(|| format!("{} has no vote: {failure}", super::NAMES[self.index]));
         }
     }
 }
 
-impl Life {
+impl Incarnation {
     /// Proposes a command for the data plane, after a queueing delay.
     pub(super) async fn propose(self: Rc<Self>, command: Command) -> Option<Answer> {
         let cluster = &self.cluster;
@@ -389,21 +389,21 @@ impl Life {
             if let Some(held) = of_first.or_else(|| cluster.hold_next_proposal[self.index].take()) {
                 delay = held;
             } else if !cluster.setting.is_orderly && cluster.random.below(25) == 0 {
-                cluster.meet("late proposals");
+                cluster.count_event("late proposals");
                 delay = micros(cluster.random.below(120_000));
             }
         }
         self.world.sleep(delay).await;
-        cluster.tell(|| format!("{} proposes {command:?}", super::NAMES[self.index]));
+        cluster.trace(|| format!("{} proposes {command:?}", super::NAMES[self.index]));
         let decided = self.member.propose(command.clone());
         if is_watched && self.index == 0 {
             for (from, to) in cluster.cut_after_proposal.take() {
-                cluster.set_passes(*from, *to, false);
+                cluster.set_one_way_link(*from, *to, false);
             }
         }
         let decided = decided.await.ok();
         if let Some(Err(error)) = &decided {
-            cluster.tell(|| format!("{}: {error:?} of {command:?}", super::NAMES[self.index]));
+            cluster.trace(|| format!("{}: {error:?} of {command:?}", super::NAMES[self.index]));
         }
         decided
     }

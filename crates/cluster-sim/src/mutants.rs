@@ -63,16 +63,16 @@ impl Mutant {
                 Some(|| scenarios::try_scenario(1, scenarios::a_promise_and_a_crash))
             }
             Self::Pair(pair::Mutant::AttachUnsettled) => {
-                Some(|| scenarios::try_scenario(1, scenarios::a_read_of_what_is_in_doubt))
+                Some(|| scenarios::try_scenario(1, scenarios::a_read_of_a_write_in_doubt))
             }
             Self::Pair(pair::Mutant::HandOverUndrained) => {
-                Some(|| scenarios::try_scenario(1, scenarios::a_move_with_a_write_on_its_way))
+                Some(|| scenarios::try_scenario(1, scenarios::a_move_with_a_write_in_flight))
             }
             Self::Pair(pair::Mutant::ExpandWithoutBoth) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_write_while_an_expansion_is_proposed))
             }
             Self::Mirror(mirror::Mutant::RollbackInFlightShown) => {
-                Some(scenarios::reads_while_a_rollback_is_on_its_way)
+                Some(scenarios::reads_while_a_rollback_is_in_flight)
             }
             Self::Pair(pair::Mutant::NoDrain) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_late_local_snapshot))
@@ -84,10 +84,10 @@ impl Mutant {
                 Some(|| scenarios::try_scenario(1, scenarios::a_read_past_the_unit))
             }
             Self::Cluster(cluster::Mutant::ForeignEpochTaken) => {
-                Some(|| scenarios::epochs_of_former_lives().map(drop))
+                Some(|| scenarios::epochs_of_previous_incarnations().map(drop))
             }
             Self::Cluster(cluster::Mutant::HandedOverTwice) => {
-                Some(|| scenarios::epochs_handed_to_former_lives().map(drop))
+                Some(|| scenarios::epochs_handed_to_previous_incarnations().map(drop))
             }
             Self::Cluster(cluster::Mutant::WallClockTrusted) => {
                 Some(|| scenarios::try_scenario(1, scenarios::schedules_and_clocks_that_jump))
@@ -105,7 +105,7 @@ impl Mutant {
                 Some(|| scenarios::try_scenario(1, scenarios::a_group_of_both_nodes))
             }
             Self::Volume(volume::Mutant::MomentsDroppedNewestFirst) => {
-                Some(|| scenarios::try_scenario(1, scenarios::a_crash_while_moments_are_dropped))
+                Some(|| scenarios::try_scenario(1, scenarios::a_crash_while_recovery_points_are_dropped))
             }
             Self::Mirror(mirror::Mutant::KeptStateInRollback) => {
                 Some(|| scenarios::try_scenario(1, scenarios::a_kept_state_in_a_rollback))

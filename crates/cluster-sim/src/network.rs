@@ -11,7 +11,7 @@ use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 
 use super::member::Frame;
-use super::room::{Data, Life};
+use super::room::{DataPlane, Incarnation};
 use super::{Cluster, NAMES, VOLUMES, micros};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::signal::Signal;
@@ -23,26 +23,26 @@ use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
 #[derive(Default)]
 pub(super) struct Network {
     is_cut: [[Cell<bool>; 3]; 3],
-    channels: RefCell<Vec<Rc<Channel>>>,
-    wires: RefCell<Vec<Rc<Wire>>>,
+    channels: RefCell<Vec<Rc<QuorumConnection>>>,
+    wires: RefCell<Vec<Rc<MirrorConnection>>>,
     /// Quorum traffic between the two nodes is blocked, while the separate mirror network works.
-    are_members_apart: Cell<bool>,
+    is_quorum_partitioned: Cell<bool>,
     /// The protocol versions that each member's release supports.
-    speaks: [Cell<SupportedVersions>; 3],
+    supports: [Cell<SupportedVersions>; 3],
 }
 
 impl Network {
     /// Returns the previous setting.
-    pub(super) fn set_passes(&self, from: usize, to: usize, passes: bool) -> bool {
+    pub(super) fn set_one_way_link(&self, from: usize, to: usize, passes: bool) -> bool {
         !self.is_cut[from][to].replace(!passes)
     }
 
-    pub(super) fn set_members_apart(&self, are_apart: bool) {
-        self.are_members_apart.set(are_apart);
+    pub(super) fn set_quorum_partitioned(&self, are_apart: bool) {
+        self.is_quorum_partitioned.set(are_apart);
     }
 
-    fn joins_members(&self, one: usize, other: usize) -> bool {
-        !self.are_members_apart.get() || one.max(other) == 2
+    fn is_quorum_reachable(&self, one: usize, other: usize) -> bool {
+        !self.is_quorum_partitioned.get() || one.max(other) == 2
     }
 
     /// Breaks the reference cycles between connections and machines.
@@ -56,24 +56,24 @@ impl Network {
     }
 
     /// Installs another release on a stopped member.
-    pub(super) fn install(&self, member: usize, speaks: SupportedVersions) {
-        self.speaks[member].set(speaks);
+    pub(super) fn install(&self, member: usize, supports: SupportedVersions) {
+        self.supports[member].set(supports);
     }
 
     /// The newest control state format that a member's release supports.
     pub(super) fn newest_format(&self, member: usize) -> u32 {
-        format::of_version(self.speaks[member].get().of(Protocol::Control).newest())
+        format::of_version(self.supports[member].get().of(Protocol::Control).newest())
     }
 
     /// Whether two members have a common version of a protocol that both still accept.
-    fn fit(&self, one: &Life, other: &Life, protocol: Protocol) -> bool {
+    fn fit(&self, one: &Incarnation, other: &Incarnation, protocol: Protocol) -> bool {
         self.agreed(one, other, protocol).is_some()
     }
 
-    fn agreed(&self, one: &Life, other: &Life, protocol: Protocol) -> Option<u32> {
-        let of = |life: &Life| {
-            let oldest = format::version_of(life.member.state().format());
-            self.speaks[life.index].get().without_control_before(oldest).of(protocol)
+    fn agreed(&self, one: &Incarnation, other: &Incarnation, protocol: Protocol) -> Option<u32> {
+        let of = |incarnation: &Incarnation| {
+            let oldest = format::version_of(incarnation.member.state().format());
+            self.supports[incarnation.index].get().without_control_before(oldest).of(protocol)
         };
         of(one).agree(of(other))
     }
@@ -83,13 +83,13 @@ impl Network {
     }
 
     /// Sends a quorum frame over the newest connection, or occasionally over an older one.
-    pub(super) fn send(&self, life: &Life, to: usize, frame: Frame) {
+    pub(super) fn send(&self, incarnation: &Incarnation, to: usize, frame: Frame) {
         let channels = self.channels.borrow();
-        let mut usable = channels.iter().filter_map(|channel| channel.end_of(life, to)).rev();
+        let mut usable = channels.iter().filter_map(|channel| channel.end_of(incarnation, to)).rev();
         let newest = usable.next();
-        let older = usable.next().filter(|_| life.cluster.random.below(3) == 0);
+        let older = usable.next().filter(|_| incarnation.cluster.random.below(3) == 0);
         if let Some((channel, end)) = older.or(newest) {
-            let at = channel.lanes[1 - end].arrival(life);
+            let at = channel.lanes[1 - end].arrival(incarnation);
             // The receiving end may be gone.
             let _ = channel.lanes[1 - end].sender.unbounded_send((at, frame));
         }
@@ -108,7 +108,7 @@ impl<T> Lane<T> {
         (Self { sender, last: Cell::default() }, receiver)
     }
 
-    fn arrival(&self, sender: &Life) -> Instant {
+    fn arrival(&self, sender: &Incarnation) -> Instant {
         let cluster = &sender.cluster;
         let delay = 10_000 + cluster.random.below(cluster.setting.latency * 1000);
         let at = Instant(cluster.clock.now().0 + delay).max(self.last.get());
@@ -118,8 +118,8 @@ impl<T> Lane<T> {
 }
 
 /// A quorum connection between two machines.
-struct Channel {
-    ends: [Rc<Life>; 2],
+struct QuorumConnection {
+    ends: [Rc<Incarnation>; 2],
     /// Whether the connection is open at each end.
     is_open: [Cell<bool>; 2],
     /// Towards each end.
@@ -129,14 +129,14 @@ struct Channel {
     is_ending: Cell<bool>,
 }
 
-impl Channel {
-    /// This connection and the number of `life`'s end, if it leads from there to `to` and is open.
-    fn end_of(&self, life: &Life, to: usize) -> Option<(&Self, usize)> {
-        let end = self.ends.iter().position(|end| end.number == life.number)?;
+impl QuorumConnection {
+    /// This connection and the number of `incarnation`'s end, if it leads from there to `to` and is open.
+    fn end_of(&self, incarnation: &Incarnation, to: usize) -> Option<(&Self, usize)> {
+        let end = self.ends.iter().position(|end| end.number == incarnation.number)?;
         (self.is_open[end].get() && self.ends[1 - end].index == to).then_some((self, end))
     }
 
-    fn open(cluster: &Rc<Cluster>, ends: [Rc<Life>; 2]) {
+    fn open(cluster: &Rc<Cluster>, ends: [Rc<Incarnation>; 2]) {
         let (one, at_first) = Lane::new();
         let (other, at_second) = Lane::new();
         let channel = Rc::new(Self {
@@ -148,14 +148,14 @@ impl Channel {
         });
         cluster.network.channels.borrow_mut().push(channel.clone());
         for (end, arriving) in [at_first, at_second].into_iter().enumerate() {
-            let (channel, life) = (channel.clone(), channel.ends[end].clone());
+            let (channel, incarnation) = (channel.clone(), channel.ends[end].clone());
             let delay = micros(50 + cluster.random.below(cluster.setting.latency));
-            let world = life.world.clone();
+            let world = incarnation.world.clone();
             world.spawn(Box::pin(async move {
-                life.world.sleep(delay).await;
+                incarnation.world.sleep(delay).await;
                 channel.is_open[end].set(true);
                 let peer = &channel.ends[1 - end];
-                life.member.set_peer(peer.index, Some(peer.member.info()));
+                incarnation.member.set_peer(peer.index, Some(peer.member.info()));
                 channel.carry(end, arriving).await;
             }));
         }
@@ -163,13 +163,13 @@ impl Channel {
 
     /// Delivers the frames that arrive at one end.
     async fn carry(&self, end: usize, mut arriving: UnboundedReceiver<(Instant, Frame)>) {
-        let (life, from) = (&self.ends[end], self.ends[1 - end].index);
+        let (incarnation, from) = (&self.ends[end], self.ends[1 - end].index);
         while let Some((at, frame)) = arriving.next().await {
-            until_arrived(life, from, at, &self.is_open[end]).await;
+            until_arrived(incarnation, from, at, &self.is_open[end]).await;
             if !self.is_open[end].get() {
                 return;
             }
-            life.member.handle_frame(from, frame);
+            incarnation.member.handle_frame(from, frame);
         }
     }
 
@@ -178,39 +178,39 @@ impl Channel {
         if self.is_ending.replace(true) {
             return;
         }
-        cluster.meet("broken connections");
+        cluster.count_event("broken connections");
         for end in 0..2 {
-            let (channel, life) = (self.clone(), self.ends[end].clone());
+            let (channel, incarnation) = (self.clone(), self.ends[end].clone());
             let delay = micros(cluster.random.below(3000));
-            life.world.clone().spawn(Box::pin(async move {
-                life.world.sleep(delay).await;
+            incarnation.world.clone().spawn(Box::pin(async move {
+                incarnation.world.sleep(delay).await;
                 channel.is_open[end].set(false);
                 let peer = channel.ends[1 - end].index;
-                let channels = life.cluster.network.channels.borrow();
-                let is_last = !channels.iter().any(|other| other.end_of(&life, peer).is_some());
+                let channels = incarnation.cluster.network.channels.borrow();
+                let is_last = !channels.iter().any(|other| other.end_of(&incarnation, peer).is_some());
                 drop(channels);
                 if is_last {
-                    life.member.set_peer(peer, None);
+                    incarnation.member.set_peer(peer, None);
                 }
             }));
         }
     }
 }
 
-/// Waits until a message arrives at `life`. A partition delays it until the link is restored.
-async fn until_arrived(life: &Life, from: usize, at: Instant, is_open: &Cell<bool>) {
-    let now = life.world.now();
+/// Waits until a message arrives at `incarnation`. A partition delays it until the link is restored.
+async fn until_arrived(incarnation: &Incarnation, from: usize, at: Instant, is_open: &Cell<bool>) {
+    let now = incarnation.world.now();
     if at > now {
-        life.world.sleep(at.since(now)).await;
+        incarnation.world.sleep(at.since(now)).await;
     }
-    while !life.cluster.network.passes(from, life.index) && is_open.get() {
-        life.world.sleep(micros(500)).await;
+    while !incarnation.cluster.network.passes(from, incarnation.index) && is_open.get() {
+        incarnation.world.sleep(micros(500)).await;
     }
 }
 
 /// A mirror connection from one node to the other.
-pub(super) struct Wire {
-    ends: [Rc<Life>; 2],
+pub(super) struct MirrorConnection {
+    ends: [Rc<Incarnation>; 2],
     to_replica: Lane<ToReplica>,
     /// Nothing more is sent.
     is_broken: Cell<bool>,
@@ -220,7 +220,7 @@ pub(super) struct Wire {
     held_up_since: Cell<Option<Instant>>,
 }
 
-impl ReplicaLink for Wire {
+impl ReplicaLink for MirrorConnection {
     fn send(&self, message: ToReplica) {
         if let ToReplica::Begin { volume, stream } = message {
             self.ends[0].cluster.check_epoch(&self.ends[0], volume, stream.epoch);
@@ -232,17 +232,17 @@ impl ReplicaLink for Wire {
     }
 
     fn knows_every_write(&self) -> bool {
-        self.speaks(MIRROR_EVERY_WRITE)
+        self.supports(MIRROR_EVERY_WRITE)
     }
 
     fn heals_history(&self) -> bool {
-        self.speaks(MIRROR_HEALS_HISTORY)
+        self.supports(MIRROR_HEALS_HISTORY)
     }
 }
 
-impl Wire {
+impl MirrorConnection {
     /// Whether both ends support this protocol version.
-    fn speaks(&self, version: u32) -> bool {
+    fn supports(&self, version: u32) -> bool {
         let [one, other] = &self.ends;
         let agreed = one.cluster.network.agreed(one, other, Protocol::Mirror);
         agreed.is_some_and(|agreed| agreed >= version)
@@ -258,42 +258,47 @@ impl Wire {
 }
 
 /// Connects to the other node whenever this node has no mirror connection.
-pub(super) async fn call(data: Rc<Data>) {
-    let (life, cluster) = (data.life(), data.cluster.clone());
-    let other = 1 - life.index;
+pub(super) async fn connect_mirrors(data: Rc<DataPlane>) {
+    let (incarnation, cluster) = (data.incarnation(), data.cluster.clone());
+    let other = 1 - incarnation.index;
     loop {
-        life.world.sleep(micros(100 + cluster.random.below(2000))).await;
-        let peer = cluster.life(other).filter(|peer| !peer.world.is_paused());
-        let Some(peer) = peer.filter(|_| cluster.network.passes_both_ways(life.index, other)) else {
+        incarnation.world.sleep(micros(100 + cluster.random.below(2000))).await;
+        let peer = cluster.incarnation(other).filter(|peer| !peer.world.is_paused());
+        let Some(peer) = peer.filter(|_| cluster.network.passes_both_ways(incarnation.index, other)) else {
             continue;
         };
-        if !cluster.network.fit(&life, &peer, Protocol::Mirror) {
-            cluster.meet("refused releases");
+        if !cluster.network.fit(&incarnation, &peer, Protocol::Mirror) {
+            cluster.count_event("refused releases");
             continue;
         }
         let Some(peer_data) = peer.data() else { continue };
-        let wire = connect(&data, &life, &peer_data, &peer);
+        let wire = connect(&data, &incarnation, &peer_data, &peer);
         wire.broken.until(|| wire.is_broken.get()).await;
-        life.world.sleep(micros(cluster.random.below(1000))).await;
+        incarnation.world.sleep(micros(cluster.random.below(1000))).await;
         data.node.disconnected();
         cluster.network.wires.borrow_mut().retain(|other| !Rc::ptr_eq(other, &wire));
     }
 }
 
-fn connect(data: &Rc<Data>, life: &Rc<Life>, peer_data: &Rc<Data>, peer: &Rc<Life>) -> Rc<Wire> {
+fn connect(
+    data: &Rc<DataPlane>,
+    incarnation: &Rc<Incarnation>,
+    peer_data: &Rc<DataPlane>,
+    peer: &Rc<Incarnation>,
+) -> Rc<MirrorConnection> {
     let (to_replica, mut at_replica) = Lane::<ToReplica>::new();
     let (to_primary, mut at_primary) = Lane::<FromReplica>::new();
-    let wire = Rc::new(Wire {
-        ends: [life.clone(), peer.clone()],
+    let wire = Rc::new(MirrorConnection {
+        ends: [incarnation.clone(), peer.clone()],
         to_replica,
         is_broken: Cell::new(false),
         is_open: Cell::new(true),
         broken: Signal::default(),
         held_up_since: Cell::default(),
     });
-    let cluster = &life.cluster;
+    let cluster = &incarnation.cluster;
     cluster.network.wires.borrow_mut().push(wire.clone());
-    cluster.tell(|| format!("{} mirrors to {}", NAMES[life.index], NAMES[peer.index]));
+    cluster.trace(|| format!("{} mirrors to {}", NAMES[incarnation.index], NAMES[peer.index]));
     let (answering, broken) = (peer.clone(), wire.clone());
     let stream = peer_data.node.accept(move |answer| {
         answering.cluster.check_promise(answering.index, &answer);
@@ -311,21 +316,21 @@ fn connect(data: &Rc<Data>, life: &Rc<Life>, peer_data: &Rc<Data>, peer: &Rc<Lif
                 return;
             }
             if carried.is_broken.get() {
-                at.cluster.meet("late mirror messages");
+                at.cluster.count_event("late mirror messages");
             }
             stream.receive(message).await;
         }
     }));
-    let (carried, at, data) = (wire.clone(), life.clone(), data.clone());
+    let (carried, at, data) = (wire.clone(), incarnation.clone(), data.clone());
     let node = data.node.clone();
     node.connected(wire.clone());
-    life.world.spawn(Box::pin(async move {
+    incarnation.world.spawn(Box::pin(async move {
         while let Some((arrival, answer)) = at_primary.next().await {
             until_arrived(&at, carried.ends[1].index, arrival, &carried.is_open).await;
             if !carried.is_open.get() {
                 return;
             }
-            at.cluster.tell(|| format!("{} receives {}", NAMES[at.index], short(&answer)));
+            at.cluster.trace(|| format!("{} receives {}", NAMES[at.index], short(&answer)));
             data.node.received(answer);
         }
     }));
@@ -337,18 +342,18 @@ fn short(answer: &FromReplica) -> String {
 }
 
 /// Opens connections between running machines, and closes those whose ends cannot reach each other.
-pub(super) async fn keep(cluster: Rc<Cluster>) {
+pub(super) async fn maintain_connections(cluster: Rc<Cluster>) {
     loop {
         cluster.clock.sleep(micros(700 + cluster.random.below(600))).await;
         let channels = cluster.network.channels.borrow().clone();
         for channel in &channels {
             let [one, other] = [0, 1].map(|end: usize| channel.ends[end].index);
-            let is_cut = !cluster.network.joins_members(one, other);
+            let is_cut = !cluster.network.is_quorum_reachable(one, other);
             if is_cut || is_over(&cluster, &channel.ends, &channel.held_up_since) {
                 channel.end(&cluster);
             }
         }
-        let is_left = |channel: &Rc<Channel>| {
+        let is_left = |channel: &Rc<QuorumConnection>| {
             !channel.is_ending.get()
                 || channel.is_open.iter().any(Cell::get) && both_live(&cluster, &channel.ends)
         };
@@ -359,8 +364,10 @@ pub(super) async fn keep(cluster: Rc<Cluster>) {
             .filter(|wire| is_over(&cluster, &wire.ends, &wire.held_up_since))
             .for_each(|wire| wire.end(&cluster));
         for (one, other) in [(0, 1), (0, 2), (1, 2)] {
-            let (Some(near), Some(far)) = (cluster.life(one), cluster.life(other)) else { continue };
-            let between = |channel: &&Rc<Channel>| {
+            let (Some(near), Some(far)) = (cluster.incarnation(one), cluster.incarnation(other)) else {
+                continue;
+            };
+            let between = |channel: &&Rc<QuorumConnection>| {
                 !channel.is_ending.get()
                     && channel.ends[0].number == near.number
                     && channel.ends[1].number == far.number
@@ -370,10 +377,10 @@ pub(super) async fn keep(cluster: Rc<Cluster>) {
                 count == 0 || (count == 1 && !cluster.setting.is_orderly && cluster.random.below(400) == 0);
             let can_connect = !near.world.is_paused()
                 && !far.world.is_paused()
-                && cluster.network.joins_members(one, other);
+                && cluster.network.is_quorum_reachable(one, other);
             let fit = cluster.network.fit(&near, &far, Protocol::Control);
             if is_wanted && can_connect && fit && cluster.network.passes_both_ways(one, other) {
-                Channel::open(&cluster, [near, far]);
+                QuorumConnection::open(&cluster, [near, far]);
             } else if count > 1 && cluster.random.below(30) == 0 {
                 // Close the older of the two.
                 if let Some(elder) = channels.iter().find(between) {
@@ -384,12 +391,13 @@ pub(super) async fn keep(cluster: Rc<Cluster>) {
     }
 }
 
-fn both_live(cluster: &Cluster, ends: &[Rc<Life>; 2]) -> bool {
-    ends.iter().all(|end| cluster.life(end.index).is_some_and(|life| life.number == end.number))
+fn both_live(cluster: &Cluster, ends: &[Rc<Incarnation>; 2]) -> bool {
+    ends.iter()
+        .all(|end| cluster.incarnation(end.index).is_some_and(|incarnation| incarnation.number == end.number))
 }
 
 /// Whether a connection must close: a machine is down, or traffic has been blocked for too long.
-fn is_over(cluster: &Cluster, ends: &[Rc<Life>; 2], held_up_since: &Cell<Option<Instant>>) -> bool {
+fn is_over(cluster: &Cluster, ends: &[Rc<Incarnation>; 2], held_up_since: &Cell<Option<Instant>>) -> bool {
     if !both_live(cluster, ends) {
         return true;
     }
@@ -403,7 +411,7 @@ fn is_over(cluster: &Cluster, ends: &[Rc<Life>; 2], held_up_since: &Cell<Option<
 }
 
 /// Whether the mirrors of all volumes have a connection in both directions.
-pub(super) fn is_whole(cluster: &Cluster) -> bool {
+pub(super) fn are_mirrors_connected(cluster: &Cluster) -> bool {
     debug_assert!(VOLUMES.len() == 2);
     cluster.network.wires.borrow().iter().filter(|wire| !wire.is_broken.get()).count() >= 2
 }

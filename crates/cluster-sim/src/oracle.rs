@@ -16,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::room::Life;
+use super::room::Incarnation;
 use super::snapshots::Snapshots;
 use super::{Cluster, NAMES, VOLUMES, micros};
 use gemel_base::runtime::Runtime;
@@ -53,7 +53,7 @@ pub(super) struct Operation {
     pub kind: Kind,
     called: u64,
     /// The service period in which the command reached the device, or zero if it has not.
-    turn: Cell<u64>,
+    period: Cell<u64>,
     /// The number of its device operations in progress.
     pub uses: Cell<u64>,
     /// The time after which it must not take effect.
@@ -115,7 +115,7 @@ impl Oracle {
             count: range.1,
             kind,
             called: self.tick(),
-            turn: Cell::new(0),
+            period: Cell::new(0),
             uses: Cell::new(0),
             limit: Cell::new(u64::MAX),
             is_over: Cell::default(),
@@ -152,14 +152,14 @@ impl Oracle {
         of_volume.len() as u64
     }
 
-    pub(super) fn turn(&self, volume: VolumeId) -> u64 {
+    pub(super) fn period(&self, volume: VolumeId) -> u64 {
         self.services.borrow().get(&volume).map_or(0, |services| services.len() as u64)
     }
 
-    /// The start time of the next service period after `turn`.
-    pub(super) fn end_of_turn(&self, volume: VolumeId, turn: u64) -> u64 {
+    /// The start time of the next service period after `period`.
+    pub(super) fn end_of_period(&self, volume: VolumeId, period: u64) -> u64 {
         let services = self.services.borrow();
-        let next = services.get(&volume).and_then(|services| services.get(turn as usize));
+        let next = services.get(&volume).and_then(|services| services.get(period as usize));
         next.copied().unwrap_or(u64::MAX)
     }
 
@@ -190,7 +190,7 @@ impl Oracle {
                 }
             }
         }
-        for (volume, sector, event) in snapshots.events(|volume, turn| self.end_of_turn(volume, turn)) {
+        for (volume, sector, event) in snapshots.events(|volume, period| self.end_of_period(volume, period)) {
             let sector = sectors.entry((volume, sector)).or_default();
             sector.0.push(event);
             sector.1.push(None);
@@ -236,9 +236,9 @@ impl Oracle {
                 std::cmp::Ordering::Equal => certain(*ended, Action::Differs(from[index])),
                 std::cmp::Ordering::Greater => None,
             },
-            _ if operation.turn.get() == 0 => None,
+            _ if operation.period.get() == 0 => None,
             _ => {
-                let end_of_turn = self.end_of_turn(operation.volume, operation.turn.get());
+                let end_of_turn = self.end_of_period(operation.volume, operation.period.get());
                 let ended = end_of_turn.min(operation.limit.get()).max(called + 1);
                 Some(Event { called, ended, action, is_optional: true })
             }
@@ -247,8 +247,8 @@ impl Oracle {
 }
 
 impl Operation {
-    pub(super) fn is_in_turn(&self, turn: u64) -> bool {
-        self.turn.get() == turn
+    pub(super) fn is_in_period(&self, period: u64) -> bool {
+        self.period.get() == period
     }
 }
 
@@ -272,7 +272,7 @@ impl Cluster {
             *known = stream.epoch;
         }
         if matches!(answer, FromReplica::Fenced { .. }) {
-            self.meet("streams fenced");
+            self.count_event("streams fenced");
         }
     }
 
@@ -296,12 +296,12 @@ impl Cluster {
     }
 
     /// Checks that only one incarnation ever serves hosts or begins a stream in an epoch (I8).
-    pub(super) fn check_epoch(&self, life: &Life, volume: VolumeId, epoch: u32) {
+    pub(super) fn check_epoch(&self, incarnation: &Incarnation, volume: VolumeId, epoch: u32) {
         let mut served = self.oracle.served.borrow_mut();
-        let first = *served.entry((volume, epoch)).or_insert(life.number);
+        let first = *served.entry((volume, epoch)).or_insert(incarnation.number);
         drop(served);
-        if first != life.number {
-            let node = NAMES[life.index];
+        if first != incarnation.number {
+            let node = NAMES[incarnation.index];
             self.fail(format!(
                 "{node} serves epoch {epoch} of volume {}, which another incarnation has served (I8)",
                 volume.0
@@ -321,11 +321,11 @@ impl Cluster {
     }
 
     /// Records that a command reaches the device of a service period.
-    pub(super) fn begin_use(&self, operation: &Operation, volume: VolumeId, turn: u64) {
+    pub(super) fn begin_use(&self, operation: &Operation, volume: VolumeId, period: u64) {
         operation.uses.set(operation.uses.get() + 1);
-        if operation.turn.get() == 0 {
-            operation.turn.set(turn);
-        } else if operation.turn.get() != turn {
+        if operation.period.get() == 0 {
+            operation.period.set(period);
+        } else if operation.period.get() != period {
             self.fail(format!("a command uses two devices, one after the other: {operation:?}"));
         }
         if operation.is_over.get() {
@@ -333,7 +333,7 @@ impl Cluster {
                 "a command reaches the medium after its end was acknowledged (I16): {operation:?}"
             ));
         }
-        if turn == self.oracle.turn(volume) {
+        if period == self.oracle.period(volume) {
             self.check_fence(operation);
         }
     }

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::hosts::Host;
-use super::runs::{compare, heal, look_at_all, until_level};
+use super::runs::{compare, heal, read_all_blocks, until_caught_up};
 use super::scenarios::try_scenario;
 use super::{Cluster, NAMES, VOLUMES, micros, name};
 use gemel_base::runtime::{Instant, Runtime};
@@ -20,7 +20,7 @@ const S: usize = 1;
 
 /// Asks `node` to hand the volume over. Returns whether it accepted.
 fn hand_over(cluster: &Cluster, node: usize) -> bool {
-    let data = cluster.life(node).and_then(|life| life.data());
+    let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data());
     data.is_some_and(|data| data.node.hand_over(VOLUME, "an administrator requested it"))
 }
 
@@ -76,11 +76,11 @@ fn a_move_that_could_not_be_drained_in_time_is_tried_again() {
 }
 
 /// An hour of cluster time, which is longer than any scenario.
-const FOR_GOOD: Duration = Duration::from_secs(36);
+const FOREVER: Duration = Duration::from_secs(36);
 const BOTH: [usize; 2] = [P, S];
 
 fn stop_on_purpose(cluster: &Cluster, nodes: &[usize], how_long: Duration) {
-    for data in nodes.iter().filter_map(|node| cluster.life(*node)?.data()) {
+    for data in nodes.iter().filter_map(|node| cluster.incarnation(*node)?.data()) {
         data.node.stop_on_purpose(how_long);
     }
 }
@@ -91,11 +91,12 @@ fn all(cluster: &Cluster, is_so: impl Fn(&VolumeRecord) -> bool) -> bool {
 
 /// Shuts the cluster down at an arbitrary point, as `gemel cluster shutdown` does. The client may disappear before the
 /// shutdown is complete. After a complete one, the processes exit cleanly, keep running, or lose power.
-pub(super) async fn switch_off_at_any_moment(cluster: &Rc<Cluster>) {
+pub(super) async fn shut_down_at_random(cluster: &Rc<Cluster>) {
     let random = &cluster.random;
-    let is_well = |node: &usize| cluster.life(*node).is_some_and(|life| !life.world.is_paused());
-    cluster.tell(|| "the cluster is switched off".to_owned());
-    cluster.meet("cluster shutdowns requested");
+    let is_well =
+        |node: &usize| cluster.incarnation(*node).is_some_and(|incarnation| !incarnation.world.is_paused());
+    cluster.trace(|| "the cluster is switched off".to_owned());
+    cluster.count_event("cluster shutdowns requested");
     for _ in 0..random.below(80) {
         let there: Vec<usize> = BOTH.into_iter().filter(is_well).collect();
         stop_on_purpose(cluster, &there, Duration::from_millis(50));
@@ -107,16 +108,18 @@ pub(super) async fn switch_off_at_any_moment(cluster: &Rc<Cluster>) {
     if !all(cluster, VolumeRecord::is_certified) {
         return;
     }
-    cluster.meet("cluster shutdowns");
+    cluster.count_event("cluster shutdowns");
     match random.below(4) {
         0 => BOTH.into_iter().for_each(|node| cluster.crash(node)),
         1 => {}
         _ => {
             let first = random.index(2);
             for node in [first, 1 - first].into_iter().filter(is_well) {
-                let Some(data) = cluster.life(node).and_then(|life| life.data()) else { continue };
+                let Some(data) = cluster.incarnation(node).and_then(|incarnation| incarnation.data()) else {
+                    continue;
+                };
                 data.is_leaving.set(true);
-                data.tell_health();
+                data.publish_health();
                 cluster.clock.sleep(micros(random.below(3000))).await;
                 cluster.kill(node);
             }
@@ -126,21 +129,21 @@ pub(super) async fn switch_off_at_any_moment(cluster: &Rc<Cluster>) {
 
 /// Puts a node into maintenance mode, or takes it out.
 pub(super) fn set_maintenance(cluster: &Cluster, node: usize, is_on: bool) {
-    let lives = (0..3).filter_map(|member| cluster.life(member));
-    if let Some(life) = lives.into_iter().find(|life| !life.world.is_paused()) {
-        cluster.tell(|| format!("{} in maintenance: {is_on}", NAMES[node]));
-        drop(life.member.propose(Command::SetMaintenance { node: name(node), is_on }));
+    let lives = (0..3).filter_map(|member| cluster.incarnation(member));
+    if let Some(incarnation) = lives.into_iter().find(|incarnation| !incarnation.world.is_paused()) {
+        cluster.trace(|| format!("{} in maintenance: {is_on}", NAMES[node]));
+        drop(incarnation.member.propose(Command::SetMaintenance { node: name(node), is_on }));
     }
 }
 
 /// Stops every volume, then ends both processes in turn.
 async fn switch_off(cluster: &Rc<Cluster>) {
-    stop_on_purpose(cluster, &BOTH, FOR_GOOD);
+    stop_on_purpose(cluster, &BOTH, FOREVER);
     until(cluster, "all volumes are stopped", || all(cluster, VolumeRecord::is_certified)).await;
     for node in [S, P] {
-        let data = cluster.life(node).and_then(|life| life.data()).unwrap();
+        let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data()).unwrap();
         data.is_leaving.set(true);
-        data.tell_health();
+        data.publish_health();
         cluster.clock.sleep(micros(2000)).await;
         cluster.kill(node);
     }
@@ -149,14 +152,14 @@ async fn switch_off(cluster: &Rc<Cluster>) {
 
 fn host(cluster: &Rc<Cluster>, index: usize) -> Rc<Host> {
     let host = Host::new(cluster, index, VOLUME);
-    host.patience.set(Some(Duration::from_secs(2)));
+    host.timeout.set(Some(Duration::from_secs(2)));
     host
 }
 
 async fn heals(cluster: &Rc<Cluster>) {
     heal(cluster).await.unwrap();
-    look_at_all(cluster, &Host::new(cluster, 9, VOLUME)).await.unwrap();
-    until_level(cluster, VOLUME).await.unwrap();
+    read_all_blocks(cluster, &Host::new(cluster, 9, VOLUME)).await.unwrap();
+    until_caught_up(cluster, VOLUME).await.unwrap();
     compare(cluster, VOLUME).await.unwrap();
 }
 
@@ -170,7 +173,7 @@ pub(super) fn try_all<F: Future<Output = ()>>(run: impl Fn(Rc<Cluster>) -> F) ->
 }
 
 #[test]
-fn after_a_stop_on_purpose_either_room_starts_with_the_witness_alone() {
+fn after_a_planned_stop_either_room_starts_with_only_the_witness() {
     for first in BOTH {
         planned(|cluster| async move {
             let (one, other) = (host(&cluster, 0), host(&cluster, 1));
@@ -194,7 +197,7 @@ fn after_a_stop_on_purpose_either_room_starts_with_the_witness_alone() {
 }
 
 #[test]
-fn after_a_stop_on_purpose_both_go_on_together_without_a_resync() {
+fn after_a_planned_stop_both_nodes_start_without_a_resync() {
     planned(|cluster| async move {
         assert!(host(&cluster, 0).write(P, (0, 8)).await);
         switch_off(&cluster).await;
@@ -203,20 +206,20 @@ fn after_a_stop_on_purpose_both_go_on_together_without_a_resync() {
         let is_started = |record: &VolumeRecord| record.began_by == Some(Transition::Start);
         let is_served = || VOLUMES.iter().all(|volume| cluster.server(*volume).is_some());
         until(&cluster, "all volumes are served", is_served).await;
-        until_level(&cluster, VOLUME).await.unwrap();
+        until_caught_up(&cluster, VOLUME).await.unwrap();
         assert!(all(&cluster, |record| is_started(record) && record.in_sync.len() == 2));
         heals(&cluster).await;
     });
 }
 
 #[test]
-fn a_volume_with_one_whole_replica_is_started_by_its_node_only() {
+fn a_solo_volume_is_started_only_by_its_node() {
     planned(|cluster| async move {
         let one = host(&cluster, 0);
         cluster.crash(S);
         until(&cluster, "the first node runs solo", || cluster.in_sync(VOLUME) == 1).await;
         assert!(one.write(P, (0, 8)).await);
-        stop_on_purpose(&cluster, &[P], FOR_GOOD);
+        stop_on_purpose(&cluster, &[P], FOREVER);
         cluster.clock.sleep(Duration::from_millis(20)).await;
         assert_eq!(
             cluster.record(VOLUME).unwrap().began_by,
@@ -234,7 +237,7 @@ fn a_volume_with_one_whole_replica_is_started_by_its_node_only() {
 }
 
 #[test]
-fn a_stop_on_purpose_that_is_given_up_ends_by_itself() {
+fn an_abandoned_planned_stop_expires() {
     planned(|cluster| async move {
         let one = host(&cluster, 0);
         assert!(one.write(P, (0, 8)).await);
@@ -282,7 +285,7 @@ pub(super) async fn a_certificate_that_was_used(cluster: Rc<Cluster>) {
     cluster.start(S).unwrap();
     until(&cluster, "the first node serves", || cluster.serves(P, VOLUME) && cluster.in_sync(VOLUME) == 2)
         .await;
-    until_level(&cluster, VOLUME).await.unwrap();
+    until_caught_up(&cluster, VOLUME).await.unwrap();
     cluster.set_link(P, S, false);
     let (in_doubt, writing) = (Rc::new(Cell::new(None)), one.clone());
     let told = in_doubt.clone();
@@ -295,7 +298,7 @@ pub(super) async fn a_certificate_that_was_used(cluster: Rc<Cluster>) {
     assert!(other.read(P, (0, 8)).await.is_some());
     cluster.crash(P);
     assert_ne!(in_doubt.get(), Some(true));
-    cluster.mend_network();
+    cluster.restore_network();
     if is_both {
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         assert!(other.read(S, (0, 8)).await.is_some());

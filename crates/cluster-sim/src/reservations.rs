@@ -62,14 +62,14 @@ struct State {
 }
 
 #[derive(Clone, Debug)]
-struct Taken {
+struct ReservationStep {
     host: usize,
     node: usize,
     action: Action,
     answer: Answer,
 }
 
-impl Step for Taken {
+impl Step for ReservationStep {
     type State = State;
 
     fn apply(&self, state: &State) -> Option<State> {
@@ -182,7 +182,7 @@ impl Cluster {
     pub(super) fn end_reservation(&self, volume: VolumeId, entry: &Entry, answer: Option<Answer>) {
         match answer {
             Some(answer) => *entry.answer.borrow_mut() = Some((self.oracle.tick(), answer)),
-            None => entry.given_up_in.set(Some(self.oracle.turn(volume))),
+            None => entry.given_up_in.set(Some(self.oracle.period(volume))),
         }
     }
 
@@ -200,7 +200,7 @@ impl Cluster {
         let may_undo = |entry: &Rc<Entry>| {
             let is_over = match (&*entry.answer.borrow(), entry.given_up_in.get()) {
                 (Some((ended, _)), _) => *ended < preempt.called,
-                (None, Some(turn)) => self.oracle.end_of_turn(volume, turn) < preempt.called,
+                (None, Some(period)) => self.oracle.end_of_period(volume, period) < preempt.called,
                 (None, None) => false,
             };
             !is_over && entry.action.lets_write(entry.host, host)
@@ -212,19 +212,19 @@ impl Cluster {
         let may_be_draining = |entry: &Rc<Entry>| {
             let is_answered = match entry.given_up_in.get() {
                 None => entry.answer.borrow().is_some(),
-                Some(turn) => turn < self.oracle.turn(volume),
+                Some(period) => period < self.oracle.period(volume),
             };
             let takes =
                 matches!(entry.action, Action::Reserve(key) | Action::Preempt(key, _) if key == holder);
             takes && !is_answered
         };
         if entries.iter().any(may_be_draining) {
-            return self.meet("reservations seen before they were answered");
+            return self.count_event("reservations seen before they were answered");
         }
-        self.meet("hosts fenced");
+        self.count_event("hosts fenced");
         self.reservations.fenced.borrow_mut().insert((volume, host));
         for operation in self.oracle.open(|operation| operation.volume == volume && operation.host == host) {
-            if operation.uses.get() > 0 && operation.is_in_turn(self.oracle.turn(volume)) {
+            if operation.uses.get() > 0 && operation.is_in_period(self.oracle.period(volume)) {
                 self.fail(format!("a preempted host's command is still running (I17): {operation:?}"));
             }
             self.oracle.rule_out(&operation);
@@ -243,7 +243,7 @@ impl Cluster {
         for (volume, entries) in self.reservations.histories.borrow().iter() {
             let event = |entry: &Rc<Entry>| {
                 let Entry { host, node, action, called, .. } = **entry;
-                let taken = |answer| Taken { host, node, action, answer };
+                let taken = |answer| ReservationStep { host, node, action, answer };
                 match (&*entry.answer.borrow(), action) {
                     (Some((ended, answer)), _) => Some(Event {
                         called,
@@ -253,13 +253,13 @@ impl Cluster {
                     }),
                     (None, Action::ReadKeys | Action::ReadReservation) => None,
                     (None, _) => {
-                        let turn = entry.given_up_in.get().unwrap_or(self.oracle.turn(*volume));
-                        let ended = self.oracle.end_of_turn(*volume, turn);
+                        let period = entry.given_up_in.get().unwrap_or(self.oracle.period(*volume));
+                        let ended = self.oracle.end_of_period(*volume, period);
                         Some(Event { called, ended, action: taken(Answer::Good), is_optional: true })
                     }
                 }
             };
-            let events: Vec<Event<Taken>> = entries.iter().filter_map(event).collect();
+            let events: Vec<Event<ReservationStep>> = entries.iter().filter_map(event).collect();
             if let Some(index) = first_contradiction(State::default(), &events) {
                 let mut before: Vec<_> =
                     events.iter().filter(|event| event.called <= events[index].ended).collect();

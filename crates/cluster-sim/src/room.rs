@@ -6,7 +6,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use super::member::{Clock, File, Member};
-use super::unit::Face;
+use super::unit::ExportedLun;
 use super::{Cluster, NAMES, VOLUMES, WITNESS, micros, name, network};
 use gemel_array::superblock::{LogKey, Uuid};
 use gemel_array::{Array, FormatOptions};
@@ -46,7 +46,7 @@ pub(super) struct Room {
     pub promised: RefCell<BTreeMap<VolumeId, u32>>,
     /// The pool that the node used last, and a generation that the pool had reached.
     pub pool_seen: Cell<Option<(Uuid, u64)>>,
-    life: RefCell<Option<Rc<Life>>>,
+    life: RefCell<Option<Rc<Incarnation>>>,
 }
 
 /// How an incarnation ends.
@@ -57,30 +57,30 @@ pub(super) enum End {
 }
 
 /// One incarnation of a machine's process, from start to crash.
-pub(super) struct Life {
+pub(super) struct Incarnation {
     /// Unique among all incarnations.
     pub number: u64,
     pub index: usize,
     pub cluster: Rc<Cluster>,
     pub world: Rc<World>,
     pub member: Rc<Member>,
-    data: RefCell<Option<Rc<Data>>>,
+    data: RefCell<Option<Rc<DataPlane>>>,
     pub paused_since: Cell<Option<Instant>>,
     pub ended: Signal,
 }
 
 /// A node's data plane: its pool, its replicas and its exported LUNs.
-pub(super) struct Data {
+pub(super) struct DataPlane {
     pub cluster: Rc<Cluster>,
-    life: Weak<Life>,
+    life: Weak<Incarnation>,
     pub store: Rc<Store>,
     pub node: Node<Store>,
     /// The control state index up to which the replicas have been updated.
     pub seen_index: Rc<Cell<u64>>,
-    pub faces: Rc<RefCell<BTreeMap<VolumeId, Face>>>,
+    pub luns: Rc<RefCell<BTreeMap<VolumeId, ExportedLun>>>,
     /// The node is about to stop, so its store is reported as gone.
     pub is_leaving: Cell<bool>,
-    has_given_back: Cell<bool>,
+    has_released_lease: Cell<bool>,
     /// A volume in the control state could not be exported yet.
     pub is_awaiting: Cell<bool>,
     /// Volumes that the control state lists as in sync on this node, but that are missing from its disks.
@@ -106,7 +106,7 @@ impl Room {
         }
     }
 
-    pub(super) fn life(&self) -> Option<Rc<Life>> {
+    pub(super) fn incarnation(&self) -> Option<Rc<Incarnation>> {
         self.life.borrow().clone()
     }
 
@@ -129,7 +129,7 @@ impl Room {
     }
 
     /// Makes the disks acknowledge writes without storing them, or work correctly again.
-    pub(super) fn set_lying(&self, are_lying: bool) {
+    pub(super) fn set_dropping_writes(&self, are_lying: bool) {
         for medium in &self.media {
             medium.clear_faults();
             if are_lying {
@@ -163,7 +163,7 @@ impl Room {
 
     /// Replaces all disks with new, empty ones.
     pub(super) fn replace_disks(&self) {
-        assert!(self.life().is_none(), "the machine is on");
+        assert!(self.incarnation().is_none(), "the machine is on");
         for medium in &self.media {
             medium.truncate(0);
             medium.clear_faults();
@@ -171,7 +171,7 @@ impl Room {
         self.is_formatted.set(false);
     }
 
-    async fn open_store(&self, life: &Life) -> Result<Store, String> {
+    async fn open_store(&self, life: &Incarnation) -> Result<Store, String> {
         let (world, index) = (&life.world, life.index);
         let disks = || -> Vec<Rc<dyn Disk>> {
             let open = |medium| -> Rc<dyn Disk> { SimulatedDisk::open(medium, world.clone()) };
@@ -201,13 +201,13 @@ impl Room {
 }
 
 /// How long a disk may complete no I/O: one second of cluster time.
-const LONGEST_SILENCE: Duration = Duration::from_millis(10);
+const STALL_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The interval between watermark updates: one second of cluster time.
 const WATERMARK_PERIOD: Duration = Duration::from_millis(10);
 
 /// The LAN timeouts, scaled to simulated time.
-const PATIENCE: Timeouts = Timeouts {
+const TIMEOUTS: Timeouts = Timeouts {
     replica: hundredth(Timeouts::LAN.replica),
     primary: hundredth(Timeouts::LAN.primary),
     home: hundredth(Timeouts::LAN.home),
@@ -222,14 +222,14 @@ const fn hundredth(of: Duration) -> Duration {
     Duration::from_nanos(of.as_nanos() as u64 / 100)
 }
 
-impl Life {
+impl Incarnation {
     pub(super) fn start(cluster: &Rc<Cluster>, index: usize) -> Result<(), String> {
         let room = &cluster.rooms[index];
         let world = cluster.executor.world(NAMES[index]);
         let member = Member::start(cluster, index, &world)?;
-        cluster.lives.set(cluster.lives.get() + 1);
+        cluster.incarnations.set(cluster.incarnations.get() + 1);
         let life = Rc::new(Self {
-            number: cluster.lives.get(),
+            number: cluster.incarnations.get(),
             index,
             cluster: cluster.clone(),
             world: world.clone(),
@@ -241,9 +241,9 @@ impl Life {
         *room.life.borrow_mut() = Some(life.clone());
         if index != WITNESS {
             world.spawn(Box::pin(async move {
-                if let Err(error) = Data::start(&life).await {
-                    life.cluster.tell(|| format!("{}: {error}", NAMES[index]));
-                    life.cluster.meet("pools that could not be opened");
+                if let Err(error) = DataPlane::start(&life).await {
+                    life.cluster.trace(|| format!("{}: {error}", NAMES[index]));
+                    life.cluster.count_event("pools that could not be opened");
                     life.member.store.set(StoreHealth::Gone);
                 }
             }));
@@ -251,17 +251,17 @@ impl Life {
         Ok(())
     }
 
-    pub(super) fn data(&self) -> Option<Rc<Data>> {
+    pub(super) fn data(&self) -> Option<Rc<DataPlane>> {
         self.data.borrow().clone()
     }
 }
 
-impl Data {
-    async fn start(life: &Rc<Life>) -> Result<(), String> {
+impl DataPlane {
+    async fn start(life: &Rc<Incarnation>) -> Result<(), String> {
         let (cluster, index) = (life.cluster.clone(), life.index);
         let store = Rc::new(cluster.rooms[index].open_store(life).await?);
         let seen_index = Rc::new(Cell::new(0));
-        let faces: Rc<RefCell<BTreeMap<VolumeId, Face>>> = Rc::default();
+        let luns: Rc<RefCell<BTreeMap<VolumeId, ExportedLun>>> = Rc::default();
         let newest = {
             let store = store.clone();
             move |id| store.newest(id).unwrap_or_default()
@@ -271,13 +271,13 @@ impl Data {
             peer: name(1 - index),
             life: life.member.life,
             store: store.clone(),
-            records: Rc::new(Kept { store: store.clone(), life: Rc::downgrade(life) }),
+            records: Rc::new(ReplicaRecords { store: store.clone(), life: Rc::downgrade(life) }),
             newest: Box::new(newest),
             runtime: life.world.clone(),
             buffers: BufferPool::new(1 << 20),
-            surroundings: Rc::new(Around { life: Rc::downgrade(life), seen_index: seen_index.clone() }),
-            hosts: Rc::new(super::unit::Presented { life: Rc::downgrade(life), faces: faces.clone() }),
-            patience: PATIENCE,
+            surroundings: Rc::new(NodeContext { life: Rc::downgrade(life), seen_index: seen_index.clone() }),
+            hosts: Rc::new(super::unit::HostAccess { life: Rc::downgrade(life), luns: luns.clone() }),
+            patience: TIMEOUTS,
         });
         let data = Rc::new(Self {
             cluster: cluster.clone(),
@@ -285,28 +285,28 @@ impl Data {
             store,
             node,
             seen_index,
-            faces,
+            luns,
             is_leaving: Cell::default(),
-            has_given_back: Cell::default(),
+            has_released_lease: Cell::default(),
             is_awaiting: Cell::default(),
             lost: RefCell::default(),
         });
         *life.data.borrow_mut() = Some(data.clone());
-        life.world.spawn(Box::pin(network::call(data.clone())));
+        life.world.spawn(Box::pin(network::connect_mirrors(data.clone())));
         life.world.spawn(Box::pin(data.clone().report_pool()));
         life.world.spawn(Box::pin(data.follow()));
         Ok(())
     }
 
     /// The owning incarnation. Only for its own tasks, which end with it.
-    pub(super) fn life(&self) -> Rc<Life> {
+    pub(super) fn incarnation(&self) -> Rc<Incarnation> {
         self.life.upgrade().expect("a task outlived its incarnation")
     }
 
     /// Follows the control state, the lease and the reachability of the peer.
     async fn follow(self: Rc<Self>) {
-        let life = self.life();
-        let mut told_at = life.world.now();
+        let life = self.incarnation();
+        let mut recorded_at = life.world.now();
         loop {
             let changed = life.member.changed.wait();
             let mut delay = micros(self.cluster.random.below(self.cluster.setting.handling));
@@ -318,36 +318,36 @@ impl Data {
             if state.applied_index() > self.seen_index.get() || self.is_awaiting.get() {
                 self.take_state(&state).await;
             }
-            self.tell_health();
+            self.publish_health();
             self.node.look_again();
-            if life.world.now().since(told_at) >= WATERMARK_PERIOD {
-                told_at = life.world.now();
+            if life.world.now().since(recorded_at) >= WATERMARK_PERIOD {
+                recorded_at = life.world.now();
                 let watermarks = self.node.watermarks();
                 if !watermarks.is_empty() {
                     drop(life.member.propose(Command::RecordWatermarks { watermarks }));
                 }
             }
-            futures::future::select(changed, life.world.sleep(PATIENCE.tick)).await;
+            futures::future::select(changed, life.world.sleep(TIMEOUTS.tick)).await;
         }
     }
 
     /// Publishes the store's health, and releases the lease if the store is gone.
-    pub(super) fn tell_health(&self) {
+    pub(super) fn publish_health(&self) {
         let is_ending = self.is_leaving.get() || self.store.is_offline();
         let health = if is_ending || !self.lost.borrow().is_empty() {
             StoreHealth::Gone
-        } else if self.store.array().stalled_for() >= LONGEST_SILENCE {
+        } else if self.store.array().stalled_for() >= STALL_TIMEOUT {
             StoreHealth::Stuck
         } else {
             StoreHealth::Well
         };
-        let member = &self.life().member;
+        let member = &self.incarnation().member;
         let before = member.store.replace(health);
-        if is_ending && !self.has_given_back.replace(true) {
+        if is_ending && !self.has_released_lease.replace(true) {
             member.give_back();
         }
         if health != before {
-            self.cluster.tell(|| format!("the store of {} is {health:?}", NAMES[self.life().index]));
+            self.cluster.trace(|| format!("the store of {} is {health:?}", NAMES[self.incarnation().index]));
         }
     }
 
@@ -358,11 +358,11 @@ impl Data {
         state: &ControlState,
         record: &VolumeRecord,
     ) -> Result<(), String> {
-        let is_decreed = self.store.newest(record.id).is_some() && record.began_by == Some(Transition::Force);
+        let is_forced = self.store.newest(record.id).is_some() && record.began_by == Some(Transition::Force);
         let created = self.create(state, record).await;
         let is_whole = recorded_coverage(&self.store, record.id) == Coverage::Whole;
-        if !is_whole && !is_decreed && record.in_sync.contains(&name(self.life().index)) {
-            self.cluster.meet("volumes missing from the disks");
+        if !is_whole && !is_forced && record.in_sync.contains(&name(self.incarnation().index)) {
+            self.cluster.count_event("volumes missing from the disks");
             self.lost.borrow_mut().insert(record.id);
         }
         created
@@ -370,7 +370,7 @@ impl Data {
 
     /// Forgets a lost replica once the other node has removed it from the in-sync set.
     pub(super) fn forget_lost(&self, state: &ControlState) {
-        let own = name(self.life().index);
+        let own = name(self.incarnation().index);
         let is_in_sync =
             |id: &VolumeId| state.volume_by_id(*id).is_some_and(|record| record.in_sync.contains(&own));
         self.lost.borrow_mut().retain(is_in_sync);
@@ -380,7 +380,7 @@ impl Data {
         if self.store.newest(record.id).is_some() {
             return Ok(());
         }
-        let life = self.life();
+        let life = self.incarnation();
         let own = name(life.index);
         let is_promised = self.cluster.rooms[life.index].promised.borrow().contains_key(&record.id);
         let is_new = !is_promised && record.in_sync.contains(&own) && record.epoch <= 1;
@@ -395,7 +395,7 @@ impl Data {
                 if !is_whole {
                     return Err("the clone's origin is not in sync on this node".to_owned());
                 }
-                self.cluster.meet("clones made");
+                self.cluster.count_event("clones made");
                 self.store.clone_volume(record.id, version, &coverage, origin.volume, origin.version()).await
             }
         };
@@ -404,12 +404,12 @@ impl Data {
 }
 
 /// The cluster as a node's data plane sees it.
-struct Around {
-    life: Weak<Life>,
+struct NodeContext {
+    life: Weak<Incarnation>,
     seen_index: Rc<Cell<u64>>,
 }
 
-impl ClusterContext for Around {
+impl ClusterContext for NodeContext {
     fn propose(&self, command: Command) {
         if let Some(life) = self.life.upgrade() {
             life.cluster.note_promise(life.index, &command);
@@ -418,19 +418,19 @@ impl ClusterContext for Around {
     }
 
     fn has_lease(&self) -> bool {
-        let has_lease = |life: Rc<Life>| {
+        let has_lease = |life: Rc<Incarnation>| {
             life.member.store.get() != StoreHealth::Gone && life.member.has_lease(self.seen_index.get())
         };
         self.life.upgrade().is_some_and(has_lease)
     }
 
     fn may_learn(&self) -> bool {
-        let is_well = |life: Rc<Life>| life.member.view().failure.is_none();
+        let is_well = |life: Rc<Incarnation>| life.member.view().failure.is_none();
         self.has_lease() && self.life.upgrade().is_some_and(is_well)
     }
 
     fn is_peer_alive(&self) -> bool {
-        let is_alive = |life: Rc<Life>| {
+        let is_alive = |life: Rc<Incarnation>| {
             life.member.view().is_told_of_other_node || life.member.is_linked_to(1 - life.index)
         };
         self.life.upgrade().is_some_and(is_alive)
@@ -467,15 +467,15 @@ impl ClusterContext for Around {
 
     fn event(&self, _volume: &VolumeRecord, message: String) {
         if let Some(life) = self.life.upgrade() {
-            life.cluster.tell(|| format!("{} reports: {message}", NAMES[life.index]));
+            life.cluster.trace(|| format!("{} reports: {message}", NAMES[life.index]));
         }
     }
 }
 
 /// The metadata that a replica keeps in its store.
-struct Kept {
+struct ReplicaRecords {
     store: Rc<Store>,
-    life: Weak<Life>,
+    life: Weak<Incarnation>,
 }
 
 pub(super) fn recorded_coverage(store: &Store, volume: VolumeId) -> Coverage {
@@ -484,14 +484,14 @@ pub(super) fn recorded_coverage(store: &Store, volume: VolumeId) -> Coverage {
     coverage.unwrap_or_else(|| Coverage::through(Version::default()))
 }
 
-impl Kept {
+impl ReplicaRecords {
     /// The volume's record in this node's copy of the control state.
     fn record(&self, volume: VolumeId) -> Option<VolumeRecord> {
         self.life.upgrade()?.member.state().volume_by_id(volume).cloned()
     }
 }
 
-impl ReplicaMetadata for Kept {
+impl ReplicaMetadata for ReplicaRecords {
     fn coverage(&self, volume: VolumeId) -> Coverage {
         recorded_coverage(&self.store, volume)
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures::future::{Either, select};
 
 use super::hosts::{HOSTS, Host, Hosts, USED};
-use super::room::Life;
+use super::room::Incarnation;
 use super::{Cluster, NAMES, VOLUMES, WITNESS, identity, micros, name, network, planned, snapshots, upgrade};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::{BlockAddress, VolumeId};
@@ -26,12 +26,12 @@ use gemel_store_sim::TREE_SEEDS;
 use gemel_testkit::fault::{Effect, Fault, Frequency};
 
 /// The time limit of a run.
-const LONGEST: Duration = Duration::from_secs(30);
+const RUN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often a run reached each named situation.
-type Met = BTreeMap<&'static str, u64>;
+type CoverageCounts = BTreeMap<&'static str, u64>;
 
-pub(super) fn run(seed: u64) -> Result<(Met, u64), String> {
+pub(super) fn run(seed: u64) -> Result<(CoverageCounts, u64), String> {
     run_with(seed, false, live)
 }
 
@@ -40,11 +40,12 @@ pub(super) fn run_with<F: Future<Output = Result<(), String>>>(
     seed: u64,
     is_orderly: bool,
     lives: impl FnOnce(Rc<Cluster>) -> F,
-) -> Result<(Met, u64), String> {
+) -> Result<(CoverageCounts, u64), String> {
     let cluster = Cluster::new(seed, is_orderly);
     let (executor, clock) = (cluster.executor.clone(), cluster.clock.clone());
     let lives = Box::pin(lives(cluster.clone()));
-    let outcome = catch_unwind(AssertUnwindSafe(|| executor.block_on(select(lives, clock.sleep(LONGEST)))));
+    let outcome =
+        catch_unwind(AssertUnwindSafe(|| executor.block_on(select(lives, clock.sleep(RUN_TIMEOUT)))));
     let outcome = outcome.map_err(|panic| format!("assertion: {}", message(&*panic))).and_then(|ended| {
         match ended.map_err(|stuck| stuck.to_string())? {
             Either::Left((outcome, _)) => outcome,
@@ -55,12 +56,12 @@ pub(super) fn run_with<F: Future<Output = Result<(), String>>>(
     if outcome.is_err() {
         cluster.history.borrow().iter().for_each(|line| println!("{line}"));
     }
-    let met = cluster.met.borrow().clone();
+    let coverage_counts = cluster.coverage_counts.borrow().clone();
     if catch_unwind(AssertUnwindSafe(|| cluster.end())).is_err() && outcome.is_ok() {
         return Err(format!("seed {seed}: panic during shutdown"));
     }
     outcome.map_err(|problem| format!("seed {seed}: {problem}"))?;
-    Ok((met, executor.trace_hash()))
+    Ok((coverage_counts, executor.trace_hash()))
 }
 
 pub(super) fn message(panic: &(dyn Any + Send)) -> String {
@@ -69,34 +70,34 @@ pub(super) fn message(panic: &(dyn Any + Send)) -> String {
 }
 
 async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
-    cluster.found().await?;
+    cluster.bootstrap().await?;
     let hosts = Hosts::start(&cluster);
-    hosts.beside(|is_ending, working| snapshots::keep(&cluster, is_ending, working));
+    hosts.spawn_alongside(|is_ending, working| snapshots::run_workload(&cluster, is_ending, working));
     let random = &cluster.random;
     // In a third of the runs, one disk of one node may fail. In the others, all disks of a node may disappear.
     let failing = (random.below(3) == 0).then(|| random.index(2));
     for _ in 0..12 + random.below(10) {
         cluster.clock.sleep(micros(random.below(40_000))).await;
         cluster.check()?;
-        damage(&cluster, failing).await?;
+        inject_fault(&cluster, failing).await?;
         repair_some(&cluster)?;
     }
-    cluster.tell(|| "heal".to_owned());
+    cluster.trace(|| "heal".to_owned());
     heal(&cluster).await?;
-    cluster.tell(|| "stop".to_owned());
+    cluster.trace(|| "stop".to_owned());
     cluster.until("the hosts stop", 4000, || hosts.stop()).await?;
     for index in 0..HOSTS {
         for volume in VOLUMES {
-            look_at_all(&cluster, &Host::new(&cluster, HOSTS + index, volume)).await?;
+            read_all_blocks(&cluster, &Host::new(&cluster, HOSTS + index, volume)).await?;
         }
     }
     for volume in VOLUMES {
-        cluster.look_into_all(volume).await?;
-        until_level(&cluster, volume).await?;
+        cluster.read_all_snapshots(volume).await?;
+        until_caught_up(&cluster, volume).await?;
         if cluster.setting.rolls_back {
             cluster.until_restored(volume).await?;
-            look_at_all(&cluster, &Host::new(&cluster, 2 * HOSTS, volume)).await?;
-            until_level(&cluster, volume).await?;
+            read_all_blocks(&cluster, &Host::new(&cluster, 2 * HOSTS, volume)).await?;
+            until_caught_up(&cluster, volume).await?;
         }
         compare(&cluster, volume).await?;
         cluster.check_clones(volume).await?;
@@ -106,13 +107,13 @@ async fn live(cluster: Rc<Cluster>) -> Result<(), String> {
 }
 
 /// Injects one random fault.
-async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), String> {
+async fn inject_fault(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), String> {
     let random = &cluster.random;
     let (node, member) = (random.index(2), random.index(3));
-    upgrade::ask_for_what_is_new(cluster);
+    upgrade::maybe_propose_new_command(cluster);
     match random.below(30) {
         0..2 => cluster.set_link(0, 1, false),
-        2 => cluster.set_passes(node, 1 - node, false),
+        2 => cluster.set_one_way_link(node, 1 - node, false),
         3..5 => cluster.crash(node),
         5 => cluster.kill(node),
         6 => {
@@ -139,15 +140,15 @@ async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), Str
         17 => stop_cleanly(cluster, node).await,
         18 if failing == Some(node) => fail_disk(cluster, node),
         19 if failing.is_none() && random.below(2) == 0 => {
-            cluster.tell(|| format!("the disks of {} are gone", NAMES[node]));
-            cluster.meet("pools lost for a while");
+            cluster.trace(|| format!("the disks of {} are gone", NAMES[node]));
+            cluster.count_event("pools lost for a while");
             cluster.rooms[node].set_disks(false);
         }
         21 => {
             // All disks of a node are slow at once.
-            cluster.meet("stalls of all disks");
+            cluster.count_event("stalls of all disks");
             let millis = [2, 8, 30, 100][random.index(4)];
-            cluster.tell(|| format!("the disks of {} stall", NAMES[node]));
+            cluster.trace(|| format!("the disks of {} stall", NAMES[node]));
             cluster.rooms[node].stall(Instant(cluster.clock.now().0 + millis * 1_000_000));
             if random.coin() {
                 hand_over(cluster);
@@ -175,9 +176,9 @@ async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), Str
                 cluster.set_link(0, 1, true);
             }
         }
-        24..26 => planned::switch_off_at_any_moment(cluster).await,
+        24..26 => planned::shut_down_at_random(cluster).await,
         26..28 => {
-            cluster.meet("nodes in maintenance");
+            cluster.count_event("nodes in maintenance");
             planned::set_maintenance(cluster, node, random.below(3) > 0);
         }
         20 => {
@@ -190,11 +191,11 @@ async fn damage(cluster: &Rc<Cluster>, failing: Option<usize>) -> Result<(), Str
             }
         }
         28 => {
-            cluster.tell(|| format!("the log of {} becomes unwritable", NAMES[member]));
-            cluster.meet("unwritable logs");
+            cluster.trace(|| format!("the log of {} becomes unwritable", NAMES[member]));
+            cluster.count_event("unwritable logs");
             cluster.rooms[member].file.set_broken(true);
         }
-        29 if failing.is_none() => identity::mix_up_pool(cluster, node).await?,
+        29 if failing.is_none() => identity::swap_or_roll_back_pool(cluster, node).await?,
         _ => {}
     }
     Ok(())
@@ -217,8 +218,8 @@ fn repair_some(cluster: &Rc<Cluster>) -> Result<(), String> {
             if member != WITNESS && often() {
                 bring_disks_back(cluster, member);
             }
-            cluster.mend_log(member);
-            upgrade::upgrade_at_times(cluster, member);
+            cluster.repair_log(member);
+            upgrade::maybe_upgrade(cluster, member);
             cluster.start(member)?;
         }
     }
@@ -235,27 +236,30 @@ fn bring_disks_back(cluster: &Rc<Cluster>, node: usize) {
 
 pub(super) fn hand_over(cluster: &Rc<Cluster>) {
     let volume = VOLUMES[cluster.random.index(2)];
-    for data in (0..2).filter_map(|node| cluster.life(node)?.data()) {
+    for data in (0..2).filter_map(|node| cluster.incarnation(node)?.data()) {
         if data.node.hand_over(volume, "an administrator requested it") {
-            cluster.meet("moves begun");
+            cluster.count_event("moves begun");
         }
     }
 }
 
 /// Stops a node as the service manager does: the node hands over its volumes, releases its lease and exits.
 pub(super) async fn stop_cleanly(cluster: &Rc<Cluster>, node: usize) {
-    let Some(life) = cluster.life(node) else { return };
-    let Some(data) = life.data().filter(|_| !life.world.is_paused()) else { return };
-    cluster.tell(|| format!("{} stops", NAMES[node]));
-    cluster.meet("clean stops");
+    let Some(incarnation) = cluster.incarnation(node) else { return };
+    let Some(data) = incarnation.data().filter(|_| !incarnation.world.is_paused()) else { return };
+    cluster.trace(|| format!("{} stops", NAMES[node]));
+    cluster.count_event("clean stops");
     let leaving: Vec<VolumeId> =
         VOLUMES.into_iter().filter(|volume| data.node.hand_over(*volume, "the node is stopping")).collect();
     let is_primary =
         |volume: &VolumeId| cluster.record(*volume).is_some_and(|record| record.primary == name(node));
     let _ = cluster.until("handed over", 10, || !leaving.iter().any(is_primary)).await;
     data.is_leaving.set(true);
-    if cluster.life(node).is_some_and(|present| present.number == life.number && !life.world.is_paused()) {
-        data.tell_health();
+    if cluster
+        .incarnation(node)
+        .is_some_and(|present| present.number == incarnation.number && !incarnation.world.is_paused())
+    {
+        data.publish_health();
     }
     let is_left = |volume: &VolumeId| {
         cluster.record(*volume).is_none_or(|record| record.primary == name(node) || record.in_sync.len() == 1)
@@ -270,36 +274,36 @@ fn fail_disk(cluster: &Rc<Cluster>, node: usize) {
     let medium = &cluster.rooms[node].media[0];
     let failure = Effect::Fail(DiskErrorKind::Io(libc::EIO));
     let area = 0..medium.size_bytes();
-    cluster.tell(|| format!("a disk of {} gets a fault", NAMES[node]));
+    cluster.trace(|| format!("a disk of {} gets a fault", NAMES[node]));
     match random.below(7) {
         0 => {
-            cluster.meet("disks that fail writes");
+            cluster.count_event("disks that fail writes");
             medium.inject(Fault::always(Operation::Write, failure));
         }
         1 => {
-            cluster.meet("flushes that fail once");
+            cluster.count_event("flushes that fail once");
             medium.inject(Fault::once(Operation::Flush, failure));
         }
         2 => {
-            cluster.meet("disks that cannot be read");
+            cluster.count_event("disks that cannot be read");
             let frequency = Frequency::Chance { per_million: 300_000 };
             medium.inject(Fault { frequency, ..Fault::always(Operation::Read, failure) });
         }
         3 => {
-            cluster.meet("stalls");
+            cluster.count_event("stalls");
             medium.inject(Fault::once(Operation::Write, Effect::Stall(micros(300_000))));
         }
         4 => {
-            cluster.meet("phantom writes");
+            cluster.count_event("phantom writes");
             medium.inject(Fault::once(Operation::Write, Effect::Phantom).within(1 << 20..area.end));
         }
         5 => {
-            cluster.meet("rot");
+            cluster.count_event("rot");
             let start = (1 << 20) + random.below(area.end - (4 << 20));
             medium.rot(start / 4096 * 4096..start / 4096 * 4096 + (1 << 20));
         }
         _ => {
-            cluster.meet("latent errors");
+            cluster.count_event("latent errors");
             let start = (1 << 20) + random.below(area.end - (4 << 20));
             medium.make_unreadable(start / 4096 * 4096..start / 4096 * 4096 + (1 << 20));
         }
@@ -308,20 +312,21 @@ fn fail_disk(cluster: &Rc<Cluster>, node: usize) {
 
 /// Removes all faults, and waits until every volume is served and in sync again without intervention.
 pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
-    cluster.mend_network();
+    cluster.restore_network();
     for member in 0..3 {
         cluster.set_paused(member, false);
         if member != WITNESS {
             bring_disks_back(cluster, member);
             // A daemon that has refused its pool exits, and the service manager starts it again.
-            let has_refused =
-                |life: Rc<Life>| life.data().is_none() && life.member.store.get() == StoreHealth::Gone;
-            if cluster.life(member).is_some_and(has_refused) {
+            let has_refused = |incarnation: Rc<Incarnation>| {
+                incarnation.data().is_none() && incarnation.member.store.get() == StoreHealth::Gone
+            };
+            if cluster.incarnation(member).is_some_and(has_refused) {
                 cluster.kill(member);
             }
         }
-        cluster.mend_log(member);
-        upgrade::upgrade_at_last(cluster, member);
+        cluster.repair_log(member);
+        upgrade::finish_upgrade(cluster, member);
         cluster.start(member)?;
     }
     for node in 0..2 {
@@ -332,13 +337,15 @@ pub(super) async fn heal(cluster: &Rc<Cluster>) -> Result<(), String> {
     }
     let is_well = |volume: &VolumeId| cluster.in_sync(*volume) == 2 && cluster.server(*volume).is_some();
     cluster
-        .until("the cluster recovers", 3000, || VOLUMES.iter().all(is_well) && network::is_whole(cluster))
+        .until("the cluster recovers", 3000, || {
+            VOLUMES.iter().all(is_well) && network::are_mirrors_connected(cluster)
+        })
         .await?;
     upgrade::until_upgraded(cluster).await
 }
 
 /// Reads all used blocks through the serving node, as a new host.
-pub(super) async fn look_at_all(cluster: &Rc<Cluster>, host: &Rc<Host>) -> Result<(), String> {
+pub(super) async fn read_all_blocks(cluster: &Rc<Cluster>, host: &Rc<Host>) -> Result<(), String> {
     for (first, count) in USED {
         for block in first..first + count {
             let mut tries = 0;
@@ -361,9 +368,9 @@ pub(super) async fn look_at_all(cluster: &Rc<Cluster>, host: &Rc<Host>) -> Resul
     Ok(())
 }
 
-pub(super) async fn until_level(cluster: &Rc<Cluster>, volume: VolumeId) -> Result<(), String> {
+pub(super) async fn until_caught_up(cluster: &Rc<Cluster>, volume: VolumeId) -> Result<(), String> {
     let is_level = || {
-        let mut nodes = (0..2).filter_map(|node| cluster.life(node)?.data());
+        let mut nodes = (0..2).filter_map(|node| cluster.incarnation(node)?.data());
         cluster.in_sync(volume) == 2 && nodes.any(|data| data.node.is_level(volume))
     };
     cluster.until("both replicas have the same version", 2000, is_level).await
@@ -374,7 +381,10 @@ pub(super) async fn compare(cluster: &Rc<Cluster>, volume: VolumeId) -> Result<(
     for (first, count) in USED {
         let mut contents = Vec::new();
         for node in 0..2 {
-            let data = cluster.life(node).and_then(|life| life.data()).ok_or("a node is down")?;
+            let data = cluster
+                .incarnation(node)
+                .and_then(|incarnation| incarnation.data())
+                .ok_or("a node is down")?;
             let pieces = data.store.read(volume, BlockAddress(first), count).await;
             let runs = data.store.allocation(volume, BlockAddress(first), count, 1000).await;
             contents.push((
@@ -397,7 +407,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// The situations that a full set of seeds must reach at least once.
-const SOMETIMES: [&str; 53] = [
+const REQUIRED_COVERAGE: [&str; 53] = [
     "foreign pools refused",
     "pools that were rolled back",
     "unwritable logs",
@@ -464,7 +474,8 @@ fn random_lives_of_the_cluster_lose_nothing() {
     };
     // Pools of a typical size keep their map on disk. So do two runs in seven, unless specific seeds are requested.
     let is_mixed = number("SEED").or(number("FIRST")).is_none();
-    let (next, all, failed) = (AtomicU64::new(first), Mutex::new(Met::new()), Mutex::new(Vec::new()));
+    let (next, all, failed) =
+        (AtomicU64::new(first), Mutex::new(CoverageCounts::new()), Mutex::new(Vec::new()));
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -473,9 +484,11 @@ fn random_lives_of_the_cluster_lose_nothing() {
             }
             let seed = if is_mixed && seed % 7 < 2 { seed + TREE_SEEDS } else { seed };
             match run(seed) {
-                Ok((met, _)) => {
+                Ok((coverage_counts, _)) => {
                     let mut all = all.lock().unwrap();
-                    met.into_iter().for_each(|(what, times)| *all.entry(what).or_insert(0) += times);
+                    coverage_counts
+                        .into_iter()
+                        .for_each(|(what, times)| *all.entry(what).or_insert(0) += times);
                 }
                 Err(problem) => {
                     println!("{problem}\n  replay: make sim WORLD=cluster SEED={seed}");
@@ -492,7 +505,7 @@ fn random_lives_of_the_cluster_lose_nothing() {
     for (what, times) in &all {
         println!("{times:>10} {what}");
     }
-    let never: Vec<_> = SOMETIMES.iter().filter(|what| !all.contains_key(*what)).collect();
+    let never: Vec<_> = REQUIRED_COVERAGE.iter().filter(|what| !all.contains_key(*what)).collect();
     println!("cluster: {count} seeds, {} failed", failed.len());
     assert!(failed.is_empty(), "failing seeds: {failed:?}");
     assert!(count < COVERAGE_SEEDS || never.is_empty(), "never reached: {never:?}");
@@ -500,11 +513,11 @@ fn random_lives_of_the_cluster_lose_nothing() {
 
 /// The number of seeds if `SEEDS` is not set, as in `make test`.
 const CI_SEEDS: u64 = 100;
-/// With at least this many seeds, as in `make test-full`, all of [`SOMETIMES`] must be reached.
+/// With at least this many seeds, as in `make test-full`, all of [`REQUIRED_COVERAGE`] must be reached.
 const COVERAGE_SEEDS: u64 = 200;
 
 #[test]
-fn a_life_of_the_cluster_is_the_same_twice() {
+fn a_cluster_run_is_deterministic() {
     for seed in [1, 2, 3, TREE_SEEDS] {
         assert_eq!(run(seed).unwrap().1, run(seed).unwrap().1);
     }

@@ -7,7 +7,7 @@
 //! request that is still pending on its node: a paused node executes it when it resumes.
 
 mod clones;
-mod moments;
+mod recovery_points;
 mod schedules;
 
 use std::cell::{Cell, RefCell};
@@ -33,7 +33,7 @@ use gemel_volume::{PruneRule, SnapshotError, Volume};
 /// All snapshots that were ever requested.
 #[derive(Default)]
 pub(super) struct Snapshots {
-    known: RefCell<Vec<Rc<Known>>>,
+    known: RefCell<Vec<Rc<KnownSnapshot>>>,
     rollbacks: RefCell<Vec<Rc<RolledBack>>>,
     clone_writes: RefCell<clones::Writes>,
     schedules: schedules::Schedules,
@@ -43,19 +43,19 @@ pub(super) struct Snapshots {
 struct RolledBack {
     volume: VolumeId,
     asked: u64,
-    turn: u64,
+    period: u64,
     acknowledged: Cell<Option<u64>>,
     /// By sector.
     shown: BTreeMap<u64, u64>,
 }
 
 /// What is known of a snapshot.
-pub(super) struct Known {
+pub(super) struct KnownSnapshot {
     volume: VolumeId,
     name: String,
     asked: u64,
     /// The service period in which it was requested.
-    turn: u64,
+    period: u64,
     acknowledged: Cell<Option<u64>>,
     state: Cell<State>,
     /// A clone of it exists or has been requested.
@@ -81,17 +81,17 @@ enum State {
 }
 
 /// Marks a request as pending until this guard is dropped, which also happens when the node crashes.
-struct UnderWay(Rc<Known>);
+struct PendingRequest(Rc<KnownSnapshot>);
 
-impl UnderWay {
-    fn new(known: &Rc<Known>, served: &Served) -> Self {
-        known.asked_in.set(served.turn);
+impl PendingRequest {
+    fn new(known: &Rc<KnownSnapshot>, served: &Served) -> Self {
+        known.asked_in.set(served.period);
         known.under_way.set(known.under_way.get() + 1);
         Self(known.clone())
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for PendingRequest {
     fn drop(&mut self) {
         self.0.under_way.set(self.0.under_way.get() - 1);
         self.0.ended_requests.set(self.0.ended_requests.get() + 1);
@@ -101,12 +101,12 @@ impl Drop for UnderWay {
 /// A volume on its serving node, with the service period.
 pub(super) struct Served {
     node: usize,
-    turn: u64,
+    period: u64,
     pub(super) volume: Volume<ServedStore<Store>>,
 }
 
 impl Snapshots {
-    fn of(&self, volume: VolumeId, state: State) -> Vec<Rc<Known>> {
+    fn of(&self, volume: VolumeId, state: State) -> Vec<Rc<KnownSnapshot>> {
         let known = self.known.borrow();
         let wanted = known.iter().filter(|known| known.volume == volume && known.state.get() == state);
         wanted.cloned().collect()
@@ -117,7 +117,8 @@ impl Snapshots {
         let mut events = Vec::new();
         for known in &*self.known.borrow() {
             let ended = known.acknowledged.get();
-            let ended = ended.unwrap_or_else(|| end_of_turn(known.volume, known.turn).max(known.asked + 1));
+            let ended =
+                ended.unwrap_or_else(|| end_of_period(known.volume, known.period).max(known.asked + 1));
             for (sector, value) in &*known.seen.borrow() {
                 let event =
                     Event { called: known.asked, ended, action: Action::Read(*value), is_optional: false };
@@ -125,9 +126,9 @@ impl Snapshots {
             }
         }
         for rollback in &*self.rollbacks.borrow() {
-            let RolledBack { volume, asked: called, turn, .. } = **rollback;
+            let RolledBack { volume, asked: called, period, .. } = **rollback;
             let acknowledged = rollback.acknowledged.get();
-            let ended = acknowledged.unwrap_or_else(|| end_of_turn(volume, turn).max(called + 1));
+            let ended = acknowledged.unwrap_or_else(|| end_of_period(volume, period).max(called + 1));
             for (sector, value) in &rollback.shown {
                 let (action, is_optional) = (Action::Write(*value), acknowledged.is_none());
                 events.push((volume, *sector, Event { called, ended, action, is_optional }));
@@ -140,10 +141,10 @@ impl Snapshots {
 impl Cluster {
     pub(super) fn served(&self, volume: VolumeId) -> Option<Served> {
         let node = self.server(volume)?;
-        let data = self.life(node)?.data()?;
-        let faces = data.faces.borrow();
-        let device = faces.get(&volume)?.unit.device()?;
-        Some(Served { node, turn: device.turn(), volume: device.volume().clone() })
+        let data = self.incarnation(node)?.data()?;
+        let luns = data.luns.borrow();
+        let device = luns.get(&volume)?.unit.device()?;
+        Some(Served { node, period: device.period(), volume: device.volume().clone() })
     }
 
     /// Runs `work` on the serving node. Returns `None` if it times out or the node is down.
@@ -152,16 +153,16 @@ impl Cluster {
         served: &Served,
         work: impl FnOnce(Volume<ServedStore<Store>>) -> F,
     ) -> Option<Result<T, SnapshotError>> {
-        let life = self.life(served.node)?;
+        let incarnation = self.incarnation(served.node)?;
         let (sender, done) = oneshot::channel();
         let work = work(served.volume.clone());
-        let world = life.world.clone();
-        life.world.spawn(Box::pin(async move {
+        let world = incarnation.world.clone();
+        incarnation.world.spawn(Box::pin(async move {
             world.sleep(micros(world.random() % 100)).await;
             // The caller may have stopped waiting.
             let _ = sender.send(work.await);
         }));
-        match select(done, self.clock.sleep(PATIENCE)).await {
+        match select(done, self.clock.sleep(REQUEST_TIMEOUT)).await {
             Either::Left((done, _)) => done.ok(),
             Either::Right(_) => None,
         }
@@ -179,17 +180,17 @@ impl Cluster {
         change: impl FnOnce(SnapshotRecord) -> SnapshotRecord,
     ) -> Option<Version> {
         let served = self.served(volume)?;
-        let (known, record) = self.want_snapshot(volume, &served);
+        let (known, record) = self.register_snapshot(volume, &served);
         let record = change(record);
-        let under_way = UnderWay::new(&known, &served);
+        let under_way = PendingRequest::new(&known, &served);
         let take = |volume: Volume<_>| async move {
             let _under_way = under_way;
             volume.take_snapshot(&record).await
         };
         let taken = self.with_served(&served, take).await;
         let version = taken?.ok()?;
-        self.meet("snapshots taken");
-        self.tell(|| format!("snapshot {} of volume {} is taken: {version:?}", known.name, volume.0));
+        self.count_event("snapshots taken");
+        self.trace(|| format!("snapshot {} of volume {} is taken: {version:?}", known.name, volume.0));
         known.acknowledged.set(Some(self.oracle.tick()));
         known.state.set(State::There);
         known.version.set(Some(version));
@@ -197,13 +198,13 @@ impl Cluster {
     }
 
     /// Registers a new snapshot as in doubt, and builds its record.
-    fn want_snapshot(&self, volume: VolumeId, served: &Served) -> (Rc<Known>, SnapshotRecord) {
+    fn register_snapshot(&self, volume: VolumeId, served: &Served) -> (Rc<KnownSnapshot>, SnapshotRecord) {
         let mut all = self.snapshots.known.borrow_mut();
-        let known = Rc::new(Known {
+        let known = Rc::new(KnownSnapshot {
             volume,
             name: format!("s{}", all.len()),
             asked: self.oracle.tick(),
-            turn: served.turn,
+            period: served.period,
             acknowledged: Cell::default(),
             state: Cell::new(State::InDoubt),
             is_cloned: Cell::default(),
@@ -232,30 +233,30 @@ impl Cluster {
             return false;
         };
         for blocks in USED {
-            if !self.look_into(&target, blocks).await {
+            if !self.read_snapshot(&target, blocks).await {
                 return false;
             }
         }
         let Some(served) = self.served(volume) else { return false };
-        let (known, record) = self.want_snapshot(volume, &served);
+        let (known, record) = self.register_snapshot(volume, &served);
         let rolled_back = Rc::new(RolledBack {
             volume,
             asked: self.oracle.tick(),
-            turn: served.turn,
+            period: served.period,
             acknowledged: Cell::default(),
             shown: target.seen.borrow().clone(),
         });
         self.snapshots.rollbacks.borrow_mut().push(rolled_back.clone());
-        self.tell(|| format!("rolling volume {} back to {} {to:?}", volume.0, target.name));
-        let under_way = UnderWay::new(&known, &served);
+        self.trace(|| format!("rolling volume {} back to {} {to:?}", volume.0, target.name));
+        let under_way = PendingRequest::new(&known, &served);
         let roll_back = move |volume: Volume<_>| async move {
             let _under_way = under_way;
             volume.roll_back(to, &record).await
         };
         let outcome = self.with_served(&served, roll_back).await;
-        self.tell(|| format!("volume {} is rolled back to {to:?}: {outcome:?}", volume.0));
+        self.trace(|| format!("volume {} is rolled back to {to:?}: {outcome:?}", volume.0));
         let Some(Ok(version)) = outcome else { return false };
-        self.meet("rollbacks");
+        self.count_event("rollbacks");
         rolled_back.acknowledged.set(Some(self.oracle.tick()));
         known.acknowledged.set(rolled_back.acknowledged.get());
         known.state.set(State::There);
@@ -284,16 +285,16 @@ impl Cluster {
         let known = there.into_iter().find(|known| known.version.get() == Some(version));
         let Some(known) = known else { return false };
         known.state.set(State::DropAsked);
-        self.tell(|| format!("dropping snapshot {} of volume {}: {version:?}", known.name, volume.0));
-        let under_way = UnderWay::new(&known, &served);
+        self.trace(|| format!("dropping snapshot {} of volume {}: {version:?}", known.name, volume.0));
+        let under_way = PendingRequest::new(&known, &served);
         let drop = move |volume: Volume<_>| async move {
             let _under_way = under_way;
             volume.drop_snapshot(version, time_ms).await
         };
         let dropped = self.with_served(&served, drop).await;
         if dropped == Some(Ok(())) {
-            self.meet("snapshots dropped");
-            self.tell(|| format!("snapshot {} of volume {} is dropped", known.name, volume.0));
+            self.count_event("snapshots dropped");
+            self.trace(|| format!("snapshot {} of volume {} is dropped", known.name, volume.0));
             known.state.set(State::Gone);
         }
         known.state.get() == State::Gone
@@ -302,13 +303,13 @@ impl Cluster {
     /// Lists the volume's snapshots and checks the list. Returns whether a list was obtained.
     pub(super) async fn check_list(&self, volume: VolumeId) -> bool {
         let Some(served) = self.served(volume) else { return false };
-        let of_volume = |known: &&Rc<Known>| known.volume == volume;
-        let progress = |known: &Known| (known.state.get(), known.ended_requests.get());
-        let before: Vec<(Rc<Known>, (State, u64))> = {
+        let of_volume = |known: &&Rc<KnownSnapshot>| known.volume == volume;
+        let progress = |known: &KnownSnapshot| (known.state.get(), known.ended_requests.get());
+        let before: Vec<(Rc<KnownSnapshot>, (State, u64))> = {
             let all = self.snapshots.known.borrow();
             all.iter().filter(of_volume).map(|known| (known.clone(), progress(known))).collect()
         };
-        let listed = self.with_served(&served, moments::list).await;
+        let listed = self.with_served(&served, recovery_points::list).await;
         let Some(Ok(mut listed)) = listed else { return false };
         listed.retain(|(_, record)| !matches!(record.kind, SnapshotKind::Rollback { .. }));
         let all = self.snapshots.known.borrow().clone();
@@ -319,21 +320,21 @@ impl Cluster {
             let name = &known.name;
             match (known.state.get(), found) {
                 (State::InDoubt | State::DropAsked, _)
-                    if known.under_way.get() > 0 && known.asked_in.get() == served.turn =>
+                    if known.under_way.get() > 0 && known.asked_in.get() == served.period =>
                 {
-                    self.meet("snapshots listed with a request pending");
+                    self.count_event("snapshots listed with a request pending");
                 }
                 (State::There, None) => self.fail(format!("snapshot {name} of {volume:?} is missing (I19)")),
                 (State::Gone, Some(_)) => {
                     self.fail(format!("snapshot {name} of {volume:?} has reappeared (I19)"));
                 }
                 (State::InDoubt | State::DropAsked, Some(version)) => {
-                    self.meet("snapshots in doubt that exist");
+                    self.count_event("snapshots in doubt that exist");
                     known.version.set(Some(version));
                     known.state.set(State::There);
                 }
                 (State::InDoubt | State::DropAsked, None) => {
-                    self.meet("snapshots in doubt that do not exist");
+                    self.count_event("snapshots in doubt that do not exist");
                     known.state.set(State::Gone);
                 }
                 (State::There, Some(version)) if known.version.get() != Some(version) => {
@@ -354,7 +355,7 @@ impl Cluster {
     }
 
     /// Reads and checks a range of a snapshot. Returns whether the read succeeded.
-    async fn look_into(&self, known: &Known, blocks: (u64, u64)) -> bool {
+    async fn read_snapshot(&self, known: &KnownSnapshot, blocks: (u64, u64)) -> bool {
         let (Some(served), Some(version)) = (self.served(known.volume), known.version.get()) else {
             return false;
         };
@@ -363,12 +364,12 @@ impl Cluster {
             Ok(volume.read_at(version, first, count).await)
         });
         let Some(Ok(Ok(pieces))) = read.await else { return false };
-        self.meet("snapshots read");
-        self.note_seen(known, first, &pieces.concat());
+        self.count_event("snapshots read");
+        self.record_contents(known, first, &pieces.concat());
         true
     }
 
-    fn note_seen(&self, known: &Known, first: u64, data: &[u8]) {
+    fn record_contents(&self, known: &KnownSnapshot, first: u64, data: &[u8]) {
         let numbers = match command::numbers_in(known.volume, first, data) {
             Ok(numbers) => numbers,
             Err(problem) => {
@@ -388,7 +389,7 @@ impl Cluster {
     }
 
     /// Reads and checks every snapshot through the serving node.
-    pub(super) async fn look_into_all(&self, volume: VolumeId) -> Result<(), String> {
+    pub(super) async fn read_all_snapshots(&self, volume: VolumeId) -> Result<(), String> {
         let mut tries = 0;
         while !self.check_list(volume).await {
             self.clock.sleep(micros(1000)).await;
@@ -400,7 +401,7 @@ impl Cluster {
         for known in self.snapshots.of(volume, State::There) {
             for blocks in USED {
                 let mut tries = 0;
-                while !self.look_into(&known, blocks).await {
+                while !self.read_snapshot(&known, blocks).await {
                     self.clock.sleep(micros(1000)).await;
                     self.check()?;
                     tries += 1;
@@ -415,7 +416,8 @@ impl Cluster {
 
     /// I24 for snapshots: both nodes have the same snapshots, with the same contents.
     pub(super) async fn compare_snapshots(&self, volume: VolumeId) -> Result<(), String> {
-        let stores: Vec<_> = (0..2).filter_map(|node| Some(self.life(node)?.data()?.store.clone())).collect();
+        let stores: Vec<_> =
+            (0..2).filter_map(|node| Some(self.incarnation(node)?.data()?.store.clone())).collect();
         let [one, other] = &stores[..] else { return Err("a node is down".to_owned()) };
         let failed = |error: gemel_store_api::StoreError| error.to_string();
         let lists = [one.snapshots(volume).map_err(failed)?, other.snapshots(volume).map_err(failed)?];
@@ -438,11 +440,11 @@ impl Cluster {
                         for at in lists[0].iter().map(|entry| entry.version) {
                             let (zero, block) = (Version::default(), BlockAddress(block));
                             let shown = store.changed_between(volume, zero, at, block, 1).await;
-                            self.tell(|| format!("{block:?} at {at:?}: {shown:?}"));
+                            self.trace(|| format!("{block:?} at {at:?}: {shown:?}"));
                         }
                         let now =
                             store.changed_since(volume, Version::default(), BlockAddress(block), 1).await;
-                        self.tell(|| format!("{block} now: {now:?}"));
+                        self.trace(|| format!("{block} now: {now:?}"));
                     }
                     return Err(format!("{volume:?} differs at snapshot {at:?} in block {block} (I24)"));
                 }
@@ -453,14 +455,14 @@ impl Cluster {
 }
 
 /// Runs random snapshot operations on each volume until `is_ending`.
-pub(super) fn keep(cluster: &Rc<Cluster>, is_ending: &Rc<Cell<bool>>, working: &Rc<Cell<usize>>) {
+pub(super) fn run_workload(cluster: &Rc<Cluster>, is_ending: &Rc<Cell<bool>>, working: &Rc<Cell<usize>>) {
     for volume in VOLUMES {
         working.set(working.get() + 1);
         let (cluster, is_ending, working) = (cluster.clone(), is_ending.clone(), working.clone());
         cluster.clock.clone().spawn(Box::pin(async move {
             while !is_ending.get() {
                 cluster.clock.sleep(micros(cluster.random.below(20_000))).await;
-                do_something(&cluster, volume).await;
+                random_operation(&cluster, volume).await;
             }
             working.set(working.get() - 1);
         }));
@@ -469,13 +471,13 @@ pub(super) fn keep(cluster: &Rc<Cluster>, is_ending: &Rc<Cell<bool>>, working: &
         working.set(working.get() + 1);
         let (cluster, is_ending, working) = (cluster.clone(), is_ending.clone(), working.clone());
         cluster.clock.clone().spawn(Box::pin(async move {
-            schedules::keep(&cluster, VOLUMES[0], &is_ending).await;
+            schedules::run_workload(&cluster, VOLUMES[0], &is_ending).await;
             working.set(working.get() - 1);
         }));
     }
 }
 
-async fn do_something(cluster: &Cluster, volume: VolumeId) {
+async fn random_operation(cluster: &Cluster, volume: VolumeId) {
     let random = &cluster.random;
     let there = cluster.snapshots.of(volume, State::There);
     let chosen = || there.get(random.index(there.len().max(1)));
@@ -508,14 +510,14 @@ async fn do_something(cluster: &Cluster, volume: VolumeId) {
             if let Some(known) = chosen() {
                 let (first, count) = USED[random.index(2)];
                 let skipped = random.below(count);
-                cluster.look_into(known, (first + skipped, count - skipped)).await;
+                cluster.read_snapshot(known, (first + skipped, count - skipped)).await;
             }
         }
     }
 }
 
 /// The timeout of a request.
-const PATIENCE: Duration = Duration::from_millis(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(60);
 
 /// The maximum number of snapshots per volume.
 const MOST_SNAPSHOTS: usize = 6;

@@ -10,7 +10,7 @@ use std::rc::{Rc, Weak};
 use bytes::Bytes;
 
 use super::oracle::Operation;
-use super::room::{Data, Life};
+use super::room::{DataPlane, Incarnation};
 use super::{Cluster, NAMES, SIZE_BYTES, name};
 use gemel_base::runtime::LocalBoxFuture;
 use gemel_base::units::VolumeId;
@@ -33,7 +33,7 @@ use gemel_volume::device::{AllocationRun, BlockDevice, CompareOutcome, DeviceErr
 pub(super) type Unit = LogicalUnit<Device>;
 
 /// A volume's exported LUN on one node.
-pub(super) struct Face {
+pub(super) struct ExportedLun {
     pub unit: Rc<Unit>,
     saver_epoch: Rc<Cell<u32>>,
     record: VolumeRecord,
@@ -48,22 +48,22 @@ pub(super) fn target_port(node: usize) -> TargetPort {
     TargetPort { relative_id: portal_group(node), portal_group: portal_group(node) }
 }
 
-impl Data {
+impl DataPlane {
     pub(super) async fn take_state(self: &Rc<Self>, state: &ControlState) {
-        let own = self.life().index;
+        let own = self.incarnation().index;
         self.is_awaiting.set(false);
         let is_served =
             |record: &&VolumeRecord| record.redundancy == Redundancy::Mirrored && record.recovery.is_none();
         for record in state.volumes().filter(is_served) {
-            let is_known = self.faces.borrow().contains_key(&record.id);
+            let is_known = self.luns.borrow().contains_key(&record.id);
             if !is_known {
                 if let Err(error) = self.create_replica(state, record).await {
-                    self.cluster.tell(|| format!("{} cannot export a volume: {error}", NAMES[own]));
+                    self.cluster.trace(|| format!("{} cannot export a volume: {error}", NAMES[own]));
                     self.is_awaiting.set(true);
                     continue;
                 }
-                let face = self.present(record);
-                self.faces.borrow_mut().insert(record.id, face);
+                let lun = self.present(record);
+                self.luns.borrow_mut().insert(record.id, lun);
             }
             self.update(own, record);
         }
@@ -72,8 +72,8 @@ impl Data {
         self.seen_index.set(state.applied_index());
     }
 
-    fn present(self: &Rc<Self>, record: &VolumeRecord) -> Face {
-        let life = self.life();
+    fn present(self: &Rc<Self>, record: &VolumeRecord) -> ExportedLun {
+        let life = self.incarnation();
         let identity = Identity {
             volume: record.name.to_string(),
             uuid: [record.id.0 as u8; 16],
@@ -84,17 +84,18 @@ impl Data {
             non_rotating: true,
         };
         let saver_epoch = Rc::new(Cell::new(record.epoch));
-        let saver = Saver { life: Rc::downgrade(&life), volume: record.id, epoch: saver_epoch.clone() };
+        let saver =
+            ReservationSaver { life: Rc::downgrade(&life), volume: record.id, epoch: saver_epoch.clone() };
         let services = Services {
             runtime: life.world.clone(),
             reservations: Rc::new(saver),
             copies: Rc::new(NoOtherUnits),
-            space: Rc::new(Ample),
+            space: Rc::new(UnlimitedSpace),
             access: Rc::new(Authority { index: life.index, volume: record.id, data: Rc::downgrade(self) }),
             chunks: ChunkSemaphore::default(),
         };
         let geometry = DeviceGeometry::of_bytes(SIZE_BYTES, record.sector.bytes());
-        Face {
+        ExportedLun {
             unit: LogicalUnit::without_device(identity, geometry, services),
             saver_epoch,
             record: record.clone(),
@@ -102,17 +103,17 @@ impl Data {
     }
 
     fn update(&self, own: usize, record: &VolumeRecord) {
-        let mut faces = self.faces.borrow_mut();
-        let Some(face) = faces.get_mut(&record.id) else { return };
-        face.saver_epoch.set(record.epoch);
-        let is_moved = face.record.primary != record.primary;
-        face.record = record.clone();
-        if !face.unit.has_device() {
-            if let Err(error) = face.unit.learn_reservations(&reservations(record)) {
+        let mut luns = self.luns.borrow_mut();
+        let Some(lun) = luns.get_mut(&record.id) else { return };
+        lun.saver_epoch.set(record.epoch);
+        let is_moved = lun.record.primary != record.primary;
+        lun.record = record.clone();
+        if !lun.unit.has_device() {
+            if let Err(error) = lun.unit.learn_reservations(&reservations(record)) {
                 self.cluster.fail(format!("reservations cannot be read: {error}"));
             }
             if is_moved || record.primary != name(own) {
-                face.unit.set_access_states(&face.access(primary_of(record), AccessState::ActiveOptimized));
+                lun.unit.set_access_states(&lun.access(primary_of(record), AccessState::ActiveOptimized));
             }
         }
     }
@@ -129,7 +130,7 @@ fn reservations(record: &VolumeRecord) -> PersistedReservations {
     }
 }
 
-impl Face {
+impl ExportedLun {
     /// The access states of both portal groups: `state` for the serving node, standby for the other.
     fn access(&self, serving: usize, state: AccessState) -> Vec<GroupAccess> {
         let group = |node: usize| GroupAccess {
@@ -142,50 +143,50 @@ impl Face {
 }
 
 /// Gives hosts access to the volumes that the node serves.
-pub(super) struct Presented {
-    pub life: Weak<Life>,
-    pub faces: Rc<RefCell<BTreeMap<VolumeId, Face>>>,
+pub(super) struct HostAccess {
+    pub life: Weak<Incarnation>,
+    pub luns: Rc<RefCell<BTreeMap<VolumeId, ExportedLun>>>,
 }
 
-impl Presented {
-    fn let_in(&self, record: &VolumeRecord, volume: Volume<ServedStore<Store>>) -> Result<(), String> {
-        let faces = self.faces.borrow();
-        let (face, life) =
-            (faces.get(&record.id).ok_or("no exported LUN")?, self.life.upgrade().ok_or("no node")?);
+impl HostAccess {
+    fn attach_volume(&self, record: &VolumeRecord, volume: Volume<ServedStore<Store>>) -> Result<(), String> {
+        let luns = self.luns.borrow();
+        let (lun, life) =
+            (luns.get(&record.id).ok_or("no exported LUN")?, self.life.upgrade().ok_or("no node")?);
         life.cluster.check_epoch(&life, record.id, record.epoch);
-        let turn = life.cluster.oracle.begin_service(record.id);
-        life.cluster.tell(|| {
+        let period = life.cluster.oracle.begin_service(record.id);
+        life.cluster.trace(|| {
             format!("{} serves volume {} in epoch {}", NAMES[life.index], record.id.0, record.epoch)
         });
-        let device = Device { volume, turn, cluster: life.cluster.clone() };
-        let attached = face.unit.attach_device(device, &reservations(&face.record));
-        face.unit.set_access_states(&face.access(life.index, AccessState::ActiveOptimized));
+        let device = Device { volume, period, cluster: life.cluster.clone() };
+        let attached = lun.unit.attach_device(device, &reservations(&lun.record));
+        lun.unit.set_access_states(&lun.access(life.index, AccessState::ActiveOptimized));
         attached.map_err(|error| error.to_string())
     }
 }
 
-impl Hosts<Store> for Presented {
+impl Hosts<Store> for HostAccess {
     fn attach(
         &self,
         record: &VolumeRecord,
         volume: Volume<ServedStore<Store>>,
     ) -> LocalBoxFuture<'static, Result<(), String>> {
-        Box::pin(std::future::ready(self.let_in(record, volume)))
+        Box::pin(std::future::ready(self.attach_volume(record, volume)))
     }
 
     fn detach(&self, volume: VolumeId) -> LocalBoxFuture<'static, ()> {
-        let faces = self.faces.borrow();
-        let (Some(face), Some(life)) = (faces.get(&volume), self.life.upgrade()) else {
+        let luns = self.luns.borrow();
+        let (Some(lun), Some(life)) = (luns.get(&volume), self.life.upgrade()) else {
             return Box::pin(std::future::ready(()));
         };
-        life.cluster.tell(|| format!("{} stops serving volume {}", NAMES[life.index], volume.0));
-        face.unit.set_access_states(&face.access(life.index, AccessState::Transitioning));
-        face.unit.detach_device()
+        life.cluster.trace(|| format!("{} stops serving volume {}", NAMES[life.index], volume.0));
+        lun.unit.set_access_states(&lun.access(life.index, AccessState::Transitioning));
+        lun.unit.detach_device()
     }
 
     fn permitted(&self, volume: VolumeId) {
-        if let Some(face) = self.faces.borrow().get(&volume) {
-            face.unit.look_again();
+        if let Some(lun) = self.luns.borrow().get(&volume) {
+            lun.unit.look_again();
         }
     }
 }
@@ -193,7 +194,7 @@ impl Hosts<Store> for Presented {
 struct Authority {
     index: usize,
     volume: VolumeId,
-    data: Weak<Data>,
+    data: Weak<DataPlane>,
 }
 
 impl AccessAuthority for Authority {
@@ -219,13 +220,13 @@ impl AccessAuthority for Authority {
 }
 
 /// Keeps reservations in the control state.
-struct Saver {
-    life: Weak<Life>,
+struct ReservationSaver {
+    life: Weak<Incarnation>,
     volume: VolumeId,
     epoch: Rc<Cell<u32>>,
 }
 
-impl ReservationStore for Saver {
+impl ReservationStore for ReservationSaver {
     fn save(&self, state: PersistedReservations) -> LocalBoxFuture<'_, Result<(), SaveFailed>> {
         Box::pin(async move {
             let failed = |why: String| SaveFailed(why.into());
@@ -237,7 +238,7 @@ impl ReservationStore for Saver {
                 let present = record.epoch_of_server(epoch, &name(life.index), Some(life.member.life));
                 let present = present.ok_or_else(|| failed("it is not served here any more".to_owned()))?;
                 if present > epoch {
-                    life.cluster.meet("reservation saves in an epoch unknown to the data plane");
+                    life.cluster.count_event("reservation saves in an epoch unknown to the data plane");
                 }
                 epoch = present;
                 let command = Command::SaveReservations {
@@ -250,7 +251,7 @@ impl ReservationStore for Saver {
                 match life.clone().propose(command).await {
                     Some(Ok(_)) => return Ok(()),
                     Some(Err(ProposalError::Rejected(Rejection::StaleReservations { .. }))) => {
-                        life.cluster.meet("conflicting reservation saves");
+                        life.cluster.count_event("conflicting reservation saves");
                     }
                     Some(Err(ProposalError::Rejected(Rejection::StaleEpoch { .. }))) => {}
                     other => return Err(failed(format!("{other:?}"))),
@@ -260,9 +261,9 @@ impl ReservationStore for Saver {
     }
 }
 
-struct Ample;
+struct UnlimitedSpace;
 
-impl PoolSpace for Ample {
+impl PoolSpace for UnlimitedSpace {
     fn space(&self) -> Space {
         let pool = Headroom { capacity_bytes: 1 << 30, free_bytes: 1 << 30 };
         Space {
@@ -276,7 +277,7 @@ impl PoolSpace for Ample {
 /// A volume during one service period.
 pub(super) struct Device {
     volume: Volume<ServedStore<Store>>,
-    turn: u64,
+    period: u64,
     cluster: Rc<Cluster>,
 }
 
@@ -285,24 +286,24 @@ impl Device {
         &self.volume
     }
 
-    pub(super) fn turn(&self) -> u64 {
-        self.turn
+    pub(super) fn period(&self) -> u64 {
+        self.period
     }
 
     /// Records that the currently executing command starts using the device.
-    fn begin(&self) -> Use {
+    fn begin(&self) -> DeviceUse {
         let operation = self.cluster.oracle.executing();
         if let Some(operation) = &operation {
-            self.cluster.begin_use(operation, self.volume.id(), self.turn);
+            self.cluster.begin_use(operation, self.volume.id(), self.period);
         }
-        Use(operation)
+        DeviceUse(operation)
     }
 }
 
 /// A use of the device, until it is dropped.
-struct Use(Option<Rc<Operation>>);
+struct DeviceUse(Option<Rc<Operation>>);
 
-impl Drop for Use {
+impl Drop for DeviceUse {
     fn drop(&mut self) {
         if let Some(operation) = &self.0 {
             operation.uses.set(operation.uses.get() - 1);

@@ -26,18 +26,18 @@ pub(super) fn newest_command(percent: u8) -> Command {
 }
 
 /// Occasionally proposes a command that only the current release supports.
-pub(super) fn ask_for_what_is_new(cluster: &Rc<Cluster>) {
+pub(super) fn maybe_propose_new_command(cluster: &Rc<Cluster>) {
     check_that_all_can_read(cluster);
     if cluster.setting.is_upgraded
         && cluster.random.below(3) == 0
-        && let Some(life) = cluster.life(cluster.random.index(2))
+        && let Some(incarnation) = cluster.incarnation(cluster.random.index(2))
     {
-        drop(life.member.propose(newest_command(cluster.random.below(99) as u8 + 1)));
+        drop(incarnation.member.propose(newest_command(cluster.random.below(99) as u8 + 1)));
     }
 }
 
 fn check_that_all_can_read(cluster: &Rc<Cluster>) {
-    for failure in (0..3).filter_map(|member| cluster.life(member)?.member.view().failure) {
+    for failure in (0..3).filter_map(|member| cluster.incarnation(member)?.member.view().failure) {
         if failure.contains("newer program") {
             cluster.fail(failure);
         }
@@ -45,15 +45,15 @@ fn check_that_all_can_read(cluster: &Rc<Cluster>) {
 }
 
 /// Randomly upgrades a stopped member.
-pub(super) fn upgrade_at_times(cluster: &Rc<Cluster>, member: usize) {
-    if cluster.setting.is_upgraded && cluster.life(member).is_none() && cluster.random.coin() {
-        cluster.meet("members upgraded");
+pub(super) fn maybe_upgrade(cluster: &Rc<Cluster>, member: usize) {
+    if cluster.setting.is_upgraded && cluster.incarnation(member).is_none() && cluster.random.coin() {
+        cluster.count_event("members upgraded");
         cluster.network.install(member, SupportedVersions::default());
     }
 }
 
 /// Upgrades a member that still has the older release.
-pub(super) fn upgrade_at_last(cluster: &Rc<Cluster>, member: usize) {
+pub(super) fn finish_upgrade(cluster: &Rc<Cluster>, member: usize) {
     if cluster.setting.is_upgraded && cluster.network.newest_format(member) < NEWEST_FORMAT {
         cluster.kill(member);
         cluster.network.install(member, SupportedVersions::default());
@@ -63,7 +63,9 @@ pub(super) fn upgrade_at_last(cluster: &Rc<Cluster>, member: usize) {
 /// Waits until all members use the newest format.
 pub(super) async fn until_upgraded(cluster: &Rc<Cluster>) -> Result<(), String> {
     let has_gone_over = |member: usize| {
-        cluster.life(member).is_some_and(|life| life.member.state().format() == NEWEST_FORMAT)
+        cluster
+            .incarnation(member)
+            .is_some_and(|incarnation| incarnation.member.state().format() == NEWEST_FORMAT)
     };
     cluster.until("all members use the newest format", 2000, || (0..3).all(has_gone_over)).await
 }

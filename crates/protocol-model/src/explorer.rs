@@ -44,14 +44,14 @@ pub struct Violation<A> {
     pub trace: Vec<A>,
 }
 
-/// Visits at most `most_states` states. The search was exhaustive if the report has fewer states and no violation.
-pub fn explore<M: Model>(model: &M, most_states: usize) -> Report<M::Action> {
+/// Visits at most `max_states` states. The search was exhaustive if the report has fewer states and no violation.
+pub fn explore<M: Model>(model: &M, max_states: usize) -> Report<M::Action> {
     let first = model.first_state();
     let mut seen: HashSet<u64, BuildHasherDefault<Fingerprints>> = HashSet::default();
     seen.insert(fingerprint(&first));
     let mut report = Report { states: 1, steps: 0, depth: 0, landmarks: 0, violation: None };
     let (mut layer, mut following, mut actions) = (vec![first], Vec::new(), Vec::new());
-    while !layer.is_empty() && report.states < most_states {
+    while !layer.is_empty() && report.states < max_states {
         for before in layer.drain(..) {
             actions.clear();
             model.actions(&before, &mut actions);

@@ -4,7 +4,7 @@
 //! about reservations, snapshots, checksums or disks (the reservation part of I16, and I17 to I25).
 
 use super::rules::{Action, Protocol};
-use super::state::{BLOCKS, BOTH, Copied, Message, Stage, State, only};
+use super::state::{BLOCKS, BOTH, CopyState, Message, Stage, State, only};
 
 /// A step, as the checks see it.
 pub struct Step<'a> {
@@ -54,7 +54,7 @@ fn acknowledged_only_if_durable_on_every_member(step: &Step<'_>) -> bool {
     is_alone || stored & step.before.committed.in_sync == step.before.committed.in_sync
 }
 
-fn alone_only_by_a_committed_set(step: &Step<'_>) -> bool {
+fn solo_only_with_a_committed_set(step: &Step<'_>) -> bool {
     let Action::Acknowledge { node, block } = step.action else { return true };
     let value = step.before.nodes[node].pending[block].value;
     let is_alone = step.before.stored[value as usize] == only(node);
@@ -66,7 +66,7 @@ fn only_members_become_primary(step: &Step<'_>) -> bool {
     config.is_forced || step.before.committed.in_sync & only(config.primary as usize) != 0
 }
 
-fn one_primary_an_epoch_and_epochs_grow(step: &Step<'_>) -> bool {
+fn one_primary_per_epoch_and_epochs_grow(step: &Step<'_>) -> bool {
     let [a, b] = &step.after.nodes;
     let is_shared = a.serving != 0 && a.serving == b.serving;
     let grows = match step.action {
@@ -121,7 +121,7 @@ fn settled_blocks_are_equal(step: &Step<'_>) -> bool {
     let is_in_force = primary.serving == state.committed.epoch && state.committed.in_sync == BOTH;
     !is_in_force || (0..BLOCKS).all(|block| quiet_block_is_equal(state, block))
         // I12 covers blocks that a resync target lacks.
-        || matches!(step.action, Action::Learn(_)) && !joined_whole(step.before)
+        || matches!(step.action, Action::Learn(_)) && !joined_complete(step.before)
 }
 
 fn the_stream_overwrites(step: &Step<'_>) -> bool {
@@ -135,14 +135,14 @@ fn the_stream_overwrites(step: &Step<'_>) -> bool {
     !was_taken || after.disk[block as usize] == value
 }
 
-fn a_joiner_is_complete(step: &Step<'_>) -> bool {
+fn a_resync_target_is_complete(step: &Step<'_>) -> bool {
     let Action::Commit(config) = step.action else { return true };
     let expands = config.in_sync == BOTH && step.before.committed.in_sync != BOTH;
-    !expands || joined_whole(step.after)
+    !expands || joined_complete(step.after)
 }
 
 /// Whether the replica that a serving primary has just added to the in-sync set has every block that is not in flight.
-fn joined_whole(state: &State) -> bool {
+fn joined_complete(state: &State) -> bool {
     let primary = &state.nodes[state.committed.primary as usize];
     primary.serving + 1 != state.committed.epoch
         || (0..BLOCKS).all(|block| quiet_block_is_equal(state, block))
@@ -150,11 +150,11 @@ fn joined_whole(state: &State) -> bool {
 
 fn quiet_block_is_equal(state: &State, block: usize) -> bool {
     let primary = &state.nodes[state.committed.primary as usize];
-    let is_quiet = primary.pending[block].value == 0 && primary.peer[block] == Copied::Yes;
+    let is_quiet = primary.pending[block].value == 0 && primary.peer[block] == CopyState::Yes;
     !is_quiet || state.nodes[0].disk[block] == state.nodes[1].disk[block]
 }
 
-fn who_begins_to_serve_lacks_nothing(step: &Step<'_>) -> bool {
+fn a_new_server_lacks_nothing(step: &Step<'_>) -> bool {
     let Action::Learn(node) = step.action else { return true };
     let own = &step.after.nodes[node];
     let begins = own.serving != 0 && step.before.nodes[node].serving == 0;
@@ -184,7 +184,7 @@ pub const LANDMARKS: &[(&str, Landmark)] = &[
         primary.serving > 1
             && state.committed.in_sync == BOTH
             && state.crashes > 0
-            && primary.peer.contains(&Copied::Yes)
+            && primary.peer.contains(&CopyState::Yes)
     }),
     ("both rooms down", |_, state| state.nodes.iter().all(|node| !node.is_up)),
     ("a larger set is in doubt", |_, state| {
@@ -200,7 +200,7 @@ pub const LANDMARKS: &[(&str, Landmark)] = &[
     }),
     ("a restart with an old view", |_, state| {
         let is_behind = |node: usize| {
-            state.nodes[node].is_up && state.nodes[node].life > 0 && {
+            state.nodes[node].is_up && state.nodes[node].incarnation > 0 && {
                 let view = state.nodes[node].view.epoch;
                 view != 0 && view < state.nodes[node].promised_before
             }

@@ -20,7 +20,7 @@ use mutants::{BEHIND, LOSING, Mutant, SMALL};
 use rules::{Action, Protocol, Scope};
 
 #[test]
-fn the_rules_hold_with_one_block_and_everything_that_people_do() {
+fn the_rules_hold_with_one_block_and_all_operator_actions() {
     holds("one block, plans, force", Scope { has_plans: true, forces: 1, ..SMALL }, &["moved", "forced"]);
 }
 
@@ -53,7 +53,7 @@ fn the_rules_hold_when_disks_lose_what_they_confirmed() {
 }
 
 #[test]
-fn the_rules_hold_when_a_life_knows_less_than_the_one_before() {
+fn the_rules_hold_when_a_node_restarts_with_an_old_view() {
     let met = ["a restart with an old view"];
     holds("old views", BEHIND, &met);
     holds("old views, plans", Scope { has_plans: true, proposals: 2, writes: 1, ..BEHIND }, &met);
@@ -108,7 +108,7 @@ fn holds(name: &str, scope: Scope, landmarks: &[&str]) {
     print_trace(&report);
     assert!(report.violation.is_none(), "{name}: an invariant is violated, see the trace above");
     assert!(report.states < MOST_STATES, "{name}: the scope is too large for this machine");
-    let met = met(&report);
+    let met = reached_landmarks(&report);
     for landmark in landmarks {
         assert!(met.contains(landmark), "{name}: never reached: {landmark}");
     }
@@ -128,12 +128,12 @@ fn run(name: &str, scope: Scope, mutant: Option<Mutant>, only_harm: bool, most: 
         report.steps,
         report.depth,
         begun.elapsed(),
-        met(&report).join(", "),
+        reached_landmarks(&report).join(", "),
     );
     report
 }
 
-fn met(report: &Report<Action>) -> Vec<&'static str> {
+fn reached_landmarks(report: &Report<Action>) -> Vec<&'static str> {
     let is_met = |(bit, _): &(usize, _)| report.landmarks & (1 << bit) != 0;
     invariants::LANDMARKS.iter().enumerate().filter(is_met).map(|(_, (name, _))| *name).collect()
 }

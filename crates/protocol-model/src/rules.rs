@@ -7,8 +7,8 @@ use super::explorer::Model;
 use super::invariants;
 use super::mutants::Mutant;
 use super::state::{
-    BLOCKS, BOTH, Config, Copied, Few, Lease, Message, NODES, Node, Pending, Stage, State, VOTERS, Voter,
-    only,
+    BLOCKS, BOTH, Config, CopyState, Lease, Message, NODES, Node, Pending, SmallSet, Stage, State, VOTERS,
+    Voter, only,
 };
 
 /// Ticks for which a lease lasts, by its holder's clock.
@@ -160,7 +160,7 @@ impl Model for Protocol {
             Action::Copy { node, block } => {
                 let own = &state.nodes[node];
                 let data = (own.shown[block], own.tag[block]);
-                state.nodes[node].peer[block] = Copied::Sent(send(&mut state, node, block, data));
+                state.nodes[node].peer[block] = CopyState::Sent(send(&mut state, node, block, data));
             }
             Action::Acknowledge { node, block } => self.acknowledge(&mut state, node, block),
             Action::Read { node, block } => self.read(&mut state, node, block),
@@ -177,7 +177,7 @@ impl Model for Protocol {
                 }
             }
             Action::Learn(node) => self.learn(&mut state, node),
-            Action::Guess(node) => state.nodes[node].proposed = Few::default(),
+            Action::Guess(node) => state.nodes[node].proposed = SmallSet::default(),
             Action::Ask(node) => self.ask(&mut state, node),
             Action::Confirm { node, with } => self.confirm(&mut state, node, with),
             Action::Receive(node) => self.receive(&mut state, node),
@@ -195,7 +195,7 @@ impl Model for Protocol {
             Action::Record(_) => state.is_marked = true,
             Action::Lose(node) => lose(&mut state, node),
         }
-        self.forget_what_cannot_matter(&mut state);
+        self.normalize(&mut state);
         state
     }
 
@@ -234,7 +234,7 @@ impl Protocol {
     /// Whether the block is the same on all replicas in the set, so that it may be read and written.
     pub fn is_settled(&self, state: &State, node: usize, block: usize) -> bool {
         let own = &state.nodes[node];
-        own.view.in_sync == only(node) || own.peer[block] == Copied::Yes
+        own.view.in_sync == only(node) || own.peer[block] == CopyState::Yes
     }
 
     /// Whether a serving primary has settled all blocks and has an acknowledged write to record in the watermark.
@@ -260,8 +260,8 @@ impl Protocol {
     fn data_actions(&self, state: &State, node: usize, actions: &mut Vec<Action>) {
         let own = &state.nodes[node];
         let is_alone = own.view.in_sync == only(node);
-        let has_room = own.sequence < self.scope.messages && !state.network.is_full();
-        let may_send = own.serving != 0 && has_room && self.may_feed(state, node);
+        let has_capacity = own.sequence < self.scope.messages && !state.network.is_full();
+        let may_send = own.serving != 0 && has_capacity && self.may_feed(state, node);
         for block in 0..self.scope.blocks {
             let pending = own.pending[block];
             if pending.value != 0 && !pending.is_local {
@@ -274,13 +274,13 @@ impl Protocol {
             if pending.value == 0 && is_settled && state.next_value <= self.scope.writes {
                 actions.push(Action::Write { node, block });
             }
-            let is_mirrored = !is_alone || own.peer[block] != Copied::No;
+            let is_mirrored = !is_alone || own.peer[block] != CopyState::No;
             if pending.value != 0 && pending.sent == 0 && may_send && is_mirrored {
                 actions.push(Action::Send { node, block });
             }
             // A block is copied under its range lock, never past a write in flight.
             let is_locked = pending.value != 0 && !self.is(Mutant::ResyncPassesWrite);
-            if own.peer[block] != Copied::Yes && may_send && !is_locked {
+            if own.peer[block] != CopyState::Yes && may_send && !is_locked {
                 actions.push(Action::Copy { node, block });
             }
             if self.may_acknowledge(own, node, pending) {
@@ -314,13 +314,13 @@ impl Protocol {
         if self.is(Mutant::GuessOutcome) && !own.proposed.is_empty() {
             actions.push(Action::Guess(node));
         }
-        let has_room = own.proposed.iter().count() < self.scope.proposals && !state.proposals.is_full();
-        if own.view.epoch == 0 || own.view.epoch >= self.scope.epochs || !has_room {
+        let has_capacity = own.proposed.iter().count() < self.scope.proposals && !state.proposals.is_full();
+        if own.view.epoch == 0 || own.view.epoch >= self.scope.epochs || !has_capacity {
             return;
         }
         let mut offer = |primary: usize, in_sync: u8, kind: Config| {
-            let (epoch, life) = (own.view.epoch + 1, own.life);
-            let config = Config { epoch, primary: primary as u8, in_sync, life, ..kind };
+            let (epoch, incarnation) = (own.view.epoch + 1, own.incarnation);
+            let config = Config { epoch, primary: primary as u8, in_sync, incarnation, ..kind };
             if !own.proposed.contains(&config) {
                 actions.push(Action::Propose { node, config });
             }
@@ -333,7 +333,7 @@ impl Protocol {
         let (peer, is_both) = (1 - node, own.view.in_sync == BOTH);
         let is_primary = own.view.primary as usize == node;
         if own.serving != 0 {
-            let is_copied = (0..self.scope.blocks).all(|block| own.peer[block] == Copied::Yes);
+            let is_copied = (0..self.scope.blocks).all(|block| own.peer[block] == CopyState::Yes);
             let is_drained = own.pending.iter().all(|pending| pending.value == 0);
             if !is_both && is_copied {
                 offer(node, BOTH, plain);
@@ -465,7 +465,7 @@ impl Protocol {
         own.shown[block] = pending.value;
         let is_alone = own.view.in_sync == only(node) && !pending.is_remote;
         if is_alone && !self.is(Mutant::CopyNotInvalidated) {
-            own.peer[block] = Copied::No;
+            own.peer[block] = CopyState::No;
         }
         state.oracles[block].acknowledged(pending.value);
     }
@@ -503,8 +503,8 @@ impl Protocol {
                     if own.pending[block].value != 0 && own.pending[block].sent == sequence {
                         own.pending[block].is_remote = true;
                     }
-                    if own.peer[block] == Copied::Sent(sequence) {
-                        own.peer[block] = Copied::Yes;
+                    if own.peer[block] == CopyState::Sent(sequence) {
+                        own.peer[block] = CopyState::Yes;
                     }
                 }
             }
@@ -613,11 +613,12 @@ impl Protocol {
             own.ever_promised = own.ever_promised.max(config.epoch);
         }
         let is_same = |proposed: &Config| {
-            let life = if self.is(Mutant::ForeignEpochTaken) { config.life } else { proposed.life };
-            Config { life, ..*proposed } == config
+            let incarnation =
+                if self.is(Mutant::ForeignEpochTaken) { config.incarnation } else { proposed.incarnation };
+            Config { incarnation, ..*proposed } == config
         };
         let is_own = own.proposed.iter().any(is_same);
-        own.proposed = Few::default();
+        own.proposed = SmallSet::default();
         // I8: a node serves an epoch only if its current incarnation proposed it, or was the first to be handed it.
         let was_there = before.epoch != 0 || (config.is_yielded && self.is(Mutant::YieldResumed));
         let is_first = config.epoch > own.promised_before || self.is(Mutant::HandedOverTwice);
@@ -635,7 +636,7 @@ impl Protocol {
             own.stop_serving();
             own.shown = own.disk;
             if config.in_sync == BOTH && is_settled && !is_peer_lost {
-                own.peer = [Copied::Yes; BLOCKS];
+                own.peer = [CopyState::Yes; BLOCKS];
             }
             own.lease = if was_serving != 0 { lease } else { Lease::default() };
         }
@@ -654,11 +655,11 @@ impl Protocol {
         let expands = own.view.in_sync == BOTH && in_sync_before != BOTH && !is_peer_lost;
         let is_alone = own.view.in_sync == only(node);
         for block in 0..BLOCKS {
-            if is_alone && in_sync_before == BOTH && own.peer[block] != Copied::Yes {
+            if is_alone && in_sync_before == BOTH && own.peer[block] != CopyState::Yes {
                 // The block was in doubt. Running solo settles it.
                 own.shown[block] = own.disk[block];
             }
-            own.peer[block] = if expands { Copied::Yes } else { Copied::No };
+            own.peer[block] = if expands { CopyState::Yes } else { CopyState::No };
             if !self.is(Mutant::OldAckCounts) {
                 own.pending[block].sent = 0;
                 own.pending[block].is_remote = false;
@@ -723,7 +724,7 @@ impl Protocol {
         own.is_up = false;
         own.stop_serving();
         own.view = Config::default();
-        own.proposed = Few::default();
+        own.proposed = SmallSet::default();
         if self.is(Mutant::VolatilePromise) {
             own.promised = 0;
             own.last_received = 0;
@@ -735,13 +736,13 @@ impl Protocol {
         let own = &mut state.nodes[node];
         own.is_up = true;
         if self.scope.has_old_views {
-            own.life += 1;
+            own.incarnation += 1;
             own.promised_before = own.promised;
         }
     }
 
     /// Drops details that no rule would act on, so that states which differ only in them are merged.
-    fn forget_what_cannot_matter(&self, state: &mut State) {
+    fn normalize(&self, state: &mut State) {
         let state_now = *state;
         if !self.is(Mutant::NoCompareAndSwap) {
             state.proposals.retain(|config| config.epoch == state_now.committed.epoch + 1);
@@ -766,7 +767,7 @@ impl Protocol {
                     && (0..BLOCKS).any(|block| {
                         let pending = own.pending[block];
                         let completes = pending.sent == sequence && pending.value != 0 && !pending.is_remote;
-                        completes || own.peer[block] == Copied::Sent(sequence)
+                        completes || own.peer[block] == CopyState::Sent(sequence)
                     })
             }
             Message::GiveBack { epoch } => state_now.voters.iter().any(|voter| voter.epoch == epoch),
@@ -780,7 +781,7 @@ fn lose(state: &mut State, node: usize) {
     state.lost[node] = true;
     state.nodes[node].disk = [0; BLOCKS];
     state.nodes[node].tag = [0; BLOCKS];
-    state.nodes[1 - node].peer = [Copied::No; BLOCKS];
+    state.nodes[1 - node].peer = [CopyState::No; BLOCKS];
     let peers = |message: &Message| !matches!(message, Message::Data { to, .. } if *to as usize == node);
     state.network.retain(peers);
 }

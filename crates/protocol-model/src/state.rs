@@ -18,9 +18,9 @@ pub struct State {
     /// The configuration that Raft committed last.
     pub committed: Config,
     /// Proposed, and neither committed nor impossible yet.
-    pub proposals: Few<Config, 4>,
+    pub proposals: SmallSet<Config, 4>,
     /// Messages in flight. Each may be delivered any number of times, in any order, or never.
-    pub network: Few<Message, 8>,
+    pub network: SmallSet<Message, 8>,
     /// Value of the next write.
     pub next_value: Value,
     pub oracles: [Oracle; BLOCKS],
@@ -55,7 +55,7 @@ pub struct Config {
     /// Yielded to the other member by a primary that has lost acknowledged writes.
     pub is_yielded: bool,
     /// The proposer's incarnation. Tracked only in scopes with outdated views.
-    pub life: u8,
+    pub incarnation: u8,
 }
 
 /// A node that holds data.
@@ -73,7 +73,7 @@ pub struct Node {
     /// The second newest view of Raft. Tracked only in scopes with outdated views.
     pub known_before: Config,
     /// The number of restarts, and the promise at the last restart. Also tracked only in those scopes.
-    pub life: u8,
+    pub incarnation: u8,
     pub promised_before: u8,
     // Volatile.
     /// The node's view of Raft. Its epoch is zero after a restart.
@@ -84,11 +84,11 @@ pub struct Node {
     pub shown: [Value; BLOCKS],
     pub pending: [Pending; BLOCKS],
     /// The copy state of each block on the peer: for settling if both nodes are in sync, otherwise for the resync.
-    pub peer: [Copied; BLOCKS],
+    pub peer: [CopyState; BLOCKS],
     /// Last sequence number sent in this epoch.
     pub sequence: u8,
     /// The node's proposals whose outcome is unknown.
-    pub proposed: Few<Config, 2>,
+    pub proposed: SmallSet<Config, 2>,
     pub lease: Lease,
     /// The highest epoch that it has ever promised. Used only by the checks.
     pub ever_promised: u8,
@@ -107,7 +107,7 @@ pub struct Pending {
 
 /// The copy state of a block on the peer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
-pub enum Copied {
+pub enum CopyState {
     #[default]
     No,
     /// Sent with this sequence number.
@@ -162,12 +162,12 @@ impl Default for Message {
 
 /// A small sorted set without a heap.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Few<T, const MOST: usize> {
-    items: [T; MOST],
+pub struct SmallSet<T, const CAPACITY: usize> {
+    items: [T; CAPACITY],
     count: u8,
 }
 
-impl<T: Copy + Ord + Default, const MOST: usize> Few<T, MOST> {
+impl<T: Copy + Ord + Default, const CAPACITY: usize> SmallSet<T, CAPACITY> {
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.items[..self.count as usize].iter()
     }
@@ -181,7 +181,7 @@ impl<T: Copy + Ord + Default, const MOST: usize> Few<T, MOST> {
     }
 
     pub fn is_full(&self) -> bool {
-        self.count as usize == MOST
+        self.count as usize == CAPACITY
     }
 
     /// Adds `item`, or drops it if the set is full. The network and Raft may lose messages too.
@@ -202,9 +202,9 @@ impl<T: Copy + Ord + Default, const MOST: usize> Few<T, MOST> {
     }
 }
 
-impl<T: Copy + Ord + Default, const MOST: usize> Default for Few<T, MOST> {
+impl<T: Copy + Ord + Default, const CAPACITY: usize> Default for SmallSet<T, CAPACITY> {
     fn default() -> Self {
-        Self { items: [T::default(); MOST], count: 0 }
+        Self { items: [T::default(); CAPACITY], count: 0 }
     }
 }
 
@@ -213,13 +213,13 @@ impl State {
     pub fn first() -> Self {
         let committed = Config { epoch: 1, primary: 0, in_sync: BOTH, ..Config::default() };
         let node = Node { is_up: true, promised: 1, ever_promised: 1, view: committed, ..Node::default() };
-        let primary = Node { serving: 1, peer: [Copied::Yes; BLOCKS], ..node };
+        let primary = Node { serving: 1, peer: [CopyState::Yes; BLOCKS], ..node };
         Self {
             nodes: [primary, node],
             voters: [Voter::default(); VOTERS],
             committed,
-            proposals: Few::default(),
-            network: Few::default(),
+            proposals: SmallSet::default(),
+            network: SmallSet::default(),
             next_value: 1,
             oracles: [Oracle::new(); BLOCKS],
             stored: [BOTH, 0, 0, 0],
@@ -239,7 +239,7 @@ impl Node {
         self.serving = 0;
         self.shown = [0; BLOCKS];
         self.pending = [Pending::default(); BLOCKS];
-        self.peer = [Copied::No; BLOCKS];
+        self.peer = [CopyState::No; BLOCKS];
         self.sequence = 0;
         self.lease = Lease::default();
     }

@@ -16,7 +16,7 @@ use gemel_store_api::{BlockStore, BlockWrite, StoreError};
 use gemel_testkit::random::Random;
 
 /// The state that the clients of a run share.
-pub(super) struct Site {
+pub(super) struct SharedState {
     pub(super) theme: Theme,
     /// The size of each permanent volume, in blocks.
     pub(super) blocks: u64,
@@ -43,16 +43,16 @@ pub(super) struct Site {
     pub(super) drops_refused: Cell<u64>,
     pub(super) rollbacks: Cell<u64>,
     pub(super) rollbacks_ended: Cell<u64>,
-    pub(super) put_backs_refused: Cell<u64>,
+    pub(super) rewrites_refused: Cell<u64>,
     pub(super) shared_blocks: Cell<u64>,
 }
 
-impl Site {
+impl SharedState {
     pub(super) fn new(theme: Theme, blocks: u64, stride: u64) -> Rc<Self> {
         let (oracle, problem, pending_blocks, starved, refusals, medium_errors, drops) = Default::default();
         let (snapshots, snapshot_drops, snapshot_reads, late_writes, clones, drops_refused) =
             Default::default();
-        let (rollbacks, rollbacks_ended, put_backs_refused, shared_blocks) = Default::default();
+        let (rollbacks, rollbacks_ended, rewrites_refused, shared_blocks) = Default::default();
         let expelled = Cell::new(MemberSet::EMPTY);
         let site = Self {
             theme,
@@ -74,7 +74,7 @@ impl Site {
             drops_refused,
             rollbacks,
             rollbacks_ended,
-            put_backs_refused,
+            rewrites_refused,
             shared_blocks,
         };
         Rc::new(site)
@@ -104,7 +104,7 @@ impl Site {
 
 /// One host.
 pub(super) struct Client {
-    pub(super) site: Rc<Site>,
+    pub(super) site: Rc<SharedState>,
     pub(super) store: Store,
     pub(super) random: Random,
     pub(super) epoch: u32,
@@ -138,22 +138,22 @@ impl Client {
     }
 
     /// Creates, uses and drops temporary volumes (tenants).
-    pub(super) async fn keep_tenants(self) {
+    pub(super) async fn run_tenants(self) {
         if self.rolls_back {
-            let done = self.go_on_with_rollbacks().await;
+            let done = self.resume_rollbacks().await;
             if self.ends(done) {
                 return;
             }
         }
         for _ in 0..1 + self.random.below(4) {
-            let done = self.keep_one_tenant().await;
+            let done = self.run_one_tenant().await;
             if self.ends(done) {
                 return;
             }
         }
     }
 
-    async fn keep_one_tenant(&self) -> Result<(), End> {
+    async fn run_one_tenant(&self) -> Result<(), End> {
         let blocks = (self.site.blocks / 8).max(1);
         let volume = self.site.oracle.borrow().unused_volume();
         if !(self.keeps_snapshots && self.random.coin() && self.create_clone(volume, blocks).await?) {

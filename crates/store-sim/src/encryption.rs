@@ -54,7 +54,7 @@ impl PoolUnderTest {
 }
 
 /// Reads a range of a medium as the pool sees it. Returns `None` beyond the end.
-pub(super) fn look_at(medium: &SimulatedMedium, range: Range<u64>) -> Option<Vec<u8>> {
+pub(super) fn read_medium(medium: &SimulatedMedium, range: Range<u64>) -> Option<Vec<u8>> {
     let copies = RECORD_OFFSETS.map(|offset| medium.peek(offset..offset + RECORD_BYTES as u64));
     let cipher = Record::newest(copies.iter().map(|copy| &copy[..])).ok().and_then(cipher_of);
     let first = if cipher.is_some() { DATA_START } else { 0 };

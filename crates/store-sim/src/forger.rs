@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use super::LOG_KEY;
-use super::client::Site;
+use super::client::SharedState;
 use gemel_array::MemberSet;
 use gemel_array::superblock::LogKey;
 use gemel_base::buffer::AlignedBuf;
@@ -23,7 +23,7 @@ pub(super) const VOLUME: u32 = super::VOLUMES as u32;
 const FIRST_BLOCK: u64 = 1 << 30;
 
 /// Writes until it is refused.
-pub(super) async fn forge(site: Rc<Site>, store: Store, random: Random, epoch: u32) {
+pub(super) async fn forge(site: Rc<SharedState>, store: Store, random: Random, epoch: u32) {
     for sequence in 1..200 {
         let segments = store.segments();
         let open: Vec<_> = segments.iter().filter(|(_, found)| found.state == SegmentState::Open).collect();

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::plan::slot;
-use super::{PoolUnderTest, Theme, executor_sleep, tell};
+use super::{PoolUnderTest, Theme, executor_sleep, trace};
 use gemel_array::superblock::Uuid;
 use gemel_array::{DiskState, Geometry, SegmentIndex, Slot};
 use gemel_disk::{DiskErrorKind, Operation};
@@ -24,18 +24,18 @@ use gemel_testkit::random::Random;
 
 /// The disks outside the pool's slots, and bookkeeping for all disks.
 #[derive(Default)]
-pub(super) struct Workshop {
+pub(super) struct SpareDisks {
     /// Connected disks without a slot: spares and replaced disks.
-    shelf: RefCell<Vec<Rc<SimulatedMedium>>>,
+    unassigned: RefCell<Vec<Rc<SimulatedMedium>>>,
     /// The names of stale disks, which must never be used as if they were current.
     stale: RefCell<BTreeSet<String>>,
     /// One disk has corrupt blocks that no scrub has repaired yet, so no disk may be removed.
-    is_rotten: Cell<bool>,
+    is_corrupt: Cell<bool>,
     made: Cell<u64>,
     identities: Cell<u128>,
 }
 
-impl Workshop {
+impl SpareDisks {
     /// A new, unique disk UUID.
     fn identity(&self) -> Uuid {
         self.identities.set(self.identities.get() + 1);
@@ -47,12 +47,12 @@ impl PoolUnderTest {
     /// All connected disks, in no particular order.
     pub(super) fn connected(&self) -> Vec<Rc<SimulatedMedium>> {
         let mut all = self.media();
-        all.extend(self.workshop.shelf.borrow().iter().cloned());
+        all.extend(self.spare_disks.unassigned.borrow().iter().cloned());
         all
     }
 
     /// Finds the disk in each slot, and checks that no disk is in two slots or in a slot that it must not have.
-    pub(super) fn find_places(&self, store: &Store) -> Result<(), String> {
+    pub(super) fn find_slots(&self, store: &Store) -> Result<(), String> {
         let status = store.array().status();
         let mut seen = BTreeSet::new();
         for (place, status) in status.iter().enumerate() {
@@ -61,19 +61,19 @@ impl PoolUnderTest {
                 return Err(format!("{path} is in two slots: {status:?}"));
             }
             let is_used = matches!(status.state, DiskState::Ok | DiskState::Rebuilding);
-            if is_used && self.workshop.stale.borrow().contains(path) {
+            if is_used && self.spare_disks.stale.borrow().contains(path) {
                 return Err(format!("{path} is in use although it is stale"));
             }
             let before = self.media()[place].clone();
             if before.name() != path {
-                let mut shelf = self.workshop.shelf.borrow_mut();
-                let Some(at) = shelf.iter().position(|medium| medium.name() == path) else {
+                let mut unassigned = self.spare_disks.unassigned.borrow_mut();
+                let Some(at) = unassigned.iter().position(|medium| medium.name() == path) else {
                     return Err(format!("{path} appeared in slot {place}, which held {}", before.name()));
                 };
-                let found = shelf.remove(at);
-                shelf.push(before.clone());
+                let found = unassigned.remove(at);
+                unassigned.push(before.clone());
                 self.media.borrow_mut()[place] = found;
-                self.workshop.stale.borrow_mut().insert(before.name().to_owned());
+                self.spare_disks.stale.borrow_mut().insert(before.name().to_owned());
             }
         }
         Ok(())
@@ -96,7 +96,7 @@ impl PoolUnderTest {
         if random.below(4) == 0 {
             let spare = self.open_on(&self.new_medium(random), world).await;
             // This may fail: the disk's name may be that of a member, or the pool may go offline.
-            let _ = store.array().add_spare(spare, self.workshop.identity(), false).await;
+            let _ = store.array().add_spare(spare, self.spare_disks.identity(), false).await;
         }
         for _ in 0..random.below(5) {
             let moment = Duration::from_micros(random.below(lifetime.as_micros() as u64 / 3 + 1));
@@ -104,16 +104,21 @@ impl PoolUnderTest {
             if store.is_offline() {
                 return Ok(());
             }
-            self.find_places(store)?;
-            self.do_something(random, world, store).await?;
+            self.find_slots(store)?;
+            self.random_operation(random, world, store).await?;
         }
         Ok(())
     }
 
-    async fn do_something(&self, random: &Random, world: &Rc<World>, store: &Store) -> Result<(), String> {
+    async fn random_operation(
+        &self,
+        random: &Random,
+        world: &Rc<World>,
+        store: &Store,
+    ) -> Result<(), String> {
         let array = store.array();
         let lost = array.geometry().all_slots().difference(array.live());
-        if self.workshop.is_rotten.get() {
+        if self.spare_disks.is_corrupt.get() {
             return self.scrub_all(store).await;
         }
         if let Some(place) = lost.iter().next() {
@@ -128,7 +133,7 @@ impl PoolUnderTest {
                 if is_broken {
                     return Ok(());
                 }
-                self.workshop.is_rotten.set(true);
+                self.spare_disks.is_corrupt.set(true);
                 self.rot(&medium, random);
                 self.scrub_all(store).await
             }
@@ -171,17 +176,17 @@ impl PoolUnderTest {
         for _ in 0..1 + random.below(40) {
             let first = self.first_byte() + Geometry::RESERVED_BYTES;
             let at = first + random.below((medium.size_bytes() - first) / 512) * 512;
-            tell(|| format!("byte {at} of {} is corrupted", medium.name()));
+            trace(|| format!("byte {at} of {} is corrupted", medium.name()));
             if random.coin() { medium.rot(at..at + 512) } else { medium.make_unreadable(at..at + 512) }
         }
     }
 
     fn new_medium(&self, random: &Random) -> Rc<SimulatedMedium> {
-        let number = self.workshop.made.get() + 1;
-        self.workshop.made.set(number);
+        let number = self.spare_disks.made.get() + 1;
+        self.spare_disks.made.set(number);
         let size = self.media()[0].size_bytes() + random.below(2) * 8192;
         let medium = SimulatedMedium::new(&format!("new{number}"), size, random.next());
-        self.workshop.shelf.borrow_mut().push(medium.clone());
+        self.spare_disks.unassigned.borrow_mut().push(medium.clone());
         medium
     }
 
@@ -195,28 +200,28 @@ impl PoolUnderTest {
     ) -> Result<(), String> {
         let old = self.media()[place.index()].clone();
         old.reappear();
-        let may_return = !self.workshop.stale.borrow().contains(old.name()) && !old.has_faults();
+        let may_return = !self.spare_disks.stale.borrow().contains(old.name()) && !old.has_faults();
         if may_return && store.array().awaited_slot().is_some() && random.below(4) > 0 {
             store.array().let_go(place);
             if store.readmit_disk(self.open_on(&old, world).await).await.is_ok_and(|is_back| is_back) {
                 self.note(|report| report.readmissions += 1);
-                return self.find_places(store);
+                return self.find_slots(store);
             }
         }
         let medium = if random.below(3) == 0 {
             old.clear_faults();
-            self.workshop.stale.borrow_mut().remove(old.name());
+            self.spare_disks.stale.borrow_mut().remove(old.name());
             store.array().let_go(place);
             old.clone()
         } else {
             self.new_medium(random)
         };
         self.note(|report| report.replacements += 1);
-        let uuid = self.workshop.identity();
+        let uuid = self.spare_disks.identity();
         // This is refused if a spare took the slot first, and fails if the pool goes offline.
         let disk = self.open_on(&medium, world).await;
         let _ = store.array().replace(place, disk, uuid, false).await;
-        self.find_places(store)
+        self.find_slots(store)
     }
 
     async fn scrub_all(&self, store: &Store) -> Result<(), String> {
@@ -231,9 +236,9 @@ impl PoolUnderTest {
                 report.unrecoverable
             ));
         }
-        tell(|| format!("scrubbed: {report:?}"));
+        trace(|| format!("scrubbed: {report:?}"));
         self.note(|totals| totals.scrub_repairs += report.repaired);
-        self.workshop.is_rotten.set(false);
+        self.spare_disks.is_corrupt.set(false);
         Ok(())
     }
 
@@ -243,14 +248,14 @@ impl PoolUnderTest {
             return Ok(());
         }
         let Some(first) = scrub_store(store).await else { return Ok(()) };
-        tell(|| format!("scrubbed: {first:?}"));
+        trace(|| format!("scrubbed: {first:?}"));
         // Hosts keep writing, so the faults damage blocks behind that scrub too. Only a scrub without faults is complete.
         self.media().iter().for_each(|medium| medium.clear_faults());
         if store.flush().await.is_err() || scrub_store(store).await.is_none() {
             return Ok(());
         }
         let Some(last) = scrub_store(store).await else { return Ok(()) };
-        tell(|| format!("scrubbed again: {last:?}"));
+        trace(|| format!("scrubbed again: {last:?}"));
         match last.repaired {
             0 => Ok(()),
             again => Err(format!("{again} blocks had to be repaired again, right after a scrub")),
@@ -268,13 +273,13 @@ impl PoolUnderTest {
         if self.plan.theme != Theme::Healing || self.plan.disks < 2 {
             return Ok(());
         }
-        self.find_places(store)?;
-        if self.workshop.is_rotten.get() {
+        self.find_slots(store)?;
+        if self.spare_disks.is_corrupt.get() {
             self.scrub_all(store).await?;
         }
         for _ in 0..20_000 {
             if store.array().is_whole() {
-                self.find_places(store)?;
+                self.find_slots(store)?;
                 self.note(|report| report.rebuilt_segments += store.statistics().rebuilt_segments.get());
                 return self.scrub_all(store).await;
             }

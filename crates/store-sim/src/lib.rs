@@ -10,17 +10,17 @@ mod client;
 mod encryption;
 mod forger;
 mod healing;
-mod keeper;
 mod lost_batch;
 #[cfg(test)]
 mod mutants;
 mod oracle;
-mod past;
 mod plan;
 mod report;
 mod rollback;
 mod scrub;
 mod snapshot_check;
+mod snapshot_client;
+mod snapshot_oracle;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -31,8 +31,8 @@ use futures::future::{Either, FutureExt, LocalBoxFuture, join_all, select};
 pub use self::report::Report;
 pub use plan::{Theme, options_in_a_pair};
 
-use self::client::{Client, Site};
-use self::healing::Workshop;
+use self::client::{Client, SharedState};
+use self::healing::SpareDisks;
 use self::oracle::VolumeState;
 use self::plan::Plan;
 use gemel_array::superblock::{LogKey, Uuid};
@@ -80,9 +80,9 @@ pub fn run_theme(seed: u64, theme: Theme) -> Result<Report, String> {
         plan::with_tree(&mut plan, &random);
     }
     let pool = PoolUnderTest::new(plan, &random);
-    let limit = executor_sleep(&executor, LONGEST_RUN);
+    let limit = executor_sleep(&executor, RUN_TIMEOUT);
     let result = executor.block_on(async {
-        match select(Box::pin(pool.live_and_die(&executor, &random)), limit).await {
+        match select(Box::pin(pool.run_incarnations(&executor, &random)), limit).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Err(format!("hangs while {}", pool.phase.get())),
         }
@@ -101,8 +101,8 @@ struct PoolUnderTest {
     plan: Plan,
     /// By slot.
     media: RefCell<Vec<Rc<SimulatedMedium>>>,
-    workshop: Workshop,
-    site: Rc<Site>,
+    spare_disks: SpareDisks,
+    site: Rc<SharedState>,
     report: Cell<Report>,
     /// What the run is doing, for the message when it hangs.
     phase: Cell<&'static str>,
@@ -123,28 +123,28 @@ impl PoolUnderTest {
         let bytes = reserved + plan.segments * SEGMENT_BYTES;
         let medium = |n| SimulatedMedium::new(&format!("disk{n}"), bytes, random.next());
         let media = (0..plan.disks).map(medium).collect();
-        let site = Site::new(plan.theme, plan.blocks, plan.stride);
+        let site = SharedState::new(plan.theme, plan.blocks, plan.stride);
         let (report, phase) = (Cell::default(), Cell::new("formatting"));
-        let (media, workshop) = (RefCell::new(media), Workshop::default());
-        Self { plan, media, workshop, site, report, phase, endings: random.fork() }
+        let (media, spare_disks) = (RefCell::new(media), SpareDisks::default());
+        Self { plan, media, spare_disks, site, report, phase, endings: random.fork() }
     }
 
     fn media(&self) -> Vec<Rc<SimulatedMedium>> {
         self.media.borrow().clone()
     }
 
-    async fn live_and_die(&self, executor: &Executor, random: &Random) -> Result<Report, String> {
+    async fn run_incarnations(&self, executor: &Executor, random: &Random) -> Result<Report, String> {
         self.format(executor, random).await?;
         let mut older_copy = None;
-        for life in 1..=self.plan.lives {
-            self.copy_or_put_back(&mut older_copy);
+        for incarnation in 1..=self.plan.incarnations {
+            self.copy_or_restore_disk(&mut older_copy);
             self.phase.set("opening the pool");
-            let Opened::Store(store, world) = self.open(executor, random, life).await? else { break };
+            let Opened::Store(store, world) = self.open(executor, random, incarnation).await? else { break };
             self.phase.set("checking every block");
-            self.check_everything(&store, life).await?;
-            if life < self.plan.lives {
+            self.check_everything(&store, incarnation).await?;
+            if incarnation < self.plan.incarnations {
                 self.phase.set("serving");
-                self.serve(executor, random, &world, &store, life).await?;
+                self.serve(executor, random, &world, &store, incarnation).await?;
             }
             let destroys = self.plan.theme == Theme::LostBatch && random.below(3) == 0;
             if destroys {
@@ -154,7 +154,7 @@ impl PoolUnderTest {
                 continue; // nothing to destroy: an ordinary power cut
             }
             self.scrub_until_clean(&store).await?;
-            if life == self.plan.lives {
+            if incarnation == self.plan.incarnations {
                 self.phase.set("completing repairs");
                 self.heal_completely(executor, random, &world, &store).await?;
                 self.merge_map(&store).await?;
@@ -179,8 +179,8 @@ impl PoolUnderTest {
             };
             let format = Box::pin(Array::format(&disks, &again, Uuid([attempt; 16]), LOG_KEY));
             let interrupts = self.plan.interrupts && attempt < 4;
-            let patience = if interrupts { random.below(20_000) } else { 1 << 40 };
-            let power_cut = executor_sleep(executor, Duration::from_micros(patience));
+            let timeout = if interrupts { random.below(20_000) } else { 1 << 40 };
+            let power_cut = executor_sleep(executor, Duration::from_micros(timeout));
             match select(format, power_cut).await {
                 Either::Left((result, _)) => return result.map_err(|error| format!("format: {error}")),
                 Either::Right(_) => self.note(|report| report.interrupted_formats += 1),
@@ -191,12 +191,12 @@ impl PoolUnderTest {
     }
 
     /// Opens the pool and creates the volumes, sometimes interrupted by power cuts.
-    async fn open(&self, executor: &Executor, random: &Random, life: u32) -> Result<Opened, String> {
+    async fn open(&self, executor: &Executor, random: &Random, incarnation: u32) -> Result<Opened, String> {
         self.connected().iter().for_each(|medium| medium.clear_faults());
         let withheld = self.choose_withheld(random);
-        tell(|| {
+        trace(|| {
             format!(
-                "incarnation {life}: {} disks, victims {:?}, withheld {withheld:?}",
+                "incarnation {incarnation}: {} disks, victims {:?}, withheld {withheld:?}",
                 self.plan.disks, self.plan.victims
             )
         });
@@ -213,7 +213,7 @@ impl PoolUnderTest {
                 true => executor_sleep(executor, Duration::from_micros(random.below(30_000))),
                 false => Box::pin(std::future::pending()),
             };
-            let opening = Box::pin(self.open_once(disks, &world, life));
+            let opening = Box::pin(self.open_once(disks, &world, incarnation));
             let ended = outcome(select(opening, power_cut).await);
             match ended {
                 Some(Ok(store)) => {
@@ -235,7 +235,7 @@ impl PoolUnderTest {
     }
 
     /// Sometimes copies the faulty disk between two incarnations, and restores that copy before a later one.
-    fn copy_or_put_back(&self, older: &mut Option<MediumCopy>) {
+    fn copy_or_restore_disk(&self, older: &mut Option<MediumCopy>) {
         let may_be = self.plan.theme == Theme::OneFault && self.plan.disks > 1;
         let Some(victim) = self.plan.victims.first().filter(|_| may_be && self.endings.below(4) == 0) else {
             return;
@@ -244,7 +244,7 @@ impl PoolUnderTest {
         match older.take() {
             None => *older = Some(medium.copy()),
             Some(copy) => {
-                tell(|| format!("{} is replaced by an older copy", medium.name()));
+                trace(|| format!("{} is replaced by an older copy", medium.name()));
                 medium.put_back(&copy);
                 self.note(|report| report.older_copies += 1);
             }
@@ -266,12 +266,17 @@ impl PoolUnderTest {
         &self,
         disks: Vec<Rc<dyn Disk>>,
         world: &Rc<World>,
-        life: u32,
+        incarnation: u32,
     ) -> Result<Store, Refusal> {
         let (site, clock) = (self.site.clone(), world.clone());
         let sink = Rc::new(move |event: Event| {
-            tell(|| {
-                format!("{:>9} incarnation {life} {} {}", clock.now().0 / 1000, event.kind, event.message)
+            trace(|| {
+                format!(
+                    "{:>9} incarnation {incarnation} {} {}",
+                    clock.now().0 / 1000,
+                    event.kind,
+                    event.message
+                )
             });
             if event.kind == "pool-stuck" {
                 site.problem.borrow_mut().get_or_insert(event.message);
@@ -294,11 +299,11 @@ impl PoolUnderTest {
             report.stale_disks_refused += found.unused.len() as u64;
         });
         store.audit().await.map_err(|problem| Refusal::Oracle(format!("opened, audit: {problem}")))?;
-        self.find_volumes(&store, life).await?;
+        self.find_volumes(&store, incarnation).await?;
         Ok(store)
     }
 
-    async fn find_volumes(&self, store: &Store, life: u32) -> Result<(), Refusal> {
+    async fn find_volumes(&self, store: &Store, incarnation: u32) -> Result<(), Refusal> {
         let found: Vec<u32> = store.volumes().iter().map(|(volume, _, _)| volume.0).collect();
         self.site.oracle.borrow_mut().settle_volumes(&found).map_err(Refusal::Oracle)?;
         let forged = self.plan.forges.then_some(forger::VOLUME);
@@ -306,7 +311,7 @@ impl PoolUnderTest {
             if !found.contains(&volume) {
                 self.site.oracle.borrow_mut().create(volume, self.plan.blocks);
             }
-            let version = Version { epoch: life, sequence: 0 };
+            let version = Version { epoch: incarnation, sequence: 0 };
             store.put_volume(VolumeId(volume), version, b"volume").await?;
             self.site.oracle.borrow_mut().set_state(volume, VolumeState::Exists);
         }
@@ -323,7 +328,7 @@ impl PoolUnderTest {
         let live = store.array().live();
         let all = store.array().geometry().all_slots();
         if self.plan.theme == Theme::Healing {
-            return self.find_places(store);
+            return self.find_slots(store);
         }
         if live.intersection(self.site.expelled.get().iter().fold(missing, MemberSet::with))
             != MemberSet::EMPTY
@@ -344,7 +349,7 @@ impl PoolUnderTest {
     }
 
     /// Checks every block against the oracle, and the space accounting.
-    async fn check_everything(&self, store: &Store, life: u32) -> Result<(), String> {
+    async fn check_everything(&self, store: &Store, incarnation: u32) -> Result<(), String> {
         let found: Vec<u32> = store.volumes().iter().map(|(volume, _, _)| volume.0).collect();
         let existing = self.site.oracle.borrow_mut().settle_volumes(&found)?;
         let mut is_whole = true;
@@ -360,21 +365,23 @@ impl PoolUnderTest {
                         continue;
                     }
                     Err(error) => {
-                        return Err(format!("incarnation {life}, check of {volume}/{address}: {error}"));
+                        return Err(format!(
+                            "incarnation {incarnation}, check of {volume}/{address}: {error}"
+                        ));
                     }
                 };
                 let mut oracle = self.site.oracle.borrow_mut();
                 let checked = oracle.check(volume, address, floor, &data);
-                checked.map_err(|problem| format!("incarnation {life}: {problem}"))?;
-                oracle.settle_for_good(volume, address);
+                checked.map_err(|problem| format!("incarnation {incarnation}: {problem}"))?;
+                oracle.settle_permanently(volume, address);
             }
             let checked = self.check_snapshots(store, volume, blocks, is_whole).await;
-            checked.map_err(|problem| format!("incarnation {life}, volume {volume}: {problem}"))?;
+            checked.map_err(|problem| format!("incarnation {incarnation}, volume {volume}: {problem}"))?;
             // Read both at the same instant, because a merge may find superseded versions at any time.
             let (mapped, used) =
                 (self.site.oracle.borrow().mapped_blocks(volume), store.volume_used_bytes(VolumeId(volume)));
             let is_followed = !self.plan.forges || volume != forger::VOLUME;
-            let is_followed = is_followed && self.site.oracle.borrow().is_followed(volume);
+            let is_followed = is_followed && self.site.oracle.borrow().is_tracked(volume);
             let is_off = match self.plan.tree {
                 None => mapped * BLOCK_SIZE as u64 != used,
                 // Overwritten blocks may be counted until they are merged.
@@ -385,15 +392,15 @@ impl PoolUnderTest {
             };
             if is_whole && is_followed && is_off {
                 return Err(format!(
-                    "incarnation {life}: volume {volume} has {mapped} blocks and uses {used} bytes"
+                    "incarnation {incarnation}: volume {volume} has {mapped} blocks and uses {used} bytes"
                 ));
             }
         }
         let usage = store.usage();
         if usage.used_bytes > usage.capacity_bytes && self.plan.tree.is_none() {
-            return Err(format!("incarnation {life}: usage exceeds capacity: {usage:?}"));
+            return Err(format!("incarnation {incarnation}: usage exceeds capacity: {usage:?}"));
         }
-        store.audit().await.map_err(|problem| format!("incarnation {life}: audit: {problem}"))
+        store.audit().await.map_err(|problem| format!("incarnation {incarnation}: audit: {problem}"))
     }
 
     /// Runs the clients for a while, with faults.
@@ -403,7 +410,7 @@ impl PoolUnderTest {
         random: &Random,
         world: &Rc<World>,
         store: &Store,
-        life: u32,
+        incarnation: u32,
     ) -> Result<(), String> {
         for victim in &self.plan.victims {
             plan::inject_fault(&self.media()[*victim], self.plan.theme == Theme::TwoFaults, random);
@@ -418,9 +425,9 @@ impl PoolUnderTest {
         }
         let reads_before = self.disk_reads();
         let errors_before = self.write_and_flush_errors();
-        let clients = self.start_clients(world, store, random, life);
+        let clients = self.start_clients(world, store, random, incarnation);
         let lifetime = Duration::from_micros(1000 + random.below(self.plan.lifetime.as_micros() as u64));
-        let trouble = self.trouble(executor, random, lifetime);
+        let trouble = self.inject_pool_fault(executor, random, lifetime);
         let end = match self.plan.aims && random.coin() {
             true => {
                 select(self.after_commits(executor, 1 + random.below(4)), executor_sleep(executor, lifetime))
@@ -437,24 +444,24 @@ impl PoolUnderTest {
                 Either::Right(_) => Ok(()),
             });
         let (ended, (), healed) = futures::future::join3(is_short, trouble, healing).await;
-        healed.map_err(|problem| format!("incarnation {life}: {problem}"))?;
+        healed.map_err(|problem| format!("incarnation {incarnation}: {problem}"))?;
         let is_idle = matches!(ended, Either::Left(_));
         if let Some(problem) = self.site.problem.borrow_mut().take() {
-            return Err(format!("incarnation {life}: {problem}"));
+            return Err(format!("incarnation {incarnation}: {problem}"));
         }
         self.check_failures(executor, store, &errors_before).await?;
         let reads_by_itself = self.plan.tree.is_some() || store.statistics().read_segments.get() > 0;
         if self.plan.theme == Theme::WritesOnly && !reads_by_itself {
             let reads = self.disk_reads() - reads_before;
             if reads > 0 {
-                return Err(format!("incarnation {life}: writes caused {reads} disk reads"));
+                return Err(format!("incarnation {incarnation}: writes caused {reads} disk reads"));
             }
             self.note(|report| report.lives_without_reads += 1);
         }
         if is_idle && random.coin() && !store.is_offline() {
             self.phase.set("closing the pool");
             store.close().await;
-            store.audit().await.map_err(|problem| format!("incarnation {life}: audit: {problem}"))?;
+            store.audit().await.map_err(|problem| format!("incarnation {incarnation}: audit: {problem}"))?;
             self.note(|report| report.clean_stops += 1);
         }
         Ok(())
@@ -492,7 +499,7 @@ impl PoolUnderTest {
     }
 
     /// Injects the faults that affect all disks at once in this incarnation.
-    async fn trouble(&self, executor: &Executor, random: &Random, lifetime: Duration) {
+    async fn inject_pool_fault(&self, executor: &Executor, random: &Random, lifetime: Duration) {
         let moment = |share: u64| lifetime.mul_f64(share as f64 / 100.0);
         match self.plan.theme {
             Theme::AllDisksGone if random.coin() => {
@@ -543,11 +550,11 @@ impl PoolUnderTest {
             work.push(Box::pin(forger::forge(self.site.clone(), store.clone(), random.fork(), epoch)));
         }
         if self.plan.tenants {
-            work.push(Box::pin(client().keep_tenants()));
+            work.push(Box::pin(client().run_tenants()));
         }
         if self.plan.snapshots {
             work.extend(
-                (0..2).map(|_| -> LocalBoxFuture<'static, ()> { Box::pin(client().keep_snapshots()) }),
+                (0..2).map(|_| -> LocalBoxFuture<'static, ()> { Box::pin(client().run_snapshots()) }),
             );
         }
         let start = |work: LocalBoxFuture<'static, ()>| {
@@ -593,7 +600,7 @@ impl PoolUnderTest {
             report.rollbacks += self.site.rollbacks.take();
             report.rollbacks_ended += self.site.rollbacks_ended.take();
             report.shared_blocks += self.site.shared_blocks.take();
-            self.site.put_backs_refused.take();
+            self.site.rewrites_refused.take();
             report.moved_older_blocks += statistics.moved_older_blocks.get();
         });
         self.cut_power(world);
@@ -688,7 +695,7 @@ pub const TREE_SEEDS: u64 = 1 << 32;
 /// Seeds with this bit use encrypted disks.
 pub const ENCRYPTED_SEEDS: u64 = 1 << 33;
 /// Virtual time after which a run counts as hanging.
-const LONGEST_RUN: Duration = Duration::from_secs(900);
+const RUN_TIMEOUT: Duration = Duration::from_secs(900);
 const LOG_KEY: LogKey = LogKey([0x5e; 16]);
 const SEGMENT_ROWS: u64 = 16;
 const SEGMENT_BYTES: u64 = SEGMENT_ROWS * BLOCK_SIZE as u64;
@@ -696,11 +703,11 @@ const SEGMENT_BYTES: u64 = SEGMENT_ROWS * BLOCK_SIZE as u64;
 const VOLUMES: u64 = 2;
 
 /// Prints a trace line if `LIVE=1` is set.
-fn tell(what: impl FnOnce() -> String) {
+fn trace(what: impl FnOnce() -> String) {
     thread_local! {
-        static IS_TOLD: bool = std::env::var("LIVE").is_ok();
+        static IS_TRACING: bool = std::env::var("LIVE").is_ok();
     }
-    if IS_TOLD.with(|is_told| *is_told) {
+    if IS_TRACING.with(|is_told| *is_told) {
         println!("{}", what());
     }
 }

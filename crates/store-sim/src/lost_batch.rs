@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::encryption::look_at;
+use super::encryption::read_medium;
 use super::scrub::read_header;
 use super::{PoolUnderTest, executor_sleep};
 use gemel_array::superblock::{COPY_OFFSETS, SUPERBLOCK_BYTES, Superblock};
@@ -83,7 +83,7 @@ impl PoolUnderTest {
 
     fn newest_root(&self) -> Option<Root> {
         let copies = self.media().into_iter().flat_map(|medium| {
-            let copy = move |offset: u64| look_at(&medium, offset..offset + SUPERBLOCK_BYTES as u64);
+            let copy = move |offset: u64| read_medium(&medium, offset..offset + SUPERBLOCK_BYTES as u64);
             COPY_OFFSETS.into_iter().filter_map(move |offset| Superblock::decode(&copy(offset)?).ok())
         });
         Root::decode(&copies.max_by_key(|superblock| superblock.record.generation)?.record.root)

@@ -18,7 +18,7 @@ fn every_mutant_is_found() {
 }
 
 fn find(mutant: Mutant, seeds: u64) -> Option<Found> {
-    let offset = if OF_TREES.contains(&mutant) { TREE_SEEDS } else { 0 };
+    let offset = if TREE_MUTANTS.contains(&mutant) { TREE_SEEDS } else { 0 };
     let run = |seed| run_theme(offset + seed, theme_for(mutant)).map(drop);
     let first = search::first();
     Found::by_seed(first..=first + seeds - 1, |seed| with(mutant, || run(seed)), run)
@@ -54,7 +54,7 @@ fn theme_for(mutant: Mutant) -> Theme {
 }
 
 /// The mutants that need an on-disk map.
-const OF_TREES: [Mutant; 10] = [
+const TREE_MUTANTS: [Mutant; 10] = [
     Mutant::SharersNotMoved,
     Mutant::SharersLostInCheckpoint,
     Mutant::TablesFreedTooEarly,

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::past::{Past, Shown};
+use super::snapshot_oracle::{Shown, SnapshotOracle};
 use gemel_base::units::{BLOCK_SIZE, Version};
 
 /// The relevant history of all blocks.
@@ -16,7 +16,7 @@ pub(super) struct Oracle {
 struct Volume {
     state: VolumeState,
     blocks: Vec<Block>,
-    past: Past,
+    past: SnapshotOracle,
     /// For a clone: its origin volume and snapshot.
     origin: Option<(u32, Version)>,
     /// The marker and target of the latest rollback, if that may still be in progress.
@@ -192,7 +192,7 @@ impl Oracle {
                 block.returned.insert(mark.sequence, stamp);
             }
         }
-        volume.past.take_as(mark, view, super::past::rollback_record(mark, to));
+        volume.past.take_as(mark, view, super::snapshot_oracle::rollback_record(mark, to));
         (volume.rollback, volume.was_rolled_back) = (Some((mark, to)), true);
         mark
     }
@@ -226,7 +226,7 @@ impl Oracle {
     }
 
     /// Whether a volume's map entries are tracked.
-    pub(super) fn is_followed(&self, number: u32) -> bool {
+    pub(super) fn is_tracked(&self, number: u32) -> bool {
         !self.volumes[&number].was_rolled_back
     }
 
@@ -235,11 +235,11 @@ impl Oracle {
     }
 
     /// The snapshots of a volume.
-    pub(super) fn past(&self, volume: u32) -> &Past {
+    pub(super) fn past(&self, volume: u32) -> &SnapshotOracle {
         &self.volumes[&volume].past
     }
 
-    pub(super) fn past_mut(&mut self, volume: u32) -> &mut Past {
+    pub(super) fn past_mut(&mut self, volume: u32) -> &mut SnapshotOracle {
         &mut self.volumes.get_mut(&volume).expect("clients use volumes that were created").past
     }
 
@@ -404,7 +404,7 @@ impl Oracle {
 
     /// Settles a block that was read after a restart. It keeps its contents, and writes of the earlier incarnation that
     /// it does not show must never appear.
-    pub(super) fn settle_for_good(&mut self, volume: u32, address: u64) {
+    pub(super) fn settle_permanently(&mut self, volume: u32, address: u64) {
         let block = &mut self.blocks(Extent { volume, address, count: 1 })[0];
         block.past_holes.clear();
         block.is_doubtful = false;
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_torn_old_and_foreign_blocks_are_told() {
+    fn lost_torn_old_and_foreign_blocks_are_detected() {
         let mut oracle = oracle();
         let first = oracle.submit(ONE, false);
         oracle.acknowledge(ONE, first);
@@ -501,7 +501,7 @@ mod tests {
         oracle.acknowledge(ONE, first);
         let second = oracle.submit(ONE, false);
         oracle.check(0, 0, first, &data(first)).unwrap();
-        oracle.settle_for_good(0, 0);
+        oracle.settle_permanently(0, 0);
         assert!(oracle.check(0, 0, first, &data(second)).is_err());
     }
 
@@ -511,7 +511,7 @@ mod tests {
         let first = oracle.submit(ONE, false);
         oracle.acknowledge(ONE, first);
         let snapshot = oracle.take(0, 1);
-        oracle.past_mut(0).set_state(snapshot, crate::past::SnapshotState::Exists);
+        oracle.past_mut(0).set_state(snapshot, crate::snapshot_oracle::SnapshotState::Exists);
         assert!(oracle.create_clone(1, 1, (0, snapshot)));
         let in_clone = Extent { volume: 1, ..ONE };
         let second = oracle.submit(in_clone, false);

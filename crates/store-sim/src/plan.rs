@@ -79,7 +79,7 @@ pub(super) struct Plan {
     pub(super) blocks: u64,
     /// The distance between these blocks. Sparse volumes have a large map for their amount of data.
     pub(super) stride: u64,
-    pub(super) lives: u32,
+    pub(super) incarnations: u32,
     /// The maximum duration of an incarnation.
     pub(super) lifetime: Duration,
     /// The disks that get faults.
@@ -149,7 +149,7 @@ impl Plan {
             segments,
             blocks: (offered * tenths / 10 / super::VOLUMES).max(8),
             stride: if random.below(5) == 0 { 1 + random.below(100) } else { 1 },
-            lives: if stutters { 20 } else { 2 + random.below(5) as u32 },
+            incarnations: if stutters { 20 } else { 2 + random.below(5) as u32 },
             lifetime: Duration::from_micros(if stutters { 20_000 } else { 400_000 }),
             victims,
             interrupts: aims || random.below(4) == 0,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::client::{Client, End};
 use super::oracle::Extent;
-use super::past::{self, SnapshotState};
+use super::snapshot_oracle::{self, SnapshotState};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
@@ -24,7 +24,7 @@ impl Client {
             return Ok(());
         }
         let mark = self.site.oracle.borrow_mut().roll_back(volume, self.epoch, to);
-        let record = Bytes::from(past::rollback_record(mark, to));
+        let record = Bytes::from(snapshot_oracle::rollback_record(mark, to));
         let begun = self.store.append(VolumeId(volume), mark, vec![BlockWrite::Snapshot { record }]);
         self.expect(begun.await, "a rollback")?;
         {
@@ -38,7 +38,7 @@ impl Client {
     }
 
     /// Resumes rollbacks that an earlier incarnation began.
-    pub(super) async fn go_on_with_rollbacks(&self) -> Result<(), End> {
+    pub(super) async fn resume_rollbacks(&self) -> Result<(), End> {
         let rollbacks = self.site.oracle.borrow().rollbacks();
         for (volume, blocks) in rollbacks {
             self.use_rolled_back(volume, blocks).await?;
@@ -56,7 +56,7 @@ impl Client {
                 0 | 1 => self.write(extent).await?,
                 2 => self.unmap(extent).await?,
                 3 => self.put_back(volume, self.random.below(blocks)).await?,
-                4 => self.look_at_allocation(volume, blocks).await?,
+                4 => self.check_allocation(volume, blocks).await?,
                 _ => self.read(extent).await?,
             }
         }
@@ -84,7 +84,7 @@ impl Client {
                 )));
             }
         }
-        if self.site.put_backs_refused.get() > 0 {
+        if self.site.rewrites_refused.get() > 0 {
             return Ok(()); // the pool is full, so the marker stays
         }
         let version = {
@@ -99,7 +99,7 @@ impl Client {
         for address in 0..blocks {
             self.read(Extent { volume, address, count: 1 }).await?;
         }
-        self.look_at_allocation(volume, blocks).await
+        self.check_allocation(volume, blocks).await
     }
 
     /// Rewrites a block with its current contents.
@@ -108,7 +108,7 @@ impl Client {
         let data = match self.store.read(id, block, 1).await {
             Ok(data) => data.concat(),
             Err(StoreError::Medium { .. }) if self.site.theme == super::plan::Theme::TwoFaults => {
-                self.site.put_backs_refused.set(self.site.put_backs_refused.get() + 1);
+                self.site.rewrites_refused.set(self.site.rewrites_refused.get() + 1);
                 return Ok(());
             }
             Err(error) => return self.expect(Err(error), "read of a block to roll back"),
@@ -128,14 +128,14 @@ impl Client {
         let done = self.append(extent, sequence, vec![write]).await;
         if done == Err(StoreError::OutOfSpace) {
             self.site.oracle.borrow_mut().refuse(extent, sequence);
-            self.site.put_backs_refused.set(self.site.put_backs_refused.get() + 1);
+            self.site.rewrites_refused.set(self.site.rewrites_refused.get() + 1);
             return Ok(());
         }
         self.expect(done, "rewrite of a rolled-back block")
     }
 
     /// Checks that exactly the blocks with data are allocated.
-    async fn look_at_allocation(&self, volume: u32, blocks: u64) -> Result<(), End> {
+    async fn check_allocation(&self, volume: u32, blocks: u64) -> Result<(), End> {
         for address in 0..blocks {
             let (id, block) = (VolumeId(volume), self.site.block_address(address));
             let runs = match self.store.allocation(id, block, 1, 1).await {

@@ -2,7 +2,7 @@
 //! members is zero, and every block matches the checksum in its header.
 
 use super::PoolUnderTest;
-use super::encryption::look_at;
+use super::encryption::read_medium;
 use gemel_array::{MemberSet, SegmentIndex, Slot, parity};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
@@ -86,11 +86,11 @@ pub(super) fn read_header(medium: &SimulatedMedium, offset: u64) -> Option<Batch
     let first = block_at(medium, offset);
     let blocks = BatchHeader::peek_blocks(&first)? as u64;
     let end = offset + blocks * BLOCK_SIZE as u64;
-    BatchHeader::decode(&look_at(medium, offset..end)?).ok().map(|(header, _)| header)
+    BatchHeader::decode(&read_medium(medium, offset..end)?).ok().map(|(header, _)| header)
 }
 
 fn block_at(medium: &SimulatedMedium, offset: u64) -> Vec<u8> {
-    look_at(medium, offset..offset + BLOCK_SIZE as u64).expect("a block within the disk")
+    read_medium(medium, offset..offset + BLOCK_SIZE as u64).expect("a block within the disk")
 }
 
 #[cfg(test)]
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_whose_parity_is_wrong_is_told() {
+    fn a_row_with_wrong_parity_is_detected() {
         let block = |slot: Slot| vec![[3, 5, 6][slot.index()]; BLOCK_SIZE];
         assert!(check_row(MemberSet::first(3), block).is_ok());
         assert!(check_row(MemberSet::first(2), block).is_err());

@@ -30,12 +30,12 @@ impl Found {
     /// nothing.
     pub fn by_seed<E: Debug>(
         mut seeds: RangeInclusive<u64>,
-        mistaken: impl Fn(u64) -> Result<(), E>,
-        right: impl Fn(u64) -> Result<(), E>,
+        with_mutant: impl Fn(u64) -> Result<(), E>,
+        without_mutant: impl Fn(u64) -> Result<(), E>,
     ) -> Option<Self> {
         seeds.find_map(|seed| {
-            let verdict = problem_of(|| mistaken(seed))?;
-            if let Some(problem) = problem_of(|| right(seed)) {
+            let verdict = problem_of(|| with_mutant(seed))?;
+            if let Some(problem) = problem_of(|| without_mutant(seed)) {
                 println!("seed {seed} also fails without the mutant: {problem}");
                 return None;
             }

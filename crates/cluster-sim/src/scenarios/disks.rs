@@ -6,7 +6,7 @@ use gemel_array::{SegmentIndex, Slot};
 
 /// The store's tests cover scenario 24 for one disk. Here all disks of the replica stall.
 #[test]
-fn scenario_24_a_replica_whose_disks_stand_still_is_left_behind() {
+fn scenario_24_a_replica_whose_disks_stall_is_dropped() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         cluster.rooms[S].stall(Instant(cluster.clock.now().0 + 300_000_000));
@@ -70,7 +70,8 @@ fn scenario_20_blocks_that_two_disks_have_lost_come_from_the_other_node() {
             assert!(one.write(P, sectors(20)).await);
         }
         pass(&cluster, 50).await;
-        let (came, went) = cluster.life(P).and_then(|life| life.data()).unwrap().node.healed()[&VOLUME];
+        let (came, went) =
+            cluster.incarnation(P).and_then(|incarnation| incarnation.data()).unwrap().node.healed()[&VOLUME];
         assert!(came > 0 && went > 0, "{came} blocks received, {went} sent");
         heals(&cluster).await;
     });
@@ -78,7 +79,7 @@ fn scenario_20_blocks_that_two_disks_have_lost_come_from_the_other_node() {
 
 /// These blocks are never overwritten, so without a repair every scrub and every read of the snapshot would hit them.
 #[test]
-fn scenario_20_what_only_snapshots_show_comes_from_the_other_node_too() {
+fn scenario_20_snapshot_blocks_are_repaired_from_the_other_node() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         for turn in 0..3 {
@@ -99,7 +100,7 @@ fn scenario_20_what_only_snapshots_show_comes_from_the_other_node_too() {
 
 /// Fails one disk of a node and corrupts all data on another.
 async fn lose_disk_and_rot(cluster: &Cluster, node: usize) {
-    let data = cluster.life(node).and_then(|life| life.data()).unwrap();
+    let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data()).unwrap();
     data.store.array().fail(Slot(0), "the disk is dead").await.unwrap();
     let medium = &cluster.rooms[node].media[1];
     medium.rot(1 << 20..medium.size_bytes() - (1 << 20));
@@ -107,7 +108,7 @@ async fn lose_disk_and_rot(cluster: &Cluster, node: usize) {
 
 /// Scrubs a node and repairs damaged blocks from the other node. Returns how many blocks parity could not recover.
 async fn scrub_and_heal(cluster: &Cluster, node: usize) -> usize {
-    let data = cluster.life(node).and_then(|life| life.data()).unwrap();
+    let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data()).unwrap();
     let mut lost = 0;
     for segment in 0..data.store.array().geometry().segment_count {
         lost += data.store.scrub_segment(SegmentIndex(segment)).await.unwrap().unrecoverable.len();

@@ -36,7 +36,7 @@ fn scenario_02_the_link_is_cut_and_one_proposal_wins() {
 }
 
 #[test]
-fn scenario_03_a_primary_alone_in_the_world_acknowledges_nothing() {
+fn scenario_03_an_isolated_primary_acknowledges_nothing() {
     scenario(|cluster| async move {
         let (attached, other) = (host(&cluster, 0), host(&cluster, 1));
         assert!(attached.write(P, sectors(1)).await);
@@ -44,7 +44,7 @@ fn scenario_03_a_primary_alone_in_the_world_acknowledges_nothing() {
         let during = begin_write(&cluster, &attached, P, 0);
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         assert!(other.write(S, sectors(1)).await);
-        attached.patience.set(Some(Duration::from_millis(60)));
+        attached.timeout.set(Some(Duration::from_millis(60)));
         assert_eq!(attached.read(P, sectors(1)).await, None, "nothing is read without a lease");
         assert_ne!(during.get(), Some(true));
         heals(&cluster).await;
@@ -68,7 +68,7 @@ fn scenario_04_a_shrink_that_commits_late_acknowledges_nothing_before() {
         pass(&cluster, 300).await;
         // The host is redirected to the other node, and its write is never acknowledged.
         assert_eq!((during.get(), cluster.in_sync(VOLUME)), (Some(false), 2));
-        cluster.mend_network();
+        cluster.restore_network();
         until(&cluster, "the set is smaller", || cluster.in_sync(VOLUME) == 1).await;
         heals(&cluster).await;
     });
@@ -104,7 +104,7 @@ pub(crate) async fn a_write_while_an_expansion_is_proposed(cluster: Rc<Cluster>)
     cluster.hold_next_of_first[P].set(Some(Duration::from_millis(5)));
     cluster.start(S).unwrap();
     until(&cluster, "the expansion is proposed", || cluster.hold_next_of_first[P].get().is_none()).await;
-    cluster.set_passes(P, S, false);
+    cluster.set_one_way_link(P, S, false);
     begin_write(&cluster, &one, P, 0);
     until(&cluster, "it is committed", || cluster.in_sync(VOLUME) == 2).await;
     cluster.crash(P);
@@ -127,7 +127,7 @@ pub(crate) async fn a_paused_primary(cluster: Rc<Cluster>) {
     assert!(other.write(S, sectors(0)).await);
     pass(&cluster, 600).await;
     cluster.set_paused(P, false);
-    one.patience.set(Some(Duration::from_millis(40)));
+    one.timeout.set(Some(Duration::from_millis(40)));
     assert_eq!(one.read(P, sectors(0)).await, None);
     until(&cluster, "the queued write has ended", || queued.get().is_some()).await;
     assert_eq!(queued.get(), Some(false));
@@ -151,7 +151,7 @@ async fn a_late_local_write(cluster: Rc<Cluster>) {
     for block in 0..4 {
         assert!(other.write(S, sectors(block)).await);
     }
-    cluster.mend_network();
+    cluster.restore_network();
     until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
     assert!(late.iter().all(|late| late.get() != Some(true)));
     pass(&cluster, 100).await;
@@ -177,7 +177,7 @@ pub(crate) async fn a_promise_and_a_crash(cluster: Rc<Cluster>) {
     let during = begin_write(&cluster, &one, P, 1);
     cluster.start(S).unwrap();
     pass(&cluster, 8).await;
-    cluster.mend_network();
+    cluster.restore_network();
     until(&cluster, "another epoch", || cluster.record(VOLUME).unwrap().epoch > epoch).await;
     until(&cluster, "the write has ended", || during.get().is_some()).await;
     heals(&cluster).await;
@@ -208,9 +208,9 @@ fn scenario_14_a_restarted_primary_begins_an_epoch() {
 }
 
 #[test]
-fn a_node_in_maintenance_is_left_and_a_volume_comes_home() {
+fn a_volume_leaves_a_node_in_maintenance_and_returns_home() {
     scenario(|cluster| async move {
-        let propose = |command: Command| drop(cluster.life(S).unwrap().member.propose(command));
+        let propose = |command: Command| drop(cluster.incarnation(S).unwrap().member.propose(command));
         propose(Command::SetMaintenance { node: name(P), is_on: true });
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         let volume = cluster.record(VOLUME).unwrap().name;
@@ -225,7 +225,7 @@ fn a_node_in_maintenance_is_left_and_a_volume_comes_home() {
 
 /// The replica's disks stall while the volume is drained. The node keeps serving until the move is retried.
 #[test]
-fn a_node_in_maintenance_that_is_not_left_at_once_goes_on_serving() {
+fn a_node_in_maintenance_serves_until_its_move_succeeds() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         assert!(one.write(P, sectors(0)).await);
@@ -233,7 +233,13 @@ fn a_node_in_maintenance_that_is_not_left_at_once_goes_on_serving() {
         cluster.rooms[S].stall(Instant(cluster.clock.now().0 + 9_500_000));
         let during = begin_write(&cluster, &one, P, 1);
         pass(&cluster, 1).await;
-        drop(cluster.life(S).unwrap().member.propose(Command::SetMaintenance { node: name(P), is_on: true }));
+        drop(
+            cluster
+                .incarnation(S)
+                .unwrap()
+                .member
+                .propose(Command::SetMaintenance { node: name(P), is_on: true }),
+        );
         until(&cluster, "the write has ended", || during.get().is_some()).await;
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         heals(&cluster).await;
@@ -247,7 +253,13 @@ fn a_move_whose_replica_goes_away_does_not_wait_for_ever() {
         cluster.set_paused(S, true);
         let during = begin_write(&cluster, &one, P, 0);
         assert!(
-            cluster.life(P).unwrap().data().unwrap().node.hand_over(VOLUME, "an administrator requested it")
+            cluster
+                .incarnation(P)
+                .unwrap()
+                .data()
+                .unwrap()
+                .node
+                .hand_over(VOLUME, "an administrator requested it")
         );
         until(&cluster, "it runs solo", || cluster.in_sync(VOLUME) == 1 && cluster.serves(P, VOLUME)).await;
         until(&cluster, "the write has ended", || during.get().is_some()).await;
@@ -267,7 +279,13 @@ fn a_begin_that_comes_while_a_node_drains_waits_for_the_drain() {
         let late: Vec<_> = (0..3).map(|block| begin_write(&cluster, &one, P, block)).collect();
         pass(&cluster, 1).await;
         assert!(
-            cluster.life(P).unwrap().data().unwrap().node.hand_over(VOLUME, "an administrator requested it")
+            cluster
+                .incarnation(P)
+                .unwrap()
+                .data()
+                .unwrap()
+                .node
+                .hand_over(VOLUME, "an administrator requested it")
         );
         cluster.set_isolated(P, false, false);
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
@@ -275,7 +293,7 @@ fn a_begin_that_comes_while_a_node_drains_waits_for_the_drain() {
             assert!(other.write(S, sectors(block)).await);
         }
         let newer = cluster.record(VOLUME).unwrap().epoch;
-        cluster.mend_network();
+        cluster.restore_network();
         // The stream begins while the disks are still stalled.
         until(&cluster, "P takes the newer epoch", || cluster.oracle.promised_by(P, VOLUME) >= newer).await;
         assert!(
@@ -288,7 +306,7 @@ fn a_begin_that_comes_while_a_node_drains_waits_for_the_drain() {
 }
 
 /// After a crash, writes that only the primary has are in doubt and must not be read before they are settled.
-pub(crate) async fn a_read_of_what_is_in_doubt(cluster: Rc<Cluster>) {
+pub(crate) async fn a_read_of_a_write_in_doubt(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     assert!(one.write(P, sectors(0)).await);
     cluster.set_link(P, S, false);
@@ -301,7 +319,7 @@ pub(crate) async fn a_read_of_what_is_in_doubt(cluster: Rc<Cluster>) {
     assert!(other.read(P, sectors(0)).await.is_some());
     cluster.crash(P);
     assert_ne!(in_doubt.get(), Some(true));
-    cluster.mend_network();
+    cluster.restore_network();
     if is_both {
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
         assert!(other.read(S, sectors(0)).await.is_some());
@@ -310,18 +328,26 @@ pub(crate) async fn a_read_of_what_is_in_doubt(cluster: Rc<Cluster>) {
 }
 
 #[test]
-fn what_is_in_doubt_is_settled_before_it_is_read() {
+fn writes_in_doubt_are_settled_before_they_are_read() {
     scenario(a_read_of_what_is_in_doubt);
 }
 
 /// A move is requested while a write is in flight that only the replica gets onto its disks.
-pub(crate) async fn a_move_with_a_write_on_its_way(cluster: Rc<Cluster>) {
+pub(crate) async fn a_move_with_a_write_in_flight(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
     assert!(one.write(P, sectors(0)).await);
     cluster.rooms[P].stall(Instant(cluster.clock.now().0 + 100_000_000));
     let on_its_way = begin_write(&cluster, &one, P, 0);
     pass(&cluster, 1).await;
-    assert!(cluster.life(P).unwrap().data().unwrap().node.hand_over(VOLUME, "an administrator requested it"));
+    assert!(
+        cluster
+            .incarnation(P)
+            .unwrap()
+            .data()
+            .unwrap()
+            .node
+            .hand_over(VOLUME, "an administrator requested it")
+    );
     until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(other.read(S, sectors(0)).await.is_some());
     cluster.crash(P);
@@ -336,7 +362,7 @@ pub(crate) async fn a_move_with_a_write_on_its_way(cluster: Rc<Cluster>) {
 }
 
 #[test]
-fn nothing_is_on_its_way_when_a_volume_moves() {
+fn no_write_is_in_flight_when_a_volume_moves() {
     scenario(a_move_with_a_write_on_its_way);
 }
 
@@ -353,11 +379,15 @@ pub(crate) async fn a_lease_that_comes_with_the_deposition(cluster: Rc<Cluster>)
     cluster.set_isolated(P, false, false);
     until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(other.write(S, sectors(0)).await);
-    cluster.mend_network();
-    one.patience.set(Some(Duration::from_millis(2)));
+    cluster.restore_network();
+    one.timeout.set(Some(Duration::from_millis(2)));
     let epoch = cluster.record(VOLUME).unwrap().epoch;
-    let knows =
-        || cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME)).map(|report| report.epoch);
+    let knows = || {
+        cluster
+            .incarnation(P)
+            .and_then(|incarnation| incarnation.data()?.node.report(VOLUME))
+            .map(|report| report.epoch)
+    };
     until(&cluster, "it has seen the new epoch", || knows() == Some(epoch)).await;
     for _ in 0..20 {
         // Any data that it returned would be stale.
@@ -367,12 +397,12 @@ pub(crate) async fn a_lease_that_comes_with_the_deposition(cluster: Rc<Cluster>)
 }
 
 #[test]
-fn a_lease_counts_only_for_a_part_that_has_turned_to_the_newest_record() {
+fn a_lease_counts_only_after_the_newest_record_is_applied() {
     scenario(a_lease_that_comes_with_the_deposition);
 }
 
 #[test]
-fn what_came_during_a_lapse_of_the_lease_goes_on_when_it_is_back() {
+fn commands_resume_when_an_expired_lease_is_regained() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         assert!(one.write(P, sectors(1)).await);
@@ -383,7 +413,7 @@ fn what_came_during_a_lapse_of_the_lease_goes_on_when_it_is_back() {
         let held = begin_write(&cluster, &one, P, 0);
         pass(&cluster, 20).await;
         assert_eq!(held.get(), None);
-        cluster.mend_network();
+        cluster.restore_network();
         until(&cluster, "the lease is back", || cluster.serves(P, VOLUME)).await;
         pass(&cluster, 200).await;
         assert_eq!(held.get(), Some(true), "it is not left waiting");
@@ -401,18 +431,18 @@ pub(crate) async fn a_read_past_the_unit(cluster: Rc<Cluster>) {
     assert!(other.write(S, sectors(0)).await);
     let outcome = Rc::new(Cell::new(None));
     let told = outcome.clone();
-    let world = cluster.life(P).unwrap().world.clone();
+    let world = cluster.incarnation(P).unwrap().world.clone();
     world.spawn(Box::pin(async move { told.set(Some(served.volume.read(0, 8).await.is_ok())) }));
     pass(&cluster, 20).await;
     assert_ne!(outcome.get(), Some(true), "it read stale data");
-    cluster.mend_network();
+    cluster.restore_network();
     until(&cluster, "the read has ended", || outcome.get().is_some()).await;
     assert_eq!(outcome.get(), Some(false));
     heals(&cluster).await;
 }
 
 #[test]
-fn what_is_read_counts_only_while_its_node_may_serve() {
+fn a_read_succeeds_only_while_its_node_may_serve() {
     scenario(a_read_past_the_unit);
 }
 
@@ -433,9 +463,13 @@ pub(crate) async fn a_late_local_snapshot(cluster: Rc<Cluster>) {
     let left = arrives_at.since(cluster.clock.now());
     cluster.clock.sleep(left - Duration::from_millis(5)).await;
     cluster.hold_next_of_first[S].set(Some(Duration::from_millis(10)));
-    cluster.mend_network();
-    let is_level =
-        || cluster.life(S).and_then(|life| life.data()).is_some_and(|data| data.node.is_level(VOLUME));
+    cluster.restore_network();
+    let is_level = || {
+        cluster
+            .incarnation(S)
+            .and_then(|incarnation| incarnation.data())
+            .is_some_and(|data| data.node.is_level(VOLUME))
+    };
     until(&cluster, "both replicas have the same version", is_level).await;
     assert!(other.write(S, sectors(5)).await);
     until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
@@ -445,7 +479,7 @@ pub(crate) async fn a_late_local_snapshot(cluster: Rc<Cluster>) {
 }
 
 #[test]
-fn a_late_local_snapshot_is_over_before_a_node_says_what_it_has() {
+fn a_late_local_snapshot_ends_before_a_node_reports_its_version() {
     scenario(a_late_local_snapshot);
 }
 

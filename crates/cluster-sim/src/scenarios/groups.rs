@@ -23,7 +23,7 @@ async fn take_groups(cluster: Rc<Cluster>, is_apart: bool) {
     assert!(
         is_apart
             || cluster
-                .life(S)
+                .incarnation(S)
                 .unwrap()
                 .data()
                 .unwrap()

@@ -49,7 +49,7 @@ fn a_reservation_is_taken_while_the_replica_is_left_behind() {
             cluster.in_sync(VOLUME) == 1
         })
         .await;
-        let known = || cluster.life(P).unwrap().data().unwrap().node.report(VOLUME).unwrap().epoch;
+        let known = || cluster.incarnation(P).unwrap().data().unwrap().node.report(VOLUME).unwrap().epoch;
         let epoch = cluster.record(VOLUME).unwrap().epoch;
         assert!(known() < epoch, "the data plane has already seen the new epoch");
         assert!(one.take_reservation(P).await);
@@ -60,7 +60,7 @@ fn a_reservation_is_taken_while_the_replica_is_left_behind() {
 /// Between a preemption and the next RESERVE there is no reservation, so the preempted host may write. Its writes in
 /// flight must end before the RESERVE completes, but the reservation may be visible earlier (I17).
 #[test]
-fn a_reservation_is_answered_behind_the_writes_that_it_forbids() {
+fn a_reservation_completes_after_the_writes_that_it_forbids() {
     scenario(|cluster| async move {
         let [old, new, next] = [0, 1, 2].map(|index| host(&cluster, index));
         for host in [&old, &new, &next] {
@@ -68,7 +68,7 @@ fn a_reservation_is_answered_behind_the_writes_that_it_forbids() {
         }
         let victim = old.read_keys(P).await.unwrap()[0];
         let preempt = new.begin_preempt(P, victim).await.unwrap();
-        assert_eq!(new.look_at_fence(P, &preempt).await, None, "nobody holds a reservation");
+        assert_eq!(new.check_holder(P, &preempt).await, None, "nobody holds a reservation");
         cluster.rooms[P].stall(Instant(cluster.clock.now().0 + 6_000_000));
         let late = begin_write(&cluster, &old, P, 0);
         cluster.clock.sleep(micros(400)).await;
@@ -77,7 +77,7 @@ fn a_reservation_is_answered_behind_the_writes_that_it_forbids() {
         cluster.clock.spawn(Box::pin(async move { told.set(reserving.take_reservation(P).await) }));
         let mut seen = None;
         while seen.is_none() {
-            seen = new.look_at_fence(P, &preempt).await;
+            seen = new.check_holder(P, &preempt).await;
         }
         assert_eq!(
             (late.get(), reserved.get()),
@@ -86,7 +86,7 @@ fn a_reservation_is_answered_behind_the_writes_that_it_forbids() {
         );
         until(&cluster, "it is answered", || reserved.get()).await;
         assert_eq!(late.get(), Some(true), "the forbidden write ends first");
-        assert!(new.look_at_fence(P, &preempt).await.is_some());
+        assert!(new.check_holder(P, &preempt).await.is_some());
         assert!(!old.write(P, sectors(0)).await);
         assert!(new.write(P, sectors(1)).await);
         heals(&cluster).await;

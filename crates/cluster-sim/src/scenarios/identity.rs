@@ -9,7 +9,7 @@ async fn write_some(cluster: &Rc<Cluster>, host: &Rc<Host>) {
 }
 
 #[test]
-fn pools_that_change_places_are_not_served() {
+fn swapped_pools_are_not_served() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         write_some(&cluster, &one).await;

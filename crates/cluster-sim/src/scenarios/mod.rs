@@ -7,8 +7,8 @@ mod failover;
 mod groups;
 mod hosts;
 mod identity;
-mod lives;
-mod moments;
+mod incarnations;
+mod recovery_points;
 mod resync;
 mod rollback;
 mod rooms;
@@ -21,22 +21,26 @@ use std::rc::Rc;
 use std::time::Duration;
 
 pub(super) use self::failover::{
-    a_late_local_snapshot, a_lease_that_comes_with_the_deposition, a_move_with_a_write_on_its_way,
-    a_paused_primary, a_promise_and_a_crash, a_read_of_what_is_in_doubt, a_read_past_the_unit,
+    a_late_local_snapshot, a_lease_that_comes_with_the_deposition, a_move_with_a_write_in_flight,
+    a_paused_primary, a_promise_and_a_crash, a_read_of_a_write_in_doubt, a_read_past_the_unit,
     a_write_while_an_expansion_is_proposed,
 };
 pub(super) use self::groups::a_group_of_both_nodes;
-pub(super) use self::lives::{epochs_handed_to_former_lives, epochs_of_former_lives};
-pub(super) use self::moments::{a_crash_while_moments_are_dropped, a_window_through_a_failover};
+pub(super) use self::incarnations::{
+    epochs_handed_to_previous_incarnations, epochs_of_previous_incarnations,
+};
+pub(super) use self::recovery_points::{
+    a_crash_while_recovery_points_are_dropped, a_window_through_a_failover,
+};
 pub(super) use self::rollback::{
-    a_kept_state_in_a_rollback, a_resync_that_passes_a_rollback, reads_while_a_rollback_is_on_its_way,
+    a_kept_state_in_a_rollback, a_resync_that_passes_a_rollback, reads_while_a_rollback_is_in_flight,
 };
 pub(super) use self::schedules::{schedules_and_clocks_that_jump, several_schedules};
 pub(super) use self::snapshots::{
     a_protected_snapshot_and_a_force, a_protected_snapshot_and_a_force_in_a_resync,
 };
 use super::hosts::Host;
-use super::runs::{compare, heal, look_at_all, run_with, until_level};
+use super::runs::{compare, heal, read_all_blocks, run_with, until_caught_up};
 use super::{Cluster, VOLUMES, WITNESS, micros, name};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::units::{BlockAddress, VolumeId};
@@ -62,7 +66,7 @@ pub(super) fn try_scenario<F: Future<Output = ()>>(
     run: impl FnOnce(Rc<Cluster>) -> F,
 ) -> Result<(), String> {
     let outcome = run_with(seed, true, |cluster| async move {
-        cluster.found().await?;
+        cluster.bootstrap().await?;
         cluster
             .until("the first node serves", 200, || cluster.serves(P, VOLUME) && cluster.in_sync(VOLUME) == 2)
             .await?;
@@ -84,7 +88,7 @@ async fn pass(cluster: &Cluster, millis: u64) {
 /// A host with a long timeout.
 fn host(cluster: &Rc<Cluster>, index: usize) -> Rc<Host> {
     let host = Host::new(cluster, index, VOLUME);
-    host.patience.set(Some(Duration::from_secs(2)));
+    host.timeout.set(Some(Duration::from_secs(2)));
     host
 }
 
@@ -102,15 +106,16 @@ fn begin_write(cluster: &Cluster, host: &Rc<Host>, node: usize, block: u64) -> R
 
 async fn heals(cluster: &Rc<Cluster>) {
     heal(cluster).await.unwrap();
-    look_at_all(cluster, &Host::new(cluster, 9, VOLUME)).await.unwrap();
-    until_level(cluster, VOLUME).await.unwrap();
+    read_all_blocks(cluster, &Host::new(cluster, 9, VOLUME)).await.unwrap();
+    until_caught_up(cluster, VOLUME).await.unwrap();
     compare(cluster, VOLUME).await.unwrap();
 }
 
 /// Makes `member` the consensus leader.
 async fn lead(cluster: &Rc<Cluster>, member: usize) {
-    let leads =
-        |member: usize| cluster.life(member).is_some_and(|life| life.member.view().leadership.may_decide);
+    let leads = |member: usize| {
+        cluster.incarnation(member).is_some_and(|incarnation| incarnation.member.view().leadership.may_decide)
+    };
     for _ in 0..40 {
         if leads(member) {
             // Let all members learn of the new leader.
@@ -120,7 +125,7 @@ async fn lead(cluster: &Rc<Cluster>, member: usize) {
             cluster.set_isolated(other, false, false);
             pass(cluster, 25).await;
         }
-        cluster.mend_network();
+        cluster.restore_network();
         pass(cluster, 30).await;
     }
     panic!("the member never became the leader");
@@ -140,9 +145,9 @@ async fn record_watermarks(cluster: &Rc<Cluster>) {
 }
 
 fn problem(cluster: &Cluster, node: usize) -> Option<String> {
-    cluster.life(node)?.data()?.node.report(VOLUME)?.problem
+    cluster.incarnation(node)?.data()?.node.report(VOLUME)?.problem
 }
 
 async fn force(cluster: &Cluster, node: usize) -> Result<(), ForceRefused> {
-    cluster.life(node).unwrap().data().unwrap().node.force(VOLUME).await
+    cluster.incarnation(node).unwrap().data().unwrap().node.force(VOLUME).await
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn scenario_15_what_the_old_primary_alone_has_is_overwritten() {
+fn scenario_15_divergent_writes_of_the_old_primary_are_overwritten() {
     scenario(|cluster| async move {
         let (one, other) = (host(&cluster, 0), host(&cluster, 1));
         cluster.set_isolated(P, false, false);
@@ -28,7 +28,7 @@ fn scenario_16_the_source_of_a_resync_dies() {
             assert!(one.write(P, (block * 8, 128)).await);
         }
         let cursor = || {
-            let data = cluster.life(P).and_then(|life| life.data())?;
+            let data = cluster.incarnation(P).and_then(|incarnation| incarnation.data())?;
             data.node.report(VOLUME)?.resync.map(|resync| resync.cursor.0)
         };
         cluster.start(S).unwrap();
@@ -59,7 +59,7 @@ fn scenario_17_a_write_behind_the_cursor_while_the_link_flaps() {
             assert!(one.write(P, (block * 8, 128)).await);
         }
         let cursor = || {
-            let data = cluster.life(P).and_then(|life| life.data())?;
+            let data = cluster.incarnation(P).and_then(|incarnation| incarnation.data())?;
             data.node.report(VOLUME)?.resync.map(|resync| resync.cursor.0)
         };
         cluster.start(S).unwrap();
@@ -72,7 +72,7 @@ fn scenario_17_a_write_behind_the_cursor_while_the_link_flaps() {
         assert_eq!(cluster.in_sync(VOLUME), 1);
         cluster.set_link(P, S, true);
         until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
-        until_level(&cluster, VOLUME).await.unwrap();
+        until_caught_up(&cluster, VOLUME).await.unwrap();
         compare(&cluster, VOLUME).await.unwrap();
         cluster.crash(P);
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
@@ -94,14 +94,14 @@ fn scenario_18_a_node_that_is_back_at_once_gets_what_it_missed() {
 }
 
 #[test]
-fn scenario_21_rot_at_the_source_of_a_resync_reaches_nobody() {
+fn scenario_21_a_resync_does_not_copy_corruption() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         for block in 0..12 {
             assert!(one.write(P, sectors(block)).await);
         }
         let good = |node: usize| {
-            let data = cluster.life(node).and_then(|life| life.data()).unwrap();
+            let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data()).unwrap();
             async move { data.store.read(VOLUME, BlockAddress(0), 12).await.map(|pieces| pieces.concat()) }
         };
         let before = good(S).await.unwrap();
@@ -116,7 +116,7 @@ fn scenario_21_rot_at_the_source_of_a_resync_reaches_nobody() {
 }
 
 #[test]
-fn scenario_29_what_was_unmapped_while_a_node_was_away_stays_so() {
+fn scenario_29_unmaps_during_an_outage_are_resynced() {
     scenario(|cluster| async move {
         let (one, other) = (host(&cluster, 0), host(&cluster, 1));
         for block in 0..8 {
@@ -154,7 +154,7 @@ fn a_node_with_new_disks_gets_everything_from_its_peer() {
 /// The last `Passed` record of a resync may be saved after the `Whole` record, and must not replace it. The scheduler
 /// chooses their order.
 #[test]
-fn a_replica_that_was_brought_up_to_date_serves_when_it_has_to() {
+fn a_resynced_replica_can_take_over() {
     for seed in 0..8 {
         let outcome = try_scenario(seed, |cluster| async move {
             let one = host(&cluster, 0);
@@ -175,13 +175,13 @@ fn a_replica_that_was_brought_up_to_date_serves_when_it_has_to() {
 
 /// A solo primary needs no lease, unless it makes a proposal whose outcome it cannot learn.
 #[test]
-fn a_sole_server_without_a_lease_goes_on_when_its_replica_is_whole_again() {
+fn a_solo_primary_without_a_lease_keeps_serving_after_a_resync() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         lose_replica(&cluster).await;
         cluster.rooms[P].file.set_broken(true);
         until(&cluster, "its log fails", || {
-            cluster.life(P).is_some_and(|life| life.member.view().failure.is_some())
+            cluster.incarnation(P).is_some_and(|incarnation| incarnation.member.view().failure.is_some())
         })
         .await;
         assert!(one.write(P, sectors(0)).await);

@@ -30,14 +30,14 @@ fn begin_rollback(cluster: &Rc<Cluster>, to: Version) -> Rc<Cell<Option<bool>>> 
 async fn heals_rolled_back(cluster: &Rc<Cluster>) {
     // The replicas are compared only afterwards, because the rollback may finish at any time.
     heal(cluster).await.unwrap();
-    look_at_all(cluster, &Host::new(cluster, 8, VOLUME)).await.unwrap();
-    cluster.look_into_all(VOLUME).await.unwrap();
+    read_all_blocks(cluster, &Host::new(cluster, 8, VOLUME)).await.unwrap();
+    cluster.read_all_snapshots(VOLUME).await.unwrap();
     cluster.until_restored(VOLUME).await.unwrap();
     heals_with_snapshots(cluster).await;
 }
 
 #[test]
-fn a_volume_is_what_it_was_and_what_it_was_before_that_again() {
+fn a_rollback_restores_a_volume_and_can_be_undone() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         fill(&one, P, 8).await;
@@ -101,7 +101,7 @@ fn a_rollback_races_a_failover() {
 
 /// At each of several times during a rollback: the link to the replica is cut, a host reads, and the replica takes
 /// over.
-pub(crate) fn reads_while_a_rollback_is_on_its_way() -> Result<(), String> {
+pub(crate) fn reads_while_a_rollback_is_in_flight() -> Result<(), String> {
     (0..20).try_for_each(|moment| {
         try_scenario(1, |cluster| async move {
             let (one, other) = (host(&cluster, 0), host(&cluster, 1));
@@ -110,7 +110,7 @@ pub(crate) fn reads_while_a_rollback_is_on_its_way() -> Result<(), String> {
             assert!(one.write(P, sectors(0)).await);
             begin_rollback(&cluster, first);
             cluster.clock.sleep(micros(moment * 75)).await;
-            cluster.set_passes(P, S, false);
+            cluster.set_one_way_link(P, S, false);
             pass(&cluster, 2).await;
             cluster.clock.spawn(Box::pin(async move { drop(one.read(P, sectors(0)).await) }));
             pass(&cluster, 3).await;
@@ -123,7 +123,7 @@ pub(crate) fn reads_while_a_rollback_is_on_its_way() -> Result<(), String> {
 
 #[test]
 fn no_host_sees_a_rollback_before_both_have_it() {
-    reads_while_a_rollback_is_on_its_way().unwrap();
+    reads_while_a_rollback_is_in_flight().unwrap();
 }
 
 /// A replica is resynced in the middle of a rollback and takes over. Then the former primary returns.
@@ -141,7 +141,7 @@ async fn a_rollback_over_a_resync(cluster: Rc<Cluster>) {
     fill_beyond(&other, S).await;
     let rolling = begin_rollback(&cluster, first);
     until(&cluster, "the rollback is in progress", || is_rolling_back(&cluster)).await;
-    cluster.mend_network();
+    cluster.restore_network();
     until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
     cluster.crash(S);
     until(&cluster, "the first node serves", || cluster.serves(P, VOLUME)).await;
@@ -188,7 +188,7 @@ pub(in super::super) async fn a_resync_that_passes_a_rollback(cluster: Rc<Cluste
     drop(held);
     until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     let held = stop_rollback().await;
-    cluster.mend_network();
+    cluster.restore_network();
     cluster.start(P).unwrap();
     until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
     // These writes ensure that the copied blocks are not in doubt after the next crash.
@@ -204,7 +204,7 @@ pub(in super::super) async fn a_resync_that_passes_a_rollback(cluster: Rc<Cluste
 }
 
 #[test]
-fn what_a_resync_has_copied_is_rolled_back_on_both() {
+fn resynced_blocks_are_rolled_back_on_both_nodes() {
     scenario(a_resync_that_passes_a_rollback);
 }
 
@@ -240,7 +240,7 @@ pub(in super::super) async fn a_kept_state_in_a_rollback(cluster: Rc<Cluster>) {
     until(&cluster, "the rollback is in progress", || is_rolling_back(&cluster)).await;
     lose_replica(&cluster).await;
     let has_mark = |node: usize| {
-        let data = cluster.life(node).and_then(|life| life.data());
+        let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data());
         let listed = data.and_then(|data| data.store.snapshots(VOLUME).ok()).unwrap_or_default();
         listed.iter().any(|entry| gemel_store_api::rollback_of(&entry.record).is_some())
     };
@@ -250,12 +250,12 @@ pub(in super::super) async fn a_kept_state_in_a_rollback(cluster: Rc<Cluster>) {
     pass(&cluster, 5).await;
     cluster.start(S).unwrap();
     let resync = || {
-        let report = cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME));
+        let report = cluster.incarnation(P).and_then(|incarnation| incarnation.data()?.node.report(VOLUME));
         report.and_then(|report| report.resync).map_or(0, |resync| resync.copied_blocks)
     };
     until(&cluster, "the resync is copying", || resync() > 100).await;
     assert!(!has_mark(S), "the source has none");
-    let listed = cluster.life(S).unwrap().data().unwrap().store.snapshots(VOLUME).unwrap();
+    let listed = cluster.incarnation(S).unwrap().data().unwrap().store.snapshots(VOLUME).unwrap();
     let is_kept = |record: &bytes::Bytes| {
         gemel_volume::snapshot::SnapshotRecord::decode(record)
             .is_ok_and(|record| record.kind == SnapshotKind::BeforeResync)

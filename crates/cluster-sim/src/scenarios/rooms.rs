@@ -72,7 +72,7 @@ fn scenario_11_a_witness_without_its_log_makes_no_majority() {
         cluster.start(WITNESS).unwrap();
         cluster.start(S).unwrap();
         pass(&cluster, 500).await;
-        let view = |member: usize| cluster.life(member).map(|life| life.member.view());
+        let view = |member: usize| cluster.incarnation(member).map(|incarnation| incarnation.member.view());
         assert!(!cluster.serves(S, VOLUME));
         assert!(view(WITNESS).is_some_and(|view| !view.is_voter()), "a witness without its log has no vote");
         assert!(view(S).is_some_and(|view| !view.has_majority()));
@@ -89,10 +89,11 @@ fn scenario_11_a_witness_without_its_log_makes_no_majority() {
 
 /// Accepts the recreated witness as a member, as an operator would.
 async fn accept_witness(cluster: &Rc<Cluster>) {
-    let is_seated = || cluster.life(WITNESS).is_some_and(|life| life.member.view().is_voter());
+    let is_seated =
+        || cluster.incarnation(WITNESS).is_some_and(|incarnation| incarnation.member.view().is_voter());
     for _ in 0..20 {
-        for life in (0..2).filter_map(|node| cluster.life(node)) {
-            life.member.replace_member(WITNESS);
+        for incarnation in (0..2).filter_map(|node| cluster.incarnation(node)) {
+            incarnation.member.replace_member(WITNESS);
         }
         pass(cluster, 20).await;
         if is_seated() {
@@ -105,7 +106,7 @@ async fn accept_witness(cluster: &Rc<Cluster>) {
 /// The rollback is detected where that is possible: the leader knows what this member had acknowledged. Votes cast
 /// before the first heartbeat are not undone, so restoring an old copy of a witness is unsupported (docs/protocol.md).
 #[test]
-fn scenario_12_a_witness_that_was_put_back_is_found_out() {
+fn scenario_12_a_rolled_back_witness_is_detected() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         let snapshot = cluster.rooms[WITNESS].file.contents();
@@ -116,7 +117,8 @@ fn scenario_12_a_witness_that_was_put_back_is_found_out() {
         cluster.kill(WITNESS);
         cluster.rooms[WITNESS].file.put_back(snapshot);
         cluster.start(WITNESS).unwrap();
-        let failure = || cluster.life(WITNESS).and_then(|life| life.member.view().failure);
+        let failure =
+            || cluster.incarnation(WITNESS).and_then(|incarnation| incarnation.member.view().failure);
         until(&cluster, "the loss is detected", || failure().is_some()).await;
         assert!(one.write(cluster.server(VOLUME).unwrap(), sectors(0)).await, "the nodes keep serving");
         cluster.kill(WITNESS);
@@ -133,16 +135,16 @@ fn scenario_25_the_only_replica_has_lost_what_it_confirmed() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         lose_replica(&cluster).await;
-        cluster.rooms[P].set_lying(true);
+        cluster.rooms[P].set_dropping_writes(true);
         assert!(one.write(P, sectors(0)).await);
         record_watermarks(&cluster).await;
         cluster.crash(P);
-        cluster.rooms[P].set_lying(false);
+        cluster.rooms[P].set_dropping_writes(false);
         cluster.start(P).unwrap();
         cluster.start(S).unwrap();
         let is_found = || problem(&cluster, P).is_some_and(|why| why.contains("have lost writes"));
         until(&cluster, "the loss is detected", is_found).await;
-        let part = cluster.life(P).unwrap().data().unwrap().node.report(VOLUME).unwrap();
+        let part = cluster.incarnation(P).unwrap().data().unwrap().node.report(VOLUME).unwrap();
         assert!(part.has_lost_writes, "the operator is offered force because of this flag");
         pass(&cluster, 200).await;
         assert_eq!(cluster.server(VOLUME), None, "no node has the acknowledged write");
@@ -157,12 +159,12 @@ fn scenario_25_the_only_replica_has_lost_what_it_confirmed() {
 fn a_primary_that_has_lost_what_it_confirmed_gives_way_to_the_other_member() {
     scenario(|cluster| async move {
         let (one, other) = (host(&cluster, 0), host(&cluster, 1));
-        cluster.rooms[P].set_lying(true);
+        cluster.rooms[P].set_dropping_writes(true);
         assert!(one.write(P, sectors(0)).await);
         record_watermarks(&cluster).await;
         cluster.crash(P);
         cluster.crash(S);
-        cluster.rooms[P].set_lying(false);
+        cluster.rooms[P].set_dropping_writes(false);
         cluster.start(P).unwrap();
         cluster.start(S).unwrap();
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
@@ -173,11 +175,11 @@ fn a_primary_that_has_lost_what_it_confirmed_gives_way_to_the_other_member() {
 
 /// The stale node returns without a link to the primary, which then crashes. An operator forces the stale node to
 /// serve.
-pub(super) async fn force_who_was_left_behind(cluster: &Rc<Cluster>) {
+pub(super) async fn force_stale_node(cluster: &Rc<Cluster>) {
     cluster.set_link(P, S, false);
     cluster.start(S).unwrap();
     let is_known = || {
-        let data = cluster.life(S).and_then(|life| life.data());
+        let data = cluster.incarnation(S).and_then(|incarnation| incarnation.data());
         data.is_some_and(|data| data.node.report(VOLUME).is_some())
     };
     until(cluster, "it knows the volume", is_known).await;
@@ -195,7 +197,7 @@ fn a_stale_node_serves_by_force_alone() {
         assert!(one.write(P, sectors(0)).await);
         cluster.crash(S);
         until(&cluster, "the first node runs solo", || cluster.in_sync(VOLUME) == 1).await;
-        force_who_was_left_behind(&cluster).await;
+        force_stale_node(&cluster).await;
         assert!(other.read(S, sectors(0)).await.is_some());
         heals(&cluster).await;
         assert_eq!(force(&cluster, P).await, Err(ForceRefused::PeerThere));
@@ -204,28 +206,28 @@ fn a_stale_node_serves_by_force_alone() {
 
 /// The forced node has issued fewer versions than the node that returns.
 #[test]
-fn who_went_on_alone_for_long_is_brought_up_to_date_after_a_force() {
+fn a_former_solo_primary_is_resynced_after_a_force() {
     scenario(|cluster| async move {
         let (one, other) = (host(&cluster, 0), host(&cluster, 1));
         lose_replica(&cluster).await;
         for number in 0..400 {
             assert!(one.write(P, sectors(number % 12)).await);
         }
-        force_who_was_left_behind(&cluster).await;
+        force_stale_node(&cluster).await;
         assert!(other.write(S, sectors(0)).await);
-        cluster.mend_network();
+        cluster.restore_network();
         cluster.start(P).unwrap();
         until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
         // Forcing loses data, so sector histories are not linearizable.
         heal(&cluster).await.unwrap();
-        until_level(&cluster, VOLUME).await.unwrap();
+        until_caught_up(&cluster, VOLUME).await.unwrap();
         compare(&cluster, VOLUME).await.unwrap();
     });
 }
 
 /// The link between the rooms is cut, and an operator forces the stale node while the primary is healthy.
 #[test]
-fn a_force_that_was_refused_shuts_nobody_out() {
+fn a_refused_force_fences_no_node() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         until(&cluster, "the volume is served and in sync", || {
@@ -239,16 +241,16 @@ fn a_force_that_was_refused_shuts_nobody_out() {
         cluster.start(S).unwrap();
         let epoch = || cluster.record(VOLUME).map(|record| record.epoch);
         let is_known = || {
-            let data = cluster.life(S).and_then(|life| life.data());
+            let data = cluster.incarnation(S).and_then(|incarnation| incarnation.data());
             let report = data.and_then(|data| data.node.report(VOLUME));
             report.map(|report| report.epoch) == epoch()
         };
         until(&cluster, "it knows the current epoch", is_known).await;
         cluster.set_link(P, S, false);
         until(&cluster, "the link is gone", || {
-            cluster
-                .life(S)
-                .is_some_and(|life| !life.member.is_linked_to(P) && !life.member.view().is_told_of_other_node)
+            cluster.incarnation(S).is_some_and(|incarnation| {
+                !incarnation.member.is_linked_to(P) && !incarnation.member.view().is_told_of_other_node
+            })
         })
         .await;
         assert!(is_known() && cluster.in_sync(VOLUME) == 1, "it was cut off before it was in sync");
@@ -257,7 +259,7 @@ fn a_force_that_was_refused_shuts_nobody_out() {
         pass(&cluster, 100).await;
         assert_eq!(epoch(), before, "the primary is healthy");
         assert!(one.write(P, sectors(0)).await);
-        cluster.mend_network();
+        cluster.restore_network();
         until(&cluster, "both are in sync", || cluster.in_sync(VOLUME) == 2).await;
         heals(&cluster).await;
     });
@@ -266,7 +268,7 @@ fn a_force_that_was_refused_shuts_nobody_out() {
 /// Cuts each link in turn, with either node as leader. Then the primary crashes and restarts while the link is still
 /// cut.
 #[test]
-fn somebody_serves_with_any_one_link_cut() {
+fn volumes_are_served_with_any_one_link_cut() {
     for leader in [P, S] {
         for cut in [(P, S), (P, WITNESS), (S, WITNESS)] {
             scenario(|cluster| async move {
@@ -290,7 +292,7 @@ fn somebody_serves_with_any_one_link_cut() {
                 until(&cluster, "a node serves", || VOLUMES.iter().all(is_served)).await;
                 let server = cluster.server(VOLUME).unwrap();
                 let has_lease = || {
-                    let member = cluster.life(server).unwrap().member.clone();
+                    let member = cluster.incarnation(server).unwrap().member.clone();
                     member.has_lease(member.state().applied_index())
                 };
                 until(&cluster, "it has a lease", has_lease).await;
@@ -302,12 +304,12 @@ fn somebody_serves_with_any_one_link_cut() {
 }
 
 #[test]
-fn mirrors_go_on_when_only_the_members_of_both_nodes_do_not_reach_each_other() {
+fn mirroring_continues_when_only_the_quorum_link_between_nodes_is_cut() {
     scenario(|cluster| async move {
         let is_well = || VOLUMES.iter().all(|volume| cluster.server(*volume).is_some());
         until(&cluster, "the volume is served and in sync", || is_well() && cluster.in_sync(VOLUME) == 2)
             .await;
-        cluster.network.set_members_apart(true);
+        cluster.network.set_quorum_partitioned(true);
         pass(&cluster, 100).await;
         let begun = || cluster.record(VOLUME).unwrap().epoch;
         let epoch = begun();
@@ -321,7 +323,7 @@ fn mirrors_go_on_when_only_the_members_of_both_nodes_do_not_reach_each_other() {
         assert!(one.write(server, sectors(0)).await);
         cluster.crash(server);
         until(&cluster, "the other node takes over", || cluster.serves(1 - server, VOLUME)).await;
-        cluster.network.set_members_apart(false);
+        cluster.network.set_quorum_partitioned(false);
         cluster.start(server).unwrap();
         heals(&cluster).await;
     });

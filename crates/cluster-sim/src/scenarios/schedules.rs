@@ -49,7 +49,7 @@ pub(in super::super) async fn schedules_and_clocks_that_jump(cluster: Rc<Cluster
 }
 
 #[test]
-fn a_clock_that_jumps_has_no_schedule_drop_a_snapshot_early() {
+fn a_clock_jump_expires_no_scheduled_snapshot_early() {
     scenario(schedules_and_clocks_that_jump);
 }
 

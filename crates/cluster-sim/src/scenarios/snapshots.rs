@@ -1,7 +1,7 @@
 //! Snapshots that race a failover, are taken or dropped while a replica is offline, or are invalidated; and the
 //! snapshot that a replica keeps during a resync.
 
-use super::rooms::force_who_was_left_behind;
+use super::rooms::force_stale_node;
 use super::*;
 use gemel_base::units::Version;
 use gemel_store_api::SnapshotStore;
@@ -18,19 +18,19 @@ pub(super) fn begin_take(cluster: &Rc<Cluster>) -> Rc<Cell<Option<Option<Version
 /// Lets the cluster recover, and checks that every snapshot is unchanged on both nodes.
 pub(super) async fn heals_with_snapshots(cluster: &Rc<Cluster>) {
     heals(cluster).await;
-    cluster.look_into_all(VOLUME).await.unwrap();
+    cluster.read_all_snapshots(VOLUME).await.unwrap();
 }
 
 /// How many snapshots a node has.
 pub(super) fn count(cluster: &Cluster, node: usize) -> usize {
-    let data = cluster.life(node).and_then(|life| life.data()).unwrap();
+    let data = cluster.incarnation(node).and_then(|incarnation| incarnation.data()).unwrap();
     data.store.snapshots(VOLUME).unwrap().len()
 }
 
 pub(super) fn limit_resync(cluster: &Cluster, bytes_per_second: Option<u64>) {
     let mut settings = cluster.newest_state.borrow().settings().clone();
     settings.resync_limit_bytes_per_second = bytes_per_second;
-    drop(cluster.life(P).unwrap().member.propose(Command::ChangeSettings { settings }));
+    drop(cluster.incarnation(P).unwrap().member.propose(Command::ChangeSettings { settings }));
 }
 
 /// For a failover at each of several times, the snapshot exists on both nodes with the same contents, or on neither.
@@ -71,7 +71,7 @@ fn a_snapshot_without_an_acknowledgement_may_be_there_and_then_stays() {
     scenario(|cluster| async move {
         let (one, other) = (host(&cluster, 0), host(&cluster, 1));
         assert!(one.write(P, sectors(0)).await);
-        cluster.set_passes(S, P, false);
+        cluster.set_one_way_link(S, P, false);
         let taking = begin_take(&cluster);
         pass(&cluster, 2).await;
         cluster.crash(P);
@@ -88,7 +88,7 @@ fn a_snapshot_without_an_acknowledgement_may_be_there_and_then_stays() {
 }
 
 #[test]
-fn a_void_snapshot_of_a_deposed_primary_is_gone_when_that_returns() {
+fn a_divergent_snapshot_is_dropped_when_a_deposed_primary_returns() {
     scenario(|cluster| async move {
         let (one, other) = (host(&cluster, 0), host(&cluster, 1));
         assert!(one.write(P, sectors(0)).await);
@@ -100,7 +100,7 @@ fn a_void_snapshot_of_a_deposed_primary_is_gone_when_that_returns() {
         assert!(cluster.check_list(VOLUME).await);
         assert!(cluster.take_snapshot(VOLUME).await.is_some());
         assert!(other.write(S, sectors(0)).await);
-        cluster.mend_network();
+        cluster.restore_network();
         heals_with_snapshots(&cluster).await;
         assert_ne!(late.get(), Some(true));
         assert_eq!(taking.get(), Some(None));
@@ -143,7 +143,7 @@ fn snapshots_taken_and_dropped_while_a_replica_is_away_are_the_same_on_both() {
 
 /// The replica, the source or the link between them fails while snapshot data is being copied.
 #[test]
-fn a_resync_that_is_interrupted_in_its_history_goes_on() {
+fn a_resync_interrupted_in_its_snapshots_resumes() {
     for seed in 0..9u64 {
         let outcome = try_scenario(seed, |cluster| async move {
             let one = host(&cluster, 0);
@@ -159,7 +159,8 @@ fn a_resync_that_is_interrupted_in_its_history_goes_on() {
             pass(&cluster, 5).await;
             cluster.start(S).unwrap();
             let is_copying = || {
-                let report = cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME));
+                let report =
+                    cluster.incarnation(P).and_then(|incarnation| incarnation.data()?.node.report(VOLUME));
                 report.and_then(|report| report.resync).is_some_and(|resync| resync.copied_blocks > seed * 12)
             };
             until(&cluster, "the resync is copying", is_copying).await;
@@ -196,7 +197,9 @@ fn a_replica_keeps_its_last_consistent_state_until_it_has_another_one() {
         limit_resync(&cluster, Some(20_000_000));
         pass(&cluster, 5).await;
         cluster.start(S).unwrap();
-        let report = |node: usize| cluster.life(node).and_then(|life| life.data()?.node.report(VOLUME));
+        let report = |node: usize| {
+            cluster.incarnation(node).and_then(|incarnation| incarnation.data()?.node.report(VOLUME))
+        };
         let is_copying = || {
             let resync = report(P).and_then(|report| report.resync);
             resync.is_some_and(|resync| resync.copied_blocks > 100)
@@ -219,7 +222,7 @@ fn a_replica_keeps_its_last_consistent_state_until_it_has_another_one() {
         drop((one, other));
         // Forcing loses data, so sector histories are not linearizable. The replicas must still become equal.
         heal(&cluster).await.unwrap();
-        until_level(&cluster, VOLUME).await.unwrap();
+        until_caught_up(&cluster, VOLUME).await.unwrap();
         compare(&cluster, VOLUME).await.unwrap();
         assert_eq!((count(&cluster, P), count(&cluster, S)), (1, 1));
     });
@@ -254,7 +257,7 @@ async fn forced_without_protected(cluster: Rc<Cluster>, is_resyncing: bool) {
     let common = take("common", None).await;
     assert!(one.unmap(P, (8, 16)).await);
     lose_replica(&cluster).await;
-    let store = |node: usize| cluster.life(node).unwrap().data().unwrap().store.clone();
+    let store = |node: usize| cluster.incarnation(node).unwrap().data().unwrap().store.clone();
     // From here on the first node runs solo.
     let dropped = cluster.served(VOLUME).unwrap().volume.drop_snapshot(common, 0).await;
     assert_eq!(dropped, Ok(()));
@@ -272,7 +275,8 @@ async fn forced_without_protected(cluster: Rc<Cluster>, is_resyncing: bool) {
         limit_resync(&cluster, Some(20_000_000));
         pass(&cluster, 5).await;
         cluster.start(S).unwrap();
-        let report = || cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME)?.resync);
+        let report =
+            || cluster.incarnation(P).and_then(|incarnation| incarnation.data()?.node.report(VOLUME)?.resync);
         until(&cluster, "the resync is copying", || {
             report().is_some_and(|resync| resync.copied_blocks > 100)
         })
@@ -283,7 +287,7 @@ async fn forced_without_protected(cluster: Rc<Cluster>, is_resyncing: bool) {
         force(&cluster, S).await.unwrap();
         until(&cluster, "it serves", || cluster.serves(S, VOLUME)).await;
     } else {
-        force_who_was_left_behind(&cluster).await;
+        force_stale_node(&cluster).await;
     }
     // Forcing loses data. Overwrite all of it, so that sector histories stay linearizable.
     for block in 0..if is_resyncing { 1512 } else { 12 } {
@@ -337,7 +341,9 @@ fn dropped_in_resync(is_broken_off: bool) {
         limit_resync(&cluster, Some(20_000_000));
         pass(&cluster, 5).await;
         cluster.start(S).unwrap();
-        let report = |node: usize| cluster.life(node).and_then(|life| life.data()?.node.report(VOLUME));
+        let report = |node: usize| {
+            cluster.incarnation(node).and_then(|incarnation| incarnation.data()?.node.report(VOLUME))
+        };
         let is_copying = || {
             let resync = report(P).and_then(|report| report.resync);
             resync.is_some_and(|resync| resync.copied_blocks > 100)

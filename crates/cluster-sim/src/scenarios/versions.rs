@@ -10,9 +10,9 @@ fn release(versions: &str) -> SupportedVersions {
 }
 
 /// Restarts a member with another release.
-fn install(cluster: &Rc<Cluster>, member: usize, speaks: SupportedVersions) {
+fn install(cluster: &Rc<Cluster>, member: usize, supports: SupportedVersions) {
     cluster.kill(member);
-    cluster.network.install(member, speaks);
+    cluster.network.install(member, supports);
     cluster.start(member).unwrap();
 }
 
@@ -60,7 +60,7 @@ fn scenario_30_a_rolling_upgrade_meets_a_crash_and_is_rolled_back() {
 }
 
 #[test]
-fn scenario_30_a_release_that_does_not_fit_is_left_out_and_loses_nothing() {
+fn scenario_30_an_incompatible_release_is_excluded_and_loses_nothing() {
     scenario(|cluster| async move {
         let host = host(&cluster, 0);
         work(&cluster, &host, 0).await;
@@ -79,7 +79,7 @@ fn scenario_30_a_release_that_does_not_fit_is_left_out_and_loses_nothing() {
         cluster.start(P).unwrap();
         work(&cluster, &host, 2).await;
         assert_eq!(cluster.in_sync(VOLUME), 1);
-        assert!(cluster.met.borrow().contains_key("refused releases"));
+        assert!(cluster.coverage_counts.borrow().contains_key("refused releases"));
         // The other members get a compatible release, the serving node last.
         for member in [WITNESS, P] {
             install(&cluster, member, release("2..100"));

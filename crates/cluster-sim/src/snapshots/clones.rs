@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use super::super::runs::{compare, until_level};
+use super::super::runs::{compare, until_caught_up};
 use super::super::{Cluster, micros};
-use super::{Known, State, USED};
+use super::{KnownSnapshot, State, USED};
 use crate::command;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::VolumeId;
@@ -34,7 +34,7 @@ const MOST_CLONES: usize = 2;
 
 impl Cluster {
     /// The known clones of a volume, each with its origin snapshot.
-    fn clones_of(&self, volume: VolumeId) -> Vec<(VolumeRecord, Rc<Known>)> {
+    fn clones_of(&self, volume: VolumeId) -> Vec<(VolumeRecord, Rc<KnownSnapshot>)> {
         let state = self.newest_state.borrow();
         let all = self.snapshots.known.borrow();
         let of = |record: &VolumeRecord| {
@@ -60,18 +60,20 @@ impl Cluster {
         let skipped = self.random.below(count);
         let blocks = (first + skipped, count - skipped);
         if self.random.coin() {
-            self.look_into_clone(record.id, known, blocks).await;
+            self.read_clone(record.id, known, blocks).await;
         } else {
             self.write_to_clone(record.id, known.volume, blocks.0 * 8 + self.random.below(8)).await;
         }
     }
 
     /// Asks the serving node to clone a snapshot. The snapshot is kept from then on, even if the outcome is unknown.
-    async fn make_clone(&self, known: &Known) {
+    async fn make_clone(&self, known: &KnownSnapshot) {
         let (Some(served), Some(record)) = (self.served(known.volume), self.record(known.volume)) else {
             return;
         };
-        let (Some(life), Some(version)) = (self.life(served.node), known.version.get()) else { return };
+        let (Some(incarnation), Some(version)) = (self.incarnation(served.node), known.version.get()) else {
+            return;
+        };
         known.is_cloned.set(true);
         let clone = Command::CloneVolume {
             name: format!("{}-of-{}", known.name, known.volume.0).parse().expect("a name"),
@@ -81,12 +83,12 @@ impl Cluster {
             snapshot_name: known.name.clone(),
             created_unix_ms: 1,
         };
-        self.tell(|| format!("cloning snapshot {} of volume {}", known.name, known.volume.0));
-        life.world.clone().spawn(Box::pin(async move { drop(life.propose(clone).await) }));
+        self.trace(|| format!("cloning snapshot {} of volume {}", known.name, known.volume.0));
+        incarnation.world.clone().spawn(Box::pin(async move { drop(incarnation.propose(clone).await) }));
         self.clock.sleep(micros(2000)).await;
     }
 
-    async fn look_into_clone(&self, clone: VolumeId, known: &Known, blocks: (u64, u64)) -> bool {
+    async fn read_clone(&self, clone: VolumeId, known: &KnownSnapshot, blocks: (u64, u64)) -> bool {
         let Some(served) = self.served(clone) else { return false };
         let (first, count) = (blocks.0 * 8, blocks.1 * 8);
         let read =
@@ -100,7 +102,7 @@ impl Cluster {
                 return false;
             }
         };
-        self.meet("clones read");
+        self.count_event("clones read");
         for ((sector, number), data) in (first..).zip(numbers).zip(data.chunks(command::SECTOR)) {
             let is_written = {
                 let writes = self.snapshots.clone_writes.borrow();
@@ -116,7 +118,7 @@ impl Cluster {
                 is_known
             };
             if !is_written {
-                self.note_seen(known, sector, data);
+                self.record_contents(known, sector, data);
             }
         }
         true
@@ -135,7 +137,7 @@ impl Cluster {
         let write = self
             .with_served(&served, move |volume| async move { Ok(volume.write(sector, vec![data]).await) });
         if let Some(Ok(Ok(()))) = write.await {
-            self.meet("writes to clones");
+            self.count_event("writes to clones");
             written(&|written| {
                 written.last = Some(number);
                 written.in_doubt.remove(&number);
@@ -151,7 +153,7 @@ impl Cluster {
             self.until("a clone is served and in sync", 3000, is_well).await?;
             for blocks in USED {
                 let mut tries = 0;
-                while !self.look_into_clone(clone, &known, blocks).await {
+                while !self.read_clone(clone, &known, blocks).await {
                     self.clock.sleep(micros(1000)).await;
                     self.check()?;
                     tries += 1;
@@ -160,7 +162,7 @@ impl Cluster {
                     }
                 }
             }
-            until_level(self, clone).await?;
+            until_caught_up(self, clone).await?;
             compare(self, clone).await?;
         }
         Ok(())

@@ -34,7 +34,7 @@ impl Cluster {
     pub(in super::super) fn set_clock_ahead(&self, node: usize, ahead_ms: u64) {
         // Read the clock first, so that it was correct before the jump.
         if self.clocks(node).is_some() {
-            self.tell(|| format!("the clock of {} is {ahead_ms} ms ahead", NAMES[node]));
+            self.trace(|| format!("the clock of {} is {ahead_ms} ms ahead", NAMES[node]));
             self.snapshots.schedules.ahead_ms[node].set(ahead_ms);
         }
     }
@@ -48,12 +48,13 @@ impl Cluster {
         protect_seconds: u64,
     ) {
         let schedule = SnapshotSchedule { every_seconds, keep, protect_seconds };
-        let (Some(record), Some(life)) = (self.record(volume), (0..2).find_map(|node| self.life(node)))
+        let (Some(record), Some(incarnation)) =
+            (self.record(volume), (0..2).find_map(|node| self.incarnation(node)))
         else {
             return;
         };
         let state = self.newest_state.borrow().clone();
-        drop(life.member.propose(state.schedule_command(record.name, ScheduleChange::Set(schedule))));
+        drop(incarnation.member.propose(state.schedule_command(record.name, ScheduleChange::Set(schedule))));
     }
 
     /// Takes and expires the snapshots that are due, as the serving node's control plane does. Returns the number of
@@ -63,15 +64,15 @@ impl Cluster {
         for schedule in rotation::due(&schedules, &self.listed(volume).await?.0, self.wall_ms(volume)?) {
             self.take_by_schedule(volume, schedule).await?;
         }
-        let (taken, turn) = self.listed(volume).await?;
+        let (taken, period) = self.listed(volume).await?;
         let node = self.server(volume)?;
         let clocks = self.clocks(node)?;
         let steady = self.snapshots.schedules.steady[node].get()?.1;
         let may_go: Vec<ListedSnapshot> = {
             let mut pasts = self.snapshots.schedules.pasts.borrow_mut();
             let (of, past) = pasts.entry(volume).or_default();
-            if *of != turn {
-                (*of, *past) = (turn, ExpiryCutoff::default());
+            if *of != period {
+                (*of, *past) = (period, ExpiryCutoff::default());
             }
             let time_for = |record: &SnapshotRecord| steady.since(record.taken_unix_ms);
             rotation::expired_snapshots(&schedules, &taken, (past, clocks), time_for)
@@ -81,10 +82,10 @@ impl Cluster {
         };
         let mut left = taken.iter().filter(|(_, record)| every(record).is_some()).count();
         for (version, record) in &may_go {
-            self.check_may_go(&taken, record);
+            self.check_expiry(&taken, record);
             let time_ms = record.protected_until_unix_ms.unwrap_or(0);
             if self.drop_snapshot_at(volume, *version, time_ms).await {
-                self.meet("snapshots expired by schedule");
+                self.count_event("snapshots expired by schedule");
                 left -= 1;
             }
         }
@@ -104,7 +105,7 @@ impl Cluster {
             }
         };
         self.take_snapshot_as(volume, scheduled).await?;
-        self.meet("snapshots taken by schedule");
+        self.count_event("snapshots taken by schedule");
         Some(())
     }
 
@@ -118,11 +119,11 @@ impl Cluster {
         let listed = self.with_served(&served, |volume| async move { volume.snapshots().await });
         let mut taken = listed.await?.ok()?;
         taken.retain(|(_, record)| !matches!(record.kind, SnapshotKind::Rollback { .. }));
-        Some((taken, served.turn))
+        Some((taken, served.period))
     }
 
     /// The expiry oracle. `taken` lists all snapshots of the volume, oldest first.
-    fn check_may_go(&self, taken: &[ListedSnapshot], record: &SnapshotRecord) {
+    fn check_expiry(&self, taken: &[ListedSnapshot], record: &SnapshotRecord) {
         let name = &record.name;
         let Some((taken_ms, schedule)) = self.snapshots.schedules.taken.borrow().get(name).copied() else {
             return self.fail(format!("a schedule drops snapshot {name}, which no schedule took"));
@@ -143,18 +144,18 @@ impl Cluster {
 
     /// The clocks of a running node.
     fn clocks(&self, node: usize) -> Option<Clocks> {
-        let life = self.life(node)?.number;
+        let incarnation = self.incarnation(node)?.number;
         let Schedules { ahead_ms, steady, .. } = &self.snapshots.schedules;
         let uptime_ms = self.true_ms();
         let unix_ms = BEGIN_MS + uptime_ms + ahead_ms[node].get();
         let now = match steady[node].get() {
-            Some((of, last)) if of == life => last,
+            Some((of, last)) if of == incarnation => last,
             // The node cannot know how long it was down.
             Some((_, last)) => SteadyTime { uptime_ms, ..last },
             None => SteadyTime { unix_ms, uptime_ms, began_ms: unix_ms },
         };
         let now = now.advanced(unix_ms, uptime_ms);
-        steady[node].set(Some((life, now)));
+        steady[node].set(Some((incarnation, now)));
         Some(Clocks { unix_ms, steady_ms: now.unix_ms, uptime_ms })
     }
 
@@ -177,7 +178,7 @@ fn every(record: &SnapshotRecord) -> Option<u64> {
 }
 
 /// Runs a volume's schedules until `is_ending`, while clocks jump.
-pub(super) async fn keep(cluster: &Rc<Cluster>, volume: VolumeId, is_ending: &Cell<bool>) {
+pub(super) async fn run_workload(cluster: &Rc<Cluster>, volume: VolumeId, is_ending: &Cell<bool>) {
     for (every_seconds, keep, protect_seconds) in [(60, 3, 0), (120, 1, 300)] {
         cluster.add_schedule(volume, every_seconds, keep, protect_seconds);
     }

@@ -39,7 +39,7 @@ fn random_overwrites_cost_no_more_than_they_should() {
         assert!(cost.written <= most, "{percent} % full, {load}: {cost:?}");
         // Relative to host writes; in a pool above the recommended fill level, relative to all writes.
         let written = if percent <= 70 { 1.0 } else { cost.written };
-        assert!(cost.checkpoints <= MOST_FOR_THE_MAP * written, "{percent} % full, {load}: {cost:?}");
+        assert!(cost.checkpoints <= MAX_MAP_SHARE * written, "{percent} % full, {load}: {cost:?}");
         if is_skewed {
             assert!(cost.written < uniform, "the cleaner lets hot blocks be overwritten first");
         }
@@ -84,7 +84,7 @@ fn a_map_on_the_disks_costs_little_more() {
             cost.written, cost.moved, cost.checkpoints, cost.reads
         );
         assert!(cost.written <= most && (!is_skewed || cost.written < uniform), "{full}, {load}: {cost:?}");
-        assert!(cost.checkpoints <= MOST_FOR_THE_MAP && cost.reads[3] == 0, "{full}, {load}: {cost:?}");
+        assert!(cost.checkpoints <= MAX_MAP_SHARE && cost.reads[3] == 0, "{full}, {load}: {cost:?}");
         uniform = cost.written;
     }
 }
@@ -218,7 +218,7 @@ impl Load {
 }
 
 /// The maximum share of checkpoints and map tables in the writes.
-const MOST_FOR_THE_MAP: f64 = 0.1;
+const MAX_MAP_SHARE: f64 = 0.1;
 const VOLUME: VolumeId = VolumeId(1);
 const DEPTH: u64 = 32;
 const READS: u32 = 5000;

@@ -49,7 +49,7 @@ fn scenario_19_a_disk_is_dead_and_the_power_fails_in_mid_batch() {
 }
 
 #[test]
-fn what_was_overwritten_at_random_lies_together_again_after_a_quiet_time() {
+fn random_overwrites_are_defragmented_when_idle() {
     let rig = Rig::new(51, 4);
     let store = rig.open();
     rig.write(&store, 0, 512, 1);
@@ -107,7 +107,7 @@ fn a_checkpoint_from_before_a_disk_was_replaced_survives_the_loss_of_another_one
 }
 
 #[test]
-fn a_disk_that_joins_while_another_one_is_rebuilt_in_its_place_gets_everything() {
+fn a_second_replacement_during_a_rebuild_gets_all_data() {
     for rebuilt in 5..25 {
         let mut rig = Rig::new(48, 4);
         let store = rig.open();
@@ -161,7 +161,7 @@ fn a_rebuild_copies_what_is_in_use_at_the_pace_that_was_set() {
 }
 
 #[test]
-fn a_rebuild_goes_on_after_a_power_cut_where_it_was() {
+fn a_rebuild_resumes_after_a_power_cut() {
     let mut rig = Rig::new(53, 4);
     let store = rig.open();
     // Let defragmentation run after random overwrites, so that its log head is at the start of the disks.
@@ -186,7 +186,7 @@ fn a_rebuild_goes_on_after_a_power_cut_where_it_was() {
 }
 
 #[test]
-fn a_retired_disk_is_read_until_the_one_in_its_place_has_all() {
+fn a_retired_disk_is_read_until_its_replacement_is_rebuilt() {
     for (seed, is_readable) in [(46, false), (47, true)] {
         let mut rig = Rig::new(seed, 4);
         let store = rig.open();
@@ -372,7 +372,7 @@ fn scenario_29_what_was_unmapped_reads_zeros_after_a_crash() {
 }
 
 #[test]
-fn disks_may_swap_their_places() {
+fn disks_may_change_their_order() {
     let mut rig = Rig::new(7, 5);
     let store = rig.open();
     rig.write(&store, 0, 100, 1);
@@ -386,7 +386,7 @@ fn disks_may_swap_their_places() {
 }
 
 #[test]
-fn a_full_pool_refuses_only_what_needs_new_space_and_gives_space_back() {
+fn a_full_pool_refuses_only_new_allocations_and_reclaims_space() {
     let rig = Rig::new(8, 4);
     let store = rig.open();
     let capacity = store.usage().capacity_bytes / BLOCK_SIZE as u64;
@@ -418,7 +418,7 @@ fn a_full_pool_refuses_only_what_needs_new_space_and_gives_space_back() {
 }
 
 #[test]
-fn what_is_written_over_a_hole_that_is_on_its_way_keeps_its_space() {
+fn a_write_over_an_unmap_in_flight_keeps_its_space() {
     let rig = Rig::new(2131, 3);
     let store = rig.open();
     let capacity = store.usage().capacity_bytes / BLOCK_SIZE as u64;
@@ -426,7 +426,7 @@ fn what_is_written_over_a_hole_that_is_on_its_way_keeps_its_space() {
 }
 
 #[test]
-fn what_is_written_over_a_hole_that_is_on_its_way_counts_for_the_quota() {
+fn a_write_over_an_unmap_in_flight_counts_towards_the_quota() {
     let rig = Rig::new(2131, 3);
     let store = rig.open();
     let blocks = store.usage().capacity_bytes / BLOCK_SIZE as u64 / 2;
@@ -584,7 +584,7 @@ fn clones_of_clones_show_what_is_behind_them_and_keep_it() {
 }
 
 #[test]
-fn copies_share_blocks_until_they_part() {
+fn copies_share_blocks_until_they_diverge() {
     let rig = Rig::new(52, 4);
     let mut store = rig.open();
     let copy = VolumeId(2);
@@ -631,7 +631,7 @@ fn copies_share_blocks_until_they_part() {
 }
 
 #[test]
-fn what_is_copied_over_and_over_is_listed_for_copies_that_there_are() {
+fn only_live_copies_count_towards_the_sharing_limit() {
     let rig = Rig::new(54, 4);
     let store = rig.open();
     rig.write(&store, 0, 16, 1);
@@ -653,7 +653,7 @@ fn what_is_copied_over_and_over_is_listed_for_copies_that_there_are() {
 }
 
 #[test]
-fn a_block_that_nobody_has_is_an_error_until_it_is_written() {
+fn a_lost_block_is_an_error_until_it_is_overwritten() {
     let rig = Rig::new(53, 4);
     let mut store = rig.open();
     rig.write(&store, 0, 10, 1);
@@ -680,7 +680,7 @@ fn a_block_that_nobody_has_is_an_error_until_it_is_written() {
 }
 
 #[test]
-fn a_quota_and_what_is_kept_for_others_bound_new_blocks_alone() {
+fn quotas_and_reservations_limit_only_new_blocks() {
     let rig = Rig::new(31, 4);
     let store = rig.open();
     let other = VolumeId(2);
@@ -816,7 +816,7 @@ fn a_stale_disk_is_never_used_again() {
 }
 
 #[test]
-fn half_a_pool_of_two_opens_only_when_it_is_the_better_half() {
+fn one_of_two_disks_opens_alone_only_if_it_is_newer() {
     let rig = Rig::new(12, 2);
     let store = rig.open();
     rig.write(&store, 0, 50, 1);
@@ -990,7 +990,7 @@ fn holes_take_no_space_once_checkpoints_have_passed_them() {
 }
 
 #[test]
-fn a_huge_unmap_or_drop_leaves_other_tasks_their_turn_and_is_whole_after_a_crash() {
+fn a_huge_unmap_or_drop_yields_and_is_atomic_after_a_crash() {
     for drops in [false, true] {
         let (mut most_seen, mut is_cut) = (0, false);
         // The seed decides the task order.
@@ -1058,7 +1058,7 @@ fn remove_everything(seed: u64, drops: bool, look_after: Duration, cuts: bool) -
 }
 
 #[test]
-fn what_a_host_writes_never_passes_for_a_batch_header() {
+fn host_data_never_passes_for_a_batch_header() {
     // With the real key such blocks do stop recovery, which shows that the forgery is otherwise valid.
     for (key, opens) in [(LogKey([0; 16]), true), (LOG_KEY, false)] {
         let rig = Rig::new(21, 3);
@@ -1089,7 +1089,7 @@ fn what_a_host_writes_never_passes_for_a_batch_header() {
 }
 
 #[test]
-fn power_that_fails_again_while_a_commit_is_being_mended_leaves_a_superblock() {
+fn repeated_power_cuts_during_a_commit_leave_a_superblock() {
     for seed in 1..400 {
         assert!(survives_repeated_power_cuts(seed), "seed {seed}");
     }

@@ -24,7 +24,10 @@ fn random_seeds_lose_nothing() {
     }
     if seeds >= COVERAGE_SEEDS {
         for (number, (name, count)) in totals.iter().enumerate() {
-            assert!(*count > 0 || is_met_by_two_faults(number, first + seeds), "no run ever reached: {name}");
+            assert!(
+                *count > 0 || is_reached_with_two_faults(number, first + seeds),
+                "no run ever reached: {name}"
+            );
         }
     }
     summarize(seeds, failures.len());
@@ -70,7 +73,7 @@ fn a_seed_run_twice_gives_the_same_trace() {
 
 /// Whether extra runs with two faults reach the counter with this index. Few seeds have that theme, and some situations
 /// are rare in it.
-fn is_met_by_two_faults(number: usize, first: u64) -> bool {
+fn is_reached_with_two_faults(number: usize, first: u64) -> bool {
     (first..first + COVERAGE_SEEDS).any(|seed| {
         let report = run_theme(seed, Theme::TwoFaults).expect("the seed passes");
         report.counts()[number].1 > 0

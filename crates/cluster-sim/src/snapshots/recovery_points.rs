@@ -4,7 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use super::{Known, State, UnderWay};
+use super::{KnownSnapshot, PendingRequest, State};
 use crate::Cluster;
 use gemel_base::runtime::Runtime;
 use gemel_base::units::{Version, VolumeId};
@@ -22,14 +22,14 @@ impl Cluster {
             Ok(volume.moments()?.last().copied().filter(|_| is_taken))
         });
         let moment = taking.await?.ok()??;
-        self.meet("recovery points taken");
+        self.count_event("recovery points taken");
         let name = record(moment).name;
-        self.tell(|| format!("{name} of volume {} is taken: {:?}", volume.0, moment.version));
-        self.snapshots.known.borrow_mut().push(Rc::new(Known {
+        self.trace(|| format!("{name} of volume {} is taken: {:?}", volume.0, moment.version));
+        self.snapshots.known.borrow_mut().push(Rc::new(KnownSnapshot {
             volume,
             name,
             asked,
-            turn: served.turn,
+            period: served.period,
             acknowledged: Cell::new(Some(self.oracle.tick())),
             state: Cell::new(State::There),
             is_cloned: Cell::default(),
@@ -50,15 +50,16 @@ impl Cluster {
         let needed: Vec<Version> =
             own().filter(|known| known.is_cloned.get()).filter_map(|known| known.version.get()).collect();
         // Include points that an earlier request may have dropped: a list check can find them before this request runs.
-        let may_be_there = |known: &Known| matches!(known.state.get(), State::There | State::DropAsked);
+        let may_be_there =
+            |known: &KnownSnapshot| matches!(known.state.get(), State::There | State::DropAsked);
         let may_go = own().filter(|known| known.name.starts_with("moment") && may_be_there(known));
-        self.tell(|| format!("dropping recovery points of volume {}: {surplus:?}", volume.0));
-        let under_way: Vec<UnderWay> = may_go
+        self.trace(|| format!("dropping recovery points of volume {}: {surplus:?}", volume.0));
+        let under_way: Vec<PendingRequest> = may_go
             .filter(|known| !known.is_cloned.get())
             .map(|known| {
                 // The next list check shows which of them were dropped.
                 known.state.set(State::DropAsked);
-                UnderWay::new(known, &served)
+                PendingRequest::new(known, &served)
             })
             .collect();
         let dropping = self.with_served(&served, move |volume| async move {
@@ -66,9 +67,9 @@ impl Cluster {
             volume.drop_moments(surplus, &needed).await
         });
         let dropped = dropping.await?.ok()?;
-        self.tell(|| format!("{dropped} recovery points of volume {} are dropped", volume.0));
+        self.trace(|| format!("{dropped} recovery points of volume {} are dropped", volume.0));
         if dropped > 0 {
-            self.meet("recovery points dropped");
+            self.count_event("recovery points dropped");
         }
         Some(dropped)
     }

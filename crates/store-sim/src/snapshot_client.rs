@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::client::{Client, End};
 use super::oracle::{Extent, Oracle, VolumeState};
-use super::past::{self, SnapshotState};
+use super::snapshot_oracle::{self, SnapshotState};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, Version, VolumeId};
@@ -12,7 +12,7 @@ use gemel_store_api::{BlockStore, BlockWrite, SnapshotStore, StoreError};
 
 impl Client {
     /// Runs a random number of snapshot operations on the permanent volumes.
-    pub(super) async fn keep_snapshots(self) {
+    pub(super) async fn run_snapshots(self) {
         for _ in 0..10 + self.random.below(60) {
             let volume = self.random.below(super::VOLUMES) as u32;
             let existing = self.site.oracle.borrow().past(volume).existing();
@@ -34,7 +34,7 @@ impl Client {
 
     pub(super) async fn take_snapshot(&self, volume: u32) -> Result<(), End> {
         let snapshot = self.site.oracle.borrow_mut().take(volume, self.epoch);
-        let record = Bytes::from(past::record(snapshot));
+        let record = Bytes::from(snapshot_oracle::record(snapshot));
         let taken = self.store.append(VolumeId(volume), snapshot, vec![BlockWrite::Snapshot { record }]);
         self.expect(taken.await, "taking a snapshot")?;
         self.site.oracle.borrow_mut().past_mut(volume).set_state(snapshot, SnapshotState::Exists);
@@ -157,7 +157,7 @@ impl Client {
     }
 }
 
-impl super::client::Site {
+impl super::client::SharedState {
     /// Reads blocks of a snapshot and checks them against the oracle. Returns their stamps. The error is either the
     /// store's (`Ok`) or an oracle violation (`Err`).
     pub(super) async fn read_snapshot(

@@ -8,7 +8,7 @@ use gemel_base::units::Version;
 use gemel_volume::{PruneRule, RecoveryPoint, recovery_point_at};
 
 /// Writes a block and takes a recovery point, `moments` times.
-async fn keep(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u64) -> Vec<RecoveryPoint> {
+async fn take_points(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u64) -> Vec<RecoveryPoint> {
     let mut kept = Vec::new();
     for index in 0..moments {
         assert!(host.write(node, sectors(index % 12)).await);
@@ -18,13 +18,13 @@ async fn keep(cluster: &Cluster, host: &Rc<Host>, node: usize, moments: u64) -> 
 }
 
 /// For the time of each given recovery point, the point that the serving node resolves that time to.
-async fn told(cluster: &Rc<Cluster>, at: &[RecoveryPoint]) -> Vec<Option<Version>> {
+async fn resolved(cluster: &Rc<Cluster>, at: &[RecoveryPoint]) -> Vec<Option<Version>> {
     until(cluster, "it is served", || cluster.served(VOLUME).is_some()).await;
     let window = cluster.served(VOLUME).unwrap().volume.window().unwrap();
-    let told = |moment: &RecoveryPoint| {
-        recovery_point_at(&window, moment.times.taken_unix_ms).map(|told| told.version)
+    let resolved = |moment: &RecoveryPoint| {
+        recovery_point_at(&window, moment.times.taken_unix_ms).map(|resolved| resolved.version)
     };
-    at.iter().map(told).collect()
+    at.iter().map(resolved).collect()
 }
 
 fn versions(moments: &[RecoveryPoint]) -> Vec<Option<Version>> {
@@ -35,7 +35,7 @@ fn versions(moments: &[RecoveryPoint]) -> Vec<Option<Version>> {
 /// is discarded.
 pub(in super::super) async fn a_window_through_a_failover(cluster: Rc<Cluster>) {
     let (one, other) = (host(&cluster, 0), host(&cluster, 1));
-    let mut kept = keep(&cluster, &one, P, 12).await;
+    let mut kept = take_points(&cluster, &one, P, 12).await;
     let newest = kept[11].version;
     cluster.set_isolated(P, false, false);
     let late = begin_write(&cluster, &one, P, 0);
@@ -47,21 +47,21 @@ pub(in super::super) async fn a_window_through_a_failover(cluster: Rc<Cluster>) 
     }));
     until(&cluster, "only the primary has a recovery point", || count(&cluster, P) == 13).await;
     until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
-    assert_eq!(told(&cluster, &kept).await, versions(&kept));
-    kept.extend(keep(&cluster, &other, S, 4).await);
-    assert_eq!(told(&cluster, &kept).await, versions(&kept), "the window continues");
-    cluster.mend_network();
+    assert_eq!(resolved(&cluster, &kept).await, versions(&kept));
+    kept.extend(take_points(&cluster, &other, S, 4).await);
+    assert_eq!(resolved(&cluster, &kept).await, versions(&kept), "the window continues");
+    cluster.restore_network();
     heals_with_snapshots(&cluster).await;
     assert_ne!(late.get(), Some(true));
     assert_eq!((count(&cluster, P), count(&cluster, S)), (16, 16));
     cluster.crash(S);
     until(&cluster, "the first node serves", || cluster.serves(P, VOLUME)).await;
-    assert_eq!(told(&cluster, &kept).await, versions(&kept));
+    assert_eq!(resolved(&cluster, &kept).await, versions(&kept));
     heals_with_snapshots(&cluster).await;
 }
 
 #[test]
-fn a_window_goes_on_through_a_failover() {
+fn a_window_survives_a_failover() {
     scenario(a_window_through_a_failover);
 }
 
@@ -70,11 +70,15 @@ fn a_window_goes_on_through_a_failover() {
 fn a_replica_that_was_away_for_long_gets_a_coarser_window() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
-        let mut kept = keep(&cluster, &one, P, 40).await;
+        let mut kept = take_points(&cluster, &one, P, 40).await;
         lose_replica(&cluster).await;
-        kept.extend(keep(&cluster, &one, P, 160).await);
+        kept.extend(take_points(&cluster, &one, P, 160).await);
         cluster.start(S).unwrap();
-        let common = || cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME)?.resync?.common);
+        let common = || {
+            cluster
+                .incarnation(P)
+                .and_then(|incarnation| incarnation.data()?.node.report(VOLUME)?.resync?.common)
+        };
         until(&cluster, "it is known what the replica lacks", || common().is_some()).await;
         let lacked = PruneRule::Lacked { common: common().unwrap(), most: 64 };
         let left = kept.len() - cluster.drop_moments(VOLUME, lacked).await.unwrap();
@@ -83,24 +87,24 @@ fn a_replica_that_was_away_for_long_gets_a_coarser_window() {
         assert_eq!((count(&cluster, P), count(&cluster, S)), (left, left));
         cluster.crash(P);
         until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
-        let mut told = told(&cluster, &kept).await;
-        let is_not_younger = |(told, moment): (&Option<Version>, &RecoveryPoint)| {
-            told.is_some_and(|told| told <= moment.version)
+        let mut resolved = resolved(&cluster, &kept).await;
+        let is_not_younger = |(resolved, moment): (&Option<Version>, &RecoveryPoint)| {
+            resolved.is_some_and(|resolved| resolved <= moment.version)
         };
-        assert!(told.iter().zip(&kept).all(is_not_younger), "the window reaches as far back");
-        assert_eq!(told[..40], versions(&kept[..40]), "the common part is not thinned");
-        told.dedup();
-        assert_eq!(told.len(), left, "each point is used for its own time");
+        assert!(resolved.iter().zip(&kept).all(is_not_younger), "the window reaches as far back");
+        assert_eq!(resolved[..40], versions(&kept[..40]), "the common part is not thinned");
+        resolved.dedup();
+        assert_eq!(resolved.len(), left, "each point is used for its own time");
         heals_with_snapshots(&cluster).await;
     });
 }
 
 /// The replica has received only some of the drops. No remaining point may be used for the time of a dropped one, and
 /// the rest are dropped later.
-pub(in super::super) async fn a_crash_while_moments_are_dropped(cluster: Rc<Cluster>) {
+pub(in super::super) async fn a_crash_while_recovery_points_are_dropped(cluster: Rc<Cluster>) {
     let one = host(&cluster, 0);
     // More than a volume drops in one batch.
-    let kept = keep(&cluster, &one, P, 600).await;
+    let kept = take_points(&cluster, &one, P, 600).await;
     let past = 588;
     let surplus = PruneRule::Before(kept[past].times.taken_unix_ms);
     let keeper = cluster.clone();
@@ -113,41 +117,41 @@ pub(in super::super) async fn a_crash_while_moments_are_dropped(cluster: Rc<Clus
     cluster.crash(P);
     until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     assert!(cluster.check_list(VOLUME).await);
-    let left = told(&cluster, &kept).await;
-    let gone = left.iter().take_while(|told| told.is_none()).count();
+    let left = resolved(&cluster, &kept).await;
+    let gone = left.iter().take_while(|resolved| resolved.is_none()).count();
     assert_eq!(left[gone..], versions(&kept[gone..]), "another point is used for the time of a dropped one");
     assert!((1..past).contains(&gone), "{gone} of {past} were dropped");
     assert_eq!(cluster.drop_moments(VOLUME, surplus).await, Some(past - gone));
     heals_with_snapshots(&cluster).await;
     assert_eq!((count(&cluster, P), count(&cluster, S)), (12, 12));
-    assert_eq!(told(&cluster, &kept[past..]).await, versions(&kept[past..]));
+    assert_eq!(resolved(&cluster, &kept[past..]).await, versions(&kept[past..]));
 }
 
 #[test]
-fn a_primary_that_dies_while_it_drops_moments_leaves_none_that_tells_wrong() {
+fn a_crash_while_dropping_recovery_points_leaves_no_misleading_point() {
     scenario(a_crash_while_moments_are_dropped);
 }
 
 #[test]
-fn a_window_that_is_switched_off_leaves_no_moment_on_either_node() {
+fn a_disabled_window_leaves_no_recovery_point_on_either_node() {
     for is_replica_away in [false, true] {
         scenario(move |cluster| async move {
             let (one, other) = (host(&cluster, 0), host(&cluster, 1));
-            let mut kept = keep(&cluster, &one, P, 6).await;
+            let mut kept = take_points(&cluster, &one, P, 6).await;
             if is_replica_away {
                 lose_replica(&cluster).await;
             }
-            kept.extend(keep(&cluster, &one, P, 6).await);
+            kept.extend(take_points(&cluster, &one, P, 6).await);
             assert!(cluster.take_snapshot(VOLUME).await.is_some());
             assert_eq!(cluster.drop_moments(VOLUME, PruneRule::All).await, Some(12));
-            assert_eq!(told(&cluster, &kept).await, [None; 12]);
+            assert_eq!(resolved(&cluster, &kept).await, [None; 12]);
             heals_with_snapshots(&cluster).await;
             assert_eq!((count(&cluster, P), count(&cluster, S)), (1, 1), "the snapshot stays");
             cluster.crash(P);
             until(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
-            let anew = keep(&cluster, &other, S, 2).await;
-            assert_eq!(told(&cluster, &kept).await, [None; 12]);
-            assert_eq!(told(&cluster, &anew).await, versions(&anew), "a new window has begun");
+            let anew = take_points(&cluster, &other, S, 2).await;
+            assert_eq!(resolved(&cluster, &kept).await, [None; 12]);
+            assert_eq!(resolved(&cluster, &anew).await, versions(&anew), "a new window has begun");
             heals_with_snapshots(&cluster).await;
         });
     }

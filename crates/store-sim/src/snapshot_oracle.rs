@@ -11,7 +11,7 @@ use gemel_store_api::SnapshotEntry;
 
 /// The snapshots of a volume, by sequence number.
 #[derive(Default)]
-pub(super) struct Past {
+pub(super) struct SnapshotOracle {
     snapshots: BTreeMap<u64, Snapshot>,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct Settled {
     pub(super) takes_lost: u64,
 }
 
-impl Past {
+impl SnapshotOracle {
     /// A snapshot is about to be taken.
     pub(super) fn take(&mut self, version: Version, view: Vec<Shown>) {
         self.take_as(version, view, record(version));
@@ -234,8 +234,8 @@ mod tests {
     }
 
     #[test]
-    fn what_a_snapshot_shows_stays() {
-        let mut past = Past::default();
+    fn snapshot_contents_do_not_change() {
+        let mut past = SnapshotOracle::default();
         past.take(version(5), vec![shown(3)]);
         past.set_state(version(5), SnapshotState::Exists);
         past.take(version(8), vec![shown(7)]);
@@ -251,8 +251,8 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_in_doubt_are_settled_for_good() {
-        let mut past = Past::default();
+    fn snapshots_in_doubt_are_settled_permanently() {
+        let mut past = SnapshotOracle::default();
         past.take(version(5), vec![shown(3)]);
         past.take(version(6), vec![shown(3)]);
         assert_eq!(past.settle(&[entry(6)]).map(|settled| settled.takes_lost), Ok(1));

@@ -16,21 +16,21 @@ async fn until_exactly(cluster: &Cluster, what: &str, condition: impl Fn() -> bo
 
 /// Restarts a node in isolation and gives it time to make its proposals. Returns whether its control state is older
 /// than before the crash.
-async fn come_back_alone(cluster: &Rc<Cluster>, node: usize, epoch: u32) -> bool {
+async fn restart_isolated(cluster: &Rc<Cluster>, node: usize, epoch: u32) -> bool {
     cluster.set_isolated(node, false, false);
     cluster.start(node).unwrap();
     pass(cluster, 25).await;
-    let report = cluster.life(node).and_then(|life| life.data()?.node.report(VOLUME));
+    let report = cluster.incarnation(node).and_then(|incarnation| incarnation.data()?.node.report(VOLUME));
     let is_behind = report.is_some_and(|report| report.epoch < epoch);
     if is_behind {
-        cluster.meet("restarts with an older control state");
+        cluster.count_event("restarts with an older control state");
     }
-    cluster.mend_network();
+    cluster.restore_network();
     is_behind
 }
 
 /// The previous incarnation proposed the epoch with the same command as the current one does.
-async fn an_epoch_that_a_former_life_proposed(cluster: Rc<Cluster>) -> bool {
+async fn epoch_proposed_by_previous_incarnation(cluster: Rc<Cluster>) -> bool {
     let one = host(&cluster, 0);
     assert!(one.write(P, sectors(0)).await);
     lose_replica(&cluster).await;
@@ -39,7 +39,7 @@ async fn an_epoch_that_a_former_life_proposed(cluster: Rc<Cluster>) -> bool {
     until_exactly(&cluster, "it serves again", || cluster.serves(P, VOLUME)).await;
     let epoch = cluster.record(VOLUME).unwrap().epoch;
     cluster.crash_hard(P);
-    let is_behind = come_back_alone(&cluster, P, epoch).await;
+    let is_behind = restart_isolated(&cluster, P, epoch).await;
     until(&cluster, "it serves", || cluster.serves(P, VOLUME)).await;
     assert!(cluster.record(VOLUME).unwrap().epoch > epoch, "it has begun a new epoch");
     heals(&cluster).await;
@@ -47,14 +47,22 @@ async fn an_epoch_that_a_former_life_proposed(cluster: Rc<Cluster>) -> bool {
 }
 
 /// The volume was handed over to the previous incarnation.
-async fn an_epoch_that_was_handed_to_a_former_life(cluster: Rc<Cluster>) -> bool {
+async fn epoch_handed_to_previous_incarnation(cluster: Rc<Cluster>) -> bool {
     assert!(host(&cluster, 0).write(P, sectors(0)).await);
-    assert!(cluster.life(P).unwrap().data().unwrap().node.hand_over(VOLUME, "an administrator requested it"));
+    assert!(
+        cluster
+            .incarnation(P)
+            .unwrap()
+            .data()
+            .unwrap()
+            .node
+            .hand_over(VOLUME, "an administrator requested it")
+    );
     until_exactly(&cluster, "the other node serves", || cluster.serves(S, VOLUME)).await;
     let epoch = cluster.record(VOLUME).unwrap().epoch;
     cluster.crash_hard(S);
     cluster.crash(P);
-    let is_behind = come_back_alone(&cluster, S, epoch).await;
+    let is_behind = restart_isolated(&cluster, S, epoch).await;
     until(&cluster, "it serves", || cluster.serves(S, VOLUME)).await;
     assert!(cluster.record(VOLUME).unwrap().epoch > epoch, "it has begun a new epoch");
     heals(&cluster).await;
@@ -73,28 +81,28 @@ fn try_seeds<F: Future<Output = bool>>(run: impl Fn(Rc<Cluster>) -> F) -> Result
     Ok(behind.get())
 }
 
-pub(crate) fn epochs_of_former_lives() -> Result<u32, String> {
+pub(crate) fn epochs_of_previous_incarnations() -> Result<u32, String> {
     try_seeds(an_epoch_that_a_former_life_proposed)
 }
 
-pub(crate) fn epochs_handed_to_former_lives() -> Result<u32, String> {
+pub(crate) fn epochs_handed_to_previous_incarnations() -> Result<u32, String> {
     try_seeds(an_epoch_that_was_handed_to_a_former_life)
 }
 
 #[test]
-fn a_life_does_not_take_an_epoch_that_a_former_one_proposed() {
-    assert!(epochs_of_former_lives().unwrap() > 0, "the state was never an older one");
+fn an_epoch_proposed_by_a_previous_incarnation_is_not_served() {
+    assert!(epochs_of_previous_incarnations().unwrap() > 0, "the state was never an older one");
 }
 
 #[test]
-fn a_life_does_not_take_an_epoch_that_was_handed_to_a_former_one() {
-    assert!(epochs_handed_to_former_lives().unwrap() > 0, "the state was never an older one");
+fn an_epoch_handed_to_a_previous_incarnation_is_not_served() {
+    assert!(epochs_handed_to_previous_incarnations().unwrap() > 0, "the state was never an older one");
 }
 
 /// A replica is forced to serve in the middle of its resync. It crashes after the force is committed, but before it has
 /// recorded its data as complete.
 #[test]
-fn a_node_that_falls_over_when_it_was_forced_serves_all_the_same() {
+fn a_forced_node_serves_after_a_crash() {
     scenario(|cluster| async move {
         let one = host(&cluster, 0);
         assert!(one.write(P, sectors(0)).await);
@@ -106,7 +114,8 @@ fn a_node_that_falls_over_when_it_was_forced_serves_all_the_same() {
         pass(&cluster, 5).await;
         cluster.start(S).unwrap();
         let is_copying = || {
-            let report = cluster.life(P).and_then(|life| life.data()?.node.report(VOLUME));
+            let report =
+                cluster.incarnation(P).and_then(|incarnation| incarnation.data()?.node.report(VOLUME));
             report.and_then(|report| report.resync).is_some_and(|resync| resync.copied_blocks > 100)
         };
         until(&cluster, "the resync is copying", is_copying).await;
@@ -122,7 +131,7 @@ fn a_node_that_falls_over_when_it_was_forced_serves_all_the_same() {
         until(&cluster, "it serves", || cluster.serves(S, VOLUME)).await;
         // Forcing loses data, so sector histories are not linearizable. The replicas must still become equal.
         heal(&cluster).await.unwrap();
-        until_level(&cluster, VOLUME).await.unwrap();
+        until_caught_up(&cluster, VOLUME).await.unwrap();
         compare(&cluster, VOLUME).await.unwrap();
     });
 }
