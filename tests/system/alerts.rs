@@ -78,7 +78,7 @@ impl Drop for MailServer {
 }
 
 #[test]
-fn mail_and_webhooks_arrive_or_it_is_said_why_not() {
+fn mail_and_webhooks_are_delivered_or_the_error_is_shown() {
     let place = tempfile::tempdir().unwrap();
     let mail = MailServer::start(place.path());
     let webhook = Webhook::start();
@@ -152,7 +152,7 @@ fn hear(syslog: &UdpSocket, kind: &str) -> String {
 }
 
 #[test]
-fn a_disk_that_is_lost_is_mailed_and_so_are_the_end_and_a_summary() {
+fn a_lost_disk_its_resolution_and_a_summary_are_mailed() {
     let place = tempfile::tempdir().unwrap();
     let mail = MailServer::start(place.path());
     let syslog = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -207,7 +207,7 @@ fn next_minute() -> String {
 }
 
 #[test]
-fn a_silent_node_is_told_by_the_other_one_once_and_so_is_the_end() {
+fn a_lost_node_and_its_return_are_reported_once_by_the_other_node() {
     let pair = Pair::start();
     let webhook = Webhook::start();
     let added = pair.gemel("a", &["alert", "add", "webhook", "--url", &webhook.url]);

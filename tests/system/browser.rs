@@ -113,7 +113,7 @@ fn has(pair: &Pair, list: &[&str], is_so: impl Fn(&Value) -> bool) -> bool {
 }
 
 #[test]
-fn the_console_does_what_is_done_daily() {
+fn the_console_handles_routine_administration() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || volume(&pair, "demo")["state"] == "in-sync");
     let link = pair.demo.fact("sign in");
@@ -142,7 +142,7 @@ fn the_console_does_what_is_done_daily() {
     for page in PAGES {
         visit.check_accessibility(page);
     }
-    telephone_and_keyboard(&pair, &visit);
+    phone_and_keyboard(&pair, &visit);
     without_scripts(&pair, &visit.site);
 
     visit.goto("/");
@@ -212,7 +212,7 @@ fn picture(browser: &Browser) -> Value {
 
 /// A refresh preserves keyboard focus, text selection and the scroll position of a table.
 fn refresh_preserves_position(browser: &Browser) {
-    browser.be_telephone(360, 800);
+    browser.emulate_phone(360, 800);
     browser.find("#live .matters a");
     let looks = || {
         let count = "return performance.getEntriesByType('resource').filter((look) => look.name.includes('part=main')).length;";
@@ -232,7 +232,7 @@ fn refresh_preserves_position(browser: &Browser) {
     let seen = looks();
     wait_until("the page has refreshed twice", || looks() >= seen + 3);
     assert_eq!(browser.script(place), before);
-    browser.be_window();
+    browser.end_phone_emulation();
 }
 
 fn volumes(pair: &Pair, visit: &Visit) {
@@ -462,9 +462,9 @@ fn people(pair: &Pair, visit: &Visit) {
     wait_until("she is removed", || !is_known("operator"));
 }
 
-fn telephone_and_keyboard(pair: &Pair, visit: &Visit) {
+fn phone_and_keyboard(pair: &Pair, visit: &Visit) {
     let browser = &visit.browser;
-    browser.be_telephone(360, 800);
+    browser.emulate_phone(360, 800);
     for page in PAGES {
         visit.goto(&format!("{page}?lang=fr"));
         browser.find("main");
@@ -474,7 +474,7 @@ fn telephone_and_keyboard(pair: &Pair, visit: &Visit) {
     }
     visit.goto("/?lang=fr");
     browser.keep_screenshot("telephone");
-    browser.be_window();
+    browser.end_phone_emulation();
     // The same page in the other language.
     visit.goto("/volumes/demo");
     browser.click(".corner a[lang=en]");

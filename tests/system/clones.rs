@@ -61,7 +61,7 @@ fn clone(cluster: &Cluster, node: &str, source: &str, name: &str) -> Value {
 }
 
 #[test]
-fn clones_begin_as_a_snapshot_on_both_nodes_and_go_their_own_way() {
+fn clones_start_from_a_snapshot_on_both_nodes_and_diverge() {
     let cluster = Cluster::start(ClusterSettings::default());
     cluster.create_volume("data", "64M", &["--primary", "a"]);
     cluster.wait_in_sync("a", "data");
@@ -149,7 +149,7 @@ fn clones_begin_as_a_snapshot_on_both_nodes_and_go_their_own_way() {
 }
 
 #[test]
-fn a_node_with_new_disks_gets_clones_after_what_they_are_made_of() {
+fn a_node_with_new_disks_resyncs_clones_after_their_origins() {
     let cluster = Cluster::start(ClusterSettings::default());
     let of = cluster.create_volume("data", "64M", &["--primary", "a"]);
     cluster.wait_in_sync("a", "data");
@@ -187,7 +187,7 @@ fn a_node_with_new_disks_gets_clones_after_what_they_are_made_of() {
 }
 
 /// Writes one file to volume `data`, and another a few seconds later. Returns a time at which it held the first.
-fn put_for_a_moment(cluster: &Cluster, node: &str, first: &Path, second: &Path) -> String {
+fn write_temporarily(cluster: &Cluster, node: &str, first: &Path, second: &Path) -> String {
     put(cluster, node, "data", first);
     std::thread::sleep(Duration::from_secs(3));
     let then = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
@@ -200,7 +200,7 @@ fn put_for_a_moment(cluster: &Cluster, node: &str, first: &Path, second: &Path) 
 /// Any second of the retention window can be restored, through either node and after a failover, until the window is
 /// disabled.
 #[test]
-fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
+fn a_retention_window_allows_point_in_time_recovery() {
     let cluster = Cluster::start(ClusterSettings::default());
     cluster.create_volume("data", "64M", &["--primary", "a"]);
     cluster.wait_in_sync("a", "data");
@@ -213,7 +213,7 @@ fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
     );
     cluster.administer("b", &["snapshot", "window", "data", "2h"]);
 
-    let then = put_for_a_moment(&cluster, "b", &old, &new);
+    let then = write_temporarily(&cluster, "b", &old, &new);
     let shown = cluster.try_ask("a", &["volume", "show", "data"]).unwrap();
     assert_eq!(shown["retention_seconds"], 7200, "{shown}");
     assert!(shown["kept_since_ms"].is_u64() && shown["snapshots"] == 0, "{shown}");
@@ -242,7 +242,7 @@ fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
     cluster.wait_until("the rollback has completed", || {
         cluster.gemel("b", &["snapshot", "create", "data@through"]).status.success()
     });
-    let alone = put_for_a_moment(&cluster, "b", &during, &new);
+    let alone = write_temporarily(&cluster, "b", &during, &new);
     cluster.spawn("a");
     cluster.wait_in_sync("b", "data");
     cluster.wait_in_sync("b", "then");
@@ -260,7 +260,7 @@ fn a_volume_with_a_window_can_be_had_as_it_was_at_a_time() {
 /// Offloaded copies: EXTENDED COPY, which `qemu-img convert -C` sends, and a token copy as Windows does it. Both share
 /// the blocks on both nodes, so no data crosses any network.
 #[test]
-fn what_the_array_copies_by_itself_is_on_both_nodes() {
+fn offloaded_copies_are_on_both_nodes() {
     let cluster = Cluster::start(ClusterSettings::default());
     let folder = tempfile::tempdir().unwrap();
     for volume in ["data", "copy", "token"] {

@@ -24,7 +24,7 @@ use crate::support::site::{ROOM_OF_B, Site, gemel, is_secret, refused, succeed, 
 
 #[test]
 fn three_machines_become_a_cluster_that_hosts_use_and_either_node_manages() {
-    let mut site = Site::whole();
+    let mut site = Site::complete();
     for secret in
         ["a/admin.pem", "a/tls/ca.key", "a/tls/node.key", "b/tls/node.key", "b/tls/ca.key", "w/tls/node.key"]
     {
@@ -184,7 +184,7 @@ fn options(site: &Site) -> Vec<&'static str> {
 }
 
 #[test]
-fn nobody_manages_or_joins_the_quorum_without_a_certificate_for_that() {
+fn management_and_quorum_require_the_right_certificate() {
     let mut site = Site::new();
     let made = site.init();
     site.start("a");
@@ -296,8 +296,8 @@ async fn connect(address: &str, tls: Option<ClientTlsConfig>) -> Result<Channel,
 }
 
 #[test]
-fn a_cluster_that_is_lost_is_made_again_from_its_backup() {
-    let mut site = Site::whole();
+fn a_lost_cluster_is_restored_from_its_backup() {
+    let mut site = Site::complete();
     for name in ["gone", "data"] {
         succeed(site.administer("a", &["volume", "create", name, "--size", "16M", "--primary", "b"]));
     }
@@ -355,7 +355,7 @@ fn a_cluster_that_is_lost_is_made_again_from_its_backup() {
 
 #[test]
 fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
-    let mut site = Site::whole();
+    let mut site = Site::complete();
     let fill = |site: &Site, volume: &str, byte: u8| {
         let file = site.folder.path().join("contents");
         std::fs::write(&file, vec![byte; 2 << 20]).unwrap();
@@ -402,7 +402,7 @@ fn a_restore_onto_surviving_disks_keeps_the_newest_data() {
 
 #[test]
 fn a_machine_that_is_lost_is_replaced_by_a_new_one() {
-    let mut site = Site::whole();
+    let mut site = Site::complete();
     succeed(site.administer("a", &["volume", "create", "data", "--size", "16M", "--primary", "b"]));
     refused(&site.administer("a", &["cluster", "token", "b"]), 65, "b is in service");
     succeed(site.administer("a", &["access", "allow", "data", HOST]));
@@ -481,9 +481,9 @@ fn token_for(site: &Site, asked: &str, member: &str) -> String {
 }
 
 #[test]
-fn the_machine_that_was_replaced_is_refused_by_everybody() {
-    const VOID: &str = "its certificate is revoked";
-    let mut site = Site::whole();
+fn a_replaced_machine_is_refused_by_all_members() {
+    const REVOKED: &str = "its certificate is revoked";
+    let mut site = Site::complete();
     let uuid = uuid_of(&site);
     until_keys_are_known();
     site.kill("b");
@@ -501,10 +501,10 @@ fn the_machine_that_was_replaced_is_refused_by_everybody() {
     site.start("b");
     site.wait_for("b");
     wait_until("both others refuse it", || {
-        ["a", "w"].iter().all(|member| trouble(&site, "b", member).contains(VOID))
+        ["a", "w"].iter().all(|member| trouble(&site, "b", member).contains(REVOKED))
     });
-    wait_until("they do not connect to it", || trouble(&site, "a", "b").contains(VOID));
-    assert!(site.log("w").contains(VOID), "{}", site.log("w"));
+    wait_until("they do not connect to it", || trouble(&site, "a", "b").contains(REVOKED));
+    assert!(site.log("w").contains(REVOKED), "{}", site.log("w"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let asked = runtime.block_on(async {
         let tls = Keys::load(&site.file("b", "tls"), uuid).unwrap().client(&"a".parse().unwrap());
@@ -512,7 +512,10 @@ fn the_machine_that_was_replaced_is_refused_by_everybody() {
         ManagementClient::new(channel).get_status(GetStatusRequest {}).await
     });
     let refused = asked.unwrap_err();
-    assert!(refused.code() == tonic::Code::Unauthenticated && refused.message().contains(VOID), "{refused}");
+    assert!(
+        refused.code() == tonic::Code::Unauthenticated && refused.message().contains(REVOKED),
+        "{refused}"
+    );
 
     site.kill("b");
     swap(&site, "b", "old", Some("new"));
@@ -527,8 +530,8 @@ fn uuid_of(site: &Site) -> gemel::cluster::state::ClusterUuid {
 }
 
 #[test]
-fn who_is_gone_for_good_is_removed_and_another_machine_takes_the_seat() {
-    let mut site = Site::whole();
+fn a_permanently_lost_member_is_removed_and_replaced() {
+    let mut site = Site::complete();
     succeed(site.administer("a", &["volume", "create", "data", "--size", "16M", "--primary", "b"]));
     let remove = |site: &Site, name: &str| site.gemel("a", &["cluster", "remove", name]);
     refused(&remove(&site, "b"), 65, "b is still reachable");

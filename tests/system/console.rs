@@ -73,7 +73,7 @@ fn pages_require_signing_in() {
 }
 
 #[test]
-fn the_first_user_comes_by_a_link_and_a_wrong_one_is_slowed_down() {
+fn the_first_user_is_invited_by_a_link_and_failed_sign_ins_are_rate_limited() {
     let service = Service::serving();
     let made = service.json(&["user", "add", "anne", "--role", "administrator", "--link"]).remove(0);
     let link = made["link"].as_str().unwrap().to_owned();
@@ -210,7 +210,7 @@ fn roles_are_enforced_and_actions_are_audited() {
 }
 
 #[test]
-fn a_viewer_fills_no_log_and_learns_no_credentials() {
+fn a_viewer_cannot_flood_the_log_or_read_credentials() {
     let service = Service::serving();
     let url = "http://127.0.0.1:1/services/in-the-path";
     service.succeed(&["alert", "add", "webhook", "--url", url]);
@@ -237,7 +237,7 @@ fn a_viewer_fills_no_log_and_learns_no_credentials() {
 }
 
 #[test]
-fn no_other_site_sends_a_form() {
+fn cross_site_forms_are_rejected() {
     let service = Service::serving();
     let mut web = signed_in(&service, "administrator");
     let fields = [("name", "data"), ("size_bytes", "64M")];
@@ -404,7 +404,7 @@ fn node_messages_are_in_french(mut web: Web, disk: &str) {
 }
 
 #[test]
-fn pages_are_whole_in_both_languages_and_need_nothing_from_elsewhere() {
+fn pages_are_complete_in_both_languages_and_load_nothing_external() {
     let mut service = Service::serving();
     service.succeed(&["volume", "create", "data", "--size", "64M"]);
     let mut web = signed_in(&service, "administrator");
@@ -490,7 +490,7 @@ fn the_first_page_shows_what_both_nodes_do() {
 }
 
 #[test]
-fn the_plots_of_the_last_days_are_there_after_a_restart() {
+fn the_30_day_charts_survive_a_restart() {
     let mut service = Service::serving();
     let mut web = signed_in(&service, "viewer");
     let month = "Activity of node a, last 30 days";

@@ -96,7 +96,7 @@ fn bad_input_is_refused_with_what_to_do_and_changes_nothing() {
 }
 
 #[test]
-fn an_unreachable_node_is_told_apart_from_a_refusal() {
+fn an_unreachable_node_has_its_own_exit_code() {
     let service = Service::new(1);
     let (code, text) = service.refuse(&["status"]);
     assert!(code == 69 && text.contains("--cluster"), "{code}: {text}");
@@ -224,7 +224,7 @@ fn a_failed_disk_degrades_the_pool_and_the_exit_code_says_so() {
 }
 
 #[test]
-fn figures_are_served_to_this_machine() {
+fn metrics_are_served_to_this_machine() {
     let service = Service::serving();
     service.succeed(&["volume", "create", "data", "--size", "64M"]);
     let (status, body) = service.page("/metrics");

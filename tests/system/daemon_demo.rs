@@ -33,7 +33,7 @@ fn a_demo_in_a_temporary_folder_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_killed_node_comes_back_by_restart_only_and_a_killed_demo_is_continued() {
+fn a_killed_node_needs_a_restart_and_a_killed_demo_is_resumed() {
     let place = tempfile::tempdir().unwrap();
     let dir = place.path().join("demo");
     let argument = dir.display().to_string();

@@ -38,7 +38,7 @@ fn wrong_usage_has_its_own_exit_code() {
 }
 
 #[test]
-fn the_unit_switches_the_machine_off_for_want_of_power_only() {
+fn the_unit_powers_the_machine_off_only_after_a_power_failure() {
     let mut service = Service::new(1);
     let switched_off = service.folder.path().join("switched-off");
     service.extra = format!(
@@ -64,7 +64,7 @@ fn disks_that_were_never_formatted_are_not_touched() {
 }
 
 #[test]
-fn formatting_spares_what_is_there_unless_forced() {
+fn formatting_keeps_existing_data_unless_forced() {
     let service = Service::new(3);
     std::fs::write(&service.disks[1], vec![0x5a; 256 << 20]).unwrap();
     let text = failing_start(&service, &["format"]);
@@ -98,7 +98,7 @@ fn a_disk_of_another_pool_is_refused() {
 }
 
 #[test]
-fn one_missing_disk_is_done_without_and_two_are_not() {
+fn one_missing_disk_is_tolerated_and_two_are_not() {
     let mut service = Service::serving();
     service.succeed(&["volume", "create", "data", "--size", "64M"]);
     assert_eq!(service.end("-TERM"), Some(0));
@@ -147,7 +147,7 @@ fn a_state_directory_has_one_daemon_and_one_cluster() {
 }
 
 #[test]
-fn disks_with_volumes_are_formatted_by_force_only_and_lost_data_is_said_to_be_lost() {
+fn formatting_disks_with_volumes_needs_force_and_the_loss_is_reported() {
     let mut service = Service::serving();
     service.succeed(&["volume", "create", "data", "--size", "64M"]);
     assert_eq!(service.end("-TERM"), Some(0));
@@ -163,7 +163,7 @@ fn disks_with_volumes_are_formatted_by_force_only_and_lost_data_is_said_to_be_lo
 }
 
 #[test]
-fn a_stop_is_quick_and_what_was_made_survives_it_and_a_kill() {
+fn a_stop_is_quick_and_the_configuration_survives_a_stop_and_a_kill() {
     let mut service = Service::serving();
     service.succeed(&["volume", "create", "data", "--size", "64M"]);
     service.succeed(&["access", "allow", "data", "*"]);
@@ -299,7 +299,7 @@ fn hang_data_thread(pid: u32) -> Option<mpsc::Sender<()>> {
 }
 
 #[test]
-fn a_data_thread_that_hangs_is_told_of_and_the_service_manager_hears_nothing() {
+fn a_hung_data_thread_is_reported_and_stops_watchdog_pings() {
     let mut service = Service::new(4);
     service.format();
     let place = service.folder.path().join("notify");

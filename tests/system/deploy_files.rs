@@ -310,7 +310,7 @@ fn systemd_analyze(folder: &Path, arguments: &[&str]) -> Option<String> {
 }
 
 #[test]
-fn systemd_reads_the_units_and_never_gives_them_up() {
+fn systemd_accepts_the_units_and_always_restarts_them() {
     let folder = units();
     for unit in UNITS {
         systemd_analyze(folder.path(), &["verify", &format!("./{unit}")]);

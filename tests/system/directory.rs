@@ -12,10 +12,10 @@ use gemel::peer::authority::self_signed;
 
 use crate::support::ports;
 use crate::support::service::{Service, wait_until};
-use crate::support::web::{Answer, Web};
+use crate::support::web::{Response, Web};
 
 const PASSWORD: &str = "correct horse battery";
-const OF_DIRECTORY: &str = "known-to-the-directory-1A";
+const DIRECTORY_PASSWORD: &str = "known-to-the-directory-1A";
 
 /// Anne is an administrator, Bob is an operator, and Carl has no role.
 const ENTRIES: &str = "\
@@ -153,7 +153,7 @@ fn web(service: &Service) -> Web {
     Web::new(address, &service.state_dir().join("console.pem"))
 }
 
-fn sign_in(service: &Service, name: &str, password: &str) -> (Web, Answer) {
+fn sign_in(service: &Service, name: &str, password: &str) -> (Web, Response) {
     let mut web = web(service);
     let answer = web.post("/login", &[("name", name), ("password", password), ("next", "/")]);
     (web, answer)
@@ -176,7 +176,7 @@ fn directory_users_get_roles_from_their_groups() {
     service.format();
     service.start();
 
-    let (mut anne, answer) = sign_in(&service, "Anne", OF_DIRECTORY);
+    let (mut anne, answer) = sign_in(&service, "Anne", DIRECTORY_PASSWORD);
     assert_eq!(answer.status, 303, "{answer:?}");
     assert_eq!(anne.get("/users").status, 200, "she is an administrator");
     let account = anne.get("/account").body;
@@ -190,11 +190,13 @@ fn directory_users_get_roles_from_their_groups() {
     let noted = acts.map(|event| event["message"].to_string()).collect::<String>();
     assert!(noted.contains("anne") && noted.contains("data"), "{noted}");
 
-    let (mut bob, answer) = sign_in(&service, "bob", OF_DIRECTORY);
+    let (mut bob, answer) = sign_in(&service, "bob", DIRECTORY_PASSWORD);
     assert_eq!((answer.status, bob.get("/users").status), (303, 403), "Bob is an operator");
-    let (_, answer) = sign_in(&service, "carl", OF_DIRECTORY);
+    let (_, answer) = sign_in(&service, "carl", DIRECTORY_PASSWORD);
     assert!(answer.status == 403 && answer.body.contains("not in any group"), "{answer:?}");
-    for (name, password) in [("anne", "wrong"), ("anne", ""), ("a*", OF_DIRECTORY), ("dora", OF_DIRECTORY)] {
+    for (name, password) in
+        [("anne", "wrong"), ("anne", ""), ("a*", DIRECTORY_PASSWORD), ("dora", DIRECTORY_PASSWORD)]
+    {
         let (_, answer) = sign_in(&service, name, password);
         assert!(
             answer.status == 403 && answer.body.contains("user name or password is incorrect"),
@@ -206,14 +208,14 @@ fn directory_users_get_roles_from_their_groups() {
     add_user(&service, "bob", "viewer");
     assert_eq!(bob.get("/").status, 303, "the directory user's session has ended");
     for name in ["bob", "Bob"] {
-        assert_eq!(sign_in(&service, name, OF_DIRECTORY).1.status, 403, "{name}");
+        assert_eq!(sign_in(&service, name, DIRECTORY_PASSWORD).1.status, 403, "{name}");
     }
     directory.end();
     assert_eq!(sign_in(&service, "bob", PASSWORD).1.status, 303);
-    let (_, answer) = sign_in(&service, "anne", OF_DIRECTORY);
+    let (_, answer) = sign_in(&service, "anne", DIRECTORY_PASSWORD);
     assert!(answer.status == 503 && answer.body.contains("cannot query the directory"), "{answer:?}");
     assert_eq!(anne.get("/").status, 200, "existing sessions stay valid for a while");
-    assert!(!service.log().contains(OF_DIRECTORY), "a password in the log");
+    assert!(!service.log().contains(DIRECTORY_PASSWORD), "a password in the log");
 }
 
 #[test]
@@ -233,7 +235,7 @@ fn an_untrusted_directory_receives_no_password() {
             service.end("-TERM");
         }
         service.start();
-        let (_, answer) = sign_in(&service, "anne", OF_DIRECTORY);
+        let (_, answer) = sign_in(&service, "anne", DIRECTORY_PASSWORD);
         assert_eq!(answer.status, status, "{answer:?}");
     }
 }
@@ -271,7 +273,7 @@ impl ActiveDirectory {
             .arg("sh")
             .arg(sources.join("tests/support/active_directory/serve.sh"))
             .args([&programs, folder])
-            .args([&address, OF_DIRECTORY])
+            .args([&address, DIRECTORY_PASSWORD])
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
@@ -281,7 +283,7 @@ impl ActiveDirectory {
         while TcpStream::connect((address.as_str(), 636)).is_err() {
             let log = || std::fs::read_to_string(folder.join("log")).unwrap();
             assert!(process.try_wait().unwrap().is_none(), "no domain was made: {}", log());
-            assert!(start.elapsed() < MAKING_A_DOMAIN, "the domain is not there yet: {}", log());
+            assert!(start.elapsed() < PROVISIONING_TIMEOUT, "the domain is not there yet: {}", log());
             std::thread::sleep(Duration::from_millis(100));
         }
         Some(Self { process, address, certificate: folder.join("directory.pem") })
@@ -297,7 +299,7 @@ impl Drop for ActiveDirectory {
 }
 
 #[test]
-fn an_active_directory_lets_in_members_of_groups_in_groups() {
+fn active_directory_accepts_members_of_nested_groups() {
     let place = tempfile::tempdir().unwrap();
     let Some(directory) = ActiveDirectory::start(place.path()) else { return };
     let mut service = Service::new(3);
@@ -313,14 +315,14 @@ fn an_active_directory_lets_in_members_of_groups_in_groups() {
     service.configure();
     service.format();
     service.start();
-    let (mut anne, answer) = sign_in(&service, "Anne", OF_DIRECTORY);
+    let (mut anne, answer) = sign_in(&service, "Anne", DIRECTORY_PASSWORD);
     assert_eq!(answer.status, 303, "{answer:?}");
     assert_eq!(anne.get("/users").status, 200, "she is an administrator, by way of another group");
-    let (mut bob, answer) = sign_in(&service, "bob", OF_DIRECTORY);
+    let (mut bob, answer) = sign_in(&service, "bob", DIRECTORY_PASSWORD);
     assert_eq!((answer.status, bob.get("/users").status), (303, 403), "Bob is an operator");
-    let (_, answer) = sign_in(&service, "carl", OF_DIRECTORY);
+    let (_, answer) = sign_in(&service, "carl", DIRECTORY_PASSWORD);
     assert!(answer.status == 403 && answer.body.contains("not in any group"), "{answer:?}");
-    for (name, password) in [("anne", "wrong"), ("dora", OF_DIRECTORY)] {
+    for (name, password) in [("anne", "wrong"), ("dora", DIRECTORY_PASSWORD)] {
         let (_, answer) = sign_in(&service, name, password);
         assert!(
             answer.status == 403 && answer.body.contains("user name or password is incorrect"),
@@ -332,8 +334,8 @@ fn an_active_directory_lets_in_members_of_groups_in_groups() {
     service.extra = service.extra.replace(&format!("\"ldaps://{}\", ", directory.address), "");
     service.configure();
     service.start();
-    assert_eq!(sign_in(&service, "anne", OF_DIRECTORY).1.status, 303);
+    assert_eq!(sign_in(&service, "anne", DIRECTORY_PASSWORD).1.status, 303);
 }
 
 /// Timeout for provisioning a domain on a busy machine.
-const MAKING_A_DOMAIN: Duration = Duration::from_secs(200);
+const PROVISIONING_TIMEOUT: Duration = Duration::from_secs(200);

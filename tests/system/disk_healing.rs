@@ -114,7 +114,7 @@ impl Site {
         }
     }
 
-    fn wait_until_whole(&self) {
+    fn wait_until_redundant(&self) {
         self.wait_until("everything is redundant", |site| site.pool()["state"] == "ok");
     }
 
@@ -181,7 +181,7 @@ fn a_disk_that_died_is_replaced_and_rebuilt_under_load_and_kills() {
         load.settle();
     }
     site.node.administer(&["pool", "rebuild-priority", "high"]);
-    site.wait_until_whole();
+    site.wait_until_redundant();
     assert!(site.has_event("disk-rebuilt"));
     assert_eq!(site.state_of(&new), "ok");
     load.wait_for_more();
@@ -196,7 +196,7 @@ fn a_disk_that_died_is_replaced_and_rebuilt_under_load_and_kills() {
     hosts.iter_mut().for_each(Host::check_all);
     // The failed disk can be added back, and is then fully rebuilt.
     site.node.administer(&["disk", "add", &site.disk(3)]);
-    site.wait_until_whole();
+    site.wait_until_redundant();
     site.node.administer(&["disk", "fail", &new]);
     filled.check_all();
     hosts.iter_mut().for_each(Host::check_all);
@@ -236,7 +236,7 @@ fn a_disk_that_does_not_fit_is_refused_with_the_reason() {
     assert_eq!(site.pool()["state"], "degraded");
     filled.check_all();
     site.node.administer(&["disk", "replace", "1", &foreign, "--force"]);
-    site.wait_until_whole();
+    site.wait_until_redundant();
     filled.check_all();
     let written = std::fs::metadata(&foreign).unwrap().blocks() * 512;
     assert!(written < DISK_BYTES / 8, "{written} bytes are rebuilt of a disk that is nearly empty");
@@ -249,7 +249,7 @@ fn a_disk_that_does_not_fit_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_disk_that_works_changes_places_with_another_one() {
+fn a_working_disk_is_replaced() {
     let mut site = Site::start();
     let mut filled = site.filled(6000);
     let load = site.load();
@@ -262,14 +262,14 @@ fn a_disk_that_works_changes_places_with_another_one() {
     assert_eq!((joined["state"].as_str(), joined["slot"].as_u64()), (Some("rebuilding"), Some(1)));
     assert!(site.refusal(&["disk", "replace", "2", &old]).contains("being rebuilt"));
     site.node.administer(&["pool", "rebuild-priority", "high"]);
-    site.wait_until_whole();
+    site.wait_until_redundant();
     assert_eq!((site.state_of(&new), site.state_of(&old)), ("ok".into(), "gone".into()));
     // And back, over a restart.
     site.node.administer(&["disk", "replace", &new, &old]);
     site.node.kill();
     site.node.restart();
     load.settle();
-    site.wait_until_whole();
+    site.wait_until_redundant();
     assert_eq!(site.state_of(&old), "ok");
     site.node.administer(&["disk", "fail", "2"]);
     filled.check_all();
@@ -277,7 +277,7 @@ fn a_disk_that_works_changes_places_with_another_one() {
 }
 
 #[test]
-fn a_spare_takes_the_place_of_a_disk_that_dies() {
+fn a_spare_replaces_a_failed_disk() {
     let mut site = Site::start();
     let mut filled = site.filled(3000);
     let load = site.load();
@@ -294,7 +294,7 @@ fn a_spare_takes_the_place_of_a_disk_that_dies() {
     assert_eq!(site.pool()["state"], "ok");
     site.node.administer(&["disk", "fail", "0"]);
     site.wait_until("the spare is in use", |site| site.has_event("spare-used"));
-    site.wait_until_whole();
+    site.wait_until_redundant();
     assert_eq!(site.state_of(&spare), "ok");
     // The spare is now a pool member, and the disk that it replaced can become a spare.
     let refused = site.refusal(&["disk", "spare", "remove", &spare]);
@@ -321,7 +321,7 @@ fn a_disk_that_collects_errors_is_retired_while_a_spare_waits() {
     assert!(rot(&path) >= 1_000);
     site.scrub();
     site.wait_until("the disk is retired", |site| site.has_event("disk-retired"));
-    site.wait_until_whole();
+    site.wait_until_redundant();
     assert_eq!((site.state_of(&spare), site.state_of(&old)), ("ok".into(), "gone".into()));
     // The pool now tolerates the failure of any other disk.
     site.node.administer(&["disk", "fail", "0"]);
@@ -348,7 +348,7 @@ fn a_disk_that_is_only_slow_is_retired_while_a_spare_waits() {
     slowing.args(["-e", "trace=pread64,pwritev", "-e", "inject=pread64,pwritev:delay_enter=250000"]);
     let mut slowing = slowing.spawn().unwrap();
     site.wait_within(Duration::from_secs(600), "the disk is retired", |site| site.has_event("disk-retired"));
-    site.wait_until_whole();
+    site.wait_until_redundant();
     // strace detaches from the process when it is interrupted.
     Command::new("/bin/kill").args(["-INT", &slowing.id().to_string()]).status().unwrap();
     slowing.wait().unwrap();
@@ -408,5 +408,5 @@ fn ten_thousand_rotten_blocks_are_found_and_repaired_under_load() {
     let left = (total - done) / number("bytes_per_second");
     assert!(left.abs_diff(number("remaining_seconds")) <= 1, "{rebuild}");
     site.node.administer(&["pool", "rebuild-priority", "high"]);
-    site.wait_until_whole();
+    site.wait_until_redundant();
 }

@@ -86,7 +86,7 @@ fn as_installed() -> Site {
 }
 
 #[test]
-fn a_drill_knows_the_portals_has_a_secret_and_leaves_nothing_behind() {
+fn a_drill_finds_the_portals_uses_chap_and_leaves_nothing_behind() {
     let site = as_installed();
     wait_until("it is healthy", || site.gemel("a", &["status"]).status.success());
     // With both nodes' addresses, and with only one: that node knows the address of the other.

@@ -142,7 +142,7 @@ fn forge(disk: &Path, first_segment: u64) {
 }
 
 #[test]
-fn a_forgery_that_passes_the_checksums_in_the_clear_does_not_without_the_key() {
+fn tampering_that_passes_the_checksums_is_detected_with_encryption() {
     let read = |site: &Site| site.session().read(0, 0, (BYTES / 512) as u32).unwrap();
     let clear = Site::start(false);
     (0..4).for_each(|disk| forge(&clear.node.disk_path(disk), 1 << 20));
@@ -185,7 +185,7 @@ fn a_disk_whose_key_is_missing_is_refused_and_left_as_it_was() {
 }
 
 #[test]
-fn the_key_is_changed_while_hosts_go_on() {
+fn the_key_is_changed_while_hosts_are_served() {
     let mut site = Site::start(true);
     let before = std::fs::read_to_string(site.key_file()).unwrap();
     let new = site.gemeld(&["key", "change"]).unwrap();
@@ -215,7 +215,7 @@ fn the_key_is_changed_while_hosts_go_on() {
 }
 
 #[test]
-fn a_pool_in_the_clear_becomes_an_encrypted_one_disk_by_disk() {
+fn an_unencrypted_pool_is_encrypted_disk_by_disk() {
     let mut site = Site::start(false);
     site.node.stop();
     assert!(

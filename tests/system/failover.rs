@@ -57,11 +57,11 @@ fn killing_either_node_under_load_loses_nothing() {
     for round in 0..failovers {
         std::thread::sleep(Duration::from_millis(300));
         let survivor = other(&serving);
-        load.take_longest();
+        load.take_longest_stall();
         pair.kill(&serving);
         wait_until("the other node serves", || primary(&pair, survivor) == survivor);
         load.wait_for_more();
-        let stall = load.take_longest();
+        let stall = load.take_longest_stall();
         println!("failover {round}: {serving} was killed, {stall:?} without an answer");
         assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
         distribution.push(stall);
@@ -86,11 +86,11 @@ fn a_planned_move_is_hardly_noticed() {
     for _ in 0..9 {
         let serving = primary(&pair, "a");
         let to = other(&serving);
-        load.take_longest();
+        load.take_longest_stall();
         let moved = pair.gemel(&serving, &["volume", "move", "demo", "--to", to]);
         assert!(moved.status.success(), "{}", service::errors(&moved));
         std::thread::sleep(Duration::from_millis(500));
-        let stall = load.take_longest();
+        let stall = load.take_longest_stall();
         println!("moved from {serving} to {to}: {stall:?} without an answer");
         assert!(stall < LONGEST_MOVE, "a host waited for {stall:?}");
         stalls.push(stall);
@@ -110,7 +110,7 @@ fn a_planned_move_is_hardly_noticed() {
 }
 
 #[test]
-fn a_node_that_stops_in_order_is_hardly_noticed() {
+fn a_clean_shutdown_is_hardly_noticed() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || is_in_sync(&pair, "a"));
     let load = load(&pair);
@@ -122,13 +122,13 @@ fn a_node_that_stops_in_order_is_hardly_noticed() {
         } else {
             (other(&serving), serving.as_str())
         };
-        load.take_longest();
+        load.take_longest_stall();
         pair.end(stopped, "-TERM");
         wait_until("the other node runs solo", || {
             primary(&pair, goes_on) == goes_on && !is_in_sync(&pair, goes_on)
         });
         std::thread::sleep(Duration::from_secs(1));
-        let stall = load.take_longest();
+        let stall = load.take_longest_stall();
         println!("{stopped} was stopped cleanly: {stall:?} without an answer");
         assert!(stall < LONGEST_MOVE, "a host waited for {stall:?}");
         pair.restart(stopped);

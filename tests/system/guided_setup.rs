@@ -15,7 +15,7 @@ use crate::support::site::Site;
 const PASSWORD: &str = "correct horse battery";
 
 /// `gemel setup` on a machine.
-struct Guide {
+struct Wizard {
     process: Child,
     /// Its standard error, kept open while it runs, like a terminal.
     _printed: BufReader<ChildStderr>,
@@ -24,7 +24,7 @@ struct Guide {
     wanted: PathBuf,
 }
 
-impl Guide {
+impl Wizard {
     fn start(site: &Site, machine: &str) -> Self {
         let wanted = site.folder.path().join(format!("start-{machine}"));
         let mut command = Command::new("setpriv");
@@ -51,7 +51,7 @@ impl Guide {
     }
 }
 
-impl Drop for Guide {
+impl Drop for Wizard {
     fn drop(&mut self) {
         // It may have ended by itself.
         let _ = self.process.kill();
@@ -78,7 +78,7 @@ fn check_accessibility(browser: &Browser) {
 fn three_machines_are_set_up_in_a_browser() {
     let mut site = Site::new();
     let browser = Browser::start(true);
-    let mut first = Guide::start(&site, "a");
+    let mut first = Wizard::start(&site, "a");
 
     // Without the link, access is denied.
     browser.goto(first.address());
@@ -128,11 +128,11 @@ fn three_machines_are_set_up_in_a_browser() {
     let tokens = [token("b"), token("w")];
 
     // The second node has a used disk, which is formatted only after confirmation.
-    let mut second = Guide::start(&site, "b");
+    let mut second = Wizard::start(&site, "b");
     let used = site.folder.path().join("disks-b/disk-1");
     let disk = std::fs::File::options().write(true).open(used).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&disk, b"somebody's data", 0).unwrap();
-    let third = Guide::start(&site, "w");
+    let third = Wizard::start(&site, "w");
     let others = Browser::start(false);
     let join = "//form[input[@name='kind'][@value='join']]";
     for (guide, token, disks) in [(&second, &tokens[0], 3), (&third, &tokens[1], 0)] {
@@ -181,7 +181,7 @@ fn three_machines_are_set_up_in_a_browser() {
     site.wait_until_all_vote();
 
     // A machine that has been set up is not set up again.
-    let again = Guide::start(&site, "b");
+    let again = Wizard::start(&site, "b");
     others.goto(&again.link);
     others.click(&format!("{join}/ancestor::details/summary"));
     others.fill(&format!("{join}//input[@name='token']"), &tokens[0]);

@@ -31,7 +31,7 @@ fn pair() -> (Cluster, Host) {
 }
 
 #[test]
-fn disk_sets_that_change_places_are_refused_and_left_alone() {
+fn swapped_disk_sets_are_refused_and_left_unchanged() {
     let (cluster, mut host) = pair();
     cluster.stop("b");
     host.fill();

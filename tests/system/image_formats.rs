@@ -163,7 +163,7 @@ fn no_file_outside_the_folder_of_an_image_is_read() {
 }
 
 #[test]
-fn an_export_goes_by_the_name_of_its_file_and_replaces_it_only_when_complete() {
+fn an_export_takes_its_format_from_the_file_name_and_replaces_the_file_only_when_complete() {
     let site = Site::new();
     site.service.fill("data", &site.disk);
     for (file, format) in
@@ -229,7 +229,7 @@ fn an_increment_is_applied_only_to_its_base() {
 }
 
 #[test]
-fn an_import_that_runs_out_of_space_gives_it_back() {
+fn an_import_that_runs_out_of_space_is_undone() {
     let site = Site::new();
     let before = [vec![9; 6 << 20], vec![0; 26 << 20]].concat();
     site.service.fill("old", &before);

@@ -208,7 +208,7 @@ fn ranges(cluster: &Cluster, node: &str, arguments: &[&str]) -> Vec<(u64, u64, b
 }
 
 #[test]
-fn differences_are_told_and_a_volume_in_use_is_not_overwritten() {
+fn differences_are_listed_and_a_volume_in_use_is_not_overwritten() {
     let cluster = Cluster::start(ClusterSettings::default());
     let folder = tempfile::tempdir().unwrap();
     let target = cluster.create_volume(VOLUME, "64M", &["--primary", "a"]);
@@ -250,7 +250,7 @@ fn differences_are_told_and_a_volume_in_use_is_not_overwritten() {
 }
 
 #[test]
-fn what_a_smaller_volume_has_no_room_for_is_not_left_out() {
+fn a_snapshot_larger_than_its_volume_is_never_truncated() {
     let cluster = Cluster::start(ClusterSettings::default());
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| folder.path().join(name);

@@ -29,7 +29,7 @@ fn a_logout_under_load_is_answered_and_loses_nothing() {
 }
 
 #[test]
-fn a_logout_is_answered_although_more_comes_behind_it() {
+fn a_logout_is_answered_although_more_data_follows() {
     let (_folder, mut node) = start();
     for round in 0..5 {
         let mut session = open(&node, 1);
@@ -48,7 +48,7 @@ fn a_logout_is_answered_although_more_comes_behind_it() {
 }
 
 #[test]
-fn a_refused_login_is_told_why_although_more_comes_behind_it() {
+fn a_refused_login_gets_its_status_although_more_data_follows() {
     let (_folder, mut node) = start();
     let target = target_name("nobody");
     let keys = format!("InitiatorName=iqn.2026-11.io.gemel:life\0TargetName={target}\0SessionType=Normal\0");
@@ -99,7 +99,7 @@ fn a_host_that_logs_out_when_it_is_asked_to_gets_its_answer() {
 }
 
 #[test]
-fn a_reset_of_the_logical_unit_ends_what_runs() {
+fn a_logical_unit_reset_aborts_running_commands() {
     let (_folder, mut node) = start();
     let (mut session, mut other) = (open(&node, 1), open(&node, 2));
     let tags = submit_writes(&mut session, 2);
@@ -129,7 +129,7 @@ fn a_reset_of_the_logical_unit_ends_what_runs() {
 }
 
 #[test]
-fn a_session_that_comes_again_replaces_the_old_one() {
+fn a_reinstated_session_replaces_the_old_one() {
     let (_folder, mut node) = start();
     let mut old = open(&node, 1);
     let tags = submit_writes(&mut old, 3);
@@ -152,7 +152,7 @@ fn a_session_that_comes_again_replaces_the_old_one() {
 }
 
 #[test]
-fn a_resize_is_seen_by_who_is_logged_in() {
+fn a_resize_is_reported_to_existing_sessions() {
     let (_folder, mut node) = start();
     let mut session = open(&node, 1);
     let tags = submit_writes(&mut session, 4);

@@ -96,14 +96,14 @@ fn open(cluster: &Cluster, node: &str, target: &str) -> Session {
 }
 
 /// The alert of this kind about a node in `gemel status`.
-fn matter(cluster: &Cluster, kind: &str, node: &str) -> Option<Value> {
+fn active_alert(cluster: &Cluster, kind: &str, node: &str) -> Option<Value> {
     let status = cluster.try_ask("b", &["status"])?;
     let mut items = status["attention"].as_array()?.iter();
     items.find(|item| item["kind"] == kind && item["node"] == node).cloned()
 }
 
 #[test]
-fn a_quota_is_told_to_the_host_and_everything_goes_on_when_there_is_space() {
+fn a_reached_quota_fails_writes_until_there_is_space() {
     let cluster = Cluster::start(ClusterSettings::default());
     let target = cluster.create_volume("data", "64M", &["--primary", "a"]);
     cluster.create_volume("critical", "64M", &["--primary", "b"]);
@@ -119,7 +119,7 @@ fn a_quota_is_told_to_the_host_and_everything_goes_on_when_there_is_space() {
     assert_eq!(write(&mut session, 16, 1), FULL);
     assert_eq!(write(&mut session, 3, 2), None, "allocated blocks can be overwritten");
     cluster.wait_until("it is reported", || {
-        matter(&cluster, "volume-quota", "a").is_some_and(|matter| matter["severity"] == "error")
+        active_alert(&cluster, "volume-quota", "a").is_some_and(|matter| matter["severity"] == "error")
             && cluster.has_event("a", "volume-quota", "has reached its 16M quota")
     });
     // The next primary also enforces the quota.
@@ -176,7 +176,7 @@ fn a_host_is_warned_once_when_space_becomes_short() {
 }
 
 #[test]
-fn a_full_replica_is_told_to_the_host_and_stays_in_sync() {
+fn a_full_replica_fails_writes_and_stays_in_sync() {
     // Node b has its map on its disks, and so less space.
     let settings = ClusterSettings { disks: 3, disk_bytes: 128 << 20, ..ClusterSettings::default() };
     let cluster = Cluster::start(settings);
@@ -202,7 +202,7 @@ fn a_full_replica_is_told_to_the_host_and_stays_in_sync() {
     let mut other = open(&cluster, "b", &beside);
     assert_eq!(write(&mut other, 0, 1), None, "some space is left for the volumes of node b");
     cluster.wait_until("status names the node that is full", || {
-        let matter = matter(&cluster, "pool-filling", "b");
+        let matter = active_alert(&cluster, "pool-filling", "b");
         matter.is_some_and(|matter| matter["message"].as_str().unwrap().contains("pool on node b is full"))
     });
 

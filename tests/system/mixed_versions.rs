@@ -16,7 +16,7 @@ const VOLUME: &str = "data";
 /// XenServer's high availability gives up after 30 s; we never come near.
 const LONGEST_STALL: Duration = Duration::from_secs(8);
 /// How long to check that a node does not serve: longer than a lease, an election and all timeouts.
-const WATCHED: Duration = Duration::from_secs(6);
+const OFFLINE_CHECK_TIME: Duration = Duration::from_secs(6);
 
 /// A release that is still compatible with the current one. [`foreign`] is not.
 fn newer() -> Release {
@@ -60,11 +60,11 @@ impl Site {
             self.cluster.move_volume(VOLUME, other(member));
         }
         self.install(member, release);
-        self.wait_until_whole();
-        self.assert_goes_on(&format!("{member} has {name} release"));
+        self.wait_until_healthy();
+        self.assert_io_continues(&format!("{member} has {name} release"));
     }
 
-    fn wait_until_whole(&self) {
+    fn wait_until_healthy(&self) {
         self.cluster.wait_until("all three are there, and both nodes in sync", || {
             NODES.iter().all(|node| {
                 self.cluster.volume(node, VOLUME, "state") == "in-sync"
@@ -73,9 +73,9 @@ impl Site {
         });
     }
 
-    fn assert_goes_on(&self, what: &str) {
+    fn assert_io_continues(&self, what: &str) {
         self.load.wait_for_more();
-        let stall = self.load.take_longest();
+        let stall = self.load.take_longest_stall();
         println!("{what}: {stall:?} without an answer");
         assert!(stall < LONGEST_STALL, "{what}: a host waited for {stall:?}");
     }
@@ -87,7 +87,7 @@ impl Site {
 
     /// Verifies every block on both replicas.
     fn end(self) {
-        self.wait_until_whole();
+        self.wait_until_healthy();
         let mut hosts = self.load.finish();
         for _ in 0..2 {
             hosts.iter_mut().for_each(Host::check_all);
@@ -108,30 +108,30 @@ fn scenario_30_a_rolling_upgrade_meets_a_crash_and_is_rolled_back() {
     let site = Site::start();
     for member in ["b", "w"] {
         site.install(member, newer());
-        site.wait_until_whole();
-        site.assert_goes_on(&format!("{member} is upgraded"));
+        site.wait_until_healthy();
+        site.assert_io_continues(&format!("{member} is upgraded"));
     }
     // The node with the old release is killed during the upgrade, and restarts with that release.
     assert_eq!(site.cluster.volume("b", VOLUME, "primary"), "a");
     site.cluster.kill("a");
     site.cluster.wait_until("b serves", || site.cluster.volume("b", VOLUME, "primary") == "b");
-    site.assert_goes_on("the node of the old release is killed");
+    site.assert_io_continues("the node of the old release is killed");
     site.cluster.spawn("a");
-    site.wait_until_whole();
+    site.wait_until_healthy();
     // The upgrade is rolled back, starting with the primary, b.
     for member in ["b", "w"] {
         site.install(member, Release::Present);
-        site.wait_until_whole();
-        site.assert_goes_on(&format!("{member} has the old release again"));
+        site.wait_until_healthy();
+        site.assert_io_continues(&format!("{member} has the old release again"));
     }
     site.end();
 }
 
 #[test]
-fn scenario_30_a_node_that_does_not_fit_is_left_out_and_loses_nothing() {
+fn scenario_30_an_incompatible_node_is_excluded_and_loses_nothing() {
     let site = Site::start();
     site.install("b", foreign());
-    site.assert_goes_on("b is incompatible");
+    site.assert_io_continues("b is incompatible");
     site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
     // Both sides say why.
     for node in NODES {
@@ -150,7 +150,7 @@ fn scenario_30_a_node_that_does_not_fit_is_left_out_and_loses_nothing() {
     let hosts = load.finish();
     cluster.kill("a");
     let (mut watching, began) = (host(&cluster, &target, 3, 1), Instant::now());
-    while began.elapsed() < WATCHED {
+    while began.elapsed() < OFFLINE_CHECK_TIME {
         assert!(!watching.is_answered(), "b serves stale data");
     }
     cluster.spawn("a");
@@ -159,8 +159,8 @@ fn scenario_30_a_node_that_does_not_fit_is_left_out_and_loses_nothing() {
     let site = Site { cluster, target, load };
     // With a compatible release it is accepted again, and resyncs.
     site.install("b", newer());
-    site.wait_until_whole();
-    site.assert_goes_on("b is compatible again");
+    site.wait_until_healthy();
+    site.assert_io_continues("b is compatible again");
     for node in NODES {
         assert!(!site.attention(node).contains("refuse"), "{}", site.attention(node));
     }
@@ -169,10 +169,10 @@ fn scenario_30_a_node_that_does_not_fit_is_left_out_and_loses_nothing() {
 
 /// The node still votes, so it counts as reachable, but its replica is out of sync.
 #[test]
-fn scenario_30_a_node_whose_mirrors_do_not_fit_is_said_to_be_behind_and_why() {
+fn scenario_30_an_incompatible_mirror_protocol_is_reported() {
     let site = Site::start();
     site.install("b", Release::Claiming(vec!["mirror=8..9"]));
-    site.assert_goes_on("b refuses mirror connections");
+    site.assert_io_continues("b refuses mirror connections");
     site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
     for node in NODES {
         site.cluster.wait_until("the event is logged", || {
@@ -190,7 +190,7 @@ fn scenario_30_a_node_whose_mirrors_do_not_fit_is_said_to_be_behind_and_why() {
     let hosts = load.finish();
     cluster.kill("a");
     let (mut watching, began) = (host(&cluster, &target, 3, 1), Instant::now());
-    while began.elapsed() < WATCHED {
+    while began.elapsed() < OFFLINE_CHECK_TIME {
         assert!(!watching.is_answered(), "b serves stale data");
     }
     let status = cluster.try_ask("b", &["status"]).unwrap();
@@ -234,14 +234,14 @@ fn upgrade_from(older: &Release) {
     // Only the witness is downgraded: it exits and says what to do.
     site.install("w", older.clone());
     assert!(site.cluster.wait_ended("w").contains("use the newer program"));
-    site.assert_goes_on("the witness has the older release again");
+    site.assert_io_continues("the witness has the older release again");
     site.cluster.install("w", Release::Present);
     site.cluster.spawn("w");
     site.end();
 }
 
 #[test]
-fn scenario_30_an_upgrade_goes_over_to_the_newer_format_when_the_last_member_has_it() {
+fn scenario_30_the_format_is_raised_when_the_last_member_is_upgraded() {
     upgrade_from(&Release::Claiming(vec!["control=1..1"]));
 }
 

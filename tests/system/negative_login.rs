@@ -150,7 +150,7 @@ fn connections_that_do_not_log_in_are_bounded_in_number_and_time() {
 }
 
 #[test]
-fn neither_silence_nor_discovery_keeps_others_out() {
+fn idle_connections_and_discovery_sessions_do_not_block_logins() {
     let (_folder, mut node) = start("max_sessions = 4");
     let silent: Vec<TcpStream> = (0..64).map(|_| connect(&node)).collect();
     open(&node, NAME, "v").expect("an idle connection is dropped for it");

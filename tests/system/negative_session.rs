@@ -222,7 +222,7 @@ fn every_operation_is_answered_whatever_its_fields() {
 
 /// A host that has vanished behaves the same way.
 #[test]
-fn who_takes_nothing_of_what_he_reads_holds_the_memory_of_all_for_seconds_only() {
+fn a_host_that_stops_reading_holds_shared_memory_only_for_seconds() {
     let (_folder, mut node) = start_with("memory = \"8M\"");
     let mut greedy = open(&node, |_| {});
     let mut other = open(&node, |settings| settings.isid = Isid([0x80, 0, 0, 0, 2, 0]));
@@ -250,7 +250,7 @@ fn who_takes_nothing_of_what_he_reads_holds_the_memory_of_all_for_seconds_only()
 }
 
 #[test]
-fn who_is_in_a_host_group_is_let_in_until_he_is_not() {
+fn access_follows_host_group_membership() {
     let (_folder, mut node) = start();
     node.administer(&["volume", "create", "shared", "--size", "16M"]);
     let host = "iqn.2026-11.io.gemel:member";

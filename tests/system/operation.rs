@@ -45,7 +45,7 @@ fn succeed(pair: &Pair, asked: &str, arguments: &[&str]) {
 }
 
 #[test]
-fn a_node_is_freed_for_work_and_taken_back() {
+fn a_node_enters_and_leaves_maintenance() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || is_in_sync(&pair, "a") && is_served_by(&pair, "a", "a"));
     let status = pair.ask("a", &["status"]);
@@ -93,7 +93,7 @@ fn a_node_is_freed_for_work_and_taken_back() {
 }
 
 #[test]
-fn a_volume_whose_only_whole_replica_is_gone_is_had_back_or_forced() {
+fn a_volume_whose_only_current_replica_is_lost_stays_offline_until_forced() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || is_in_sync(&pair, "a") && is_served_by(&pair, "a", "a"));
     let stopped = pair.pid("b");
@@ -145,7 +145,7 @@ fn a_volume_whose_only_whole_replica_is_gone_is_had_back_or_forced() {
 }
 
 #[test]
-fn the_cluster_is_switched_off_and_either_room_switched_on_again() {
+fn either_node_can_start_after_a_cluster_shutdown() {
     let pair = Pair::start();
     wait_until("the volume is in sync", || is_in_sync(&pair, "a") && is_served_by(&pair, "a", "a"));
     let refusal = {

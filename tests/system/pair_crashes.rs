@@ -14,7 +14,7 @@ const VOLUME: &str = "data";
 /// XenServer's high availability gives up after 30 s; we never come near.
 const LONGEST_STALL: Duration = Duration::from_secs(8);
 /// How long to check that a node does not serve: longer than a lease, an election and all timeouts.
-const WATCHED: Duration = Duration::from_secs(6);
+const OFFLINE_CHECK_TIME: Duration = Duration::from_secs(6);
 
 /// A cluster with a mirrored volume on which hosts work.
 struct Site {
@@ -85,7 +85,7 @@ impl Site {
     fn assert_not_served(&self, node: &str) {
         let mut host = self.host(3, 1);
         let began = std::time::Instant::now();
-        while began.elapsed() < WATCHED {
+        while began.elapsed() < OFFLINE_CHECK_TIME {
             assert!(!host.is_answered(), "{node} serves stale data");
         }
     }
@@ -130,7 +130,7 @@ fn scenario_01_a_primary_dies_before_the_other_node_has_a_second_write() {
         let answer = path.next_event_within(Duration::from_millis(300));
         assert!(answer.is_err(), "it was acknowledged with one copy: {answer:?}");
         site.cluster.kill(&serving);
-        site.cluster.go_on(survivor);
+        site.cluster.resume(survivor);
         site.wait_served_by(survivor);
         let mut path = site.path("one", survivor);
         assert!(read_block(&mut path, 0) == stamped(old), "what was acknowledged is lost");
@@ -161,8 +161,8 @@ fn scenario_06_a_primary_that_is_paused_comes_back_with_writes_that_nobody_gets(
     site.wait_served_by("b");
     load.wait_for_more();
     std::thread::sleep(Duration::from_secs(4));
-    site.cluster.go_on("a");
-    let stall = load.take_longest();
+    site.cluster.resume("a");
+    let stall = load.take_longest_stall();
     println!("scenario 6: {stall:?} without an answer");
     assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
     site.wait_in_sync("b");
@@ -171,7 +171,7 @@ fn scenario_06_a_primary_that_is_paused_comes_back_with_writes_that_nobody_gets(
 }
 
 #[test]
-fn a_node_that_stood_still_passes_on_nothing_that_waited_in_its_sockets() {
+fn a_paused_node_forwards_nothing_that_waited_in_its_sockets() {
     let site = Site::start();
     let open = |node: &str| {
         let settings = LoginSettings::normal("iqn.2026-11.io.gemel:still", &site.target);
@@ -190,7 +190,7 @@ fn a_node_that_stood_still_passes_on_nothing_that_waited_in_its_sockets() {
     std::thread::sleep(Duration::from_secs(4));
     // The host has abandoned that path, and continues over the other one.
     write(&mut over_a, 3);
-    site.cluster.go_on("b");
+    site.cluster.resume("b");
     site.wait_in_sync("a");
     let end = loop {
         match over_b.next_event_within(Duration::from_secs(10)) {
@@ -256,7 +256,7 @@ fn scenario_10_both_die_in_sync_and_one_comes_back_with_the_witness() {
 }
 
 #[test]
-fn scenario_11_a_witness_without_its_log_makes_no_majority_with_a_stale_node() {
+fn scenario_11_a_witness_without_its_log_forms_no_quorum_with_a_stale_node() {
     let site = Site::start();
     let load = site.load();
     site.cluster.kill("b");
@@ -298,7 +298,7 @@ fn scenario_14_a_primary_that_comes_back_within_its_lease() {
         site.cluster.kill(&serving);
         site.cluster.spawn(&serving);
         load.wait_for_more();
-        let stall = load.take_longest();
+        let stall = load.take_longest_stall();
         println!("scenario 14, round {round}: {stall:?} without an answer");
         assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
         site.wait_in_sync("b");
@@ -324,7 +324,7 @@ fn scenario_16_the_source_of_a_resync_dies() {
 }
 
 #[test]
-fn scenario_18_a_replica_that_stops_in_order_and_is_back_within_seconds() {
+fn scenario_18_a_replica_stops_cleanly_and_is_back_within_seconds() {
     let site = Site::start();
     let load = site.load();
     for round in 0..4 {
@@ -332,7 +332,7 @@ fn scenario_18_a_replica_that_stops_in_order_and_is_back_within_seconds() {
         load.wait_for_more();
         site.cluster.spawn("b");
         site.wait_in_sync("a");
-        let stall = load.take_longest();
+        let stall = load.take_longest_stall();
         println!("scenario 18, round {round}: stopped in {took:?}, {stall:?} without an answer");
         assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
     }
@@ -345,7 +345,7 @@ fn the_loss_of_the_witness_stops_nothing_before_or_after_the_peer() {
     let load = site.load();
     site.cluster.kill("w");
     std::thread::sleep(Duration::from_secs(4));
-    let stall = load.take_longest();
+    let stall = load.take_longest_stall();
     println!("without the witness: {stall:?} without an answer");
     assert!(stall < Duration::from_secs(1), "a host waited for {stall:?}");
     site.cluster.spawn("w");
@@ -359,7 +359,7 @@ fn the_loss_of_the_witness_stops_nothing_before_or_after_the_peer() {
     load.settle();
     std::thread::sleep(Duration::from_secs(5));
     load.wait_for_more();
-    let stall = load.take_longest();
+    let stall = load.take_longest_stall();
     println!("the peer, then the witness: {stall:?} without an answer");
     assert!(stall < Duration::from_secs(2), "a host waited for {stall:?}");
     site.cluster.spawn("w");
@@ -371,7 +371,7 @@ fn the_loss_of_the_witness_stops_nothing_before_or_after_the_peer() {
 /// A solo node keeps serving without quorum, but cannot commit a resize. If hosts could write beyond the old size, that
 /// data would be lost when the volume is next opened.
 #[test]
-fn a_volume_grows_for_its_hosts_when_that_is_decided_and_not_before() {
+fn hosts_see_a_resize_only_after_it_is_committed() {
     let site = Site::start();
     site.cluster.kill("b");
     site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");

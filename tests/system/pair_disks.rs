@@ -21,7 +21,7 @@ const DISKS: usize = 4;
 /// Blocks at each end of a disk that are left alone: its superblocks are there.
 const SUPERBLOCKS: u64 = 512;
 /// How long to check that a node does not serve: longer than a lease, an election and all timeouts.
-const WATCHED: Duration = Duration::from_secs(6);
+const OFFLINE_CHECK_TIME: Duration = Duration::from_secs(6);
 /// Bytes per second: slow enough to observe a resync of [`FILLED_BLOCKS`].
 const RESYNC_LIMIT: u64 = 1 << 20;
 const FILLED_BLOCKS: u64 = 4096;
@@ -83,7 +83,7 @@ impl Site {
     fn assert_not_served(&self, node: &str) {
         let mut host = self.host(3, 1);
         let began = Instant::now();
-        while began.elapsed() < WATCHED {
+        while began.elapsed() < OFFLINE_CHECK_TIME {
             assert!(!host.is_answered(), "{node} serves stale data");
         }
     }
@@ -147,7 +147,7 @@ impl Site {
 
     /// Scrubs a node until no block is unrecoverable, because the other node has supplied them. Returns the first
     /// result.
-    fn scrub_until_whole(&self, node: &str) -> serde_json::Value {
+    fn scrub_until_repaired(&self, node: &str) -> serde_json::Value {
         let first = self.scrub(node);
         let mut last = first.clone();
         for _ in 0..12 {
@@ -181,11 +181,11 @@ fn scenario_20_what_two_disks_of_a_node_have_lost_comes_from_the_other_one() {
     site.cluster.wait_until("the event is there", || site.has_event("a", "block-from-peer"));
     // Damage on the replica, which its scrub finds.
     site.lose_disk_and_rot("b", &[0], &[3]);
-    site.scrub_until_whole("b");
+    site.scrub_until_repaired("b");
     site.cluster.wait_until("the event is there", || site.has_event("a", "block-to-peer"));
     // Replacing the disks restores full redundancy.
     for (node, disk) in [("a", "1"), ("b", "0")] {
-        site.scrub_until_whole(node);
+        site.scrub_until_repaired(node);
         let path = site.cluster.disk_path(node, disk.parse().unwrap()).display().to_string();
         site.cluster.administer(node, &["disk", "replace", disk, &path, "--node", node]);
         site.cluster.wait_until("it is rebuilt", || {
@@ -219,7 +219,7 @@ fn ten_thousand_rotten_blocks_on_two_disks_of_a_node_come_from_the_other_one() {
     let before = export("a");
     (0..6000).step_by(60).for_each(|first| filled.write(first, 60));
     let flipped = site.lose_disk_and_rot("b", &[], &[0, 3]);
-    let found = site.scrub_until_whole("b");
+    let found = site.scrub_until_repaired("b");
     println!("drill: {flipped} blocks flipped on two disks of b; scrub: {found}");
     assert!(flipped >= 10_000, "too few blocks were corrupted: {flipped}");
     assert!(found["unrecoverable"].as_u64().unwrap() > 5000, "{found}");
@@ -305,7 +305,7 @@ fn scenario_22_phantom_and_misdirected_writes_are_found_and_repaired() {
         );
         assert!(lost.len() > 500 && misdirected > 100, "too few blocks were corrupted");
         filled.check_all();
-        let found = site.scrub_until_whole(node);
+        let found = site.scrub_until_repaired(node);
         println!("scenario 22: the scrub of {node}: {found}");
         assert!(found["repaired"].as_u64().unwrap() > 100, "{found}");
     }
@@ -407,7 +407,7 @@ impl Site {
 }
 
 #[test]
-fn a_node_whose_disks_are_all_new_is_filled_from_its_peer() {
+fn a_node_whose_disks_are_all_new_is_resynced_from_its_peer() {
     let site = Site::start();
     let mut filled = site.host(2, FILLED_BLOCKS);
     filled.fill();
@@ -428,7 +428,7 @@ fn a_node_whose_disks_are_all_new_is_filled_from_its_peer() {
 }
 
 #[test]
-fn what_a_node_cannot_serve_is_said_by_the_other_one_too() {
+fn both_nodes_report_a_volume_that_one_cannot_serve() {
     let site = Site::start();
     let create = ["volume", "create", "alone", "--size", "64M", "--local", "--primary", "b"];
     site.cluster.administer("b", &create);
@@ -449,7 +449,7 @@ fn what_a_node_cannot_serve_is_said_by_the_other_one_too() {
 
 /// Following the action in the status is enough to recover.
 #[test]
-fn a_node_that_loses_two_disks_hands_over_and_is_filled_again() {
+fn a_node_that_loses_two_disks_hands_over_and_is_resynced() {
     let site = Site::start();
     let mut filled = site.host(2, 2048);
     filled.fill();
@@ -508,7 +508,7 @@ impl Site {
 
 /// Recovery needs no command from an administrator.
 #[test]
-fn a_node_whose_map_is_damaged_beyond_parity_is_filled_again_by_itself() {
+fn a_node_whose_map_is_damaged_beyond_parity_is_resynced_automatically() {
     let site = Site::start();
     let mut filled = site.host(2, 2048);
     filled.fill();
@@ -541,7 +541,7 @@ fn a_node_whose_map_is_damaged_beyond_parity_is_filled_again_by_itself() {
 }
 
 #[test]
-fn a_new_pool_that_a_power_cut_left_half_made_is_finished() {
+fn an_interrupted_pool_recreation_is_finished() {
     let site = Site::start();
     let mut hosts = site.load(0..2).finish();
     site.cluster.kill("b");
@@ -592,7 +592,7 @@ impl Site {
 }
 
 #[test]
-fn no_pool_is_made_anew_while_its_disks_may_come_back() {
+fn no_pool_is_recreated_while_its_disks_may_come_back() {
     let site = Site::start();
     let mut hosts = site.load(0..2).finish();
     let kill = || {
@@ -615,7 +615,7 @@ fn no_pool_is_made_anew_while_its_disks_may_come_back() {
 }
 
 #[test]
-fn no_pool_is_made_anew_that_has_what_the_other_node_lacks() {
+fn no_pool_is_recreated_that_holds_the_only_copy() {
     let site = Site::start();
     let load = site.load(0..2);
     site.cluster.kill("b");
@@ -640,7 +640,7 @@ fn no_pool_is_made_anew_that_has_what_the_other_node_lacks() {
 
 /// Formatting the wrong node, or at the wrong time, loses nothing.
 #[test]
-fn a_pool_is_made_anew_only_for_who_says_what_goes_with_it() {
+fn formatting_a_pool_needs_a_confirmation_of_what_is_lost() {
     let site = Site::start();
     let mut hosts = site.load(0..2).finish();
     site.cluster.kill("b");

@@ -24,7 +24,7 @@ struct Site {
 impl Site {
     fn start() -> Option<Self> {
         let rooms = Rooms::build_or_skip()?;
-        let enter = rooms.host_entrance();
+        let enter = rooms.host_namespace_switch();
         let cluster = Cluster::start_on(Network::Rooms(rooms), ClusterSettings::default());
         let target = cluster.create_volume(VOLUME, "64M", &["--primary", "a"]);
         cluster.wait_in_sync("a", VOLUME);
@@ -43,12 +43,12 @@ impl Site {
     }
 
     /// Asserts that host I/O resumes within the limit.
-    fn assert_goes_on(&self, what: &str) {
+    fn assert_io_continues(&self, what: &str) {
         self.load.wait_for_more();
         // A problem may show up only after the first responses.
         std::thread::sleep(Duration::from_secs(4));
         self.load.wait_for_more();
-        let stall = self.load.take_longest();
+        let stall = self.load.take_longest_stall();
         println!("{what}: {stall:?} without an answer");
         assert!(stall < LONGEST_STALL, "{what}: a host waited for {stall:?}");
     }
@@ -56,14 +56,14 @@ impl Site {
     /// Restores all links, waits for the resync, and verifies every block on both replicas.
     fn end(self) {
         for (one, other) in [("a", "b"), ("a", "w"), ("b", "w"), ("a", "h"), ("b", "h")] {
-            self.rooms().mend(one, other);
+            self.rooms().restore(one, other);
         }
         let Self { cluster, load, .. } = self;
         NODES.iter().for_each(|node| cluster.wait_in_sync(node, VOLUME));
         load.wait_for_more();
         // The hosts check everything on the one replica, then on the other.
         let Network::Rooms(rooms) = &cluster.network else { unreachable!("it was started in rooms") };
-        let enter = rooms.host_entrance();
+        let enter = rooms.host_namespace_switch();
         let hosts = load.finish();
         let serving = cluster.volume("a", VOLUME, "primary");
         cluster.move_volume(VOLUME, other(&serving));
@@ -82,8 +82,8 @@ fn scenario_02_the_rooms_lose_sight_of_each_other() {
     let Some(site) = Site::start() else { return };
     for round in 0..2 {
         site.rooms().cut("a", "b");
-        site.assert_goes_on(&format!("scenario 2, round {round}"));
-        site.rooms().mend("a", "b");
+        site.assert_io_continues(&format!("scenario 2, round {round}"));
+        site.rooms().restore("a", "b");
         site.cluster.wait_in_sync("a", VOLUME);
     }
     site.end();
@@ -96,7 +96,7 @@ fn scenario_03_a_primary_that_only_its_hosts_can_reach() {
     site.rooms().cut("a", "b");
     site.rooms().cut("a", "w");
     // It serves no reads after its lease has expired, although its host still reaches it.
-    let enter = site.rooms().host_entrance();
+    let enter = site.rooms().host_namespace_switch();
     let portals = [site.cluster.portal("a"); 2];
     let mut alone = Host::new("alone", &site.target, portals, 16_000..16_001);
     std::thread::sleep(Duration::from_secs(3));
@@ -107,25 +107,25 @@ fn scenario_03_a_primary_that_only_its_hosts_can_reach() {
             assert!(!alone.is_answered(), "a node without a lease serves");
         }
     });
-    site.assert_goes_on("scenario 3");
+    site.assert_io_continues("scenario 3");
     watching.join().unwrap();
     assert_eq!(site.serving(), "b");
     site.end();
 }
 
 #[test]
-fn a_node_that_hears_but_is_not_heard() {
+fn a_node_that_receives_but_cannot_send() {
     let Some(site) = Site::start() else { return };
     for (from, to) in [("a", "b"), ("b", "a")] {
         site.rooms().cut_from_to(from, to);
-        site.assert_goes_on(&format!("{to} receives nothing from {from}"));
-        site.rooms().mend(from, to);
+        site.assert_io_continues(&format!("{to} receives nothing from {from}"));
+        site.rooms().restore(from, to);
         site.cluster.wait_in_sync("a", VOLUME);
     }
     // Only hosts receive the primary's packets.
     let serving = site.serving();
     [other(&serving), "w"].iter().for_each(|member| site.rooms().cut_from_to(&serving, member));
-    site.assert_goes_on(&format!("no member receives anything from {serving}"));
+    site.assert_io_continues(&format!("no member receives anything from {serving}"));
     site.end();
 }
 
@@ -134,9 +134,9 @@ fn one_of_two_links_between_the_rooms_is_enough() {
     let Some(site) = Site::start() else { return };
     for link in [1, 2, 1] {
         site.rooms().cut_link(link);
-        site.assert_goes_on(&format!("link {link} is cut"));
+        site.assert_io_continues(&format!("link {link} is cut"));
         site.cluster.wait_in_sync("a", VOLUME);
-        site.rooms().mend("a", "b");
+        site.rooms().restore("a", "b");
         site.load.settle();
     }
     // The alerts of node a about lost links, if it responds.
@@ -150,7 +150,7 @@ fn one_of_two_links_between_the_rooms_is_enough() {
     site.rooms().cut_link(2);
     let is_told = || lost().is_some_and(|lost| lost.contains("10.77.2.2"));
     site.cluster.wait_until("the status says which link is lost", is_told);
-    site.rooms().mend("a", "b");
+    site.rooms().restore("a", "b");
     let is_back = || site.cluster.has_event("a", "link-back", "10.77.2.2") && is_none_lost();
     site.cluster.wait_until("the link is back", is_back);
     site.end();
@@ -165,8 +165,8 @@ fn a_host_that_loses_one_of_its_paths() {
         if site.serving() == node {
             site.cluster.move_volume(VOLUME, other(node));
         }
-        site.assert_goes_on(&format!("the path to {node} is cut"));
-        site.rooms().mend(node, "h");
+        site.assert_io_continues(&format!("the path to {node} is cut"));
+        site.rooms().restore(node, "h");
         site.cluster.wait_in_sync("a", VOLUME);
     }
     site.end();
@@ -174,11 +174,11 @@ fn a_host_that_loses_one_of_its_paths() {
 
 /// Microsoft's clusters register through every path, and no path may refuse.
 #[test]
-fn who_registers_by_every_path_that_is_left_succeeds_while_the_nodes_are_cut_off() {
+fn registering_on_every_remaining_path_succeeds_during_a_partition() {
     let Some(site) = Site::start() else { return };
-    let enter = site.rooms().host_entrance();
+    let enter = site.rooms().host_namespace_switch();
     site.rooms().cut("a", "b");
-    site.assert_goes_on("registrations");
+    site.assert_io_continues("registrations");
     let serving = site.serving();
     let open = |node: &str| {
         let settings = LoginSettings::normal("iqn.2026-11.io.gemel:registrant", &site.target);
@@ -199,7 +199,7 @@ fn who_registers_by_every_path_that_is_left_succeeds_while_the_nodes_are_cut_off
     }
     assert!(open(cut_off).is_err(), "the isolated node accepts a new login");
     assert!(is_registered(&mut useful).unwrap());
-    site.rooms().mend("a", "b");
+    site.rooms().restore("a", "b");
     let is_back = || open(cut_off).is_ok_and(|mut path| matches!(is_registered(&mut path), Ok(true)));
     assert!(holds_within(Duration::from_secs(30), is_back), "the path does not come back");
     site.end();
@@ -225,7 +225,7 @@ fn a_floating_address_follows_the_volume() {
         Ok(rooms) => rooms,
         Err(reason) => return gemel_test_support::skip(&format!("no network namespaces here: {reason}")),
     };
-    let enter = rooms.host_entrance();
+    let enter = rooms.host_namespace_switch();
     let settings = ClusterSettings {
         portal: Some(([0, 0, 0, 0], 3260).into()),
         sections: format!("[floating]\ninterface = \"{LAN}\"\naddresses = [\"10.77.9.100/24\"]\n"),
@@ -247,7 +247,7 @@ fn a_floating_address_follows_the_volume() {
         let to = other(&serving);
         cluster.kill(&serving);
         load.wait_for_more();
-        let stall = load.take_longest();
+        let stall = load.take_longest_stall();
         println!("floating, round {round}: {serving} was killed, {stall:?} without an answer");
         assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
         assert_eq!(cluster.volume(to, VOLUME, "primary"), to);
@@ -256,7 +256,7 @@ fn a_floating_address_follows_the_volume() {
         // A planned move.
         cluster.move_volume(VOLUME, &serving);
         load.wait_for_more();
-        let stall = load.take_longest();
+        let stall = load.take_longest_stall();
         println!("floating, round {round}: moved to {serving}, {stall:?} without an answer");
         assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
         moves.push(stall);
@@ -273,9 +273,9 @@ fn a_flapping_link_between_the_rooms() {
     for round in 0..12 {
         site.rooms().cut("a", "b");
         std::thread::sleep(Duration::from_millis(200 + 170 * round));
-        site.rooms().mend("a", "b");
+        site.rooms().restore("a", "b");
         std::thread::sleep(Duration::from_millis(900 - 60 * round));
     }
-    site.assert_goes_on("a flapping link");
+    site.assert_io_continues("a flapping link");
     site.end();
 }

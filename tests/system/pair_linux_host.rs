@@ -13,7 +13,7 @@ use crate::support::cluster::{Cluster, ClusterSettings, NODES, Network, other};
 
 const VOLUME: &str = "vm";
 /// Generous, because the machine may be emulated on busy CPUs.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The host: a shell that is given scripts.
 struct LinuxHost {
@@ -51,7 +51,7 @@ impl LinuxHost {
     fn read_until(&self, end: &str) -> (String, String) {
         let mut text = String::new();
         loop {
-            let Ok(line) = self.lines.recv_timeout(PATIENCE) else {
+            let Ok(line) = self.lines.recv_timeout(TIMEOUT) else {
                 let console = std::fs::read(self.place.path().join("console")).unwrap_or_default();
                 panic!("the host is not responding: {text}\n{}", String::from_utf8_lossy(&console));
             };
@@ -130,7 +130,7 @@ fn used_bytes(cluster: &Cluster) -> u64 {
 #[test]
 fn a_linux_host_uses_both_paths_and_loses_nothing() {
     let Some(rooms) = Rooms::build_or_skip() else { return };
-    rooms.host_entrance()();
+    rooms.host_namespace_switch()();
     let mut host = LinuxHost::start();
     let cluster = Cluster::start_on(Network::Rooms(rooms), ClusterSettings::default());
     cluster.create_volume(VOLUME, "128M", &["--primary", "a"]);
@@ -188,7 +188,7 @@ fn a_linux_host_uses_both_paths_and_loses_nothing() {
     let stall = times.windows(2).map(|pair| pair[1] - pair[0]).fold(0.0, f64::max);
     println!("the host waited {stall:.1} s for the other node");
     assert!(stall < 8.0, "the host waited {stall} s");
-    ["b", "w"].iter().for_each(|member| cluster.rooms().mend("a", member));
+    ["b", "w"].iter().for_each(|member| cluster.rooms().restore("a", member));
     cluster.wait_in_sync("b", VOLUME);
     cluster.move_volume(VOLUME, "a");
     host.run("until multipath -ll | grep -c 'active ready running' | grep -q 2; do sleep 1; done");

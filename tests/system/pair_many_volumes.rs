@@ -14,10 +14,10 @@ use crate::support::host::{Host, Load};
 const FEW: usize = 200;
 /// XenServer's high availability gives up after 30 s; we never come near.
 const LONGEST_STALL: Duration = Duration::from_secs(8);
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
-fn very_many_clones_are_taken_over_and_brought_up_to_date_together() {
+fn many_clones_fail_over_and_resync_together() {
     let count = std::env::var("CLONES").map_or(FEW, |count| count.parse().unwrap());
     let cluster = Cluster::start(ClusterSettings::default());
     let target = cluster.create_volume("golden", "64M", &["--primary", "a"]);
@@ -42,11 +42,11 @@ fn very_many_clones_are_taken_over_and_brought_up_to_date_together() {
         let began = Instant::now();
         act();
         load.wait_for_more();
-        let is_done = holds_within(PATIENCE, || volumes_that_are(&cluster, primary, state) == count + 1);
+        let is_done = holds_within(TIMEOUT, || volumes_that_are(&cluster, primary, state) == count + 1);
         assert!(is_done, "{what}: only {} are {state}", volumes_that_are(&cluster, primary, state));
         let took = began.elapsed();
         load.wait_for_more();
-        let stall = load.take_longest();
+        let stall = load.take_longest_stall();
         println!("{what}: all are {state} after {took:.1?}; hosts waited for {stall:.2?} at most");
         assert!(stall < LONGEST_STALL, "{what}: a host waited for {stall:?}");
     };

@@ -110,7 +110,7 @@ fn scenario_26_preempt_and_abort_commits_and_the_primary_dies_before_good() {
         let answer = new.next_event_within(Duration::from_millis(400));
         assert!(answer.is_err(), "GOOD came before the old holder's write was settled: {answer:?}");
         cluster.kill(serving);
-        cluster.go_on(survivor);
+        cluster.resume(survivor);
         cluster.wait_until("the other one serves", || is_served_by(&cluster, survivor));
 
         let (mut old, mut new) =

@@ -24,7 +24,7 @@ fn line(megabits: u64) -> Line {
 /// A cluster in namespaces, with this thread in the host's.
 fn start() -> Option<(Cluster, String)> {
     let rooms = Rooms::build_or_skip()?;
-    rooms.host_entrance()();
+    rooms.host_namespace_switch()();
     let cluster = Cluster::start_on(Network::Rooms(rooms), ClusterSettings::default());
     let target = cluster.create_volume(VOLUME, "512M", &["--primary", "a"]);
     cluster.wait_in_sync("a", VOLUME);
@@ -99,7 +99,7 @@ fn a_burst_of_writes_is_slowed_down_and_keeps_its_replica() {
 
 /// As docs/operation.md describes it, with the other node corrected late.
 #[test]
-fn a_mirror_address_that_does_not_answer_is_named_until_it_is_corrected() {
+fn an_unreachable_mirror_address_is_reported_until_it_is_corrected() {
     let cluster = Cluster::start(ClusterSettings::default());
     cluster.create_volume(VOLUME, "16M", &["--primary", "a"]);
     cluster.wait_in_sync("a", VOLUME);

@@ -21,15 +21,15 @@ const LONGEST_STALL: Duration = Duration::from_secs(10);
 /// A node's buffers and the map of a small volume.
 const MOST_MEMORY_BYTES: u64 = 512 << 20;
 /// The witness must fit on a very small machine.
-const MOST_OF_THE_WITNESS_BYTES: u64 = 64 << 20;
+const MAX_WITNESS_MEMORY_BYTES: u64 = 64 << 20;
 const MOST_OPEN_FILES: usize = 200;
 /// Growth allowed in a calm phase after the warm-up, for caches that fill and a varying number of sessions.
 const MOST_GROWTH_BYTES: u64 = 24 << 20;
-const MOST_MORE_FILES: usize = 12;
+const MAX_FILE_GROWTH: usize = 12;
 /// The length of the calm phase without `SOAK_MINUTES`.
 const SHORT_CALM: Duration = Duration::from_secs(20);
 /// Fault phases and calm phases alternate, and each lasts at most this long.
-const LONGEST_SPELL: Duration = Duration::from_secs(600);
+const MAX_PHASE: Duration = Duration::from_secs(600);
 
 /// What can happen.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +63,7 @@ const EVENTS: [Event; 10] = [
 const CALM_EVENTS: [Event; 4] = [Event::Pause, Event::Snapshots, Event::Move, Event::DiskFails];
 
 #[test]
-fn a_pair_goes_on_whatever_happens() {
+fn a_pair_survives_random_faults() {
     let minutes: Option<u64> = std::env::var("SOAK_MINUTES").ok().and_then(|text| text.parse().ok());
     let seed = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs();
     println!("seed {seed}");
@@ -86,7 +86,7 @@ fn a_pair_goes_on_whatever_happens() {
             soak.be_calm(SHORT_CALM);
         }
         Some(length) => {
-            let spell = (length / 4).min(LONGEST_SPELL);
+            let spell = (length / 4).min(MAX_PHASE);
             while soak.began.elapsed() < length {
                 let storm = Instant::now();
                 while storm.elapsed() < spell {
@@ -124,15 +124,15 @@ impl Soak<'_> {
 
     fn step_at(&mut self, event: Event, node: &str) {
         let pause = Duration::from_millis(self.random.random_range(0..3000));
-        self.load.take_longest();
+        self.load.take_longest_stall();
         match event {
             Event::Snapshots => self.take_and_drop_snapshots(node),
-            _ => happen(self.cluster, self.load, event, node, pause),
+            _ => inject(self.cluster, self.load, event, node, pause),
         }
         let _ = self.cluster.try_ask(other(node), &["status"]);
         NODES.iter().for_each(|node| self.cluster.wait_in_sync(node, VOLUME));
         self.load.wait_for_more();
-        let stall = self.load.take_longest();
+        let stall = self.load.take_longest_stall();
         println!("{:>6.0?} {event:?} {node}: {stall:?} without an answer", self.began.elapsed());
         assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
         MEMBERS.iter().for_each(|member| Usage::of(self.cluster, member).assert_bounded(member));
@@ -172,13 +172,13 @@ impl Soak<'_> {
                 after.bytes <= before.bytes + MOST_GROWTH_BYTES,
                 "{member} grows: {before}, then {after}"
             );
-            assert!(after.files <= before.files + MOST_MORE_FILES, "{member}: {before}, then {after}");
+            assert!(after.files <= before.files + MAX_FILE_GROWTH, "{member}: {before}, then {after}");
         }
     }
 }
 
 /// Injects an event, and returns when all members run again.
-fn happen(cluster: &Cluster, load: &Load, event: Event, node: &str, pause: Duration) {
+fn inject(cluster: &Cluster, load: &Load, event: Event, node: &str, pause: Duration) {
     match event {
         Event::DiskFails => {
             let number = pause.as_millis() as usize % 4;
@@ -203,7 +203,7 @@ fn happen(cluster: &Cluster, load: &Load, event: Event, node: &str, pause: Durat
         Event::Pause => {
             cluster.pause(node);
             std::thread::sleep(pause);
-            cluster.go_on(node);
+            cluster.resume(node);
         }
         Event::Stop => {
             cluster.stop(node);
@@ -250,7 +250,7 @@ impl Usage {
 
     fn assert_bounded(&self, member: &str) {
         assert!(self.files < MOST_OPEN_FILES, "{member} has {self}");
-        let most = if member == "w" { MOST_OF_THE_WITNESS_BYTES } else { MOST_MEMORY_BYTES };
+        let most = if member == "w" { MAX_WITNESS_MEMORY_BYTES } else { MOST_MEMORY_BYTES };
         assert!(self.bytes < most, "{member} takes {self}");
     }
 }

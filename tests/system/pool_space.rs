@@ -8,7 +8,7 @@ use crate::support::cluster::{Cluster, ClusterSettings, NODES};
 use crate::support::host::{BLOCK_BYTES, Host};
 
 #[test]
-fn thresholds_are_told_and_the_day_is_foretold() {
+fn thresholds_are_reported_and_the_full_date_is_estimated() {
     let cluster = Cluster::start(ClusterSettings::default());
     let target = cluster.create_volume("data", "64M", &["--primary", "a"]);
     cluster.wait_in_sync("a", "data");
@@ -66,7 +66,7 @@ fn thresholds_are_told_and_the_day_is_foretold() {
 }
 
 #[test]
-fn a_full_pair_takes_overwrites_although_it_has_to_look_up_what_has_space() {
+fn a_full_pair_accepts_overwrites_that_need_an_allocation_lookup() {
     let cluster =
         Cluster::start(ClusterSettings { disks: 3, disk_bytes: 128 << 20, ..ClusterSettings::default() });
     let capacity = |node: &str| {

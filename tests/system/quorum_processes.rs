@@ -4,7 +4,7 @@ use crate::support::pair::Pair;
 use crate::support::service::{errors, wait_until};
 
 #[test]
-fn what_one_node_is_told_the_other_knows_and_two_go_on_without_the_third() {
+fn changes_reach_both_nodes_and_two_members_work_without_the_third() {
     let pair = Pair::start();
     pair.create("a", "one");
     pair.create("b", "two");
@@ -44,7 +44,7 @@ fn what_one_node_is_told_the_other_knows_and_two_go_on_without_the_third() {
 }
 
 #[test]
-fn a_witness_without_its_log_has_no_vote_until_it_is_accepted_anew() {
+fn a_witness_without_its_log_has_no_vote_until_it_is_readmitted() {
     let pair = Pair::start();
     pair.kill("w");
     pair.create("b", "without-witness");

@@ -15,7 +15,7 @@ const ARRAY_USER: &str = "array";
 const ARRAY_SECRET: &str = "sesame-closes-99";
 
 #[test]
-fn chap_lets_in_who_knows_the_secret() {
+fn chap_accepts_only_the_right_secret() {
     let (folder, node) = start(NodeSettings::default());
     set_chap(&node, folder.path(), &[]);
     let target = target_name("disk");
@@ -201,7 +201,7 @@ fn sectors_of_512_bytes_may_be_all_that_hosts_see() {
 }
 
 #[test]
-fn qemu_goes_on_while_its_volume_grows() {
+fn qemu_keeps_working_while_its_volume_grows() {
     let (_folder, node) = start(NodeSettings::default());
     let mut qemu = bounded("qemu-io", "60")
         .args(["-f", "raw", "-t", "none", &node.url(0, "disk")])

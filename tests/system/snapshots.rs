@@ -185,7 +185,7 @@ fn scenario_28_a_snapshot_races_a_failover() {
 
 /// The host writes while the pre-snapshot command runs, and the snapshot includes those writes.
 #[test]
-fn hosts_are_asked_to_hold_still_while_a_snapshot_is_taken() {
+fn hosts_are_quiesced_while_a_snapshot_is_taken() {
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str| folder.path().join(name);
     let script = |name: &str, text: &str| {
@@ -325,7 +325,7 @@ fn is_restored(cluster: &Cluster, node: &str) -> bool {
 }
 
 #[test]
-fn a_volume_is_rolled_back_and_forth_over_the_death_of_a_node() {
+fn a_rollback_and_its_undo_survive_a_failover() {
     let cluster = Cluster::start(ClusterSettings::default());
     let target = cluster.create_volume(VOLUME, "64M", &["--primary", "a"]);
     cluster.wait_in_sync("a", VOLUME);

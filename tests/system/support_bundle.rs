@@ -22,7 +22,7 @@ fn file(service: &Service, secret: &str) -> String {
 }
 
 #[test]
-fn a_bundle_has_what_a_helper_needs_and_no_secrets() {
+fn a_bundle_has_what_support_needs_and_no_secrets() {
     let service = Service::serving();
     let [chap, mutual, password, token, mail] = SECRETS.map(|secret| file(&service, secret));
     service.succeed(&["volume", "create", "data", "--size", "64M"]);

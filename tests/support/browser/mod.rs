@@ -160,13 +160,13 @@ impl Browser {
     }
 
     /// Emulates a phone of this size, because a window cannot be that narrow.
-    pub fn be_telephone(&self, width: u32, height: u32) {
+    pub fn emulate_phone(&self, width: u32, height: u32) {
         let size = json!({ "width": width, "height": height, "deviceScaleFactor": 2, "mobile": true });
         self.devtools("Emulation.setDeviceMetricsOverride", &size);
     }
 
     /// Ends the phone emulation.
-    pub fn be_window(&self) {
+    pub fn end_phone_emulation(&self) {
         self.devtools("Emulation.clearDeviceMetricsOverride", &json!({}));
     }
 

@@ -425,7 +425,7 @@ impl Cluster {
     }
 
     /// Sends SIGCONT.
-    pub fn go_on(&self, member: &str) {
+    pub fn resume(&self, member: &str) {
         signal(self.pid(member), libc::SIGCONT);
     }
 

@@ -115,17 +115,17 @@ impl Rooms {
 
     /// Cuts only the direction from one member to another.
     pub fn cut_from_to(&self, from: &str, to: &str) {
-        links(from, to).for_each(|link| self.set(from, to, link, NOBODY).expect("a link can be cut"));
+        links(from, to).for_each(|link| self.set(from, to, link, UNUSED_MAC).expect("a link can be cut"));
     }
 
     /// Cuts one of the two links between the rooms.
     pub fn cut_link(&self, link: u8) {
-        self.set("a", "b", link, NOBODY).expect("a link can be cut");
-        self.set("b", "a", link, NOBODY).expect("a link can be cut");
+        self.set("a", "b", link, UNUSED_MAC).expect("a link can be cut");
+        self.set("b", "a", link, UNUSED_MAC).expect("a link can be cut");
     }
 
     /// Restores all links between two members.
-    pub fn mend(&self, one: &str, other: &str) {
+    pub fn restore(&self, one: &str, other: &str) {
         for link in links(one, other) {
             self.set(one, other, link, &mac(other, link)).expect("a link can be restored");
             self.set(other, one, link, &mac(one, link)).expect("a link can be restored");
@@ -133,12 +133,12 @@ impl Rooms {
     }
 
     /// A function that moves the calling thread into the host's namespace, for the sockets that it opens afterwards.
-    pub fn host_entrance(&self) -> impl Fn() + Clone + Send + 'static {
-        self.entrance("h")
+    pub fn host_namespace_switch(&self) -> impl Fn() + Clone + Send + 'static {
+        self.namespace_switch("h")
     }
 
     /// The same for a member's namespace.
-    pub fn entrance(&self, member: &str) -> impl Fn() + Clone + Send + use<> {
+    pub fn namespace_switch(&self, member: &str) -> impl Fn() + Clone + Send + use<> {
         let path = format!("/run/netns/{}", self.name(member));
         move || {
             let namespace = std::fs::File::open(&path).expect("the namespace is there");
@@ -177,7 +177,7 @@ impl Drop for Rooms {
 /// The interface of the network that [`Rooms::build_lan`] makes.
 pub const LAN: &str = "lan";
 
-const NOBODY: &str = "02:00:00:00:00:00";
+const UNUSED_MAC: &str = "02:00:00:00:00:00";
 
 fn links(one: &str, other: &str) -> impl Iterator<Item = u8> {
     let ends = [one.to_owned(), other.to_owned()];
@@ -191,16 +191,16 @@ fn device(link: u8) -> String {
     format!("link{link}")
 }
 
-fn seat(member: &str) -> usize {
+fn member_number(member: &str) -> usize {
     1 + ALL.iter().position(|known| *known == member).expect("a member")
 }
 
 fn address(member: &str, link: u8) -> String {
-    format!("10.77.{link}.{}", seat(member))
+    format!("10.77.{link}.{}", member_number(member))
 }
 
 fn mac(member: &str, link: u8) -> String {
-    format!("02:00:00:00:{link:02x}:{:02x}", seat(member))
+    format!("02:00:00:00:{link:02x}:{:02x}", member_number(member))
 }
 
 pub(super) fn ip(arguments: &[&str]) -> Result<(), String> {

@@ -55,7 +55,7 @@ impl Drop for SlowLink {
 }
 
 fn device(rooms: &Rooms, node: &str) -> Result<Arc<File>, String> {
-    let enter = rooms.entrance(node);
+    let enter = rooms.namespace_switch(node);
     let made = std::thread::spawn(move || {
         enter();
         let file = File::options().read(true).write(true).open("/dev/net/tun")?;

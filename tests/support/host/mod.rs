@@ -31,7 +31,7 @@ const CHECKED_AT_ONCE: usize = 16;
 /// The sense key. No failure in these tests may show a host lost data.
 const MEDIUM_ERROR: u8 = 3;
 /// The test fails if no path responds for this long.
-const HOPELESS: Duration = Duration::from_secs(60);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A host that uses some blocks of a volume, one command at a time.
 pub struct Host {
@@ -103,7 +103,7 @@ impl Host {
                 }
                 Some(Err(_)) | None => self.paths[self.active] = None,
             }
-            assert!(stall < HOPELESS, "no path has served for {stall:?}");
+            assert!(stall < STALL_TIMEOUT, "no path has served for {stall:?}");
             self.active = 1 - self.active;
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -255,7 +255,7 @@ impl Load {
     /// Waits until the hosts make progress, and resets the longest stall.
     pub fn settle(&self) {
         self.wait_for_more();
-        self.take_longest();
+        self.take_longest_stall();
     }
 
     /// Waits for about 20 more operations per host.
@@ -263,13 +263,13 @@ impl Load {
         let (before, began) = (self.operations(), Instant::now());
         while self.operations() < before + 20 * self.threads.len() {
             assert!(!self.threads.iter().any(JoinHandle::is_finished), "a host has failed");
-            assert!(began.elapsed() < HOPELESS, "the hosts make no progress");
+            assert!(began.elapsed() < STALL_TIMEOUT, "the hosts make no progress");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
 
     /// The longest time that a command took since the last call.
-    pub fn take_longest(&self) -> Duration {
+    pub fn take_longest_stall(&self) -> Duration {
         let stalls = std::mem::take(&mut *self.stalls.lock().expect("the lock is not poisoned"));
         stalls.into_iter().max().unwrap_or_default()
     }

@@ -114,7 +114,7 @@ impl Site {
     }
 
     /// Creates the complete cluster, and waits until all three members vote.
-    pub fn whole() -> Self {
+    pub fn complete() -> Self {
         let mut site = Self::new();
         let made = site.init();
         site.start("a");

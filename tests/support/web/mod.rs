@@ -24,7 +24,7 @@ pub struct Web {
 
 /// A response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     pub head: String,
     pub body: String,
@@ -50,18 +50,18 @@ impl Web {
         Self { headers, cookie: None, ..self.clone() }
     }
 
-    pub fn get(&mut self, path: &str) -> Answer {
+    pub fn get(&mut self, path: &str) -> Response {
         self.ask("GET", path, None)
     }
 
     /// Posts a form.
-    pub fn post(&mut self, path: &str, fields: &[(&str, &str)]) -> Answer {
+    pub fn post(&mut self, path: &str, fields: &[(&str, &str)]) -> Response {
         let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
         self.ask("POST", path, Some(("application/x-www-form-urlencoded", &body)))
     }
 
     /// Submits a form of `page`, with the CSRF token and the return address.
-    pub fn act(&mut self, page: &str, call: &str, fields: &[(&str, &str)]) -> Answer {
+    pub fn act(&mut self, page: &str, call: &str, fields: &[(&str, &str)]) -> Response {
         let key = self.form_key(page);
         let fields = [&[("form_key", key.as_str()), ("back", page)][..], fields].concat();
         self.post(&format!("/act/{call}"), &fields)
@@ -99,7 +99,7 @@ impl Web {
         (answer.status, value)
     }
 
-    pub fn ask(&mut self, method: &str, path: &str, body: Option<(&str, &str)>) -> Answer {
+    pub fn ask(&mut self, method: &str, path: &str, body: Option<(&str, &str)>) -> Response {
         let stream = TcpStream::connect(self.address).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
         let name = ServerName::from(self.address.ip());
@@ -135,7 +135,7 @@ impl Web {
         } else {
             body.to_owned()
         };
-        Answer { status, head: head.to_owned(), body }
+        Response { status, head: head.to_owned(), body }
     }
 }
 
