@@ -51,7 +51,7 @@ const EDGES: &[&str] = &[
 const FOR_TESTS: &[&str] = &["test-support", "testkit", "store-sim", "cluster-sim", "protocol-model"];
 
 /// Lines above which a file has to say why it is not split, in a line that starts with this marker.
-const LONGEST_FILE_LINES: usize = 800;
+const MAX_FILE_LINES: usize = 800;
 const LONG_FILE_MARKER: &str = "// Longer than others because ";
 
 #[test]
@@ -130,7 +130,7 @@ fn style_violations(source: &Source) -> Vec<String> {
     }
     let lines = source.text.lines().count();
     let excused = source.text.lines().any(|line| line.trim_start().starts_with(LONG_FILE_MARKER));
-    if lines > LONGEST_FILE_LINES && !excused {
+    if lines > MAX_FILE_LINES && !excused {
         found.push(source.violation(lines, "is too long: split it, or say why not"));
     }
     found

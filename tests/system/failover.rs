@@ -13,9 +13,9 @@ use crate::support::service::wait_until;
 
 const TARGET: &str = "iqn.2026-11.io.gemel:demo:demo";
 /// XenServer's high availability gives up after 30 s; we never come near.
-const LONGEST_STALL: Duration = Duration::from_secs(8);
+const MAX_STALL: Duration = Duration::from_secs(8);
 /// The longest stall that a planned move may cause, even on a busy machine.
-const LONGEST_MOVE: Duration = Duration::from_secs(1);
+const MAX_MOVE: Duration = Duration::from_secs(1);
 /// The limit for the median stall of a planned move.
 const USUAL_MOVE: Duration = Duration::from_millis(300);
 /// The limit for the 99th percentile of failover stalls.
@@ -63,7 +63,7 @@ fn killing_either_node_under_load_loses_nothing() {
         load.wait_for_more();
         let stall = load.take_longest_stall();
         println!("failover {round}: {serving} was killed, {stall:?} without an answer");
-        assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
+        assert!(stall < MAX_STALL, "a host waited for {stall:?}");
         distribution.push(stall);
         pair.restart(&serving);
         wait_until("both are in sync again", || is_in_sync(&pair, survivor));
@@ -92,7 +92,7 @@ fn a_planned_move_is_hardly_noticed() {
         std::thread::sleep(Duration::from_millis(500));
         let stall = load.take_longest_stall();
         println!("moved from {serving} to {to}: {stall:?} without an answer");
-        assert!(stall < LONGEST_MOVE, "a host waited for {stall:?}");
+        assert!(stall < MAX_MOVE, "a host waited for {stall:?}");
         stalls.push(stall);
         wait_until("both are in sync", || is_in_sync(&pair, to));
         assert_eq!(primary(&pair, to), to);
@@ -130,7 +130,7 @@ fn a_clean_shutdown_is_hardly_noticed() {
         std::thread::sleep(Duration::from_secs(1));
         let stall = load.take_longest_stall();
         println!("{stopped} was stopped cleanly: {stall:?} without an answer");
-        assert!(stall < LONGEST_MOVE, "a host waited for {stall:?}");
+        assert!(stall < MAX_MOVE, "a host waited for {stall:?}");
         pair.restart(stopped);
         wait_until("both are in sync again", || is_in_sync(&pair, goes_on));
     }

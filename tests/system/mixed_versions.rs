@@ -14,7 +14,7 @@ use crate::support::host::{Host, Load};
 
 const VOLUME: &str = "data";
 /// XenServer's high availability gives up after 30 s; we never come near.
-const LONGEST_STALL: Duration = Duration::from_secs(8);
+const MAX_STALL: Duration = Duration::from_secs(8);
 /// How long to check that a node does not serve: longer than a lease, an election and all timeouts.
 const OFFLINE_CHECK_TIME: Duration = Duration::from_secs(6);
 
@@ -77,7 +77,7 @@ impl Site {
         self.load.wait_for_more();
         let stall = self.load.take_longest_stall();
         println!("{what}: {stall:?} without an answer");
-        assert!(stall < LONGEST_STALL, "{what}: a host waited for {stall:?}");
+        assert!(stall < MAX_STALL, "{what}: a host waited for {stall:?}");
     }
 
     /// A node's active alerts, as text.

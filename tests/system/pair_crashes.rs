@@ -12,7 +12,7 @@ use crate::support::initiator::{Session, write_command};
 
 const VOLUME: &str = "data";
 /// XenServer's high availability gives up after 30 s; we never come near.
-const LONGEST_STALL: Duration = Duration::from_secs(8);
+const MAX_STALL: Duration = Duration::from_secs(8);
 /// How long to check that a node does not serve: longer than a lease, an election and all timeouts.
 const OFFLINE_CHECK_TIME: Duration = Duration::from_secs(6);
 
@@ -164,7 +164,7 @@ fn scenario_06_a_primary_that_is_paused_comes_back_with_writes_that_nobody_gets(
     site.cluster.resume("a");
     let stall = load.take_longest_stall();
     println!("scenario 6: {stall:?} without an answer");
-    assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
+    assert!(stall < MAX_STALL, "a host waited for {stall:?}");
     site.wait_in_sync("b");
     load.wait_for_more();
     site.check_on_both(&mut load.finish());
@@ -300,7 +300,7 @@ fn scenario_14_a_primary_that_comes_back_within_its_lease() {
         load.wait_for_more();
         let stall = load.take_longest_stall();
         println!("scenario 14, round {round}: {stall:?} without an answer");
-        assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
+        assert!(stall < MAX_STALL, "a host waited for {stall:?}");
         site.wait_in_sync("b");
     }
     site.check_on_both(&mut load.finish());
@@ -334,7 +334,7 @@ fn scenario_18_a_replica_stops_cleanly_and_is_back_within_seconds() {
         site.wait_in_sync("a");
         let stall = load.take_longest_stall();
         println!("scenario 18, round {round}: stopped in {took:?}, {stall:?} without an answer");
-        assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
+        assert!(stall < MAX_STALL, "a host waited for {stall:?}");
     }
     site.check_on_both(&mut load.finish());
 }

@@ -12,7 +12,7 @@ use crate::support::initiator::{Session, SessionError};
 
 const VOLUME: &str = "data";
 /// XenServer's high availability gives up after 30 s; we never come near.
-const LONGEST_STALL: Duration = Duration::from_secs(8);
+const MAX_STALL: Duration = Duration::from_secs(8);
 
 /// A cluster in namespaces, with a mirrored volume and hosts at work on it.
 struct Site {
@@ -50,7 +50,7 @@ impl Site {
         self.load.wait_for_more();
         let stall = self.load.take_longest_stall();
         println!("{what}: {stall:?} without an answer");
-        assert!(stall < LONGEST_STALL, "{what}: a host waited for {stall:?}");
+        assert!(stall < MAX_STALL, "{what}: a host waited for {stall:?}");
     }
 
     /// Restores all links, waits for the resync, and verifies every block on both replicas.
@@ -249,7 +249,7 @@ fn a_floating_address_follows_the_volume() {
         load.wait_for_more();
         let stall = load.take_longest_stall();
         println!("floating, round {round}: {serving} was killed, {stall:?} without an answer");
-        assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
+        assert!(stall < MAX_STALL, "a host waited for {stall:?}");
         assert_eq!(cluster.volume(to, VOLUME, "primary"), to);
         cluster.spawn(&serving);
         cluster.wait_in_sync(to, VOLUME);
@@ -258,7 +258,7 @@ fn a_floating_address_follows_the_volume() {
         load.wait_for_more();
         let stall = load.take_longest_stall();
         println!("floating, round {round}: moved to {serving}, {stall:?} without an answer");
-        assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
+        assert!(stall < MAX_STALL, "a host waited for {stall:?}");
         moves.push(stall);
     }
     // The host is notified that the address moves, so it need not time out first. The network sometimes takes a second

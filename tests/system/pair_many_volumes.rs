@@ -13,7 +13,7 @@ use crate::support::host::{Host, Load};
 /// Without `CLONES`.
 const FEW: usize = 200;
 /// XenServer's high availability gives up after 30 s; we never come near.
-const LONGEST_STALL: Duration = Duration::from_secs(8);
+const MAX_STALL: Duration = Duration::from_secs(8);
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
@@ -48,7 +48,7 @@ fn many_clones_fail_over_and_resync_together() {
         load.wait_for_more();
         let stall = load.take_longest_stall();
         println!("{what}: all are {state} after {took:.1?}; hosts waited for {stall:.2?} at most");
-        assert!(stall < LONGEST_STALL, "{what}: a host waited for {stall:?}");
+        assert!(stall < MAX_STALL, "{what}: a host waited for {stall:?}");
     };
     step("nothing happens", &|| {}, "a", "in-sync");
     step("a is killed", &|| cluster.kill("a"), "b", "solo");

@@ -17,7 +17,7 @@ use crate::support::service::wait_until;
 const TARGET: &str = "iqn.2026-11.io.gemel:demo:demo";
 const BUSY: u8 = 0x08;
 const CONFLICT: u8 = 0x18;
-const LONGEST_STALL: Duration = Duration::from_secs(8);
+const MAX_STALL: Duration = Duration::from_secs(8);
 
 fn is_in_sync(pair: &Pair, asked: &str) -> bool {
     pair.ask(asked, &["volume", "show", "demo"])["state"] == "in-sync"
@@ -43,7 +43,7 @@ fn settled(session: &mut Session, command: &Command) -> Outcome {
             2 if [2, 6].contains(&outcome.sense[2]) => {}
             _ => return outcome,
         }
-        assert!(began.elapsed() < LONGEST_STALL, "{outcome:?}");
+        assert!(began.elapsed() < MAX_STALL, "{outcome:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -278,7 +278,7 @@ fn hosts_without_multipath_are_sent_to_the_node_that_serves() {
     pair.kill("a");
     let began = Instant::now();
     while login().is_err() {
-        assert!(began.elapsed() < LONGEST_STALL, "the login is not accepted");
+        assert!(began.elapsed() < MAX_STALL, "the login is not accepted");
         std::thread::sleep(Duration::from_millis(50));
     }
     let mut session = login().unwrap();

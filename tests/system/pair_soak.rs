@@ -17,14 +17,14 @@ const VOLUME: &str = "data";
 /// Steps without `SOAK_MINUTES`.
 const FEW: usize = 4;
 /// XenServer's high availability gives up after 30 s; we never come near.
-const LONGEST_STALL: Duration = Duration::from_secs(10);
+const MAX_STALL: Duration = Duration::from_secs(10);
 /// A node's buffers and the map of a small volume.
-const MOST_MEMORY_BYTES: u64 = 512 << 20;
+const MAX_MEMORY_BYTES: u64 = 512 << 20;
 /// The witness must fit on a very small machine.
 const MAX_WITNESS_MEMORY_BYTES: u64 = 64 << 20;
-const MOST_OPEN_FILES: usize = 200;
+const MAX_OPEN_FILES: usize = 200;
 /// Growth allowed in a calm phase after the warm-up, for caches that fill and a varying number of sessions.
-const MOST_GROWTH_BYTES: u64 = 24 << 20;
+const MAX_GROWTH_BYTES: u64 = 24 << 20;
 const MAX_FILE_GROWTH: usize = 12;
 /// The length of the calm phase without `SOAK_MINUTES`.
 const SHORT_CALM: Duration = Duration::from_secs(20);
@@ -134,7 +134,7 @@ impl Soak<'_> {
         self.load.wait_for_more();
         let stall = self.load.take_longest_stall();
         println!("{:>6.0?} {event:?} {node}: {stall:?} without an answer", self.began.elapsed());
-        assert!(stall < LONGEST_STALL, "a host waited for {stall:?}");
+        assert!(stall < MAX_STALL, "a host waited for {stall:?}");
         MEMBERS.iter().for_each(|member| Usage::of(self.cluster, member).assert_bounded(member));
     }
 
@@ -168,10 +168,7 @@ impl Soak<'_> {
             let after = Usage::of(self.cluster, member);
             println!("{:>6.0?} calm {member}: {before} before, {after} after", self.began.elapsed());
             assert!(before.pid == after.pid, "{member} was restarted");
-            assert!(
-                after.bytes <= before.bytes + MOST_GROWTH_BYTES,
-                "{member} grows: {before}, then {after}"
-            );
+            assert!(after.bytes <= before.bytes + MAX_GROWTH_BYTES, "{member} grows: {before}, then {after}");
             assert!(after.files <= before.files + MAX_FILE_GROWTH, "{member}: {before}, then {after}");
         }
     }
@@ -249,8 +246,8 @@ impl Usage {
     }
 
     fn assert_bounded(&self, member: &str) {
-        assert!(self.files < MOST_OPEN_FILES, "{member} has {self}");
-        let most = if member == "w" { MAX_WITNESS_MEMORY_BYTES } else { MOST_MEMORY_BYTES };
+        assert!(self.files < MAX_OPEN_FILES, "{member} has {self}");
+        let most = if member == "w" { MAX_WITNESS_MEMORY_BYTES } else { MAX_MEMORY_BYTES };
         assert!(self.bytes < most, "{member} takes {self}");
     }
 }

@@ -16,7 +16,7 @@ use super::disks::Array;
 use super::geometry::{Geometry, MAX_DISKS, MemberSet, Slot};
 use super::membership::OpenDisk;
 use super::superblock::{
-    COPY_OFFSETS, Cause, DiskRecord, LEAST_FORMAT, LogKey, PoolRecord, SUPERBLOCK_BYTES, Superblock,
+    COPY_OFFSETS, Cause, DiskRecord, LogKey, MIN_FORMAT, PoolRecord, SUPERBLOCK_BYTES, Superblock,
     SuperblockError, Uuid, copy_offset,
 };
 
@@ -174,7 +174,7 @@ impl Array {
         let record = PoolRecord {
             pool,
             log_key,
-            format: LEAST_FORMAT,
+            format: MIN_FORMAT,
             generation: 1,
             geometry,
             disks: (0..disks.len() as u8).map(record).collect(),

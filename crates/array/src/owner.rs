@@ -119,7 +119,7 @@ fn verify(record: &PoolRecord, expected: &Expected) -> Verdict {
 mod tests {
     use super::*;
     use crate::geometry::Geometry;
-    use crate::superblock::{DiskRecord, LEAST_FORMAT, LogKey};
+    use crate::superblock::{DiskRecord, LogKey, MIN_FORMAT};
 
     const POOL: Uuid = Uuid([1; 16]);
     const OTHER: Uuid = Uuid([2; 16]);
@@ -134,7 +134,7 @@ mod tests {
         PoolRecord {
             pool: POOL,
             log_key: LogKey([0; 16]),
-            format: LEAST_FORMAT,
+            format: MIN_FORMAT,
             generation: 10,
             geometry: Geometry { disk_count: 1, rows: 256, segment_count: 63 },
             disks: vec![DiskRecord { uuid: DISK, member: true }],

@@ -24,7 +24,7 @@ pub const FORMAT_VERSION: u32 = 4;
 /// Format version of a pool that holds nothing that an older release would misread. A pool moves to the next version
 /// when its first entry for shared or unreadable blocks is written. Until then, a downgrade to the previous release is
 /// possible.
-pub const LEAST_FORMAT: u32 = 3;
+pub const MIN_FORMAT: u32 = 3;
 
 /// Maximum size of the store's root.
 pub const MAX_ROOT_BYTES: usize = 6144;
@@ -73,7 +73,7 @@ pub struct PoolRecord {
     pub pool: Uuid,
     /// The secret in the pool's batch headers.
     pub log_key: LogKey,
-    /// The format version that a release must support to read this pool, from [`LEAST_FORMAT`] to [`FORMAT_VERSION`].
+    /// The format version that a release must support to read this pool, from [`MIN_FORMAT`] to [`FORMAT_VERSION`].
     pub format: u32,
     /// Increases with every change. The highest generation wins.
     pub generation: u64,
@@ -271,7 +271,7 @@ impl Superblock {
             return Ok(None);
         }
         let geometry = Geometry { disk_count, rows, segment_count };
-        let format = version.max(LEAST_FORMAT);
+        let format = version.max(MIN_FORMAT);
         // Writers that do not know these fields leave zeros, which mean "none".
         let (confirmed_generation, exclusion, owner) =
             (reader.u64()?, read_exclusion(reader)?, read_owner(reader)?);
@@ -483,7 +483,7 @@ mod tests {
             older[8] = version;
             sign(&mut older);
             let mut expected = sample();
-            (expected.record.rebuild, expected.record.format) = (None, LEAST_FORMAT);
+            (expected.record.rebuild, expected.record.format) = (None, MIN_FORMAT);
             (expected.record.confirmed_generation, expected.record.exclusion, expected.record.owner) =
                 (0, None, None);
             if version == 1 {

@@ -191,7 +191,7 @@ async fn events(client: &mut ManagementClient<Channel>) -> Result<String, tonic:
 async fn output(words: &[&str]) -> Result<String, String> {
     let [program, arguments @ ..] = words else { return Err("no command".to_owned()) };
     let running = Command::new(program).args(arguments).kill_on_drop(true).output();
-    match tokio::time::timeout(LONGEST_COMMAND, running).await {
+    match tokio::time::timeout(MAX_COMMAND, running).await {
         Ok(Ok(output)) if output.status.success() => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
         Ok(Ok(output)) => Err(format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr))),
         Ok(Err(error)) => Err(error.to_string()),
@@ -283,7 +283,7 @@ const WITHHELD_LINE: &str = "(withheld)\n";
 /// The number of events to collect.
 const EVENTS: u32 = 10_000;
 /// The timeout for a local command.
-const LONGEST_COMMAND: Duration = Duration::from_secs(30);
+const MAX_COMMAND: Duration = Duration::from_secs(30);
 /// The local commands to run, and the file for the output of each.
 const COMMANDS: &[(&str, &[&str])] = &[
     (

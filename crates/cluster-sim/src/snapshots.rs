@@ -482,7 +482,7 @@ async fn random_operation(cluster: &Cluster, volume: VolumeId) {
     let there = cluster.snapshots.of(volume, State::There);
     let chosen = || there.get(random.index(there.len().max(1)));
     match random.below(10) {
-        0..4 if there.len() < MOST_SNAPSHOTS => drop(cluster.take_snapshot(volume).await),
+        0..4 if there.len() < MAX_SNAPSHOTS => drop(cluster.take_snapshot(volume).await),
         4 => {
             if let Some(version) =
                 chosen().filter(|known| !known.is_cloned.get()).and_then(|known| known.version.get())
@@ -520,4 +520,4 @@ async fn random_operation(cluster: &Cluster, volume: VolumeId) {
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(60);
 
 /// The maximum number of snapshots per volume.
-const MOST_SNAPSHOTS: usize = 6;
+const MAX_SNAPSHOTS: usize = 6;

@@ -11,7 +11,7 @@ use gemel_message::{Message, ToMessage, message};
 use serde::{Deserialize, Serialize};
 
 /// Maximum length of an iSCSI name, in bytes (RFC 7143 section 4.2.7.2).
-pub const LONGEST_ISCSI_NAME_BYTES: usize = 223;
+pub const MAX_ISCSI_NAME_BYTES: usize = 223;
 
 /// The prefix of all target names.
 pub const TARGET_NAME_PREFIX: &str = "iqn.2026-11.io.gemel:";
@@ -172,38 +172,38 @@ pub fn target_name(cluster: &ClusterName, volume: &VolumeName) -> String {
 }
 
 fn check_cluster(text: &str) -> Result<String, NameError> {
-    check_label("cluster", LONGEST_CLUSTER_NAME_BYTES, DOTTED, text)
+    check_label("cluster", MAX_CLUSTER_NAME_BYTES, DOTTED, text)
 }
 
 fn check_volume(text: &str) -> Result<String, NameError> {
-    check_label("volume", LONGEST_VOLUME_NAME_BYTES, DOTTED, text)
+    check_label("volume", MAX_VOLUME_NAME_BYTES, DOTTED, text)
 }
 
 fn check_node(text: &str) -> Result<String, NameError> {
-    check_label("node", LONGEST_NODE_NAME_BYTES, UNDOTTED, text)
+    check_label("node", MAX_NODE_NAME_BYTES, UNDOTTED, text)
 }
 
 fn check_alert(text: &str) -> Result<String, NameError> {
-    check_label("alert", LONGEST_NODE_NAME_BYTES, UNDOTTED, text)
+    check_label("alert", MAX_NODE_NAME_BYTES, UNDOTTED, text)
 }
 
 fn check_user(text: &str) -> Result<String, NameError> {
-    check_label("user", LONGEST_NODE_NAME_BYTES, DOTTED, text)
+    check_label("user", MAX_NODE_NAME_BYTES, DOTTED, text)
 }
 
 fn check_token(text: &str) -> Result<String, NameError> {
-    check_label("token", LONGEST_NODE_NAME_BYTES, UNDOTTED, text)
+    check_label("token", MAX_NODE_NAME_BYTES, UNDOTTED, text)
 }
 
 fn check_host_group(text: &str) -> Result<String, NameError> {
-    check_label("host-group", LONGEST_NODE_NAME_BYTES, UNDOTTED, text)
+    check_label("host-group", MAX_NODE_NAME_BYTES, UNDOTTED, text)
 }
 
 fn check_room(text: &str) -> Result<String, NameError> {
     let (kind, text) = ("room", text.trim());
     let length_bytes = text.len();
-    if length_bytes == 0 || length_bytes > LONGEST_ROOM_NAME_BYTES {
-        return Err(NameError::Length { kind, longest_bytes: LONGEST_ROOM_NAME_BYTES, length_bytes });
+    if length_bytes == 0 || length_bytes > MAX_ROOM_NAME_BYTES {
+        return Err(NameError::Length { kind, longest_bytes: MAX_ROOM_NAME_BYTES, length_bytes });
     }
     match text.chars().find(|character| character.is_control()) {
         Some(found) => Err(NameError::Character { kind, allowed: "line", found }),
@@ -244,8 +244,8 @@ fn check_label(
 fn check_initiator(text: &str) -> Result<String, NameError> {
     let kind = "initiator";
     let length_bytes = text.len();
-    if length_bytes == 0 || length_bytes > LONGEST_ISCSI_NAME_BYTES {
-        return Err(NameError::Length { kind, longest_bytes: LONGEST_ISCSI_NAME_BYTES, length_bytes });
+    if length_bytes == 0 || length_bytes > MAX_ISCSI_NAME_BYTES {
+        return Err(NameError::Length { kind, longest_bytes: MAX_ISCSI_NAME_BYTES, length_bytes });
     }
     let name = text.to_ascii_lowercase();
     let is_allowed = |character: char| character.is_ascii_alphanumeric() || "-.:_".contains(character);
@@ -281,14 +281,13 @@ fn is_month(text: &str) -> bool {
     is_number(year, 4) && is_number(month, 2) && ("01"..="12").contains(&month)
 }
 
-const LONGEST_CLUSTER_NAME_BYTES: usize = 63;
-const LONGEST_NODE_NAME_BYTES: usize = 63;
-const LONGEST_VOLUME_NAME_BYTES: usize = 128;
-const LONGEST_ROOM_NAME_BYTES: usize = 64;
+const MAX_CLUSTER_NAME_BYTES: usize = 63;
+const MAX_NODE_NAME_BYTES: usize = 63;
+const MAX_VOLUME_NAME_BYTES: usize = 128;
+const MAX_ROOM_NAME_BYTES: usize = 64;
 
 const _: () = assert!(
-    TARGET_NAME_PREFIX.len() + LONGEST_CLUSTER_NAME_BYTES + 1 + LONGEST_VOLUME_NAME_BYTES
-        <= LONGEST_ISCSI_NAME_BYTES
+    TARGET_NAME_PREFIX.len() + MAX_CLUSTER_NAME_BYTES + 1 + MAX_VOLUME_NAME_BYTES <= MAX_ISCSI_NAME_BYTES
 );
 
 #[cfg(test)]
@@ -318,7 +317,7 @@ mod tests {
         let cluster = "c".repeat(63).parse().unwrap();
         let volume = "v".repeat(128).parse().unwrap();
         let name = target_name(&cluster, &volume);
-        assert!(name.len() <= LONGEST_ISCSI_NAME_BYTES);
+        assert!(name.len() <= MAX_ISCSI_NAME_BYTES);
         assert!(name.parse::<InitiatorName>().is_ok(), "{name}");
     }
 
@@ -358,7 +357,7 @@ mod tests {
         ] {
             assert!(bad.parse::<InitiatorName>().is_err(), "{bad}");
         }
-        let long = format!("iqn.2026-01.org:{}", "x".repeat(LONGEST_ISCSI_NAME_BYTES - 16));
+        let long = format!("iqn.2026-01.org:{}", "x".repeat(MAX_ISCSI_NAME_BYTES - 16));
         assert!(long.parse::<InitiatorName>().is_ok());
         assert!(format!("{long}x").parse::<InitiatorName>().is_err());
     }

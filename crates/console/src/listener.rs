@@ -28,7 +28,7 @@ const MAX_CONNECTIONS: usize = 256;
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection is closed after this long without traffic, for example when a laptop was suspended.
-const LONGEST_IDLE: Duration = Duration::from_secs(5 * 60);
+const MAX_IDLE: Duration = Duration::from_secs(5 * 60);
 /// The delay after `accept` fails, for example because file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// First byte of a TLS record that begins a handshake (RFC 8446 section 5.1).
@@ -105,7 +105,7 @@ async fn accept_all(
             // A failed handshake is not worth logging.
             if let Ok(Ok(stream)) = begun {
                 let is_tls = matches!(stream, Stream::Tls(_));
-                let idle = Box::pin(tokio::time::sleep(LONGEST_IDLE));
+                let idle = Box::pin(tokio::time::sleep(MAX_IDLE));
                 let connection = Connection { stream, idle, _places: (permit, place) };
                 let _ = sender.send((connection, Peer { address, is_tls })).await;
             }
@@ -152,7 +152,7 @@ impl Connection {
     /// Passes on the result of a read or write, or returns an error once the connection has been idle for too long.
     fn watched<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if polled.is_ready() {
-            self.idle.as_mut().reset(Instant::now() + LONGEST_IDLE);
+            self.idle.as_mut().reset(Instant::now() + MAX_IDLE);
             return polled;
         }
         self.idle.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
@@ -207,7 +207,7 @@ impl AsyncWrite for Connection {
 mod tests {
     use super::*;
     use axum::serve::Listener;
-    use gemel_peer::incoming::MOST_OF_ONE_ADDRESS;
+    use gemel_peer::incoming::MAX_OF_ONE_ADDRESS;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     #[test]
@@ -217,7 +217,7 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let mut listener = ConsoleListener::start(listener, None).unwrap();
             let mut kept = Vec::new();
-            for _ in 0..MOST_OF_ONE_ADDRESS {
+            for _ in 0..MAX_OF_ONE_ADDRESS {
                 let mut caller = TcpStream::connect(listener.address).await.unwrap();
                 caller.write_all(b"G").await.unwrap();
                 kept.push((listener.accept().await.0, caller));

@@ -106,7 +106,7 @@ pub async fn one(
     };
     let snapshots = snapshots_of(&console, &name).await.unwrap_or_default();
     let is_all = query.is_some_and(|query| query.contains("snapshots=all"));
-    let left_out = if is_all { 0 } else { snapshots.len().saturating_sub(MOST_SNAPSHOTS) };
+    let left_out = if is_all { 0 } else { snapshots.len().saturating_sub(MAX_SNAPSHOTS) };
     let access = calls.list_access(Request::new(ListAccessRequest::default())).await;
     let access = access.map(|listed| listed.into_inner().entries).unwrap_or_default();
     let here = format!("/volumes/{name}");
@@ -128,7 +128,7 @@ pub async fn one(
 }
 
 /// The maximum number of snapshots on a page, unless the user asks for all.
-const MOST_SNAPSHOTS: usize = 100;
+const MAX_SNAPSHOTS: usize = 100;
 
 /// The snapshots of a volume, oldest first. `None` if the volume is offline or its primary does not respond in time.
 pub(super) async fn snapshots_of(console: &Console, volume: &str) -> Option<Vec<Snapshot>> {

@@ -172,13 +172,13 @@ impl Refusals {
         self.0.retain(|_, (since, _)| now.duration_since(*since) < REFUSALS_TIME);
         let (_, count) = self.0.entry(name.to_owned()).or_insert((now, 0));
         *count = count.saturating_add(1);
-        (*count <= MOST_REFUSALS).then_some(*count == MOST_REFUSALS)
+        (*count <= MAX_REFUSALS).then_some(*count == MAX_REFUSALS)
     }
 }
 
 /// Truncates text from a refused call, which can be arbitrarily long.
 fn shortened(text: &str) -> String {
-    match text.char_indices().nth(LONGEST_REFUSED) {
+    match text.char_indices().nth(MAX_REFUSED) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
@@ -186,16 +186,16 @@ fn shortened(text: &str) -> String {
 
 /// Truncates the reason for a refusal. A truncated reason cannot be translated.
 fn shortened_message(reason: Message) -> Message {
-    if reason.chars().nth(LONGEST_REFUSED).is_some() { Message::plain(shortened(&reason)) } else { reason }
+    if reason.chars().nth(MAX_REFUSED).is_some() { Message::plain(shortened(&reason)) } else { reason }
 }
 
 /// The origin of a call through the Unix socket.
 const THIS_MACHINE: &str = "this machine";
 /// Maximum number of refusals logged per caller within [`REFUSALS_TIME`].
-const MOST_REFUSALS: u32 = 10;
+const MAX_REFUSALS: u32 = 10;
 const REFUSALS_TIME: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of characters logged of a refused action, and of the reason.
-const LONGEST_REFUSED: usize = 300;
+const MAX_REFUSED: usize = 300;
 
 /// The caller's role, as determined by [`Calls`]. The lowest role if the caller is unknown.
 #[must_use]
@@ -549,7 +549,7 @@ mod tests {
             (0..10_000).filter_map(|_| refusals.count(name, now)).collect::<Vec<_>>()
         };
         let first = noted(&mut refusals, "mallory", start);
-        assert_eq!(first.len(), MOST_REFUSALS as usize);
+        assert_eq!(first.len(), MAX_REFUSALS as usize);
         assert!(!first[0] && first.last() == Some(&true), "{first:?}");
         assert_eq!(refusals.count("anne", start), Some(false), "other callers are logged");
         assert_eq!(refusals.count("mallory", start + REFUSALS_TIME), Some(false), "the limit expires");
@@ -560,9 +560,9 @@ mod tests {
     fn refused_text_is_truncated() {
         assert_eq!(shortened("volume delete data"), "volume delete data");
         let long = shortened(&"é".repeat(60_000));
-        assert_eq!((long.chars().count(), long.ends_with('…')), (LONGEST_REFUSED + 1, true));
+        assert_eq!((long.chars().count(), long.ends_with('…')), (MAX_REFUSED + 1, true));
         assert_eq!(shortened_message(message!("call-unknown", name = "x")).id(), "call-unknown");
         let long = shortened_message(message!("call-unknown", name = "x".repeat(60_000)));
-        assert_eq!((long.id(), long.chars().count()), ("", LONGEST_REFUSED + 1));
+        assert_eq!((long.id(), long.chars().count()), ("", MAX_REFUSED + 1));
     }
 }

@@ -20,7 +20,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use self::events::{send_events, with_node_marker};
 pub use self::forwarding::PEER_QUERY_TIMEOUT;
-use self::forwarding::{MOST_TRIES, RETRY_DELAY, merge};
+use self::forwarding::{MAX_TRIES, RETRY_DELAY, merge};
 use super::alerts::Alerts;
 use super::calls::role_of;
 use super::cluster_stop;

@@ -151,7 +151,7 @@ impl Growth {
     fn forecast(&self, now_ms: u64, used_bytes: u64, capacity_bytes: u64) -> Option<Forecast> {
         let (first_ms, _) = *self.looks.front()?;
         let (last_ms, _) = *self.looks.back()?;
-        if last_ms - first_ms < millis(LEAST_SPAN) {
+        if last_ms - first_ms < millis(MIN_SPAN) {
             return None;
         }
         let point = |(at, used): &(u64, u64)| ((at - first_ms) as f64 / DAY_MS, *used as f64);
@@ -164,7 +164,7 @@ impl Growth {
         let bytes_per_day = sum(&|x, y| (x - mean_x) * (y - mean_y)) / spread;
         let free = capacity_bytes.saturating_sub(used_bytes) as f64;
         let days = free / bytes_per_day;
-        let is_in_sight = bytes_per_day > 0.0 && days < MOST_DAYS;
+        let is_in_sight = bytes_per_day > 0.0 && days < MAX_DAYS;
         let full_unix_ms = is_in_sight.then(|| now_ms.saturating_add((days * DAY_MS) as u64));
         Some(Forecast { bytes_per_day, full_unix_ms })
     }
@@ -183,10 +183,10 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// How long samples are kept.
 const KEPT: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Minimum time that the samples must cover for a forecast.
-const LEAST_SPAN: Duration = Duration::from_secs(6 * 3600);
+const MIN_SPAN: Duration = Duration::from_secs(6 * 3600);
 const DAY_MS: f64 = 24.0 * 3600.0 * 1000.0;
 /// Ten years. No date is forecast beyond that.
-const MOST_DAYS: f64 = 3653.0;
+const MAX_DAYS: f64 = 3653.0;
 /// How far usage must drop below a threshold before the level falls.
 const MARGIN_PERCENT: u64 = 2;
 

@@ -7,7 +7,7 @@ use std::fs::read_to_string;
 use std::path::Path;
 
 use gemel_message::message;
-use gemel_mirror::MOST_IN_FLIGHT_BYTES;
+use gemel_mirror::MAX_IN_FLIGHT_BYTES;
 use gemel_node::config::Config;
 use gemel_rpc::size::show as size;
 use gemel_scsi::limits;
@@ -23,7 +23,7 @@ pub fn most_bytes(config: &Config) -> u64 {
     let commands = command_bytes(config) + config.iscsi.max_sessions.get() * SESSION_BYTES;
     let chunks = limits::CHUNKS as u64 * u64::from(limits::CHUNK_BYTES);
     // Commands forwarded by the other node, and writes for which this node is the replica.
-    let pair = limits::FORWARDED_BYTES as u64 + MOST_IN_FLIGHT_BYTES + WINDOW_BYTES;
+    let pair = limits::FORWARDED_BYTES as u64 + MAX_IN_FLIGHT_BYTES + WINDOW_BYTES;
     PROCESS_BYTES + store + commands + chunks + pair + KEPT_BUFFER_BYTES as u64
 }
 

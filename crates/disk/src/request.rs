@@ -51,7 +51,7 @@ impl Work {
         match self {
             Self::Read { buffer, done, .. } => {
                 let rest = &mut buffer[*done..];
-                let length = rest.len().min(LONGEST_TRANSFER);
+                let length = rest.len().min(MAX_TRANSFER);
                 segments.push(libc::iovec { iov_base: rest.as_mut_ptr().cast(), iov_len: length });
             }
             Self::Write { pieces, done, .. } => {
@@ -115,7 +115,7 @@ impl Work {
         match self {
             Self::Read { stalls, .. } | Self::Write { stalls, .. } => {
                 *stalls += 1;
-                *stalls <= MOST_STALLS
+                *stalls <= MAX_STALLS
             }
             Self::Flush | Self::Discard { .. } => false,
         }
@@ -173,13 +173,13 @@ pub(super) enum DiscardMethod {
 }
 
 fn push_segment(segments: &mut Vec<libc::iovec>, piece: &[u8], total: &mut usize) -> bool {
-    let length = piece.len().min(LONGEST_TRANSFER - *total);
+    let length = piece.len().min(MAX_TRANSFER - *total);
     if length == 0 {
         return false;
     }
     let start = piece.as_ptr().cast_mut();
     *total += length;
-    let is_full = segments.len() == MOST_SEGMENTS;
+    let is_full = segments.len() == MAX_SEGMENTS;
     match segments.last_mut() {
         Some(last) if last.iov_base.addr() + last.iov_len == start.addr() => last.iov_len += length,
         _ if is_full => return false,
@@ -193,16 +193,16 @@ fn whole_sectors(bytes: usize) -> usize {
 }
 
 /// The kernel takes at most this many segments in one call (UIO_MAXIOV).
-const MOST_SEGMENTS: usize = 1024;
+const MAX_SEGMENTS: usize = 1024;
 
 /// Maximum bytes per system call: below the kernel's limit of 2 GiB minus one page.
-const LONGEST_TRANSFER: usize = 1 << 30;
+const MAX_TRANSFER: usize = 1 << 30;
 
 /// The granularity at which direct I/O stops and resumes.
 const SECTOR_BYTES: usize = 512;
 
 /// Maximum retries of a transfer that the kernel could not start.
-const MOST_STALLS: u32 = 1000;
+const MAX_STALLS: u32 = 1000;
 
 #[cfg(test)]
 mod tests {
@@ -250,7 +250,7 @@ mod tests {
         assert_eq!(truncated.advance(Ok(0)), Progress::Done(Err(DiskErrorKind::Short)));
         let mut starved = read();
         let tries = (0..).take_while(|_| starved.advance(Err(libc::EAGAIN)) == Progress::Again).count();
-        assert_eq!(tries, MOST_STALLS as usize);
+        assert_eq!(tries, MAX_STALLS as usize);
         assert_eq!(
             Work::Flush.advance(Err(libc::EAGAIN)),
             Progress::Done(Err(DiskErrorKind::Io(libc::EAGAIN)))

@@ -20,7 +20,7 @@ use super::frame::{Outbox, queue};
 use super::liveness::until_silent;
 use super::{
     CONNECTION_WINDOW_BYTES, EncodedHandler, EncodedIncoming, Handshake, KEEPALIVE_INTERVAL,
-    KEEPALIVE_TIMEOUT, MAX_TIMEOUT_DOUBLINGS, MOST_FRAME_BYTES, MirrorSetupError, MirrorStatus,
+    KEEPALIVE_TIMEOUT, MAX_FRAME_BYTES, MAX_TIMEOUT_DOUBLINGS, MirrorSetupError, MirrorStatus,
     STREAM_WINDOW_BYTES, Sender, Service, ServiceHandlers, TRANSPORT_FRAME_BYTES,
 };
 use gemel_message::{Message, message};
@@ -94,7 +94,7 @@ pub(super) fn start(
             mirrors: mirrors.clone(),
             forwards: forwards.clone(),
         };
-        let service = MirrorServer::new(service).max_decoding_message_size(MOST_FRAME_BYTES);
+        let service = MirrorServer::new(service).max_decoding_message_size(MAX_FRAME_BYTES);
         // Without this, responses wait for the ACK of earlier ones. The server's own setting applies only to listeners
         // it creates.
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));

@@ -17,7 +17,7 @@ use super::frame::{Outbox, queue};
 use super::liveness::until_silent;
 use super::{
     CONNECTION_WINDOW_BYTES, EncodedHandler, Handshake, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
-    MAX_TIMEOUT_DOUBLINGS, MOST_FRAME_BYTES, MirrorStatus, RejectionCallback, STREAM_WINDOW_BYTES, Sender,
+    MAX_FRAME_BYTES, MAX_TIMEOUT_DOUBLINGS, MirrorStatus, RejectionCallback, STREAM_WINDOW_BYTES, Sender,
     Service, TRANSPORT_FRAME_BYTES,
 };
 use gemel_message::message;
@@ -94,7 +94,7 @@ impl Dialer {
         let Handshake { introduction, peer, .. } = &*self.greeting;
         let meter = Meter::default();
         let channel = self.connect(address, meter.clone()).await.map_err(LinkFailure::unreachable)?;
-        let mut client = MirrorClient::new(channel).max_decoding_message_size(MOST_FRAME_BYTES);
+        let mut client = MirrorClient::new(channel).max_decoding_message_size(MAX_FRAME_BYTES);
         let (outbox, frames) = queue(introduction.hello(self.service.protocol()));
         // A rejection arrives as the call's error. Local errors are never put into the stream.
         let frames = frames.filter_map(|frame| std::future::ready(frame.ok()));

@@ -77,7 +77,7 @@ impl Outbox {
 
     /// Waits until the backlog is small enough to accept another request.
     pub(super) async fn room(&self) {
-        while self.backlog.bytes.load(Ordering::Relaxed) > MOST_BACKLOG_BYTES {
+        while self.backlog.bytes.load(Ordering::Relaxed) > MAX_BACKLOG_BYTES {
             self.backlog.shrunk.notified().await;
         }
     }
@@ -138,7 +138,7 @@ impl Stream for Frames {
 /// next is filled.
 const BATCH_BYTES: usize = 64 << 10;
 /// No further message is read while more than this many bytes of responses are queued.
-const MOST_BACKLOG_BYTES: usize = 4 << 20;
+const MAX_BACKLOG_BYTES: usize = 4 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -196,8 +196,8 @@ mod tests {
     fn a_full_backlog_blocks_until_it_is_sent_or_dropped() {
         let (outbox, mut frames) = queue(hello());
         assert!(outbox.room().now_or_never().is_some());
-        outbox.send(vec![Bytes::from(vec![0; MOST_BACKLOG_BYTES + 1])]);
-        outbox.send(vec![Bytes::from(vec![0; MOST_BACKLOG_BYTES + 1])]);
+        outbox.send(vec![Bytes::from(vec![0; MAX_BACKLOG_BYTES + 1])]);
+        outbox.send(vec![Bytes::from(vec![0; MAX_BACKLOG_BYTES + 1])]);
         for _ in 0..2 {
             assert!(outbox.room().now_or_never().is_none());
             frames.next().now_or_never().unwrap().unwrap().unwrap();

@@ -378,4 +378,4 @@ const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// The size of HTTP/2 frames.
 const TRANSPORT_FRAME_BYTES: u32 = 64 << 10;
 /// Large enough for the largest append.
-const MOST_FRAME_BYTES: usize = 32 << 20;
+const MAX_FRAME_BYTES: usize = 32 << 20;

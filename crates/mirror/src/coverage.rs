@@ -63,7 +63,7 @@ impl Coverage {
         let ascends = steps.is_sorted_by(|one, next| one.end < next.end);
         let reaches_the_end = steps.last().is_some_and(|last| last.end == VOLUME_END);
         let begins = steps.first().is_some_and(|first| first.end.0 > 0);
-        (ascends && reaches_the_end && begins && steps.len() <= MOST_STEPS).then_some(Self::Partial(steps))
+        (ascends && reaches_the_end && begins && steps.len() <= MAX_STEPS).then_some(Self::Partial(steps))
     }
 
     /// The steps, given that the store's latest version is `latest`.
@@ -91,7 +91,7 @@ impl Coverage {
         }
         let mut raised = vec![CoverageStep { end, through }];
         raised.extend(steps.iter().filter(|step| step.end > end));
-        while raised.len() > MOST_STEPS {
+        while raised.len() > MAX_STEPS {
             merge_narrowest(&mut raised);
         }
         Self::Partial(raised)
@@ -144,7 +144,7 @@ fn merge_narrowest(steps: &mut Vec<CoverageStep>) {
 /// An address past the last block of any volume.
 pub const VOLUME_END: BlockAddress = BlockAddress(u64::MAX);
 /// Maximum number of steps. Each interruption of a resync adds about one.
-pub const MOST_STEPS: usize = 16;
+pub const MAX_STEPS: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -175,7 +175,7 @@ mod tests {
         for turn in 0..40 {
             coverage = coverage.raised(BlockAddress(1000 - turn * 10), version(10 + turn));
             let steps = coverage.steps(version(99));
-            assert!(steps.len() <= MOST_STEPS);
+            assert!(steps.len() <= MAX_STEPS);
             assert_eq!(Coverage::of_steps(steps.clone()), Some(coverage.clone()));
             assert_eq!(steps.last().unwrap().through, version(1));
             assert_eq!(Coverage::decode(&coverage.encode()), Some(coverage.clone()));

@@ -62,7 +62,7 @@ impl Healing {
 
     /// Whether another repair may start. The next scrub finds skipped blocks again.
     pub(super) fn has_room(&self) -> bool {
-        self.watched.borrow().len() < MOST_WATCHED
+        self.watched.borrow().len() < MAX_WATCHED
     }
 
     /// Start time of the oldest fetch that the replica has not answered.
@@ -141,7 +141,7 @@ impl<S: SnapshotStore + 'static> Mirror<S> {
     pub(super) async fn fetch(&self, address: BlockAddress) -> Result<(), StoreError> {
         let shared = &self.shared;
         let lost = StoreError::Medium { volume: shared.volume, address };
-        for _ in 0..MOST_TRIES {
+        for _ in 0..MAX_TRIES {
             shared.until_settled(address, 1).await?;
             // The block may have been overwritten or repaired in the meantime.
             match shared.local.read(shared.volume, address, 1).await {
@@ -188,7 +188,7 @@ impl<S: BlockStore + 'static> Shared<S> {
     /// Sends the local content of a block that the replica cannot read.
     pub(super) async fn repair(self: &Rc<Self>, address: BlockAddress) {
         let volume = self.volume;
-        for _ in 0..MOST_TRIES {
+        for _ in 0..MAX_TRIES {
             if self.until_settled(address, 1).await.is_err() {
                 return;
             }
@@ -388,5 +388,5 @@ pub(super) fn damaged(error: &StoreError, volume: VolumeId) -> Option<BlockAddre
 }
 
 /// A block that is overwritten repeatedly needs no repair.
-const MOST_TRIES: u32 = 8;
-const MOST_WATCHED: usize = 4096;
+const MAX_TRIES: u32 = 8;
+const MAX_WATCHED: usize = 4096;

@@ -35,10 +35,10 @@ mod throttle;
 mod window;
 mod wire;
 
-pub use coverage::{Coverage, CoverageStep, MOST_STEPS, StoredVersions, VOLUME_END};
+pub use coverage::{Coverage, CoverageStep, MAX_STEPS, StoredVersions, VOLUME_END};
 pub use message::{FromReplica, ReplicaFailure, StreamId, ToReplica, size_of_writes};
 pub use primary::{Mirror, MirrorEvent, ReplicaLink, Requirement};
-pub use replica::{Fence, MOST_IN_FLIGHT_BYTES, ReplicaMetadata, ReplicaStream, Replicas};
+pub use replica::{Fence, MAX_IN_FLIGHT_BYTES, ReplicaMetadata, ReplicaStream, Replicas};
 pub use resync::{Resync, ResyncError, ResyncProgress};
 pub use resync_target::{ResyncTarget, StreamEnded};
 pub use throttle::{CopyPermit, ResyncThrottle};

@@ -22,7 +22,7 @@ use futures::future::{LocalBoxFuture, try_join_all};
 use super::coverage::Coverage;
 use super::message::{FromReplica, ReplicaFailure};
 use super::mutant::{self, Mutant};
-use super::replica::{Chain, MOST_REPORTED_RUNS, Shared};
+use super::replica::{Chain, MAX_REPORTED_RUNS, Shared};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_store_api::{
     BlockWrite, ChangeLog, Changes, SnapshotEntry, SnapshotStore, StoreError, rollback_of,
@@ -306,7 +306,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
     ) {
         let (volume, stream) = (chain.volume, chain.stream);
         let reported = match at {
-            None => self.store.changed_since(volume, since, from, MOST_REPORTED_RUNS).await,
+            None => self.store.changed_since(volume, since, from, MAX_REPORTED_RUNS).await,
             Some(at) => self.report_at(chain, since, at, from).await,
         };
         match reported {
@@ -330,7 +330,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Shared<S> {
             // The snapshot's creation preceded this request, but may not have settled yet.
             self.store.flush().await?;
         }
-        match self.store.changed_between(volume, since, at, from, MOST_REPORTED_RUNS).await {
+        match self.store.changed_between(volume, since, at, from, MAX_REPORTED_RUNS).await {
             // Deleted since the request was sent. The source notices that before it uses the reply.
             Err(StoreError::NoSuchSnapshot { .. }) => Ok(Changes::default()),
             reported => reported,

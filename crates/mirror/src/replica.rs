@@ -398,7 +398,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
 
     /// Waits until the memory used by this connection's writes is within its limit, regardless of the sender's window.
     async fn wait_for_capacity(&self) {
-        self.in_flight.less.until(|| self.in_flight.bytes.get() <= MOST_IN_FLIGHT_BYTES).await;
+        self.in_flight.less.until(|| self.in_flight.bytes.get() <= MAX_IN_FLIGHT_BYTES).await;
     }
 }
 
@@ -621,6 +621,6 @@ impl Chain {
 }
 
 /// Maximum bytes per connection that are in flight to the store.
-pub const MOST_IN_FLIGHT_BYTES: u64 = 32 << 20;
+pub const MAX_IN_FLIGHT_BYTES: u64 = 32 << 20;
 /// Maximum runs in a report, which is then about 20 KiB.
-pub(super) const MOST_REPORTED_RUNS: usize = 512;
+pub(super) const MAX_REPORTED_RUNS: usize = 512;

@@ -346,7 +346,7 @@ impl<S: SnapshotStore + ChangeLog + 'static, V: SnapshotStore + 'static> Run<'_,
                 }
                 None => blocks.end,
             };
-            self.drain(MOST_COPIES, BlockAddress(at)).await?;
+            self.drain(MAX_COPIES, BlockAddress(at)).await?;
         }
         Ok(at)
     }
@@ -666,7 +666,7 @@ fn push_blocks(address: BlockAddress, pieces: &[bytes::Bytes], writes: &mut Vec<
 /// Maximum number of blocks that are locked and copied together: 256 KiB.
 pub const CHUNK_BLOCKS: u64 = 64;
 /// Maximum number of copies in flight. The window limits their size in bytes.
-const MOST_COPIES: usize = 256;
+const MAX_COPIES: usize = 256;
 /// The cursor is sent to the replica each time it has advanced this far. An interrupted stream loses this much
 /// progress, plus the content of the window.
 const CURSOR_REPORT_INTERVAL_BLOCKS: u64 = 256;

@@ -135,7 +135,7 @@ impl<S: SnapshotStore + 'static> Shared<S> {
     ) {
         let (volume, mut after, mut list, mut bytes) = (self.volume, None, Vec::new(), 0);
         for entry in entries {
-            if bytes >= MOST_LIST_BYTES {
+            if bytes >= MAX_LIST_BYTES {
                 let through = list.last().map(|last: &SnapshotEntry| last.version);
                 let list = std::mem::take(&mut list);
                 link.send(ToReplica::Snapshots { volume, stream, after, through, list });
@@ -149,5 +149,5 @@ impl<S: SnapshotStore + 'static> Shared<S> {
 }
 
 /// Size at which the list continues in another message.
-const MOST_LIST_BYTES: usize = 128 << 10;
+const MAX_LIST_BYTES: usize = 128 << 10;
 const PER_SNAPSHOT_BYTES: usize = 14;

@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use super::state_directory::{StateDirectory, StateError};
-use gemel_cluster::state::volume::MOST_VOLUMES;
+use gemel_cluster::state::volume::MAX_VOLUMES;
 use gemel_message::{Message, ToMessage};
 use gemel_rpc::management;
 
 /// Maximum number of events waiting to be saved. Any more go only to the process's log. A failover produces one event
 /// per volume.
-const QUEUE: usize = MOST_VOLUMES + 1024;
+const QUEUE: usize = MAX_VOLUMES + 1024;
 
 /// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -214,7 +214,7 @@ async fn is_member(ldap: &mut Ldap, group: &str, dn: &str, user: &str) -> Result
 
 /// Whether `text` is an acceptable user name: characters that directories allow, minus those with a special meaning.
 fn is_name(text: &str) -> bool {
-    (1..=LONGEST_NAME).contains(&text.len())
+    (1..=MAX_NAME).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
 }
 
@@ -224,7 +224,7 @@ fn default_filter() -> String {
 
 /// Placeholder for the user name.
 const USER: &str = "{user}";
-const LONGEST_NAME: usize = 64;
+const MAX_NAME: usize = 64;
 /// Timeout of each LDAP operation.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Result codes (RFC 4511 section 4.1.9).

@@ -407,7 +407,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
 
     /// Starts a resync, unless one is running for this volume or too many are running for others.
     fn start_resync(self: &Rc<Self>, node: &Rc<Shared<S>>, record: &VolumeRecord) {
-        if node.resyncs.get() >= MOST_RESYNCS {
+        if node.resyncs.get() >= MAX_RESYNCS {
             return;
         }
         let (resync, is_resyncing, joiner, mirror) = {
@@ -557,7 +557,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
 
 /// Maximum concurrent resyncs. Each starts and ends with records that the replica writes while the connection, and
 /// therefore host writes, wait.
-const MOST_RESYNCS: usize = 16;
+const MAX_RESYNCS: usize = 16;
 
 /// How many times the timeout of an unresponsive stream doubles.
 const MAX_DOUBLINGS: u32 = 5;

@@ -134,7 +134,7 @@ fn parameters(name: &ClusterName, cluster: ClusterUuid) -> Result<CertificatePar
     let mut parameters = CertificateParams::new(Vec::new())?;
     let mut common_name = format!("gemel consoles of {name}");
     // All of its characters are ASCII.
-    common_name.truncate(LONGEST_COMMON_NAME);
+    common_name.truncate(MAX_COMMON_NAME);
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::OrganizationName, format!("gemel cluster {cluster}"));
     parameters.distinguished_name.push(DnType::CommonName, common_name);
@@ -149,7 +149,7 @@ fn parameters(name: &ClusterName, cluster: ClusterUuid) -> Result<CertificatePar
 /// The HKDF context. Keys for other purposes use a different one.
 const PURPOSE: &[u8] = b"gemel: authority of the consoles";
 /// `ub-common-name` (RFC 5280 appendix A.1).
-const LONGEST_COMMON_NAME: usize = 64;
+const MAX_COMMON_NAME: usize = 64;
 
 #[cfg(test)]
 mod tests {

@@ -1,7 +1,7 @@
 //! Incoming connections to a member's port, limited per source address.
 //!
 //! Clients without a certificate may connect too, to join or to learn why they are rejected. Connections are therefore
-//! counted before they send anything: beyond [`MOST_OF_ONE_ADDRESS`] from one address, they are closed immediately.
+//! counted before they send anything: beyond [`MAX_OF_ONE_ADDRESS`] from one address, they are closed immediately.
 //! Other addresses are not affected. The console limits its connections in the same way.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 
 /// Maximum concurrent connections from one address. Enough for two links from each other member plus some command-line
 /// clients or, at the console, for several browsers and scripts.
-pub const MOST_OF_ONE_ADDRESS: u32 = 64;
+pub const MAX_OF_ONE_ADDRESS: u32 = 64;
 
 /// Counts the open connections of each address. A lock because any task can end a connection; it is held only to update
 /// a count.
@@ -31,7 +31,7 @@ impl ConnectionLimiter {
     pub fn enter(&self, address: IpAddr) -> Option<ConnectionPermit> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry(address).or_insert(0);
-        if *count >= MOST_OF_ONE_ADDRESS {
+        if *count >= MAX_OF_ONE_ADDRESS {
             return None;
         }
         *count += 1;
@@ -161,7 +161,7 @@ mod tests {
             let address = listener.local_addr().unwrap();
             let mut incoming = Incoming::new(listener, ConnectionLimiter::default());
             let (mut callers, mut taken) = (Vec::new(), Vec::new());
-            for _ in 0..MOST_OF_ONE_ADDRESS {
+            for _ in 0..MAX_OF_ONE_ADDRESS {
                 callers.push(TcpStream::connect(address).await.unwrap());
                 taken.push(incoming.next().await.unwrap().unwrap());
             }

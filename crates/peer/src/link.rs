@@ -200,8 +200,8 @@ impl Links {
     #[must_use]
     pub fn service(self: &Arc<Self>) -> PeerServer<ControlService> {
         PeerServer::new(ControlService { links: self.clone() })
-            .max_decoding_message_size(MOST_FRAME_BYTES)
-            .max_encoding_message_size(MOST_FRAME_BYTES)
+            .max_decoding_message_size(MAX_FRAME_BYTES)
+            .max_encoding_message_size(MAX_FRAME_BYTES)
     }
 
     /// Dials a peer, and redials for as long as this future is polled.
@@ -236,8 +236,8 @@ impl Links {
         let channel = dial(&self.keys, (&peer.name, peer.kind()), &address, |endpoint| endpoint).await;
         let channel = channel.map_err(LinkFailure::unreachable)?;
         let mut client = PeerClient::new(channel)
-            .max_decoding_message_size(MOST_FRAME_BYTES)
-            .max_encoding_message_size(MOST_FRAME_BYTES);
+            .max_decoding_message_size(MAX_FRAME_BYTES)
+            .max_encoding_message_size(MAX_FRAME_BYTES);
         let (frames, outgoing) = mpsc::channel(QUEUE);
         let hello = frame(Content::Hello(self.introduction().hello(Protocol::Control)));
         frames.try_send(Ok(hello)).map_err(|_| LinkFailure::unreachable(message!("link-queue-full")))?;
@@ -400,6 +400,6 @@ pub const MIN_REDIAL_DELAY: Duration = Duration::from_millis(50);
 /// The wait doubles after each failure, up to this.
 pub const MAX_REDIAL_DELAY: Duration = Duration::from_secs(1);
 /// Frames that may wait to be sent on a link.
-const QUEUE: usize = gemel_cluster::quorum::MOST_PROPOSALS + 256;
+const QUEUE: usize = gemel_cluster::quorum::MAX_PROPOSALS + 256;
 /// Large enough for a snapshot of the control state.
-const MOST_FRAME_BYTES: usize = 256 << 20;
+const MAX_FRAME_BYTES: usize = 256 << 20;

@@ -212,7 +212,7 @@ impl LeaseView {
         match self.shared.store.load(Ordering::Acquire) {
             GONE => StoreHealth::Gone,
             STUCK => StoreHealth::Stuck,
-            _ if alive_ms > 0 && now_ms > alive_ms + LONGEST_HANG_MS => StoreHealth::Stuck,
+            _ if alive_ms > 0 && now_ms > alive_ms + MAX_HANG_MS => StoreHealth::Stuck,
             _ => StoreHealth::Well,
         }
     }
@@ -240,7 +240,7 @@ impl QuorumHandle {
         if self.inputs.send(Input::Propose(Box::new(command), reply)).await.is_err() {
             return Err(ProposalError::NotProposed);
         }
-        match tokio::time::timeout(LONGEST_PROPOSAL, decided).await {
+        match tokio::time::timeout(MAX_PROPOSAL, decided).await {
             Ok(Ok(result)) => result,
             _ => Err(ProposalError::Unknown),
         }
@@ -451,12 +451,12 @@ pub fn unix_ms() -> u64 {
 
 /// Twice the disk timeout. On a busy machine a thread may have to wait for the CPU; after a short stall its lease is
 /// still valid, and the node keeps its volumes.
-const LONGEST_HANG_MS: u64 = 2000;
+const MAX_HANG_MS: u64 = 2000;
 const ELECTION_TICKS: usize = 10;
 const HEARTBEAT_TICKS: usize = 2;
 const QUEUE: usize = 1024;
 /// Longer than the quorum's own proposal timeout.
-const LONGEST_PROPOSAL: Duration = Duration::from_secs(12);
+const MAX_PROPOSAL: Duration = Duration::from_secs(12);
 
 #[cfg(test)]
 mod tests {

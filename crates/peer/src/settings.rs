@@ -17,7 +17,7 @@ pub const PEER_PORT: u16 = 3261;
 pub const MIRROR_PORT: u16 = 3263;
 
 /// Maximum addresses of a peer: one per link.
-const MOST_ADDRESSES: usize = 2;
+const MAX_ADDRESSES: usize = 2;
 
 /// The addresses and certificates for communication between members.
 #[derive(Clone, Debug, Deserialize)]
@@ -93,12 +93,12 @@ impl PeerSettings {
                 "a cluster has two nodes and one witness: list the other members as peers".to_owned(),
             );
         }
-        let bad = self.peers.iter().find(|peer| !(1..=MOST_ADDRESSES).contains(&peer.addresses.len()));
+        let bad = self.peers.iter().find(|peer| !(1..=MAX_ADDRESSES).contains(&peer.addresses.len()));
         if let Some(peer) = bad {
             return Some(format!("peer {} must have one or two addresses", peer.name));
         }
         let bad =
-            self.peers.iter().find(|peer| peer.mirror.len() > if peer.witness { 0 } else { MOST_ADDRESSES });
+            self.peers.iter().find(|peer| peer.mirror.len() > if peer.witness { 0 } else { MAX_ADDRESSES });
         bad.map(|peer| {
             format!("peer {}: a node can have at most two mirror addresses, and a witness none", peer.name)
         })

@@ -63,7 +63,7 @@ fn the_rules_hold_when_a_node_restarts_with_an_old_view() {
 #[ignore = "takes minutes; make mutants runs it"]
 fn every_broken_rule_is_caught() {
     for (mutant, expected, scope) in mutants::ALL {
-        let report = run(&format!("{mutant:?}"), *scope, Some(*mutant), false, MOST_STATES);
+        let report = run(&format!("{mutant:?}"), *scope, Some(*mutant), false, MAX_STATES);
         let found = report.violation.map(|violation| violation.invariant);
         assert_eq!(found, Some(*expected), "{mutant:?}");
     }
@@ -104,10 +104,10 @@ fn every_broken_rule_does_harm() {
 }
 
 fn holds(name: &str, scope: Scope, landmarks: &[&str]) {
-    let report = run(name, scope, None, false, MOST_STATES);
+    let report = run(name, scope, None, false, MAX_STATES);
     print_trace(&report);
     assert!(report.violation.is_none(), "{name}: an invariant is violated, see the trace above");
-    assert!(report.states < MOST_STATES, "{name}: the scope is too large for this machine");
+    assert!(report.states < MAX_STATES, "{name}: the scope is too large for this machine");
     let met = reached_landmarks(&report);
     for landmark in landmarks {
         assert!(met.contains(landmark), "{name}: never reached: {landmark}");
@@ -145,4 +145,4 @@ fn print_trace(report: &Report<Action>) {
 }
 
 /// The state limit of a run, chosen to fit into 16 GiB.
-const MOST_STATES: usize = 150_000_000;
+const MAX_STATES: usize = 150_000_000;

@@ -11,7 +11,7 @@
 pub type Value = u8;
 
 /// The maximum number of writes in a run, over all blocks.
-pub const MOST_WRITES: u8 = 3;
+pub const MAX_WRITES: u8 = 3;
 
 /// What is known of one block.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -60,8 +60,8 @@ impl Oracle {
     /// Worlds reached when any of the open writes happen, in any order.
     fn closure(&self) -> u32 {
         let mut worlds = self.worlds;
-        for _ in 0..MOST_WRITES {
-            for write in (1..=MOST_WRITES).filter(|write| self.open & bit(*write) != 0) {
+        for _ in 0..MAX_WRITES {
+            for write in (1..=MAX_WRITES).filter(|write| self.open & bit(*write) != 0) {
                 for happened in (0..8).filter(|happened| happened & bit(write) == 0) {
                     if (worlds >> (4 * happened)) & 0b1111 != 0 {
                         worlds |= 1 << (4 * (happened | bit(write)) + write);

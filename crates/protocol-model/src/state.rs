@@ -3,7 +3,7 @@
 //! Everything is a small number and nothing is on the heap, so that millions of states fit in memory.
 //! Node 0 is A, node 1 is B; voter 2 is the witness. Sets of nodes are bit masks.
 
-use super::oracle::{MOST_WRITES, Oracle, Value};
+use super::oracle::{MAX_WRITES, Oracle, Value};
 
 pub const NODES: usize = 2;
 pub const BLOCKS: usize = 2;
@@ -25,7 +25,7 @@ pub struct State {
     pub next_value: Value,
     pub oracles: [Oracle; BLOCKS],
     /// For each value: the nodes on which it has ever been durable.
-    pub stored: [u8; MOST_WRITES as usize + 1],
+    pub stored: [u8; MAX_WRITES as usize + 1],
     /// An operator has forced a primary. Its data is authoritative once it starts serving.
     pub loss_accepted: bool,
     /// The watermark is recorded: a write was acknowledged, so a member that has lost its writes is behind it.

@@ -36,12 +36,12 @@ pub fn name_of<S: Serializer, E: Named>(number: &i32, serializer: S) -> Result<S
 pub fn number_of<'de, D: Deserializer<'de>, E: Named>(deserializer: D) -> Result<i32, D::Error> {
     let text = String::deserialize(deserializer)?;
     // Enums have few values, numbered from 0.
-    let found = (0..MOST_VALUES).find(|number| E::try_from(*number).is_ok() && name::<E>(*number) == text);
+    let found = (0..MAX_VALUES).find(|number| E::try_from(*number).is_ok() && name::<E>(*number) == text);
     let unknown = || String::from(message!("value-unknown", text = text.escape_debug()));
     found.ok_or_else(|| serde::de::Error::custom(unknown()))
 }
 
-const MOST_VALUES: i32 = 64;
+const MAX_VALUES: i32 = 64;
 
 macro_rules! named {
     ($($name:ident $prefix:literal),* $(,)?) => {$(

@@ -136,7 +136,7 @@ pub mod management {
 /// A management client that accepts responses as large as a list of all snapshots.
 #[must_use]
 pub fn client(channel: Channel) -> ManagementClient<Channel> {
-    ManagementClient::new(channel).max_decoding_message_size(MOST_ANSWER_BYTES)
+    ManagementClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES)
 }
 
 /// The room suffix for a member's name, such as ` (attic)`; empty if the room has no name.
@@ -146,7 +146,7 @@ pub fn in_room(room: &str) -> String {
 }
 
 /// Enough for about 60 volumes with the maximum number of snapshots and long names.
-const MOST_ANSWER_BYTES: usize = 64 << 20;
+const MAX_ANSWER_BYTES: usize = 64 << 20;
 
 /// The local socket of the management service.
 pub const MANAGEMENT_SOCKET: &str = "/run/gemel/gemeld.sock";

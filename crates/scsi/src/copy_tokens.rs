@@ -283,7 +283,7 @@ impl PopulateList {
         }
         let timeout = match Duration::from_secs(seconds.into()) {
             Duration::ZERO => limits::TOKEN_TIMEOUT,
-            timeout if timeout > limits::LONGEST_TOKEN_TIMEOUT => return Err(Sense::invalid_parameter(4)),
+            timeout if timeout > limits::MAX_TOKEN_TIMEOUT => return Err(Sense::invalid_parameter(4)),
             timeout => timeout,
         };
         Ok(Self { timeout, extents: Extents::parse(extents, POPULATE_HEAD_BYTES)? })

@@ -60,7 +60,7 @@ pub const TOKENS: usize = 64;
 /// Default inactivity timeout of a token.
 pub const TOKEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum inactivity timeout that a host may request.
-pub const LONGEST_TOKEN_TIMEOUT: Duration = Duration::from_secs(600);
+pub const MAX_TOKEN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Bytes read or written at a time by commands that process a range (VERIFY, copies, SANITIZE).
 pub const CHUNK_BYTES: u32 = 1 << 20;
 /// Maximum number of such chunks that a node has in memory, for all its logical units.

@@ -123,7 +123,7 @@ impl Shared {
                 }
                 next = self.next(now);
             }
-            let pause = next.since(now).max(SHORTEST_PAUSE);
+            let pause = next.since(now).max(MIN_PAUSE);
             drop(select(changed, runtime.sleep(pause)).await);
         }
     }
@@ -195,7 +195,7 @@ impl Bucket {
 /// A bucket holds the allowance for this duration.
 const BURST: Duration = Duration::from_secs(1);
 /// Minimum timer interval. At higher rates, several commands are released per tick.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
+const MIN_PAUSE: Duration = Duration::from_millis(1);
 
 #[cfg(test)]
 mod tests {

@@ -78,7 +78,7 @@ fn third_party_copy(geometry: DeviceGeometry) -> Vec<u8> {
     let mut body = Vec::with_capacity(400);
     // Block Device ROD Limits: ranges, timeouts, and the maximum and optimal token size in blocks.
     let token_blocks = limits::TOKEN_BYTES / u64::from(geometry.logical_block_bytes);
-    let [longest, usual] = [limits::LONGEST_TOKEN_TIMEOUT, limits::TOKEN_TIMEOUT].map(seconds);
+    let [longest, usual] = [limits::MAX_TOKEN_TIMEOUT, limits::TOKEN_TIMEOUT].map(seconds);
     let mut token_limits = vec![0; 32];
     token_limits[6..8].copy_from_slice(&limits::TOKEN_RANGES.to_be_bytes());
     token_limits[8..12].copy_from_slice(&longest);

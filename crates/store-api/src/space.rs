@@ -33,7 +33,7 @@ impl Headroom {
     /// The margin that a node leaves free in the other node's pool, because that pool's usage is reported with a delay.
     #[must_use]
     pub fn margin_bytes(self) -> u64 {
-        (self.capacity_bytes / 64).min(MOST_MARGIN_BYTES)
+        (self.capacity_bytes / 64).min(MAX_MARGIN_BYTES)
     }
 
     /// Whether free space is so low that host writes are rejected, or soon will be.
@@ -51,4 +51,4 @@ impl SpaceLimits {
 }
 
 /// More than both nodes can write while a space report is in transit.
-const MOST_MARGIN_BYTES: u64 = 1 << 30;
+const MAX_MARGIN_BYTES: u64 = 1 << 30;

@@ -17,7 +17,7 @@ impl Client {
             let volume = self.random.below(super::VOLUMES) as u32;
             let existing = self.site.oracle.borrow().past(volume).existing();
             let pick = || existing[self.random.index(existing.len())];
-            let is_many = self.site.oracle.borrow().past(volume).count() >= MOST_SNAPSHOTS;
+            let is_many = self.site.oracle.borrow().past(volume).count() >= MAX_SNAPSHOTS;
             let done = match self.random.below(10) {
                 _ if existing.is_empty() && is_many => return,
                 0..=2 if !is_many => self.take_snapshot(volume).await,
@@ -186,4 +186,4 @@ impl super::client::SharedState {
 }
 
 /// The maximum number of snapshots per volume.
-const MOST_SNAPSHOTS: usize = 5;
+const MAX_SNAPSHOTS: usize = 5;

@@ -12,7 +12,7 @@
 //! column by column. docs/on-disk-format.md has the layout.
 
 use gemel_array::geometry::{MAX_ROWS, StripeLayout};
-use gemel_array::superblock::{FORMAT_VERSION, LEAST_FORMAT, LogKey, Uuid};
+use gemel_array::superblock::{FORMAT_VERSION, LogKey, MIN_FORMAT, Uuid};
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
@@ -179,7 +179,7 @@ impl Content {
     /// The format version that a release must support to read this.
     #[must_use]
     pub fn format(&self) -> u32 {
-        if matches!(self, Self::Shared { .. } | Self::Unreadable) { FORMAT_VERSION } else { LEAST_FORMAT }
+        if matches!(self, Self::Shared { .. } | Self::Unreadable) { FORMAT_VERSION } else { MIN_FORMAT }
     }
 }
 

@@ -186,7 +186,7 @@ fn next_task(shared: &Shared) -> Option<(Task, Option<u64>)> {
     // repeatedly.
     let (least_gain, least_releasable) = match free >= needed {
         true => (MIN_DEFRAGMENT_GAIN, wanted - free),
-        false => (LEAST_GAIN, 1),
+        false => (MIN_GAIN, 1),
     };
     let Some((victims, gain)) = choose_victims(&contents.segments, durable, shared, least_gain) else {
         return (releasable >= least_releasable).then_some((Task::Checkpoint, None));
@@ -559,7 +559,7 @@ struct Attempts {
 
 impl Attempts {
     fn pause(&self) -> Duration {
-        self.last.since(self.first).clamp(LEAST_PAUSE, LONGEST_PAUSE)
+        self.last.since(self.first).clamp(MIN_PAUSE, MAX_PAUSE)
     }
 }
 
@@ -577,7 +577,7 @@ impl DeferredSegments {
         let count = if is_silent { 0 } else { tries.count + 1 };
         let tries = Attempts { count, last: now, ..tries };
         segments.insert(segment, tries);
-        (count < MOST_TRIES).then(|| tries.pause())
+        (count < MAX_TRIES).then(|| tries.pause())
     }
 
     fn forget(&self, segment: SegmentIndex) {
@@ -593,19 +593,19 @@ impl DeferredSegments {
 
     /// Whether any segment was recently deferred for the first time.
     fn is_any_new(&self, now: Instant) -> bool {
-        self.segments.borrow().values().any(|tries| now.since(tries.first) < LONGEST_PAUSE)
+        self.segments.borrow().values().any(|tries| now.since(tries.first) < MAX_PAUSE)
     }
 }
 
 /// After this many failed attempts on otherwise readable disks, the data counts as lost.
-const MOST_TRIES: u32 = 3;
-const LEAST_PAUSE: Duration = Duration::from_secs(5);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MAX_TRIES: u32 = 3;
+const MIN_PAUSE: Duration = Duration::from_secs(5);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// A full memtable justifies writing the segment table once the log has grown by this multiple of the table's size.
 const LOG_TO_TABLE_RATIO: u64 = 16;
 /// Minimum gain from cleaning, in percent of a segment.
-const LEAST_GAIN: u64 = 2;
+const MIN_GAIN: u64 = 2;
 /// Minimum gain if only defragmentation needs the space.
 const MIN_DEFRAGMENT_GAIN: u64 = 50;
 /// Maximum number of segments cleaned together.

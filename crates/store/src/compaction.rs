@@ -125,7 +125,7 @@ async fn run(shared: Rc<Shared>) {
                     || shared.stalled[FOREGROUND].get()
                     || shared.merges.is_full_wanted.get();
                 let worked = shared.runtime.now().since(began);
-                let pause = if is_urgent { Duration::ZERO } else { worked.min(LONGEST_PAUSE) };
+                let pause = if is_urgent { Duration::ZERO } else { worked.min(MAX_PAUSE) };
                 shared.runtime.sleep(pause).await;
             }
             Ok(false) | Err(StoreError::OutOfSpace) => progress.await,
@@ -271,7 +271,7 @@ pub(super) fn takes_late_snapshots(shared: &Rc<Shared>, volume: VolumeId) -> boo
 const EARLY_MERGE_INTERVAL: Duration = Duration::from_secs(3600);
 /// Unmapped blocks justify a full compaction when they exceed the pool's capacity divided by this.
 const UNMAPPED_DIVISOR: u64 = 64;
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+const MAX_PAUSE: Duration = Duration::from_millis(200);
 /// Read errors in the map that last this long count as permanent.
 const TRANSIENT_ERROR_LIMIT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_secs(1);

@@ -15,7 +15,7 @@ use futures::channel::oneshot;
 
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
-use gemel_array::superblock::{LEAST_FORMAT, LogKey, Uuid};
+use gemel_array::superblock::{LogKey, MIN_FORMAT, Uuid};
 use gemel_array::{Location, MemberSet, SegmentIndex};
 use gemel_base::checksum::Crc32;
 use gemel_base::units::BLOCK_SIZE;
@@ -311,7 +311,7 @@ impl Log {
         let BatchContents { items, trackers, .. } = load;
         let (entries, payloads, new_blocks) = split_items(items);
         let records = record_payloads(&entries, &payloads);
-        let format = entries.iter().map(|entry| entry.content.format()).max().unwrap_or(LEAST_FORMAT);
+        let format = entries.iter().map(|entry| entry.content.format()).max().unwrap_or(MIN_FORMAT);
         let payload_count = payloads.iter().flatten().count();
         let batch_height = height(entries.len(), payload_count, columns) as u32;
         let number = self.next_number;

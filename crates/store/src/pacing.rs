@@ -6,7 +6,7 @@
 //! ([`reserve_segments`]). While the reserve is short, hosts may write only part of what each round of cleaning gains.
 //!
 //! Guarantees: hosts are throttled only during a cleaning round or its checkpoint, and by each for at most
-//! [`LONGEST_HOLD`].
+//! [`MAX_HOLD`].
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -51,7 +51,7 @@ pub(super) async fn paced<T>(shared: &Shared, gain: u64, round: impl Future<Outp
     pacing.credit.set((pacing.credit.get() + (gain * 3).div_ceil(4) as i64).clamp(-most, most));
     pacing.is_on.set(true);
     let round = pin!(round);
-    let first = select(round, shared.runtime.sleep(LONGEST_HOLD)).await;
+    let first = select(round, shared.runtime.sleep(MAX_HOLD)).await;
     pacing.is_on.set(false);
     shared.work.notify();
     match first {
@@ -61,4 +61,4 @@ pub(super) async fn paced<T>(shared: &Shared, gain: u64, round: impl Future<Outp
 }
 
 /// A round that takes longer than this is limited by something other than disk throughput.
-const LONGEST_HOLD: Duration = Duration::from_millis(500);
+const MAX_HOLD: Duration = Duration::from_millis(500);

@@ -364,7 +364,7 @@ async fn pause(shared: &Shared, worked: Duration) {
         RebuildPriority::Normal => worked / 2,
         RebuildPriority::Low => worked * 4,
     };
-    shared.runtime.sleep(pause.min(LONGEST_PAUSE)).await;
+    shared.runtime.sleep(pause.min(MAX_PAUSE)).await;
 }
 
 /// Makes the log heads continue in segments that were opened after the disk joined.
@@ -379,7 +379,7 @@ async fn leave_open_segments(shared: &Rc<Shared>, disk: Uuid) {
         shared.log.borrow_mut().enqueue(head, Pending { items: Default::default(), tracker });
         shared.work.notify();
         // The append may have to wait for space, and the rebuild must not wait for it.
-        select(done, shared.runtime.sleep(LONGEST_PAUSE)).await;
+        select(done, shared.runtime.sleep(MAX_PAUSE)).await;
     }
     shared.runtime.sleep(RETRY).await;
 }
@@ -557,7 +557,7 @@ pub(super) async fn is_live(
 pub(super) fn note_damaged(shared: &Shared, blocks: impl IntoIterator<Item = (VolumeId, BlockAddress)>) {
     let mut damaged = shared.healing.damaged.borrow_mut();
     for block in blocks {
-        if damaged.len() < MOST_DAMAGED {
+        if damaged.len() < MAX_DAMAGED {
             damaged.insert(block);
         }
     }
@@ -581,5 +581,5 @@ const CHUNK_ROWS: usize = 256;
 /// Delay before retrying segments with read errors.
 const UNREAD_PAUSE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
-const MOST_DAMAGED: usize = 1 << 16;
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+const MAX_DAMAGED: usize = 1 << 16;

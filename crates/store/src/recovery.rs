@@ -140,7 +140,7 @@ async fn recover_contents(array: &Array, options: &StoreOptions) -> Result<Recov
                     Err(LoadError::Offline) => return Err(RecoveryError::Offline),
                 }
                 rereads += 1;
-                if rereads > MOST_REREADS {
+                if rereads > MAX_REREADS {
                     return Err(RecoveryError::Checkpoint);
                 }
             }
@@ -335,7 +335,7 @@ impl<'a> Walk<'a> {
         }
         check_disks_readable(self.array).await?;
         self.rereads += 1;
-        Ok(self.rereads <= MOST_REREADS)
+        Ok(self.rereads <= MAX_REREADS)
     }
 
     /// Searches beyond the end of the chain for proof that more batches were acknowledged, or that the log continued in
@@ -460,7 +460,7 @@ fn advance(position: &LogPosition, header: &BatchHeader, checksum: Crc32) -> Log
 /// Whether every block of the batch can be verified or reconstructed. If so, the batch is repaired to full redundancy,
 /// and the caller flushes.
 async fn try_repair_batch(array: &Array, header: &BatchHeader) -> Result<bool, RecoveryError> {
-    for _ in 0..=MOST_REREADS {
+    for _ in 0..=MAX_REREADS {
         match repair_batch(array, header).await? {
             Some(is_whole) => return Ok(is_whole),
             None => check_disks_readable(array).await?,
@@ -598,6 +598,6 @@ fn offline(_: ArrayError) -> RecoveryError {
 }
 
 /// Maximum retries after a read error on otherwise readable disks.
-const MOST_REREADS: u32 = 3;
+const MAX_REREADS: u32 = 3;
 /// The number of segments whose first headers are read concurrently.
 const CONCURRENT_HEADER_READS: usize = 32;

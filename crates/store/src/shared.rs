@@ -540,7 +540,7 @@ impl Shared {
         }
         let contents = self.contents.borrow();
         contents.tree().is_some_and(|map| {
-            map.tree().memtables() >= TreeOptions::MOST_MEMTABLES || map.tree().merges_behind() >= MOST_BEHIND
+            map.tree().memtables() >= TreeOptions::MOST_MEMTABLES || map.tree().merges_behind() >= MAX_BEHIND
         })
     }
 
@@ -666,4 +666,4 @@ const ROWS_PER_BLOCK: usize = 256;
 /// Maximum segments that one compaction step takes.
 const SEGMENTS_PER_STEP: usize = 2;
 /// Writes stall when the number of level 0 runs reaches this multiple of the number that is merged together.
-const MOST_BEHIND: usize = 2;
+const MAX_BEHIND: usize = 2;

@@ -273,11 +273,11 @@ pub(super) async fn find(
     sweep_if_many(shared);
     if count == 0
         || count > MAX_SHARED_BLOCKS
-        || shared.contents.borrow().segments.sharers().len() >= MOST_SHARERS
+        || shared.contents.borrow().segments.sharers().len() >= MAX_SHARERS
     {
         return Ok(None);
     }
-    let most = max_pinned(shared).min(2 + (count / LEAST_IN_SEGMENT) as usize);
+    let most = max_pinned(shared).min(2 + (count / MIN_IN_SEGMENT) as usize);
     let lies_together = |look: &SourceLookup| look.segments.len() <= most;
     let look = look_up_when_pinnable(shared, source, from, count, lies_together).await?;
     let Some(look) = look else { return Ok(None) };
@@ -524,7 +524,7 @@ fn sweep(shared: &Rc<Shared>, segments: BTreeSet<SegmentIndex>) {
 fn sweep_if_many(shared: &Rc<Shared>) {
     let contents = shared.contents.borrow();
     let sharers = contents.segments.sharers();
-    let due = (shared.sharing.looked_at.get() + MOST_SHARERS / 16).clamp(MOST_SHARERS / 2, MOST_SHARERS);
+    let due = (shared.sharing.looked_at.get() + MAX_SHARERS / 16).clamp(MAX_SHARERS / 2, MAX_SHARERS);
     if sharers.len() >= due {
         shared.sharing.looked_at.set(sharers.len());
         sweep(shared, sharers.iter().map(|(segment, _)| segment).collect());
@@ -534,15 +534,15 @@ fn sweep_if_many(shared: &Rc<Shared>) {
 /// Maximum ranges per segment. It grows with the segment size.
 fn max_ranges_per_segment(shared: &Shared) -> usize {
     let geometry = shared.array.geometry();
-    MOST_IN_SEGMENT.max(geometry.data_blocks(geometry.all_slots()) as usize / 48)
+    MAX_IN_SEGMENT.max(geometry.data_blocks(geometry.all_slots()) as usize / 48)
 }
 
 /// Maximum ranges in the pool. Each takes about 40 bytes.
-const MOST_SHARERS: usize = 1 << 20;
+const MAX_SHARERS: usize = 1 << 20;
 /// Maximum ranges of a small segment.
-const MOST_IN_SEGMENT: usize = 256;
+const MAX_IN_SEGMENT: usize = 256;
 /// Blocks are copied instead of shared if they average fewer than this per segment.
-const LEAST_IN_SEGMENT: u64 = 64;
+const MIN_IN_SEGMENT: u64 = 64;
 const LOOKUPS_AT_A_TIME: usize = 64;
 const RUN_HEAD_BYTES: usize = 8 + 2;
 

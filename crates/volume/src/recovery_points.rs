@@ -120,7 +120,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         // A previous point far in the future was dated by a wrong clock.
         let next_ms = last.map_or(0, |last| last.times.taken_unix_ms + 1);
         let taken_unix_ms =
-            if next_ms <= now_unix_ms + MOST_AHEAD_MS { next_ms.max(now_unix_ms) } else { now_unix_ms };
+            if next_ms <= now_unix_ms + MAX_AHEAD_MS { next_ms.max(now_unix_ms) } else { now_unix_ms };
         let goes_on = last.filter(|_| !shared.is_window_closed.get());
         let kept_since_unix_ms =
             goes_on.map_or(taken_unix_ms, |last| last.times.kept_since_unix_ms.min(taken_unix_ms));
@@ -337,7 +337,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
 const DROP_BATCH: usize = 512;
 /// How far the last recovery point may be ahead of the clock. Within this limit, new points are dated just after it
 /// until the clock catches up.
-const MOST_AHEAD_MS: u64 = 10_000;
+const MAX_AHEAD_MS: u64 = 10_000;
 
 #[cfg(test)]
 mod tests {
@@ -355,13 +355,13 @@ mod tests {
     use gemel_testkit::memory_store::MemoryStore;
 
     /// Per volume.
-    const MOST_SNAPSHOTS: usize = 400;
+    const MAX_SNAPSHOTS: usize = 400;
 
     fn with_volume<F: Future<Output = ()>>(work: impl FnOnce(Volume<MemoryStore>) -> F) {
         let executor = Executor::new(1);
         let runtime = executor.world("node");
         let store = Rc::new(MemoryStore::new(runtime.clone(), Duration::from_micros(100)));
-        store.limit_snapshots(MOST_SNAPSHOTS);
+        store.limit_snapshots(MAX_SNAPSHOTS);
         let geometry = DeviceGeometry { logical_block_bytes: 4096, block_count: 64 };
         let parameters = VolumeParameters { id: VolumeId(5), epoch: 1, next_sequence: 1, geometry };
         let services = VolumeServices { store, runtime, pool: BufferPool::new(1 << 20) };

@@ -14,7 +14,7 @@
 //! of it ([`Mutant::RestoreTrustsVersions`]).
 //!
 //! No snapshot is taken while the marker exists, because it would not match what the volume shows. Unreadable blocks
-//! therefore must not stall a rollback forever. After [`MOST_UNREADABLE_ROUNDS`] they are marked unreadable until a
+//! therefore must not stall a rollback forever. After [`MAX_UNREADABLE_ROUNDS`] they are marked unreadable until a
 //! host rewrites them. The target snapshot still refers to any data that a returning disk may hold.
 //!
 //! [`rollback_record`]: gemel_store_api::rollback_record
@@ -125,7 +125,7 @@ impl<S: SnapshotStore + 'static> Volume<S> {
         let volume = Self { shared: shared.upgrade()? };
         // Never mark blocks unreadable for a node that is out of sync or may run an older release.
         let knows_lost = volume.shared.services.store.reach() != WriteScope::Unequal;
-        match volume.restore(knows_lost && *unreadable_rounds >= MOST_UNREADABLE_ROUNDS).await {
+        match volume.restore(knows_lost && *unreadable_rounds >= MAX_UNREADABLE_ROUNDS).await {
             Ok(Restored::All) => Some(Duration::ZERO),
             Ok(Restored::Nothing) | Err(SnapshotError::Closed) => None,
             // A disk or the other node may return, or a host may overwrite the unreadable blocks.
@@ -324,7 +324,7 @@ const RUNS_AT_A_TIME: usize = 64;
 const PAUSE: Duration = Duration::from_secs(1);
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(60);
 /// How often unreadable blocks are retried before a rollback ends without them.
-const MOST_UNREADABLE_ROUNDS: u32 = 10;
+const MAX_UNREADABLE_ROUNDS: u32 = 10;
 
 #[cfg(test)]
 mod tests {
@@ -369,7 +369,7 @@ mod tests {
             store.spoil(VolumeId(5), BlockAddress(3));
             store.set_reach(WriteScope::Unequal);
             volume.roll_back(to, &record("before", 2)).await.unwrap();
-            runtime.sleep(UNREADABLE_PAUSE * (MOST_UNREADABLE_ROUNDS - 1)).await;
+            runtime.sleep(UNREADABLE_PAUSE * (MAX_UNREADABLE_ROUNDS - 1)).await;
             assert!(volume.rollback().unwrap().is_some(), "a disk may still come back");
             runtime.sleep(UNREADABLE_PAUSE * 2).await;
             assert!(volume.rollback().unwrap().is_some(), "an older release could not open the pool");

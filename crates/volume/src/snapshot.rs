@@ -89,7 +89,7 @@ impl SnapshotRecord {
     #[must_use]
     pub fn is_name(name: &str) -> bool {
         let is_usual = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | ':');
-        (1..=MOST_NAME_BYTES).contains(&name.len()) && !name.starts_with('-') && name.chars().all(is_usual)
+        (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.starts_with('-') && name.chars().all(is_usual)
     }
 
     /// Whether it is protected from deletion at this time.
@@ -188,7 +188,7 @@ impl SnapshotRecord {
     #[must_use]
     pub fn encode_aside(&self, epoch: u32) -> Vec<u8> {
         let mut name = format!("kept-{epoch}-{}", self.name);
-        name.truncate(MOST_NAME_BYTES);
+        name.truncate(MAX_NAME_BYTES);
         set_aside_record(&Self { name, ..self.clone() }.encode())
     }
 
@@ -217,7 +217,7 @@ impl SnapshotRecord {
 }
 
 const FORMAT: u8 = 1;
-const MOST_NAME_BYTES: usize = 128;
+const MAX_NAME_BYTES: usize = 128;
 
 #[cfg(test)]
 mod tests {

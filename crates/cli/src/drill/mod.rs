@@ -266,7 +266,7 @@ impl Drill<'_> {
 async fn progress(host: &Host) -> Result<(), CliError> {
     let (before, began) = (host.seen().operations, Instant::now());
     // Before the first command, there is no failover to wait for.
-    let limit = if before == 0 { LONGEST_LOGIN } else { LONGEST_PAUSE };
+    let limit = if before == 0 { MAX_LOGIN } else { MAX_PAUSE };
     loop {
         let seen = host.seen();
         if seen.operations >= before + PROGRESS_COMMANDS {
@@ -300,8 +300,8 @@ const PROGRESS_COMMANDS: u64 = 20;
 /// The timeout for a node to come back and resync.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The timeout for the host's first commands.
-const LONGEST_LOGIN: Duration = Duration::from_secs(30);
+const MAX_LOGIN: Duration = Duration::from_secs(30);
 /// The longest I/O pause before the drill is aborted.
-const LONGEST_PAUSE: Duration = Duration::from_secs(150);
+const MAX_PAUSE: Duration = Duration::from_secs(150);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -49,7 +49,7 @@ impl<W: Write> ChangeWriter<W> {
     /// If writing fails.
     pub fn zeros(&mut self, mut offset: u64, mut length: u64) -> io::Result<()> {
         while length > 0 {
-            let part = length.min(LONGEST_ZEROS);
+            let part = length.min(MAX_ZEROS);
             self.put(&record(offset, part as u32, 0))?;
             (offset, length) = (offset + part, length - part);
         }
@@ -140,7 +140,7 @@ impl<R: Read> ChangeReader<R> {
         }
         let end = offset.checked_add(u64::from(length)).filter(|end| *end <= self.size_bytes);
         let is_data = head[12..] == 1u32.to_le_bytes();
-        let is_known = is_data && length <= LONGEST_DATA || head[12..] == [0; 4];
+        let is_known = is_data && length <= MAX_DATA || head[12..] == [0; 4];
         self.through = end.filter(|_| is_known && offset >= self.through).ok_or_else(damaged)?;
         if !is_data {
             return Ok(Some(Change::Zeros(offset, u64::from(length))));
@@ -180,8 +180,8 @@ fn damaged() -> io::Error {
 }
 
 const MAGIC: &[u8; 8] = b"gemelchg";
-const LONGEST_DATA: u32 = 1 << 20;
-const LONGEST_ZEROS: u64 = 1 << 30;
+const MAX_DATA: u32 = 1 << 20;
+const MAX_ZEROS: u64 = 1 << 30;
 
 #[cfg(test)]
 mod tests {

@@ -133,8 +133,8 @@ impl ExportArguments {
             "an OVA describes a whole machine, and cannot be exported: use vmdk for its disk".to_owned()
         } else if self.since.is_some() && !matches!(format, ImageFormat::Raw | ImageFormat::Qcow2) {
             "an incremental export must be qcow2, or a change stream (--format raw)".to_owned()
-        } else if self.backing.as_ref().is_some_and(|name| name.is_empty() || name.len() > LONGEST_NAME) {
-            format!("the backing file name must be 1 to {LONGEST_NAME} bytes long")
+        } else if self.backing.as_ref().is_some_and(|name| name.is_empty() || name.len() > MAX_NAME) {
+            format!("the backing file name must be 1 to {MAX_NAME} bytes long")
         } else if !self.force && self.file != Path::new("-") && self.file.symlink_metadata().is_ok() {
             format!(
                 "{} already exists: choose another name, or overwrite it with --force",
@@ -340,4 +340,4 @@ impl Source {
 }
 
 /// The limit of the qcow2 format.
-const LONGEST_NAME: usize = 1023;
+const MAX_NAME: usize = 1023;

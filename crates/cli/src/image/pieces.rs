@@ -38,7 +38,7 @@ impl Pieces {
                     self.failures += 1;
                     let may_pass =
                         matches!(status.code(), Code::Aborted | Code::Unavailable | Code::FailedPrecondition);
-                    if !may_pass || self.failures > MOST_FAILURES {
+                    if !may_pass || self.failures > MAX_FAILURES {
                         return Err(status.into());
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -81,5 +81,5 @@ pub async fn digest(
 }
 
 /// Enough retries to outlast a failover.
-const MOST_FAILURES: u32 = 20;
+const MAX_FAILURES: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -362,7 +362,7 @@ impl Image {
         if features & 1 << 1 != 0 {
             return Err(ImageError::Damaged("it is marked as corrupt"));
         }
-        if !(9..=21).contains(&cluster_bits) || size_bytes > MOST_BYTES {
+        if !(9..=21).contains(&cluster_bits) || size_bytes > MAX_BYTES {
             return Err(ImageError::Damaged("its sizes are out of bounds"));
         }
         let has_subclusters = features & 1 << 4 != 0;
@@ -512,7 +512,7 @@ const COMPRESSED: u64 = 1 << 62;
 const READS_AS_ZEROS: u64 = 1;
 const OFFSET_BITS: u64 = 0x00ff_ffff_ffff_fe00;
 /// A PiB: more than any volume.
-const MOST_BYTES: u64 = 1 << 50;
+const MAX_BYTES: u64 = 1 << 50;
 
 #[cfg(test)]
 mod tests {

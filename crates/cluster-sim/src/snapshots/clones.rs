@@ -30,7 +30,7 @@ struct Written {
 pub(super) struct Writes(BTreeMap<(VolumeId, u64), Written>);
 
 /// The maximum number of clones per volume.
-const MOST_CLONES: usize = 2;
+const MAX_CLONES: usize = 2;
 
 impl Cluster {
     /// The known clones of a volume, each with its origin snapshot.
@@ -49,7 +49,7 @@ impl Cluster {
     pub(super) async fn work_on_clones(&self, volume: VolumeId) {
         let clones = self.clones_of(volume);
         let there = self.snapshots.of(volume, State::There);
-        if clones.len() < MOST_CLONES && !there.is_empty() && self.random.below(3) == 0 {
+        if clones.len() < MAX_CLONES && !there.is_empty() && self.random.below(3) == 0 {
             return self.make_clone(&there[self.random.index(there.len())]).await;
         }
         if clones.is_empty() {

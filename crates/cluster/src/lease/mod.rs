@@ -105,7 +105,7 @@ impl Holder {
         }
         self.next_request_ms = now_ms + self.terms.renewal_ms;
         self.last_number += 1;
-        if self.asked.len() == MOST_ASKED {
+        if self.asked.len() == MAX_ASKED {
             self.asked.pop_front();
         }
         self.asked.push_back((self.last_number, now_ms));
@@ -261,7 +261,7 @@ impl Granter {
             return false;
         }
         let requests = self.confirming.entry(holder.clone()).or_default();
-        if requests.len() == MOST_ASKED {
+        if requests.len() == MAX_ASKED {
             requests.pop_front();
         }
         requests.push_back((request, BTreeSet::new()));
@@ -313,7 +313,7 @@ impl Granter {
 }
 
 /// Maximum number of outstanding requests.
-const MOST_ASKED: usize = 16;
+const MAX_ASKED: usize = 16;
 
 #[cfg(test)]
 mod tests;

@@ -135,7 +135,7 @@ impl<M: Medium> Quorum<M> {
     /// Compacts the log when it is long, or when a new member needs a snapshot.
     pub(super) fn compact(&mut self) {
         let is_long =
-            self.member.log_length() >= MOST_LOG_ENTRIES || self.bytes_since_snapshot >= MOST_LOG_BYTES;
+            self.member.log_length() >= MAX_LOG_ENTRIES || self.bytes_since_snapshot >= MAX_LOG_BYTES;
         if self.failure.is_some() || !(is_long || self.is_snapshot_due) {
             return;
         }
@@ -148,5 +148,5 @@ impl<M: Medium> Quorum<M> {
 }
 
 /// Log length at which a snapshot is taken.
-const MOST_LOG_ENTRIES: usize = 10_000;
-const MOST_LOG_BYTES: usize = 8 << 20;
+const MAX_LOG_ENTRIES: usize = 10_000;
+const MAX_LOG_BYTES: usize = 8 << 20;

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::MOST_PROPOSALS;
+use super::MAX_PROPOSALS;
 use super::message::ProposalId;
 use crate::lease::{Granter, LeaseRequest, LeaseTerms};
 use crate::mutant::{self, Mutant};
@@ -107,7 +107,7 @@ impl LeaderState {
         if mutant::is(Mutant::DeposeAtOnce) {
             return ProposalAction::Propose;
         }
-        if self.depositions.len() >= MOST_DEPOSITIONS || (!is_released && (is_early || is_well)) {
+        if self.depositions.len() >= MAX_DEPOSITIONS || (!is_released && (is_early || is_well)) {
             ProposalAction::Refuse
         } else {
             ProposalAction::Depose(holder)
@@ -149,7 +149,7 @@ impl LeaderState {
         if self.taken.insert(proposal) {
             self.taken_in_order.push_back(proposal);
         }
-        if self.taken_in_order.len() > MOST_TAKEN
+        if self.taken_in_order.len() > MAX_TAKEN
             && let Some(oldest) = self.taken_in_order.pop_front()
         {
             self.taken.remove(&oldest);
@@ -269,5 +269,5 @@ const PARTITION_DELAY_MS: u64 = 1_000;
 /// The leader times out before the proposer does, so that the proposer learns the outcome.
 const DEPOSITION_TIMEOUT_MS: u64 = 8_000;
 /// Matches the maximum number of pending proposals of a node.
-const MOST_DEPOSITIONS: usize = MOST_PROPOSALS;
-const MOST_TAKEN: usize = MOST_PROPOSALS;
+const MAX_DEPOSITIONS: usize = MAX_PROPOSALS;
+const MAX_TAKEN: usize = MAX_PROPOSALS;

@@ -37,12 +37,12 @@ use super::raft::log::Medium;
 use super::raft::member::Member;
 use super::raft::{self, Consensus, ConsensusError, Leadership, MemberId, Voters};
 use super::state::secret::SEALING_FORMAT;
-use super::state::volume::MOST_VOLUMES;
+use super::state::volume::MAX_VOLUMES;
 use super::state::{Command, ControlState, DecodeError, Outcome, Rejection};
 use gemel_message::{ToMessage, message};
 
 /// Maximum pending proposals of one member: one per volume, and a second one that supersedes it if it is late.
-pub const MOST_PROPOSALS: usize = 2 * MOST_VOLUMES;
+pub const MAX_PROPOSALS: usize = 2 * MAX_VOLUMES;
 
 /// A member of the quorum.
 pub struct Quorum<M: Medium> {

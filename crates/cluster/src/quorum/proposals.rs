@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::message::{ProposalId, encode_entry};
-use super::{Effect, MOST_PROPOSALS, ProposalError};
-use crate::raft::{Leadership, LogPosition, MOST_ENTRY_BYTES, MemberId};
+use super::{Effect, MAX_PROPOSALS, ProposalError};
+use crate::raft::{Leadership, LogPosition, MAX_ENTRY_BYTES, MemberId};
 use crate::state::{Command, Outcome, Rejection};
 use gemel_message::Message;
 
@@ -50,9 +50,9 @@ impl Proposals {
         let number = self.last_number;
         let entry = encode_entry(ProposalId { life: self.life, number }, command);
         let mut refuse = |error| effects.push_back(Effect::Decided { number, result: Err(error) });
-        if entry.len() > MOST_ENTRY_BYTES {
+        if entry.len() > MAX_ENTRY_BYTES {
             refuse(ProposalError::TooLarge);
-        } else if self.open.len() >= MOST_PROPOSALS {
+        } else if self.open.len() >= MAX_PROPOSALS {
             refuse(ProposalError::NotProposed);
         } else {
             let open = PendingProposal {

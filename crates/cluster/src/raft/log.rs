@@ -377,7 +377,7 @@ fn take_record(member: MemberId, bytes: &[u8]) -> Option<(Record<'_>, &[u8])> {
     let mut reader = Reader::new(bytes);
     let length = reader.u32().ok()? as usize;
     let checksum = reader.u32().ok()?;
-    if length > MOST_PAYLOAD_BYTES || reader.remaining() < length + 16 {
+    if length > MAX_PAYLOAD_BYTES || reader.remaining() < length + 16 {
         return None;
     }
     let covered = reader.bytes(length + 16).ok()?;
@@ -461,7 +461,7 @@ const MAGIC: &[u8; 8] = b"gemelRLG";
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 8 + 4 + 8 + 16 + 8 + 8 + 4;
 /// Large enough for a snapshot of the control state with all its reservations.
-const MOST_PAYLOAD_BYTES: usize = 1 << 30;
+const MAX_PAYLOAD_BYTES: usize = 1 << 30;
 
 const HARD_STATE: u8 = 1;
 const ENTRY: u8 = 2;

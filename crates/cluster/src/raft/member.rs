@@ -14,7 +14,7 @@ use raft::{Config, RawNode, SnapshotStatus, SoftState, StateRole};
 
 use super::log::{Identity, Log, LogError, LogImage, Medium};
 use super::wire::{self, WireError};
-use super::{Consensus, ConsensusError, Effect, Leadership, LogPosition, MOST_ENTRY_BYTES, MemberId, Voters};
+use super::{Consensus, ConsensusError, Effect, Leadership, LogPosition, MAX_ENTRY_BYTES, MemberId, Voters};
 use crate::mutant::{self, Mutant};
 use gemel_base::codec::{Reader, Writer};
 
@@ -96,8 +96,8 @@ impl<M: Medium> Member<M> {
             applied: metadata.index,
             max_size_per_msg: 64 << 10,
             max_inflight_msgs: 64,
-            max_uncommitted_size: 2 * MOST_ENTRY_BYTES as u64,
-            max_committed_size_per_ready: MOST_ENTRY_BYTES as u64,
+            max_uncommitted_size: 2 * MAX_ENTRY_BYTES as u64,
+            max_committed_size_per_ready: MAX_ENTRY_BYTES as u64,
             check_quorum: true,
             pre_vote: true,
             ..Config::default()
@@ -391,8 +391,8 @@ impl<M: Medium> Consensus for Member<M> {
     fn propose(&mut self, entry: Vec<u8>) -> Result<LogPosition, ConsensusError> {
         self.check_alive()?;
         self.check_leader()?;
-        if entry.len() > MOST_ENTRY_BYTES || entry.is_empty() {
-            let (size_bytes, limit_bytes) = (entry.len(), MOST_ENTRY_BYTES);
+        if entry.len() > MAX_ENTRY_BYTES || entry.is_empty() {
+            let (size_bytes, limit_bytes) = (entry.len(), MAX_ENTRY_BYTES);
             return Err(ConsensusError::TooLarge { size_bytes, limit_bytes });
         }
         self.node.propose(Vec::new(), entry).map_err(|_| ConsensusError::Busy)?;

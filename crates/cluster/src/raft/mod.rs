@@ -180,4 +180,4 @@ pub enum ConsensusError {
 }
 
 /// Maximum entry size: twice the largest reservations in hexadecimal.
-pub const MOST_ENTRY_BYTES: usize = 4 << 20;
+pub const MAX_ENTRY_BYTES: usize = 4 << 20;

@@ -182,7 +182,7 @@ impl Role {
             Transition::Force => !is_serving,
         };
         let may_propose = is_member || transition == Transition::Force;
-        if !may_propose || !is_allowed || self.undecided.len() == MOST_UNDECIDED {
+        if !may_propose || !is_allowed || self.undecided.len() == MAX_UNDECIDED {
             return None;
         }
         let alone = BTreeSet::from([self.own.clone()]);
@@ -220,7 +220,7 @@ impl Proposed {
 }
 
 /// Maximum distinct pending proposals in one epoch, such as a restart or shrink beside an expand, move or stop.
-const MOST_UNDECIDED: usize = 8;
+const MAX_UNDECIDED: usize = 8;
 
 #[cfg(test)]
 mod tests;

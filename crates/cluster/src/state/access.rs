@@ -107,8 +107,8 @@ impl ControlState {
             return Err(Rejection::NoSuchHostGroup(group.clone()));
         }
         let record = self.volume_mut(volume)?;
-        if record.access.len() >= MOST_ACCESS_ENTRIES && !record.access.contains(&initiator) {
-            return Err(Rejection::LimitReached { what: "access-entries", limit: MOST_ACCESS_ENTRIES });
+        if record.access.len() >= MAX_ACCESS_ENTRIES && !record.access.contains(&initiator) {
+            return Err(Rejection::LimitReached { what: "access-entries", limit: MAX_ACCESS_ENTRIES });
         }
         let is_everyone = initiator == AllowedInitiator::Everyone;
         let is_new = record.access.insert(initiator);
@@ -153,9 +153,9 @@ impl ControlState {
         if self.chap.get(&initiator) == Some(&chap) {
             return Ok(Outcome::Unchanged);
         }
-        if self.chap.len() >= MOST_CHAP_INITIATORS && !self.chap.contains_key(&initiator) {
+        if self.chap.len() >= MAX_CHAP_INITIATORS && !self.chap.contains_key(&initiator) {
             let what = "chap-initiators";
-            return Err(Rejection::LimitReached { what, limit: MOST_CHAP_INITIATORS });
+            return Err(Rejection::LimitReached { what, limit: MAX_CHAP_INITIATORS });
         }
         let is_clear = !chap.is_sealed();
         self.chap.insert(initiator, chap);
@@ -171,10 +171,10 @@ impl ControlState {
 impl ChapCredentials {
     fn check(&self) -> Result<(), Rejection> {
         let is_printable = self.user.bytes().all(|byte| byte.is_ascii_graphic());
-        if self.user.is_empty() || self.user.len() > LONGEST_USER_NAME_BYTES || !is_printable {
+        if self.user.is_empty() || self.user.len() > MAX_USER_NAME_BYTES || !is_printable {
             return Err(Rejection::BadUserName);
         }
-        match self.secret.wrong_length(SHORTEST_SECRET_BYTES..=LONGEST_SECRET_BYTES) {
+        match self.secret.wrong_length(MIN_SECRET_BYTES..=MAX_SECRET_BYTES) {
             None => Ok(()),
             Some(length_bytes) => Err(Rejection::SecretLength { length_bytes }),
         }
@@ -184,9 +184,9 @@ impl ChapCredentials {
 const EVERYONE: &str = "*";
 const GROUP: &str = "group:";
 /// 96 bits, the minimum in RFC 7143 section 9.2.1.
-const SHORTEST_SECRET_BYTES: usize = 12;
-const LONGEST_SECRET_BYTES: usize = 255;
+const MIN_SECRET_BYTES: usize = 12;
+const MAX_SECRET_BYTES: usize = 255;
 /// Maximum length of a key's value unless otherwise specified (RFC 7143 section 6.1).
-const LONGEST_USER_NAME_BYTES: usize = 255;
-const MOST_ACCESS_ENTRIES: usize = 1024;
-const MOST_CHAP_INITIATORS: usize = 4096;
+const MAX_USER_NAME_BYTES: usize = 255;
+const MAX_ACCESS_ENTRIES: usize = 1024;
+const MAX_CHAP_INITIATORS: usize = 4096;

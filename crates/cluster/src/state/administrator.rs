@@ -22,12 +22,12 @@ impl ControlState {
         if self.revoked_administrators.contains(&name) {
             return Ok(Outcome::Unchanged);
         }
-        if self.revoked_administrators.len() >= MOST_REVOKED {
-            return Err(Rejection::LimitReached { what: "revoked-administrators", limit: MOST_REVOKED });
+        if self.revoked_administrators.len() >= MAX_REVOKED {
+            return Err(Rejection::LimitReached { what: "revoked-administrators", limit: MAX_REVOKED });
         }
         self.revoked_administrators.insert(name);
         Ok(Outcome::Changed)
     }
 }
 
-const MOST_REVOKED: usize = 1024;
+const MAX_REVOKED: usize = 1024;

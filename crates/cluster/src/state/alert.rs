@@ -106,8 +106,8 @@ pub fn without_credentials(url: &str) -> String {
 
 impl AlertTarget {
     fn check(&self) -> Result<(), Rejection> {
-        let is_text = |text: &str| (1..=LONGEST_TEXT).contains(&text.len()) && text.chars().all(is_printable);
-        let is_short = |secret: &Secret| secret.wrong_length(0..=LONGEST_TEXT).is_none();
+        let is_text = |text: &str| (1..=MAX_TEXT).contains(&text.len()) && text.chars().all(is_printable);
+        let is_short = |secret: &Secret| secret.wrong_length(0..=MAX_TEXT).is_none();
         let is_valid = match &self.channel {
             Channel::Mail { server, port, from, to, credentials, .. } => {
                 let has_user =
@@ -115,7 +115,7 @@ impl AlertTarget {
                 is_text(server)
                     && *port != 0
                     && is_text(from)
-                    && (1..=MOST_RECIPIENTS).contains(&to.len())
+                    && (1..=MAX_RECIPIENTS).contains(&to.len())
                     && to.iter().all(|recipient| is_text(recipient))
                     && has_user
             }
@@ -126,7 +126,7 @@ impl AlertTarget {
                     && token.as_ref().is_none_or(is_short)
             }
         };
-        let is_in_time = self.repeat_hours <= MOST_REPEAT_HOURS
+        let is_in_time = self.repeat_hours <= MAX_REPEAT_HOURS
             && self.summary_minute.is_none_or(|minute| minute < MINUTES_PER_DAY);
         if is_valid && is_in_time { Ok(()) } else { Err(Rejection::BadAlert) }
     }
@@ -140,8 +140,8 @@ impl ControlState {
 
     pub(super) fn set_alert(&mut self, name: AlertName, target: AlertTarget) -> Result<Outcome, Rejection> {
         target.check()?;
-        if self.alerts.len() >= MOST_ALERTS && !self.alerts.contains_key(&name) {
-            return Err(Rejection::LimitReached { what: "alerts", limit: MOST_ALERTS });
+        if self.alerts.len() >= MAX_ALERTS && !self.alerts.contains_key(&name) {
+            return Err(Rejection::LimitReached { what: "alerts", limit: MAX_ALERTS });
         }
         if self.alerts.get(&name) == Some(&target) {
             return Ok(Outcome::Unchanged);
@@ -161,10 +161,10 @@ fn is_printable(character: char) -> bool {
     !character.is_control() && character != ' '
 }
 
-const LONGEST_TEXT: usize = 1024;
-const MOST_RECIPIENTS: usize = 32;
-const MOST_ALERTS: usize = 32;
-const MOST_REPEAT_HOURS: u32 = 24 * 366;
+const MAX_TEXT: usize = 1024;
+const MAX_RECIPIENTS: usize = 32;
+const MAX_ALERTS: usize = 32;
+const MAX_REPEAT_HOURS: u32 = 24 * 366;
 /// Minutes in a day.
 pub const MINUTES_PER_DAY: u32 = 24 * 60;
 

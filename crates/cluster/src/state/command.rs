@@ -139,7 +139,7 @@ pub enum Command {
         in_sync: BTreeSet<NodeName>,
         /// First sequence number of the new epoch.
         first_sequence: u64,
-        /// The reason, for administrators; truncated to [`LONGEST_REASON`](super::volume::LONGEST_REASON) characters.
+        /// The reason, for administrators; truncated to [`MAX_REASON`](super::volume::MAX_REASON) characters.
         #[serde(default)]
         reason: String,
     },

@@ -46,14 +46,14 @@ impl ControlState {
         removed: &BTreeSet<InitiatorName>,
     ) -> Result<Outcome, Rejection> {
         let before = self.host_groups.get(&name);
-        if before.is_none() && self.host_groups.len() >= MOST_GROUPS {
-            return Err(Rejection::LimitReached { what: "host-groups", limit: MOST_GROUPS });
+        if before.is_none() && self.host_groups.len() >= MAX_GROUPS {
+            return Err(Rejection::LimitReached { what: "host-groups", limit: MAX_GROUPS });
         }
         let mut initiators: BTreeSet<_> = before.into_iter().flatten().cloned().chain(added).collect();
         initiators.retain(|initiator| !removed.contains(initiator));
-        if initiators.len() > MOST_INITIATORS {
+        if initiators.len() > MAX_INITIATORS {
             let what = "group-initiators";
-            return Err(Rejection::LimitReached { what, limit: MOST_INITIATORS });
+            return Err(Rejection::LimitReached { what, limit: MAX_INITIATORS });
         }
         if before == Some(&initiators) {
             return Ok(Outcome::Unchanged);
@@ -79,5 +79,5 @@ impl ControlState {
     }
 }
 
-const MOST_GROUPS: usize = 256;
-const MOST_INITIATORS: usize = 1024;
+const MAX_GROUPS: usize = 256;
+const MAX_INITIATORS: usize = 1024;

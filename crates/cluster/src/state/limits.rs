@@ -26,10 +26,10 @@ impl VolumeLimits {
         if self.quota_bytes > 0 && self.reserved_bytes > self.quota_bytes {
             return Err(Rejection::QuotaBelowReservation);
         }
-        if in_range(self.iops, LEAST_IOPS) && in_range(self.bytes_per_second, LEAST_BYTES_PER_SECOND) {
+        if in_range(self.iops, MIN_IOPS) && in_range(self.bytes_per_second, MIN_BYTES_PER_SECOND) {
             return Ok(());
         }
-        Err(Rejection::BadLimit { least_iops: LEAST_IOPS, least_bytes_per_second: LEAST_BYTES_PER_SECOND })
+        Err(Rejection::BadLimit { least_iops: MIN_IOPS, least_bytes_per_second: MIN_BYTES_PER_SECOND })
     }
 }
 
@@ -47,6 +47,6 @@ impl ControlState {
 }
 
 /// At this rate, a host with a full queue of 128 commands waits a few seconds.
-const LEAST_IOPS: u64 = 20;
+const MIN_IOPS: u64 = 20;
 /// At this rate, the largest transfer (8 MiB) takes eight seconds.
-const LEAST_BYTES_PER_SECOND: u64 = 1 << 20;
+const MIN_BYTES_PER_SECOND: u64 = 1 << 20;

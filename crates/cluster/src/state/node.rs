@@ -81,8 +81,8 @@ impl ToMessage for KeyRefused {
 
 impl Description {
     fn check(&self) -> Result<(), Rejection> {
-        let fits = |text: &String| text.len() <= LONGEST_TEXT_BYTES && !text.chars().any(char::is_control);
-        let is_valid = self.addresses.len() <= MOST_ADDRESSES
+        let fits = |text: &String| text.len() <= MAX_TEXT_BYTES && !text.chars().any(char::is_control);
+        let is_valid = self.addresses.len() <= MAX_ADDRESSES
             && self.addresses.iter().all(|address| fits(address) && !address.is_empty())
             && fits(&self.room)
             && self.key.is_valid();
@@ -112,9 +112,9 @@ impl ControlState {
         }
         let used: BTreeSet<u16> = self.nodes.values().map(|node| node.portal_group_tag).collect();
         // Use the lowest free tag, so that a replacement node gets the tag of its predecessor.
-        let free = (1..=MOST_NODES as u16).find(|tag| !used.contains(tag));
+        let free = (1..=MAX_NODES as u16).find(|tag| !used.contains(tag));
         let Some(portal_group_tag) = free else {
-            return Err(Rejection::LimitReached { what: "nodes", limit: MOST_NODES });
+            return Err(Rejection::LimitReached { what: "nodes", limit: MAX_NODES });
         };
         let description = Description::default();
         let node =
@@ -159,8 +159,8 @@ impl ControlState {
         }
         match room {
             None => drop(self.rooms.remove(&member)),
-            Some(_) if self.rooms.len() >= MOST_ROOMS && !self.rooms.contains_key(&member) => {
-                return Err(Rejection::LimitReached { what: "rooms", limit: MOST_ROOMS });
+            Some(_) if self.rooms.len() >= MAX_ROOMS && !self.rooms.contains_key(&member) => {
+                return Err(Rejection::LimitReached { what: "rooms", limit: MAX_ROOMS });
             }
             Some(room) => drop(self.rooms.insert(member, room)),
         }
@@ -267,10 +267,10 @@ impl ControlState {
 pub const ROOMS_FORMAT: u32 = 15;
 
 /// Rooms of removed machines are kept for their replacements.
-const MOST_ROOMS: usize = 16;
+const MAX_ROOMS: usize = 16;
 /// The pair. The witness holds no data and is not counted.
-const MOST_NODES: usize = 2;
+const MAX_NODES: usize = 2;
 /// Two links, each with a host name and addresses of both families.
-const MOST_ADDRESSES: usize = 8;
+const MAX_ADDRESSES: usize = 8;
 /// Longest host name with a port.
-const LONGEST_TEXT_BYTES: usize = 262;
+const MAX_TEXT_BYTES: usize = 262;

@@ -26,15 +26,14 @@ pub struct NodePortal {
 impl NodePortal {
     fn is_valid(&self) -> bool {
         let Self { address, prefix } = self;
-        let is_text =
-            (1..=LONGEST_ADDRESS_BYTES).contains(&address.len()) && !address.contains(char::is_control);
+        let is_text = (1..=MAX_ADDRESS_BYTES).contains(&address.len()) && !address.contains(char::is_control);
         is_text && prefix.is_none_or(|prefix| prefix <= 128)
     }
 }
 
 /// Whether this is a valid list of portals for one node.
 pub(super) fn are_valid(portals: &[NodePortal]) -> bool {
-    portals.len() <= MOST_PORTALS && portals.iter().all(NodePortal::is_valid)
+    portals.len() <= MAX_PORTALS && portals.iter().all(NodePortal::is_valid)
 }
 
 impl ControlState {
@@ -44,7 +43,7 @@ impl ControlState {
         portals: Vec<NodePortal>,
     ) -> Result<Outcome, Rejection> {
         if !are_valid(&portals) {
-            return Err(Rejection::BadPortals { limit: MOST_PORTALS });
+            return Err(Rejection::BadPortals { limit: MAX_PORTALS });
         }
         let node = self.nodes.get_mut(&name).ok_or(Rejection::NoSuchNode(name))?;
         if node.portals == portals {
@@ -56,6 +55,6 @@ impl ControlState {
 }
 
 /// Maximum portals per node. Machines with many containers have one address per container network.
-pub const MOST_PORTALS: usize = 128;
+pub const MAX_PORTALS: usize = 128;
 /// Longest IPv6 address with a zone and a port.
-const LONGEST_ADDRESS_BYTES: usize = 80;
+const MAX_ADDRESS_BYTES: usize = 80;

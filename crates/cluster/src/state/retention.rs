@@ -18,7 +18,7 @@ impl ControlState {
         seconds: Option<RetentionSeconds>,
     ) -> Result<Outcome, Rejection> {
         if !seconds.is_none_or(is_possible) {
-            let (least, most) = (u64::from(SHORTEST_SECONDS), u64::from(LONGEST_SECONDS));
+            let (least, most) = (u64::from(MIN_SECONDS), u64::from(MAX_SECONDS));
             return Err(Rejection::BadSetting { name: "retention_seconds", least, most });
         }
         let record = self.volume_mut(volume)?;
@@ -28,10 +28,10 @@ impl ControlState {
 }
 
 pub(super) fn is_possible(seconds: RetentionSeconds) -> bool {
-    (SHORTEST_SECONDS..=LONGEST_SECONDS).contains(&seconds.get())
+    (MIN_SECONDS..=MAX_SECONDS).contains(&seconds.get())
 }
 
 /// A minute.
-const SHORTEST_SECONDS: u32 = 60;
+const MIN_SECONDS: u32 = 60;
 /// Thirty days.
-const LONGEST_SECONDS: u32 = 30 * 86_400;
+const MAX_SECONDS: u32 = 30 * 86_400;

@@ -70,12 +70,12 @@ impl SnapshotSchedule {
 
     fn check(self) -> Result<(), Rejection> {
         let out_of = |name, least, most| Err(Rejection::BadSetting { name, least, most });
-        if !(SHORTEST_SECONDS..=LONGEST_SECONDS).contains(&self.every_seconds) {
-            out_of("every_seconds", SHORTEST_SECONDS, LONGEST_SECONDS)
-        } else if !(1..=MOST_KEPT).contains(&u64::from(self.keep)) {
-            out_of("keep", 1, MOST_KEPT)
-        } else if self.protect_seconds > LONGEST_PROTECTION_SECONDS {
-            Err(Rejection::ProtectedTooLong { most_days: LONGEST_PROTECTION_SECONDS / 86_400 })
+        if !(MIN_SECONDS..=MAX_SECONDS).contains(&self.every_seconds) {
+            out_of("every_seconds", MIN_SECONDS, MAX_SECONDS)
+        } else if !(1..=MAX_KEPT).contains(&u64::from(self.keep)) {
+            out_of("keep", 1, MAX_KEPT)
+        } else if self.protect_seconds > MAX_PROTECTION_SECONDS {
+            Err(Rejection::ProtectedTooLong { most_days: MAX_PROTECTION_SECONDS / 86_400 })
         } else {
             Ok(())
         }
@@ -138,10 +138,10 @@ impl SnapshotSchedules {
     pub(super) fn check(&self, volume: &VolumeName) -> Result<(), Rejection> {
         self.iter().try_for_each(SnapshotSchedule::check)?;
         let held: u64 = self.iter().map(SnapshotSchedule::held).sum();
-        if self.0.len() > MOST_SCHEDULES {
-            Err(Rejection::TooManySchedules { volume: volume.clone(), limit: MOST_SCHEDULES })
-        } else if held > MOST_KEPT {
-            Err(Rejection::TooManyScheduled { volume: volume.clone(), held, limit: MOST_KEPT })
+        if self.0.len() > MAX_SCHEDULES {
+            Err(Rejection::TooManySchedules { volume: volume.clone(), limit: MAX_SCHEDULES })
+        } else if held > MAX_KEPT {
+            Err(Rejection::TooManyScheduled { volume: volume.clone(), held, limit: MAX_KEPT })
         } else {
             Ok(())
         }
@@ -241,15 +241,15 @@ impl From<Option<SnapshotSchedule>> for SnapshotSchedules {
 }
 
 /// A minute: each snapshot waits for both replicas.
-const SHORTEST_SECONDS: u64 = 60;
+const MIN_SECONDS: u64 = 60;
 /// A year and a day.
-const LONGEST_SECONDS: u64 = 366 * 86_400;
+const MAX_SECONDS: u64 = 366 * 86_400;
 /// Enough for every quarter hour, hour, day, week, month, quarter and year.
-const MOST_SCHEDULES: usize = 8;
+const MAX_SCHEDULES: usize = 8;
 /// Total over all schedules of a volume: a quarter of its snapshot limit, which leaves room for manual snapshots.
-const MOST_KEPT: u64 = 1024;
+const MAX_KEPT: u64 = 1024;
 /// Protection cannot be undone, so after a mistake a pool may stay full of overwritten data for this long.
-const LONGEST_PROTECTION_SECONDS: u64 = 90 * 86_400;
+const MAX_PROTECTION_SECONDS: u64 = 90 * 86_400;
 
 #[cfg(test)]
 mod tests {

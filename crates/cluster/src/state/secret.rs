@@ -58,7 +58,7 @@ impl Secret {
     pub(super) fn wrong_length(&self, clear: std::ops::RangeInclusive<usize>) -> Option<usize> {
         let (length_bytes, allowed) = match self {
             Self::Clear(text) => (text.len(), clear),
-            Self::Sealed { sealed } => (sealed.len(), 1..=LONGEST_SEALED_BYTES),
+            Self::Sealed { sealed } => (sealed.len(), 1..=MAX_SEALED_BYTES),
         };
         (!allowed.contains(&length_bytes)).then_some(length_bytes)
     }
@@ -217,7 +217,7 @@ impl ControlState {
     ) -> Result<Command, E> {
         let clear = self.chap.iter().filter(|(_, chap)| !chap.is_sealed());
         let mut chap: BTreeMap<_, _> =
-            clear.take(MOST_SEALED_AT_ONCE).map(|(name, chap)| (name.clone(), chap.clone())).collect();
+            clear.take(MAX_SEALED_AT_ONCE).map(|(name, chap)| (name.clone(), chap.clone())).collect();
         for (initiator, chap) in &mut chap {
             chap.secrets_mut(initiator).into_iter().try_for_each(&mut seal)?;
         }
@@ -283,6 +283,6 @@ pub const SEALING_FORMAT: u32 = 10;
 /// The first format that keeps webhook URLs sealed.
 pub const URL_SEALING_FORMAT: u32 = 12;
 /// The longest secret has 1024 bytes. Sealing and base64 add a third, plus a few bytes.
-const LONGEST_SEALED_BYTES: usize = 1536;
+const MAX_SEALED_BYTES: usize = 1536;
 /// Maximum initiators per sealing command, which must fit into one log entry.
-const MOST_SEALED_AT_ONCE: usize = 1024;
+const MAX_SEALED_AT_ONCE: usize = 1024;

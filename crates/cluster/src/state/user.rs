@@ -108,7 +108,7 @@ impl PasswordHash {
 
     fn check(&self) -> Result<(), Rejection> {
         // A hash of any other algorithm must never reach the password check.
-        let is_valid = self.0.starts_with("$argon2id$") && self.0.len() <= LONGEST_HASH;
+        let is_valid = self.0.starts_with("$argon2id$") && self.0.len() <= MAX_HASH;
         if is_valid && self.0.bytes().all(|byte| byte.is_ascii_graphic()) {
             Ok(())
         } else {
@@ -188,8 +188,8 @@ impl ControlState {
         if self.users.contains_key(&name) {
             return Err(Rejection::UserExists(name));
         }
-        if self.users.len() >= MOST_USERS {
-            return Err(Rejection::LimitReached { what: "users", limit: MOST_USERS });
+        if self.users.len() >= MAX_USERS {
+            return Err(Rejection::LimitReached { what: "users", limit: MAX_USERS });
         }
         self.users.insert(name, User { role, password, invitation, tokens: BTreeMap::new() });
         Ok(Outcome::Changed)
@@ -251,8 +251,8 @@ impl ControlState {
         if owner.tokens.contains_key(&name) {
             return Err(Rejection::TokenExists(name));
         }
-        if owner.tokens.len() >= MOST_TOKENS {
-            return Err(Rejection::LimitReached { what: "tokens", limit: MOST_TOKENS });
+        if owner.tokens.len() >= MAX_TOKENS {
+            return Err(Rejection::LimitReached { what: "tokens", limit: MAX_TOKENS });
         }
         owner.tokens.insert(name, token);
         Ok(Outcome::Changed)
@@ -268,6 +268,6 @@ impl ControlState {
     }
 }
 
-const LONGEST_HASH: usize = 512;
-const MOST_USERS: usize = 256;
-const MOST_TOKENS: usize = 64;
+const MAX_HASH: usize = 512;
+const MAX_USERS: usize = 256;
+const MAX_TOKENS: usize = 64;

@@ -260,8 +260,8 @@ impl ControlState {
         if self.volume(&name).is_some() {
             return Err(Rejection::VolumeExists(name));
         }
-        if self.volumes.len() >= MOST_VOLUMES {
-            return Err(Rejection::LimitReached { what: "volumes", limit: MOST_VOLUMES });
+        if self.volumes.len() >= MAX_VOLUMES {
+            return Err(Rejection::LimitReached { what: "volumes", limit: MAX_VOLUMES });
         }
         let in_sync = match redundancy {
             Redundancy::Local => BTreeSet::from([primary.clone()]),
@@ -376,7 +376,7 @@ impl ControlState {
             return Err(Rejection::BadTransition { volume });
         }
         let epoch = record.begin(transition, primary, in_sync, first_sequence)?;
-        record.reason = reason.chars().take(LONGEST_REASON).collect();
+        record.reason = reason.chars().take(MAX_REASON).collect();
         record.proposer_life = life;
         Ok(Outcome::EpochBegun { epoch })
     }
@@ -457,8 +457,8 @@ impl ControlState {
         if let Some(expected) = expected_revision.filter(|expected| *expected != current) {
             return Err(Rejection::StaleReservations { volume: record.name.clone(), expected, current });
         }
-        if encoded.len() > MOST_RESERVATION_BYTES {
-            let (size_bytes, limit_bytes) = (encoded.len(), MOST_RESERVATION_BYTES);
+        if encoded.len() > MAX_RESERVATION_BYTES {
+            let (size_bytes, limit_bytes) = (encoded.len(), MAX_RESERVATION_BYTES);
             return Err(Rejection::ReservationsTooLarge { size_bytes, limit_bytes });
         }
         let revision = current + 1;
@@ -582,7 +582,7 @@ impl VolumeRecord {
             self.started_in = epoch;
         }
         self.epoch_starts.insert(epoch, first_sequence);
-        if self.epoch_starts.len() > MOST_EPOCH_STARTS {
+        if self.epoch_starts.len() > MAX_EPOCH_STARTS {
             self.epoch_starts.pop_first();
         }
         Ok(epoch)
@@ -590,7 +590,7 @@ impl VolumeRecord {
 
     fn fork(&mut self, epoch: u32, kept_through: KeptThrough) {
         self.forks.insert(epoch, kept_through);
-        if self.forks.len() > MOST_FORKS {
+        if self.forks.len() > MAX_FORKS {
             self.forks.pop_first();
         }
     }
@@ -629,7 +629,7 @@ impl VolumeRecord {
 }
 
 /// Maximum stored length of an epoch's reason, in characters.
-pub const LONGEST_REASON: usize = 400;
+pub const MAX_REASON: usize = 400;
 
 fn check_size(size_bytes: u64) -> Result<(), Rejection> {
     let is_in_range = (MIN_VOLUME_BYTES..=MAX_VOLUME_BYTES).contains(&size_bytes);
@@ -641,10 +641,10 @@ fn check_size(size_bytes: u64) -> Result<(), Rejection> {
 }
 
 /// More than the LUN limit of any hypervisor host (1024).
-pub const MOST_VOLUMES: usize = 4096;
+pub const MAX_VOLUMES: usize = 4096;
 /// A replica that missed more epochs than this is compared in full.
-const MOST_EPOCH_STARTS: usize = 1024;
+const MAX_EPOCH_STARTS: usize = 1024;
 /// After more forces than this, a full comparison of the replica is acceptable.
-const MOST_FORKS: usize = 64;
+const MAX_FORKS: usize = 64;
 /// Enough for a thousand registrations with the largest transport identifiers.
-const MOST_RESERVATION_BYTES: usize = 1 << 20;
+const MAX_RESERVATION_BYTES: usize = 1 << 20;

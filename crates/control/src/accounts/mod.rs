@@ -37,7 +37,7 @@ pub const MAX_SESSION_AGE: Duration = Duration::from_secs(12 * 3600);
 /// removed.
 pub const MAX_LDAP_SESSION_AGE: Duration = Duration::from_secs(2 * 3600);
 /// Maximum number of sessions. The least recently used one is evicted.
-const MOST_SESSIONS: usize = 1024;
+const MAX_SESSIONS: usize = 1024;
 
 /// This node's view of the user accounts, with its sessions.
 pub struct Accounts {
@@ -332,7 +332,7 @@ impl Accounts {
         let (key, form_key, now) = (random()?, random()?.to_string(), Instant::now());
         let mut inner = self.lock();
         inner.sessions.retain(|_, kept| now - kept.used <= SESSION_IDLE_TIMEOUT);
-        if inner.sessions.len() >= MOST_SESSIONS {
+        if inner.sessions.len() >= MAX_SESSIONS {
             let oldest = inner.sessions.iter().min_by_key(|(_, kept)| kept.used).map(|(key, _)| key.clone());
             oldest.and_then(|oldest| inner.sessions.remove(&oldest));
         }

@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_secs(6);
 /// A user gets this many times more attempts, across all addresses.
 const USER_FACTOR: u32 = 20;
 /// Maximum number of tracked keys.
-const MOST_KEYS: usize = 4096;
+const MAX_KEYS: usize = 4096;
 
 /// A key by which attempts are counted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,10 +62,10 @@ impl Throttle {
             let next = next(self, key);
             self.free_at.insert(key.clone(), next);
         }
-        if self.free_at.len() > MOST_KEYS {
+        if self.free_at.len() > MAX_KEYS {
             self.free_at.retain(|_, free_at| *free_at > now);
         }
-        while self.free_at.len() > MOST_KEYS {
+        while self.free_at.len() > MAX_KEYS {
             let least = self.free_at.iter().min_by_key(|(_, free_at)| **free_at).map(|(key, _)| key.clone());
             least.map(|least| self.free_at.remove(&least));
         }
@@ -127,8 +127,8 @@ mod tests {
         }
         let bad = [ThrottleKey::Member("bad".to_owned())];
         (0..BURST).for_each(|_| throttle.admit(start, &bad).unwrap());
-        (0..2 * MOST_KEYS).for_each(|number| throttle.admit(start, &[user(&number.to_string())]).unwrap());
-        assert_eq!(throttle.free_at.len(), MOST_KEYS);
+        (0..2 * MAX_KEYS).for_each(|number| throttle.admit(start, &[user(&number.to_string())]).unwrap());
+        assert_eq!(throttle.free_at.len(), MAX_KEYS);
         assert!(throttle.admit(start, &bad).is_err(), "the worst are remembered");
     }
 }

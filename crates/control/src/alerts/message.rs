@@ -12,7 +12,7 @@ use gemel_rpc::size::show as show_size;
 use gemel_rpc::time::{show as show_time, show_duration};
 
 /// Maximum length of an email subject, in characters. Longer subjects are truncated.
-const LONGEST_SUBJECT: usize = 160;
+const MAX_SUBJECT: usize = 160;
 /// Number of recent events at the end of a message.
 const EVENTS: usize = 10;
 
@@ -224,10 +224,10 @@ fn is_same(one: &Attention, other: &Attention) -> bool {
     (&one.kind, &one.about, &one.node) == (&other.kind, &other.about, &other.node)
 }
 
-/// Truncates to one line of at most [`LONGEST_SUBJECT`] characters.
+/// Truncates to one line of at most [`MAX_SUBJECT`] characters.
 fn cut(text: &str) -> String {
     let line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    match line.char_indices().nth(LONGEST_SUBJECT) {
+    match line.char_indices().nth(MAX_SUBJECT) {
         Some((end, _)) => format!("{}…", &line[..end]),
         None => line,
     }
@@ -325,6 +325,6 @@ mod tests {
         let message =
             sender().news(&[notice(Transition::Still, Severity::Error, &long)], &Status::default(), &[]);
         assert!(!message.subject.contains(['\r', '\n']));
-        assert!(message.subject.chars().count() < LONGEST_SUBJECT + 40);
+        assert!(message.subject.chars().count() < MAX_SUBJECT + 40);
     }
 }

@@ -31,7 +31,7 @@ use gemel_rpc::management::{AlertTest, Severity, Status};
 /// Status polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of queued messages for an unreachable recipient. The oldest are dropped.
-const MOST_WAITING: usize = 32;
+const MAX_WAITING: usize = 32;
 /// Initial and maximum delay before a failed delivery is retried.
 const RETRY: [Duration; 2] = [Duration::from_secs(15), Duration::from_secs(600)];
 /// Number of recent events to search for the warnings at the end of a message.
@@ -191,7 +191,7 @@ impl Alerts {
                 messages.push(self.sender().summary(status, &self.log.after(0, EVENTS)));
             }
             for message in messages {
-                if recipient.waiting.len() >= MOST_WAITING {
+                if recipient.waiting.len() >= MAX_WAITING {
                     recipient.waiting.pop_front();
                 }
                 recipient.waiting.push_back(message);

@@ -20,7 +20,7 @@ const RESOLVED_DELAY: Duration = Duration::from_secs(30);
 /// How long duplicates of an event are suppressed if the recipient has no repeat interval.
 const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of subjects reported per event kind in that time, so that an event storm does not flood recipients.
-const MOST_SUBJECTS: usize = 20;
+const MAX_SUBJECTS: usize = 20;
 /// Events that are sent even though they are only warnings.
 const NOTIFIED_WARNINGS: [&str; 3] = ["certificate-expires", "snapshot-failed", "spare-unusable"];
 
@@ -151,7 +151,7 @@ impl RecentEvents {
             let identity = (event.kind.clone(), about.clone());
             if severity < least
                 || is_in_status(&event.kind)
-                || known >= MOST_SUBJECTS
+                || known >= MAX_SUBJECTS
                 || self.0.contains_key(&identity)
             {
                 continue;
@@ -263,7 +263,7 @@ mod tests {
         let about = |number: usize| event(EventSeverity::Error, "chap-unreadable", &number.to_string());
         let notified =
             (0..1000).map(|number| recent_events(&mut memory, 1, &[about(number)]).len()).sum::<usize>();
-        assert_eq!(notified, MOST_SUBJECTS);
+        assert_eq!(notified, MAX_SUBJECTS);
         assert_eq!(recent_events(&mut memory, 2, &[event(EventSeverity::Error, "map-damaged", "")]).len(), 1);
     }
 

@@ -426,7 +426,7 @@ impl WriteStream {
             let filled = self.control.engine.ask(|reply| Request::Fill(volume, block, filling, reply)).await;
             tries += 1;
             match filled.map_err(refusal) {
-                Err(Refusal::Elsewhere(_)) if tries < MOST_TRIES => tokio::time::sleep(RETRY_DELAY).await,
+                Err(Refusal::Elsewhere(_)) if tries < MAX_TRIES => tokio::time::sleep(RETRY_DELAY).await,
                 filled => return filled,
             }
         }
@@ -444,7 +444,7 @@ const WRITES_AHEAD: usize = 8;
 /// Blocks whose allocation is queried in one request: 256 MiB.
 const QUERY_BLOCKS: u64 = 1 << 16;
 /// Maximum attempts on a volume that is temporarily not served: enough to outlast a failover.
-const MOST_TRIES: u32 = 30;
+const MAX_TRIES: u32 = 30;
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Blocks that are unmapped in one request: 1 GiB.
 const CLEAR_BLOCKS: u64 = 1 << 18;

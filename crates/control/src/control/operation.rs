@@ -32,7 +32,7 @@ impl Control {
             settings.space_error_percent = Some(u8::try_from(percent).unwrap_or(u8::MAX));
         }
         if let Some(limit) = request.resync_limit_bytes_per_second {
-            if (1..LEAST_RESYNC_BYTES_PER_SECOND).contains(&limit) {
+            if (1..MIN_RESYNC_BYTES_PER_SECOND).contains(&limit) {
                 return Err(Refusal::Invalid(message!("resync-limit-too-low").into()));
             }
             settings.resync_limit_bytes_per_second = (limit > 0).then_some(limit);
@@ -212,6 +212,6 @@ pub(super) fn mirrored(state: &ControlState) -> impl Iterator<Item = &VolumeReco
 }
 
 /// At this rate, resyncing 1 TiB takes twelve days.
-const LEAST_RESYNC_BYTES_PER_SECOND: u64 = 1 << 20;
+const MIN_RESYNC_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Timeout for a node to hand over its volumes.
 const EVACUATION_TIMEOUT: Duration = Duration::from_secs(15);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::Control;
 use gemel_cluster::state::Command;
-use gemel_cluster::state::portals::{MOST_PORTALS, NodePortal, PORTALS_FORMAT};
+use gemel_cluster::state::portals::{MAX_PORTALS, NodePortal, PORTALS_FORMAT};
 use gemel_node::config::{Config, IscsiConfig};
 use gemel_node::own_addresses::{self, NamedPortal};
 
@@ -47,7 +47,7 @@ impl OwnPortals {
             portals.extend(gone);
         }
         portals.sort_unstable();
-        portals.truncate(MOST_PORTALS);
+        portals.truncate(MAX_PORTALS);
         portals
     }
 

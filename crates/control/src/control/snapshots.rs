@@ -235,7 +235,7 @@ pub(super) fn checked(
     if protected_until_ms.is_some_and(|until| until <= now_ms) {
         return Err(Refusal::Invalid(message!("protection-date-in-past").into()));
     }
-    if protected_until_ms.is_some_and(|until| until - now_ms > LONGEST_PROTECTION_MS) {
+    if protected_until_ms.is_some_and(|until| until - now_ms > MAX_PROTECTION_MS) {
         return Err(Refusal::Invalid(message!("protection-date-too-far").into()));
     }
     Ok((name, protected_until_ms))
@@ -267,7 +267,7 @@ pub(super) fn refusal(volume: &VolumeName, name: &str, error: EngineError) -> Re
 }
 
 /// Ten years, with their leap days.
-const LONGEST_PROTECTION_MS: u64 = 3653 * 86_400_000;
+const MAX_PROTECTION_MS: u64 = 3653 * 86_400_000;
 
 #[cfg(test)]
 mod tests {
@@ -277,7 +277,7 @@ mod tests {
     fn nothing_is_protected_for_ever() {
         let now_ms = 1_800_000_000_000;
         let until = |until_ms| checked("x".to_owned(), Some(until_ms), now_ms).map(|checked| checked.1);
-        let last_ms = now_ms + LONGEST_PROTECTION_MS;
+        let last_ms = now_ms + MAX_PROTECTION_MS;
         assert_eq!(until(last_ms).unwrap(), Some(last_ms));
         for (until_ms, why) in [(now_ms, "in the past"), (last_ms + 1, "10 years"), (u64::MAX, "10 years")] {
             assert!(until(until_ms).unwrap_err().to_string().contains(why), "{until_ms}");

@@ -15,7 +15,7 @@ use gemel_rpc::management as messages;
 
 /// Maximum token changes per [`TOKEN_CHANGE_PERIOD`] for a user who is not an administrator. Each change logs events, and the
 /// log is bounded.
-const MOST_TOKEN_CHANGES: usize = 20;
+const MAX_TOKEN_CHANGES: usize = 20;
 const TOKEN_CHANGE_PERIOD: Duration = Duration::from_secs(3600);
 /// How long a password link is valid.
 const LINK_LIFETIME: Duration = Duration::from_secs(24 * 3600);
@@ -192,9 +192,7 @@ impl Control {
         if asking == Role::Administrator || changes.count(user, Instant::now()) {
             return Ok(());
         }
-        Err(Refusal::Impossible(
-            message!("api-token-changes-exceeded", user, max = MOST_TOKEN_CHANGES).into(),
-        ))
+        Err(Refusal::Impossible(message!("api-token-changes-exceeded", user, max = MAX_TOKEN_CHANGES).into()))
     }
 }
 
@@ -210,7 +208,7 @@ impl TokenChanges {
             !changes.is_empty()
         });
         let changes = self.0.entry(user.clone()).or_default();
-        let is_allowed = changes.len() < MOST_TOKEN_CHANGES;
+        let is_allowed = changes.len() < MAX_TOKEN_CHANGES;
         if is_allowed {
             changes.push(now);
         }
@@ -291,7 +289,7 @@ mod tests {
         let (mut changes, start) = (TokenChanges::default(), Instant::now());
         let [anne, paul]: [UserName; 2] = ["anne", "paul"].map(|name| name.parse().unwrap());
         let allowed = (0..1000).filter(|_| changes.count(&anne, start)).count();
-        assert_eq!(allowed, MOST_TOKEN_CHANGES);
+        assert_eq!(allowed, MAX_TOKEN_CHANGES);
         assert!(changes.count(&paul, start), "other users are not affected");
         assert!(changes.count(&anne, start + TOKEN_CHANGE_PERIOD), "the limit expires");
         assert_eq!(changes.0.len(), 1, "inactive users are forgotten");

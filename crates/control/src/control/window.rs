@@ -103,8 +103,8 @@ impl Progress {
         let is_new = !std::mem::replace(&mut self.is_closed, true);
         if is_new {
             let is_again = self.pause_ms > 0
-                && clocks.uptime_ms.saturating_sub(self.lacking_ms) < self.pause_ms + LONGEST_PAUSE_MS;
-            self.pause_ms = if is_again { (self.pause_ms * 2).min(LONGEST_PAUSE_MS) } else { PAUSE_MS };
+                && clocks.uptime_ms.saturating_sub(self.lacking_ms) < self.pause_ms + MAX_PAUSE_MS;
+            self.pause_ms = if is_again { (self.pause_ms * 2).min(MAX_PAUSE_MS) } else { PAUSE_MS };
         }
         self.lacking_ms = clocks.uptime_ms;
         is_new
@@ -178,7 +178,7 @@ const RECOUNT_MS: u64 = 60_000;
 /// How long space must be available before a new window begins: initially, and at most, if windows keep closing for
 /// lack of space.
 const PAUSE_MS: u64 = 600_000;
-const LONGEST_PAUSE_MS: u64 = 86_400_000;
+const MAX_PAUSE_MS: u64 = 86_400_000;
 /// How long taking recovery points must fail before that is reported.
 const FAILURE_REPORT_DELAY_MS: u64 = 60_000;
 

@@ -205,7 +205,7 @@ macro_rules! route_call {
             };
             tries += 1;
             match answered {
-                Err(status) if status.code() == Code::Aborted && !was_forwarded && tries < MOST_TRIES => {
+                Err(status) if status.code() == Code::Aborted && !was_forwarded && tries < MAX_TRIES => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 answered => break answered,
@@ -256,7 +256,7 @@ pub(super) fn merge(status: &mut messages::Status, theirs: messages::Status, nod
 }
 
 /// Maximum number of attempts to route a call. With `RETRY_DELAY`, this is long enough to outlast a failover.
-pub(super) const MOST_TRIES: u32 = 10;
+pub(super) const MAX_TRIES: u32 = 10;
 /// Timeout of a query to the other node.
 pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(300);

@@ -23,11 +23,11 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
     // The blocks to request now; those that could not be fetched, because the other node was down or lacked them too;
     // and when to retry those.
     let (mut damaged, mut left, mut again) = (BTreeSet::new(), pool.awaited(), Instant::now());
-    let (mut pause, mut noted, mut is_told) = (SHORTEST_PAUSE, None::<Instant>, false);
+    let (mut pause, mut noted, mut is_told) = (MIN_PAUSE, None::<Instant>, false);
     while pool.health() != StoreHealth::Gone {
         let found = pool.take_damaged();
         if !found.is_empty() {
-            pause = SHORTEST_PAUSE;
+            pause = MIN_PAUSE;
             again = again.min(Instant::now() + pause);
             // Local volumes have no other copy.
             damaged.extend(found.into_iter().filter(|(volume, _)| mirrored.is_mirrored(*volume)));
@@ -35,7 +35,7 @@ pub async fn heal_from_peer<P: Pool>(pool: Rc<P>, mirrored: Rc<Mirrored<P>>, eve
         if again <= Instant::now() {
             damaged.append(&mut left);
             again = Instant::now() + pause;
-            pause = (2 * pause).min(LONGEST_PAUSE);
+            pause = (2 * pause).min(MAX_PAUSE);
         }
         if noted.is_none_or(|at| at.elapsed() >= PERIOD) {
             // Persist the list: a restart would lose it, and a scrub cannot find blocks that the cleaner has discarded.
@@ -87,8 +87,8 @@ fn report_repairs(events: &EventReporter, volume: VolumeId, came: u64, went: u64
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// Minimum and maximum retry delay. The block may be lost on both nodes, and each attempt reads failing disks.
-const SHORTEST_PAUSE: Duration = Duration::from_secs(60);
-const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
+const MIN_PAUSE: Duration = Duration::from_secs(60);
+const MAX_PAUSE: Duration = Duration::from_secs(3600);
 /// Maximum number of blocks to retry: as many as the store reports.
 const MAX_PENDING: usize = 1 << 16;
 /// Blocks repaired between pauses.

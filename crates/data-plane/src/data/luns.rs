@@ -134,7 +134,7 @@ impl<P: Pool> ExportedLuns<P> {
             return (AccessState::Transitioning, AccessState::Standby);
         }
         // Soon the peer is reachable again or this node takes over. After that time, hosts should use the other path.
-        let is_hopeful = lun.unreached.elapsed() < LONGEST_TRANSITION;
+        let is_hopeful = lun.unreached.elapsed() < MAX_TRANSITION;
         let own = if is_hopeful { AccessState::Transitioning } else { AccessState::Standby };
         (own, AccessState::ActiveOptimized)
     }
@@ -206,7 +206,7 @@ impl<P: Pool> Hosts<P> for HostAccess<P> {
 }
 
 /// How long a path is reported as transitioning when commands cannot be forwarded: longer than a failover.
-const LONGEST_TRANSITION: Duration = Duration::from_secs(5);
+const MAX_TRANSITION: Duration = Duration::from_secs(5);
 
 /// How long to wait for the previous primary's last responses after a planned move.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -514,7 +514,7 @@ impl<P: Pool> Mirrored<P> {
     async fn until_none(&self, volumes: &[VolumeId], is_so: impl Fn(&VolumeRecord) -> bool) {
         let is_peer_there =
             || self.quorum.status().peers.iter().any(|peer| peer.kind == SeatKind::Node && peer.is_reachable);
-        for _ in 0..LONGEST_LEAVE_TICKS {
+        for _ in 0..MAX_LEAVE_TICKS {
             let state = self.quorum.state();
             let mut records = volumes.iter().filter_map(|id| state.volume_by_id(*id));
             if !is_peer_there() || !records.any(&is_so) {
@@ -590,7 +590,7 @@ async fn heartbeat(lease: LeaseView) {
 
 /// The polling interval and number of polls for each shutdown step: one second at most.
 const LEAVE_TICK: Duration = Duration::from_millis(10);
-const LONGEST_LEAVE_TICKS: u32 = 100;
+const MAX_LEAVE_TICKS: u32 = 100;
 
 /// How long floating addresses stay up for the last packets to hosts.
 const RELEASE_DELAY: Duration = Duration::from_millis(20);

@@ -90,7 +90,7 @@ impl Scrubber {
             return self.start().await;
         }
         // Recheck periodically, because the clock may be adjusted.
-        let wait = (interval - passed).min(LONGEST_WAIT);
+        let wait = (interval - passed).min(MAX_WAIT);
         let _ = tokio::time::timeout(wait, self.wake.notified()).await;
         Ok(())
     }
@@ -110,7 +110,7 @@ impl Scrubber {
             let pauses = if found.found > 0 { PAUSES_AFTER_DAMAGE } else { PAUSES };
             report.add(found);
             next += 1;
-            tokio::time::sleep((work.elapsed() * pauses).min(LONGEST_PAUSE)).await;
+            tokio::time::sleep((work.elapsed() * pauses).min(MAX_PAUSE)).await;
         }
         self.registry
             .change(|pages| {
@@ -177,10 +177,10 @@ fn now_ms() -> u64 {
 const PAUSES: u32 = 3;
 /// The ratio after finding damage: there may be more, and the next disk failure would make it permanent.
 const PAUSES_AFTER_DAMAGE: u32 = 1;
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// How often the progress is saved.
 const SAVE_AFTER: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(10);
-const LONGEST_WAIT: Duration = Duration::from_secs(3600);
+const MAX_WAIT: Duration = Duration::from_secs(3600);
 /// Maximum number of unrecoverable blocks that are listed.
 const MAX_LISTED: usize = 32;

@@ -114,7 +114,7 @@ impl Refusals {
         let mut initiators = self.initiators.borrow_mut();
         initiators.retain(|known| known != initiator);
         initiators.push_back(initiator.to_owned());
-        if initiators.len() > MOST_INITIATORS {
+        if initiators.len() > MAX_INITIATORS {
             initiators.pop_front();
         }
         self.pace.borrow_mut().admit(&format!("{initiator} {about}"), self.runtime.now())
@@ -198,8 +198,8 @@ impl RateLimit {
         self.told.retain(|_, (at, pause)| now.since(*at) < 2 * *pause);
         let pause = match self.told.get(what) {
             Some((at, pause)) if now.since(*at) < *pause => return None,
-            Some((_, pause)) => (2 * *pause).min(LONGEST_PAUSE),
-            None => SHORTEST_PAUSE,
+            Some((_, pause)) => (2 * *pause).min(MAX_PAUSE),
+            None => MIN_PAUSE,
         };
         if now.since(self.hour.0) >= HOUR {
             self.hour = (now, 0);
@@ -216,13 +216,13 @@ impl RateLimit {
 /// How long a node may take to load its volumes after it starts listening. Hosts reconnect sooner than that.
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
 /// Minimum and maximum delay before the same rejection is reported again.
-const SHORTEST_PAUSE: Duration = Duration::from_secs(10 * 60);
-const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 3600);
+const MIN_PAUSE: Duration = Duration::from_secs(10 * 60);
+const MAX_PAUSE: Duration = Duration::from_secs(24 * 3600);
 const HOUR: Duration = Duration::from_secs(3600);
 /// Maximum number of events per hour.
 const MAX_PER_HOUR: u32 = 20;
 /// Maximum number of remembered initiators.
-const MOST_INITIATORS: usize = 32;
+const MAX_INITIATORS: usize = 32;
 
 #[cfg(test)]
 mod tests {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::WireError;
-use crate::coverage::{Coverage, CoverageStep, MOST_STEPS};
+use crate::coverage::{Coverage, CoverageStep, MAX_STEPS};
 use crate::message::ReplicaFailure;
 use gemel_base::checksum::Crc32;
 use gemel_base::codec::{CutShort, Reader, Writer};
@@ -112,7 +112,7 @@ pub(super) fn put_writes(header: &mut Vec<u8>, writes: &[BlockWrite]) -> Vec<Byt
 
 /// Decodes writes, which must use up the rest of the header and all of the data.
 pub(super) fn read_writes(fields: &mut Reader<'_>, mut data: Bytes) -> Result<Vec<BlockWrite>, WireError> {
-    let mut writes = Vec::with_capacity(fields.remaining() / LEAST_CHANGE_BYTES);
+    let mut writes = Vec::with_capacity(fields.remaining() / MIN_CHANGE_BYTES);
     let mut end = 0;
     while fields.remaining() > 0 {
         let tag = fields.u8()?;
@@ -149,7 +149,7 @@ pub(super) fn read_writes(fields: &mut Reader<'_>, mut data: Bytes) -> Result<Ve
                 let (source, from) = (VolumeId(fields.u32()?), BlockAddress(fields.u64()?));
                 let (count, through) = (fields.u64()?, read_version(fields)?);
                 let digest = Crc32(fields.u32()?);
-                let is_within = from.0 <= MOST_BLOCKS && (1..=MAX_SHARED_BLOCKS).contains(&count);
+                let is_within = from.0 <= MAX_BLOCKS && (1..=MAX_SHARED_BLOCKS).contains(&count);
                 if !is_within || !writes.is_empty() || fields.remaining() > 0 {
                     return Err(WireError::Malformed);
                 }
@@ -158,7 +158,7 @@ pub(super) fn read_writes(fields: &mut Reader<'_>, mut data: Bytes) -> Result<Ve
             }
             _ => return Err(WireError::Malformed),
         };
-        let behind = address.checked_add(count).filter(|behind| *behind > address && *behind <= MOST_BLOCKS);
+        let behind = address.checked_add(count).filter(|behind| *behind > address && *behind <= MAX_BLOCKS);
         end = behind.ok_or(WireError::Malformed)?;
         writes.push(write);
     }
@@ -209,7 +209,7 @@ pub(super) fn read_coverage(fields: &mut Reader<'_>) -> Result<Coverage, WireErr
         return Ok(Coverage::Whole);
     }
     let mut steps = Vec::new();
-    while fields.remaining() > 0 && steps.len() <= MOST_STEPS {
+    while fields.remaining() > 0 && steps.len() <= MAX_STEPS {
         steps.push(CoverageStep { end: BlockAddress(fields.u64()?), through: read_version(fields)? });
     }
     Coverage::of_steps(steps).ok_or(WireError::Malformed)
@@ -325,6 +325,6 @@ const SHARED: u8 = 4;
 const UNREADABLE: u8 = 5;
 /// An unreadable block whose checksum is unknown.
 const UNKNOWN: u8 = 6;
-const LEAST_CHANGE_BYTES: usize = 1 + 8 + 4;
+const MIN_CHANGE_BYTES: usize = 1 + 8 + 4;
 /// Larger than any volume.
-const MOST_BLOCKS: u64 = 1 << 48;
+const MAX_BLOCKS: u64 = 1 << 48;

@@ -65,7 +65,7 @@ pub enum JoinError {
 /// # Errors
 /// [`JoinError`].
 pub async fn join(token: &JoinToken, key: &MemberKey) -> Result<Joined, JoinError> {
-    let mut client = JoiningClient::new(connect(token).await?).max_decoding_message_size(MOST_ANSWER_BYTES);
+    let mut client = JoiningClient::new(connect(token).await?).max_decoding_message_size(MAX_ANSWER_BYTES);
     let kind = match token.kind {
         SeatKind::Node => WireKind::Node,
         SeatKind::Witness => WireKind::Witness,
@@ -172,4 +172,4 @@ fn check_certificate(token: &JoinToken, pem: &str) -> Option<()> {
 
 /// The timeout for connecting, and for the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-const MOST_ANSWER_BYTES: usize = 1 << 20;
+const MAX_ANSWER_BYTES: usize = 1 << 20;

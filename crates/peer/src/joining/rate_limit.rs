@@ -18,7 +18,7 @@ impl RateLimiter {
     #[must_use]
     pub fn may_try(&self, from: IpAddr, now_ms: u64) -> bool {
         let counted = self.wrong.get(&from).is_some_and(|(count, since_ms)| {
-            *count >= MOST_WRONG && now_ms < since_ms.saturating_add(PERIOD_MS)
+            *count >= MAX_WRONG && now_ms < since_ms.saturating_add(PERIOD_MS)
         });
         !counted
     }
@@ -26,20 +26,20 @@ impl RateLimiter {
     /// Counts an invalid token. Returns true if the address has just reached its limit.
     pub fn handle_wrong(&mut self, from: IpAddr, now_ms: u64) -> bool {
         self.wrong.retain(|_, (_, since_ms)| now_ms < since_ms.saturating_add(PERIOD_MS));
-        if self.wrong.len() >= MOST_ADDRESSES && !self.wrong.contains_key(&from) {
+        if self.wrong.len() >= MAX_ADDRESSES && !self.wrong.contains_key(&from) {
             // Too many addresses: evict the first.
             self.wrong.pop_first();
         }
         let (count, _) = self.wrong.entry(from).or_insert((0, now_ms));
         *count += 1;
-        *count == MOST_WRONG
+        *count == MAX_WRONG
     }
 }
 
 /// Maximum invalid tokens from one address in a period.
-pub const MOST_WRONG: u32 = 5;
+pub const MAX_WRONG: u32 = 5;
 const PERIOD_MS: u64 = 60_000;
-const MOST_ADDRESSES: usize = 1024;
+const MAX_ADDRESSES: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -49,13 +49,13 @@ mod tests {
     fn an_address_is_blocked_for_a_minute_and_others_are_not() {
         let mut guard = RateLimiter::default();
         let [one, other] = ["192.0.2.1", "192.0.2.2"].map(|address| address.parse().unwrap());
-        let told = (0..MOST_WRONG).map(|n| guard.handle_wrong(one, u64::from(n))).collect::<Vec<_>>();
+        let told = (0..MAX_WRONG).map(|n| guard.handle_wrong(one, u64::from(n))).collect::<Vec<_>>();
         assert_eq!(told, [false, false, false, false, true]);
         assert!(!guard.may_try(one, 59_000) && guard.may_try(other, 59_000));
         assert!(guard.may_try(one, 60_001));
         for n in 0..10_000u32 {
             guard.handle_wrong(IpAddr::V4(n.into()), 61_000);
         }
-        assert!(guard.wrong.len() <= MOST_ADDRESSES);
+        assert!(guard.wrong.len() <= MAX_ADDRESSES);
     }
 }

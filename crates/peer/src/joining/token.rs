@@ -127,7 +127,7 @@ fn parse(bytes: &[u8]) -> Option<JoinToken> {
         rest = after;
     }
     let (name, addresses) = texts.split_first()?;
-    let is_sound = !addresses.is_empty() && addresses.len() <= MOST_ADDRESSES;
+    let is_sound = !addresses.is_empty() && addresses.len() <= MAX_ADDRESSES;
     is_sound.then_some(JoinToken {
         cluster: ClusterUuid(*cluster),
         authority: AuthorityKey(*authority),
@@ -142,7 +142,7 @@ const PREFIX: &str = "gemel-join-";
 const VERSION: &str = "1";
 const NODE: u8 = 1;
 const WITNESS: u8 = 2;
-const MOST_ADDRESSES: usize = 2;
+const MAX_ADDRESSES: usize = 2;
 
 #[cfg(test)]
 mod tests {

@@ -368,7 +368,7 @@ fn start_links(
         let mut server = tonic::transport::Server::builder()
             .tls_config(tls.clone())
             .map_err(|error| system(&error))?
-            .max_concurrent_streams(MOST_STREAMS)
+            .max_concurrent_streams(MAX_STREAMS)
             .http2_keepalive_interval(Some(Duration::from_secs(5)))
             .http2_keepalive_timeout(Some(Duration::from_secs(5)));
         let incoming = Incoming::new(listener, census.clone());
@@ -425,5 +425,5 @@ const PING_TICKS: u32 = 3;
 /// The minimum interval between key proposals.
 const KEY_PERIOD: Duration = Duration::from_secs(1);
 /// Concurrent calls on one connection.
-const MOST_STREAMS: u32 = 4;
+const MAX_STREAMS: u32 = 4;
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(50);

@@ -54,7 +54,7 @@ struct Model {
 
 impl Model {
     fn new(seed: u64, sector_bytes: u32) -> Self {
-        let sectors = MOST_BLOCKS * 4096 / u64::from(sector_bytes);
+        let sectors = MAX_BLOCKS * 4096 / u64::from(sector_bytes);
         let rig = Rig::new(seed, sector_bytes, sectors);
         Self {
             rig,
@@ -189,7 +189,7 @@ impl Model {
     }
 
     async fn resize(&self) {
-        let size_bytes = (1 + self.random.below(MOST_BLOCKS)) * 4096;
+        let size_bytes = (1 + self.random.below(MAX_BLOCKS)) * 4096;
         let called = self.tick();
         self.rig.volume.resize(size_bytes, Shrinking::DiscardBeyond).await.unwrap();
         let first = size_bytes / self.sector_bytes as u64;
@@ -338,4 +338,4 @@ impl Model {
 }
 
 /// Small, so that operations overlap.
-const MOST_BLOCKS: u64 = 5;
+const MAX_BLOCKS: u64 = 5;

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::{AllowedInitiator, ChapCredentials};
 use super::node::{KeyRefused, ROOMS_FORMAT};
-use super::portals::{MOST_PORTALS, NodePortal, PORTALS_FORMAT};
+use super::portals::{MAX_PORTALS, NodePortal, PORTALS_FORMAT};
 use super::secret::Secret;
 use super::volume::{MAX_VOLUME_BYTES, MIN_VOLUME_BYTES, Redundancy, SectorSize, Transition, Watermark};
 use super::*;
@@ -221,10 +221,10 @@ fn a_node_says_where_hosts_reach_it() {
         vec![portal("192.0.2.1:3260\n", None)],
         vec![portal(&"1".repeat(81), None)],
         vec![portal("192.0.2.1:3260", Some(129))],
-        vec![good[0].clone(); MOST_PORTALS + 1],
+        vec![good[0].clone(); MAX_PORTALS + 1],
     ];
     for portals in bad {
-        assert_eq!(machine.apply(set("a", portals)), Err(Rejection::BadPortals { limit: MOST_PORTALS }));
+        assert_eq!(machine.apply(set("a", portals)), Err(Rejection::BadPortals { limit: MAX_PORTALS }));
     }
     assert!(matches!(machine.apply(set("c", good)), Err(Rejection::NoSuchNode(_))));
     assert_eq!(machine.apply(set("a", Vec::new())), Ok(Outcome::Changed));

@@ -127,14 +127,14 @@ impl Collector {
     fn take_new_row(&mut self, row: &Row, blocks: &Range<u64>) {
         let (LogRecord { version, value, is_move, .. }, source) = (row.record, self.source);
         let follows_extent =
-            self.joining.as_ref().is_some_and(|joining| joining.extent.blocks() >= LEAST_JOINED);
+            self.joining.as_ref().is_some_and(|joining| joining.extent.blocks() >= MIN_JOINED);
         self.end_joining();
         self.arrived += 1;
         let is_shown = !is_move && matches!(self.wanted, Wanted::ShownAt(at) if version <= at);
         if let MapValue::Data { place, checksum } = value
             && is_shown
             && row.start >= blocks.start
-            && row.start + LEAST_JOINED <= blocks.end
+            && row.start + MIN_JOINED <= blocks.end
             && (follows_extent || self.collected.last().is_none_or(|(_, last)| last.version == version))
         {
             let room = (blocks.end - row.start).min(INITIAL_EXTENT_CAPACITY) as usize;
@@ -154,7 +154,7 @@ impl Collector {
     fn end_joining(&mut self) {
         let Some(rows) = self.joining.take() else { return };
         let before = self.joined.range(..rows.end()).next_back();
-        if rows.extent.blocks() < LEAST_JOINED || before.is_some_and(|(_, other)| other.end() > rows.start) {
+        if rows.extent.blocks() < MIN_JOINED || before.is_some_and(|(_, other)| other.end() > rows.start) {
             return self.part(&rows);
         }
         let floors = &mut self.floors[(rows.start - self.blocks.start) as usize..][..rows.orders.len()];
@@ -250,7 +250,7 @@ impl Collector {
 }
 
 /// Fewer rows are not worth joining.
-const LEAST_JOINED: u64 = 4;
+const MIN_JOINED: u64 = 4;
 /// Rows for which there is room at first: a column of a batch.
 const INITIAL_EXTENT_CAPACITY: u64 = 128;
 

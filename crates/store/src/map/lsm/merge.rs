@@ -368,7 +368,7 @@ async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
             complete(&mut unfinished, &mut builder, &mut made, rules.state).await?;
             (builder, unfinished) = begin(rules);
         } else if is_full
-            || limit != u64::MAX && (steps >= limit * KEYS_PER_BLOCK || made.lost.len() >= MOST_LOST)
+            || limit != u64::MAX && (steps >= limit * KEYS_PER_BLOCK || made.lost.len() >= MAX_LOST)
         {
             made.until = loop {
                 match sweep.position(pins) {
@@ -504,4 +504,4 @@ const BACKGROUND_APPEND_BYTES: usize = 2 * BLOCK_SIZE;
 /// Maximum keys that a step scans per block of its table. This ends a step that drops most of its input.
 const KEYS_PER_BLOCK: u64 = 4096;
 /// Maximum locations that a step releases, for example after a volume was deleted. They are processed without yielding.
-const MOST_LOST: usize = 1 << 20;
+const MAX_LOST: usize = 1 << 20;

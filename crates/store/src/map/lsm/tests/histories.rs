@@ -83,7 +83,7 @@ struct World_ {
 }
 
 /// Blocks of a copy, at most.
-const MOST_COPIED: u32 = 24;
+const MAX_COPIED: u32 = 24;
 
 fn version(sequence: u64) -> Version {
     Version { epoch: 1 + (sequence / 97) as u32, sequence }

@@ -118,7 +118,7 @@ impl World_ {
                 if version.sequence <= state.floor {
                     return None;
                 }
-                Op::Copy(volume, address, self.data(version), 1 + random.below(u64::from(MOST_COPIED)) as u32)
+                Op::Copy(volume, address, self.data(version), 1 + random.below(u64::from(MAX_COPIED)) as u32)
             }
             55..=69 if self.features & 32 != 0 => {
                 // A move of a current entry, of a former one, or with different data.
@@ -176,7 +176,7 @@ impl World_ {
         Location::of_row(
             gemel_array::SegmentIndex((*next / 16) as u32),
             gemel_array::Slot((*next % 3) as u8),
-            *next as u32 % 16 * MOST_COPIED,
+            *next as u32 % 16 * MAX_COPIED,
         )
     }
 }
