@@ -1,5 +1,17 @@
-//! Modules of the library whose items come from several crates. Every path that a release had stays valid
+//! The modules of the library; some combine several crates. Every path that a release had stays valid
 //! (`tests/project/library_paths.rs`). A name declared here takes precedence over the one from a glob.
+
+pub use gemel_array as array;
+pub use gemel_cluster as cluster;
+pub use gemel_disk as disk;
+pub use gemel_iscsi as iscsi;
+pub use gemel_message as message;
+pub use gemel_mirror as mirror;
+pub use gemel_pair as pair;
+pub use gemel_rpc as rpc;
+pub use gemel_scsi as scsi;
+pub use gemel_volume as volume;
+pub use gemel_witness as witness;
 
 /// Units, versions, checksums, buffers and the runtime trait.
 pub mod base {
@@ -41,8 +53,8 @@ pub mod daemon {
         pub use gemel_data_plane::data::*;
 
         /// The node's record of its disks.
-        pub mod disk_book {
-            pub use gemel_data_plane::data::disk_book::*;
+        pub mod disk_registry {
+            pub use gemel_data_plane::data::disk_registry::*;
             pub use gemel_node::disks::{Priority, ScrubProgress};
         }
 

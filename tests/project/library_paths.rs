@@ -1,7 +1,7 @@
 //! Every public path that the `gemel` library had in a release (da87624). This module compiles as long as they all resolve.
 //! Lines are only ever added. `scripts/compat.sh` checks signatures too, with that release's own tests.
 
-#![allow(unused_imports)]
+#![allow(unused_imports, deprecated)]
 
 use gemel::array::disks::{
     Array as _, ArrayError as _, Counters as _, DiskState as _, DiskStatus as _, STALL_LIMIT as _,

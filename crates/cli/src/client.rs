@@ -85,7 +85,7 @@ async fn connect_remotely(
     let address = with_port(endpoint, MANAGEMENT_PORT);
     let parsed = Endpoint::from_shared(format!("https://{address}"))
         .map_err(|_| CliError::Usage(format!("invalid endpoint {endpoint:?}: use HOST or HOST:PORT")))?;
-    let Some(path) = identity.map(Path::to_owned).or_else(usual_identity) else {
+    let Some(path) = identity.map(Path::to_owned).or_else(default_identity) else {
         if local_socket::loopback(endpoint).is_some() {
             let text = format!(
                 "{address} (no local socket found for this user; another user's node requires --identity)"

@@ -238,8 +238,8 @@ impl Oracle {
             },
             _ if operation.period.get() == 0 => None,
             _ => {
-                let end_of_turn = self.end_of_period(operation.volume, operation.period.get());
-                let ended = end_of_turn.min(operation.limit.get()).max(called + 1);
+                let end_of_period = self.end_of_period(operation.volume, operation.period.get());
+                let ended = end_of_period.min(operation.limit.get()).max(called + 1);
                 Some(Event { called, ended, action, is_optional: true })
             }
         }

@@ -113,7 +113,7 @@ impl Snapshots {
     }
 
     /// The events that snapshots and rollbacks add to the sector histories.
-    pub(super) fn events(&self, end_of_turn: impl Fn(VolumeId, u64) -> u64) -> Vec<(VolumeId, u64, Event)> {
+    pub(super) fn events(&self, end_of_period: impl Fn(VolumeId, u64) -> u64) -> Vec<(VolumeId, u64, Event)> {
         let mut events = Vec::new();
         for known in &*self.known.borrow() {
             let ended = known.acknowledged.get();

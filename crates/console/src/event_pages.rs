@@ -70,7 +70,7 @@ impl EventQuery {
     }
 
     fn select(&self, newest_first: impl Iterator<Item = Event>, language: Language) -> Vec<Event> {
-        let words: Vec<String> = self.search.split_whitespace().map(as_typed).collect();
+        let words: Vec<String> = self.search.split_whitespace().map(normalize).collect();
         let least = match self.severity.as_str() {
             "error" => Severity::Error,
             "warning" => Severity::Warning,

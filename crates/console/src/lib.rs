@@ -77,7 +77,7 @@ pub fn router(console: Console) -> Router {
         get(move || async move { ([(header::CONTENT_TYPE, kind)], text).into_response() })
     };
     Router::new()
-        .route("/", get(first_page))
+        .route("/", get(show_status))
         .route("/volumes", get(volume_pages::list))
         .route("/volumes/{name}", get(volume_pages::one))
         .route("/hosts", get(host_pages::hosts))

@@ -10,7 +10,7 @@ use super::picture;
 use super::plot::plot;
 use super::words::Words;
 use gemel_control::history::Activity;
-use gemel_message::{Message, ToMessage};
+use gemel_message::Message;
 use gemel_rpc::json::name;
 use gemel_rpc::management::{Attention, DiskState, PoolState, Severity, Status, VolumeState};
 use gemel_rpc::size::show as size;

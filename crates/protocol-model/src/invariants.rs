@@ -19,9 +19,9 @@ type Check = fn(&Step<'_>) -> bool;
 /// Each invariant, and the check that a step preserves it.
 pub const CHECKS: &[(&str, Check)] = &[
     ("I1", acknowledged_only_if_durable_on_every_member),
-    ("I2", alone_only_by_a_committed_set),
+    ("I2", solo_only_with_a_committed_set),
     ("I3", only_members_become_primary),
-    ("I4", one_primary_an_epoch_and_epochs_grow),
+    ("I4", one_primary_per_epoch_and_epochs_grow),
     ("I5", one_server_at_most),
     ("I6", no_data_of_a_lower_epoch_than_promised),
     ("I7", own_older_writes_never_reach_the_disk),
@@ -29,8 +29,8 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("I9", reads_return_what_is_durable_everywhere),
     ("I10", settled_blocks_are_equal),
     ("I11", the_stream_overwrites),
-    ("I12", a_joiner_is_complete),
-    ("I14", who_begins_to_serve_lacks_nothing),
+    ("I12", a_resync_target_is_complete),
+    ("I14", a_new_server_lacks_nothing),
     ("I15", no_world_is_contradicted),
 ];
 

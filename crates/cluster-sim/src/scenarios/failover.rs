@@ -329,7 +329,7 @@ pub(crate) async fn a_read_of_a_write_in_doubt(cluster: Rc<Cluster>) {
 
 #[test]
 fn writes_in_doubt_are_settled_before_they_are_read() {
-    scenario(a_read_of_what_is_in_doubt);
+    scenario(a_read_of_a_write_in_doubt);
 }
 
 /// A move is requested while a write is in flight that only the replica gets onto its disks.
@@ -363,7 +363,7 @@ pub(crate) async fn a_move_with_a_write_in_flight(cluster: Rc<Cluster>) {
 
 #[test]
 fn no_write_is_in_flight_when_a_volume_moves() {
-    scenario(a_move_with_a_write_on_its_way);
+    scenario(a_move_with_a_write_in_flight);
 }
 
 /// A primary is deposed while it is slowly entering a new epoch. It learns this at the same time as it regains a lease.

@@ -82,11 +82,11 @@ fn try_seeds<F: Future<Output = bool>>(run: impl Fn(Rc<Cluster>) -> F) -> Result
 }
 
 pub(crate) fn epochs_of_previous_incarnations() -> Result<u32, String> {
-    try_seeds(an_epoch_that_a_former_life_proposed)
+    try_seeds(epoch_proposed_by_previous_incarnation)
 }
 
 pub(crate) fn epochs_handed_to_previous_incarnations() -> Result<u32, String> {
-    try_seeds(an_epoch_that_was_handed_to_a_former_life)
+    try_seeds(epoch_handed_to_previous_incarnation)
 }
 
 #[test]

@@ -129,7 +129,7 @@ pub(in super::super) async fn a_crash_while_recovery_points_are_dropped(cluster:
 
 #[test]
 fn a_crash_while_dropping_recovery_points_leaves_no_misleading_point() {
-    scenario(a_crash_while_moments_are_dropped);
+    scenario(a_crash_while_recovery_points_are_dropped);
 }
 
 #[test]

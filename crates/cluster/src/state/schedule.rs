@@ -84,7 +84,7 @@ impl SnapshotSchedule {
 
 /// The schedules of a volume, shortest interval first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "Option<Written>", into = "Option<Written>")]
+#[serde(from = "Option<EncodedSchedules>", into = "Option<EncodedSchedules>")]
 pub struct SnapshotSchedules(Vec<SnapshotSchedule>);
 
 impl SnapshotSchedules {
