@@ -77,7 +77,7 @@ fn every_catalogue_entry_is_used_and_every_label_exists() {
 fn the_console_loads_every_french_catalogue() {
     let locale = fs::read_to_string(root().join("crates/console/src/locale.rs")).unwrap();
     for name in catalogs("fr").keys().filter(|name| *name != "setup") {
-        assert!(locale.contains(&format!("\"{name}\"")), "{name}.ftl");
+        assert!(locale.contains(&format!("/fr/{name}.ftl")), "{name}.ftl");
     }
 }
 

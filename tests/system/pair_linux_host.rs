@@ -128,6 +128,7 @@ fn used_bytes(cluster: &Cluster) -> u64 {
 }
 
 #[test]
+#[ignore = "downloads a kernel and emulates a machine for minutes; make test-full runs it"]
 fn a_linux_host_uses_both_paths_and_loses_nothing() {
     let Some(rooms) = Rooms::build_or_skip() else { return };
     rooms.host_namespace_switch()();

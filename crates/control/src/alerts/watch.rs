@@ -250,7 +250,7 @@ mod tests {
             RecentEvents::default().look(Duration::ZERO, &stuck, Severity::Warning, None, "b", |_| false);
         let Attention { action, safe, .. } = &notices[0].alert;
         assert!(action.contains("restart gemeld on node b"), "{action}");
-        assert!(safe.starts_with("everything that was acknowledged"), "{safe}");
+        assert!(safe.starts_with("all acknowledged writes"), "{safe}");
         assert!(NOTIFIED_WARNINGS.iter().all(|kind| !super::safe(kind).is_empty()));
         // A pool that has stopped cannot resync the other node.
         assert!(super::action("map-damaged", "b").contains("wait until"));

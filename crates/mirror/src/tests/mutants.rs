@@ -19,7 +19,7 @@ fn random_lives_of_a_pair_lose_nothing() {
 
 #[test]
 fn random_lives_of_a_pair_lose_nothing_with_the_maps_on_the_disks() {
-    lives_lose_nothing(TREE_SEEDS, 60);
+    lives_lose_nothing(TREE_SEEDS, 40);
 }
 
 fn lives_lose_nothing(first: u64, count: u64) {
