@@ -135,7 +135,7 @@ action-repair-pair-network = repair the network between the nodes; node { $other
 action-fix-mirror-mismatch = fix the reported mismatch between the nodes; node { $other } then resyncs automatically. Do not shut down node { $primary } until both nodes are in sync
 action-see-replica-alerts = see the other alerts about node { $other }. Do not shut down node { $primary } until both nodes are in sync
 action-check-replica-node = check node { $other }: it resyncs once it accepts writes again. Do not shut down node { $primary } until both nodes are in sync
-action-ask-primary = check the resync progress on node { $primary }. Do not shut down node { $primary } until both nodes are in sync
+action-ask-primary = run `gemel status` on node { $primary } to see the resync progress. Do not shut down node { $primary } until both nodes are in sync
 
 ## Status: volumes that are offline
 
@@ -158,11 +158,11 @@ offline-only-copy-unreachable = only node { $node } has all acknowledged writes,
 action-bring-primary-back = bring node { $node } back online; service then resumes automatically
 offline-starting = a node is about to resume service
 action-wait-for-start = wait a few seconds; if this persists, see `gemel event list --node { $node }`
-offline-awaiting-pool-report = the cluster's records were restored, and node { $node } has not yet reported the contents of its pool
+offline-awaiting-pool-report = the cluster configuration was restored, and node { $node } has not yet reported the contents of its pool
 action-start-node-with-disks = start node { $node } with its disks
-offline-no-complete-copy = the cluster's records were restored, and no pool has a complete copy
+offline-no-complete-copy = the cluster configuration was restored, and no pool has a complete copy
 action-reconnect-volume-disks = reconnect the disks that have the complete copy
-action-or-force-primary = { $action }. Last resort, only if the up-to-date copy is permanently lost: `gemel force primary { $volume } --on { $node }`. This loses data: all acknowledged writes that are missing on node { $node } are permanently discarded
+action-or-force-primary = { $action }. Last resort, only if the up-to-date copy is permanently lost: if it was on the other node, power that node off; then run `gemel force primary { $volume } --on { $node }`. This loses data: all acknowledged writes that are missing on node { $node } are permanently discarded
 action-or-force-other-copy = { $action }. Last resort, only if those disks are permanently lost: use the other node's copy with `gemel force primary { $volume } --on NODE`. This can lose data: any writes that are missing from that copy are permanently discarded
 action-or-force-incomplete-copy = { $action }. Last resort, only if those disks are permanently lost: use an incomplete copy with `gemel force primary { $volume } --on NODE`. This loses data: everything that is missing from that copy is permanently discarded
 
@@ -181,7 +181,7 @@ status-rebuild-stalled = the rebuild on node { $node } has made no progress for 
 stall-peer-slow = node { $node } is slow to respond
 stall-disk-not-responding = disk { $path } is not responding
 stall-no-space-or-unreadable = the pool is out of space, or other disks are unreadable
-action-unblock-recovery = fix the cause (`gemel event list --node { $node }` has details); recovery then resumes automatically
+action-unblock-recovery = fix the cause (`gemel event list --node { $node }` has details); the resync or rebuild then resumes automatically
 
 ## Pool and disks
 
@@ -199,7 +199,7 @@ status-blocks-unrecoverable =
        *[other] the last scrub on node { $node } found { $count } blocks that cannot be reconstructed from parity
     }
 action-recover-blocks = `gemel pool scrub status --node { $node }` lists the first affected blocks. Blocks of mirrored volumes are fetched from the other node; rewrite the others or restore them from a backup. Then run `gemel pool scrub start --node { $node }`
-status-disk-out = disk { $disk } on node { $node } is out of service: { $reason }; new data is still written with redundancy
+status-disk-out = disk { $disk } on node { $node } is out of service: { $reason }; new data is written with parity on the remaining disks, but older data has no redundancy until it is rebuilt
 status-disk-out-no-redundancy = disk { $disk } on node { $node } is out of service: { $reason }; another disk failure would take the pool offline
 action-replace-disk = check the disk and its cable, or install a new disk; then run `gemel disk replace { $disk } PATH`
 status-disk-rebuilding = disk { $disk } on node { $node } is being rebuilt; until the rebuild completes, another disk failure would take the pool offline
@@ -212,9 +212,9 @@ action-check-slow-disk = check the disk, its cable and its controller (`journalc
 status-disk-failing = disk { $disk } ({ $path }) on node { $node } is failing: { $detail }
 action-replace-failing-spare = remove this spare with `gemel disk spare remove { $path }`, and add another
 action-fail-disk-to-spare = if all other disks are healthy, run `gemel disk fail { $disk }`; the spare then replaces it
-action-fail-and-replace-disk = if all other disks are healthy, run `gemel disk fail { $disk }`, then `gemel disk replace { $disk } PATH`
+action-fail-and-replace-disk = if all other disks are healthy, install a new disk and run `gemel disk replace { $disk } PATH`. If no bay is free, run `gemel disk fail { $disk }` first
 status-disks-unencrypted = node { $node } has unencrypted disks: { $disks }
-action-encrypt-disks = to encrypt them, replace them one at a time: `gemel disk fail DISK`, then `gemel disk replace DISK PATH`
+action-encrypt-disks = to encrypt them, replace them one at a time: `gemel disk fail DISK`, then `gemel disk replace DISK PATH` (PATH may be the same disk). Wait for each rebuild before the next
 disk-failed-on-request = disk { $disk } was taken out of service by an administrator
 disk-retired-reason = retired because it was failing: { $reason }
 failing-disk-retired = disk { $disk } ({ $path }) on node { $node } is failing and was retired: { $reason }. The spare replaces it, and no data was at risk. Remove the disk and add another spare
@@ -246,7 +246,7 @@ status-link-lost =
 action-repair-link = repair the network path to that address (cables, switches, firewall); the link is then used again automatically
 status-member-unreachable = { $member } is unreachable ({ $reason }); { $consequence }
 status-member-rejected = { $member } and this node refuse to connect to each other ({ $reason }); { $consequence }
-member-loss-risks-quorum = if another member fails now, the cluster loses quorum and no changes are possible
+member-loss-risks-quorum = if another member fails now, the cluster loses quorum: volumes may go offline, and no changes are possible
 member-needed-for-quorum = it is needed for quorum
 action-start-member = start { $member } or repair the network to it
 action-fix-member-mismatch = fix the reported mismatch; { $member } then catches up automatically

@@ -134,7 +134,7 @@ action-repair-pair-network = réparer le réseau entre les nœuds ; le nœud { $
 action-fix-mirror-mismatch = corriger l’incompatibilité indiquée entre les nœuds ; le nœud { $other } se resynchronise ensuite automatiquement. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
 action-see-replica-alerts = voir les autres alertes concernant le nœud { $other }. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
 action-check-replica-node = vérifier le nœud { $other } : il se resynchronise dès qu’il accepte de nouveau les écritures. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
-action-ask-primary = consulter l’avancement de la resynchronisation sur le nœud { $primary }. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
+action-ask-primary = lancer `gemel status` sur le nœud { $primary } pour voir l’avancement de la resynchronisation. Ne pas arrêter le nœud { $primary } avant que les deux nœuds soient synchronisés
 
 ## Status: volumes that are offline
 
@@ -157,11 +157,11 @@ offline-only-copy-unreachable = seul le nœud { $node } a toutes les écritures 
 action-bring-primary-back = remettre en service le nœud { $node } ; le service reprend ensuite automatiquement
 offline-starting = un nœud est sur le point de reprendre le service
 action-wait-for-start = attendre quelques secondes ; si cela persiste, voir `gemel event list --node { $node }`
-offline-awaiting-pool-report = les enregistrements du cluster ont été restaurés, et le nœud { $node } n’a pas encore déclaré le contenu de son pool
+offline-awaiting-pool-report = la configuration du cluster a été restaurée, et le nœud { $node } n’a pas encore déclaré le contenu de son pool
 action-start-node-with-disks = démarrer le nœud { $node } avec ses disques
-offline-no-complete-copy = les enregistrements du cluster ont été restaurés, et aucun pool n’a de copie complète
+offline-no-complete-copy = la configuration du cluster a été restaurée, et aucun pool n’a de copie complète
 action-reconnect-volume-disks = reconnecter les disques qui contiennent la copie complète
-action-or-force-primary = { $action }. En dernier recours, seulement si la copie à jour est définitivement perdue : `gemel force primary { $volume } --on { $node }`. Cette commande fait perdre des données : toutes les écritures acquittées qui manquent au nœud { $node } sont définitivement abandonnées
+action-or-force-primary = { $action }. En dernier recours, seulement si la copie à jour est définitivement perdue : si elle était sur l’autre nœud, éteindre ce nœud ; puis lancer `gemel force primary { $volume } --on { $node }`. Cette commande fait perdre des données : toutes les écritures acquittées qui manquent au nœud { $node } sont définitivement abandonnées
 action-or-force-other-copy = { $action }. En dernier recours, seulement si ces disques sont définitivement perdus : utiliser la copie de l’autre nœud avec `gemel force primary { $volume } --on NODE`. Cette commande peut faire perdre des données : les écritures qui manquent à cette copie sont définitivement abandonnées
 action-or-force-incomplete-copy = { $action }. En dernier recours, seulement si ces disques sont définitivement perdus : utiliser une copie incomplète avec `gemel force primary { $volume } --on NODE`. Cette commande fait perdre des données : tout ce qui manque à cette copie est définitivement abandonné
 
@@ -180,7 +180,7 @@ status-rebuild-stalled = la reconstruction sur le nœud { $node } ne progresse p
 stall-peer-slow = le nœud { $node } tarde à répondre
 stall-disk-not-responding = le disque { $path } ne répond pas
 stall-no-space-or-unreadable = le pool manque d’espace, ou d’autres disques sont illisibles
-action-unblock-recovery = corriger la cause (`gemel event list --node { $node }` donne les détails) ; la récupération reprend ensuite automatiquement
+action-unblock-recovery = corriger la cause (`gemel event list --node { $node }` donne les détails) ; la resynchronisation ou la reconstruction reprend ensuite automatiquement
 
 ## Pool and disks
 
@@ -198,7 +198,7 @@ status-blocks-unrecoverable =
        *[other] la dernière vérification du nœud { $node } a trouvé { $count } blocs que la parité ne peut pas reconstituer
     }
 action-recover-blocks = `gemel pool scrub status --node { $node }` liste les premiers blocs touchés. Ceux des volumes en miroir sont récupérés sur l’autre nœud ; réécrire les autres ou les restaurer depuis une sauvegarde. Lancer ensuite `gemel pool scrub start --node { $node }`
-status-disk-out = le disque { $disk } du nœud { $node } est hors service : { $reason } ; les nouvelles données restent écrites avec redondance
+status-disk-out = le disque { $disk } du nœud { $node } est hors service : { $reason } ; les nouvelles données sont écrites avec parité sur les disques restants, mais les anciennes n’ont pas de redondance avant leur reconstruction
 status-disk-out-no-redundancy = le disque { $disk } du nœud { $node } est hors service : { $reason } ; une autre panne de disque mettrait le pool hors ligne
 action-replace-disk = vérifier le disque et son câble, ou installer un disque neuf ; puis lancer `gemel disk replace { $disk } PATH`
 status-disk-rebuilding = le disque { $disk } du nœud { $node } est en reconstruction ; d’ici la fin, une autre panne de disque mettrait le pool hors ligne
@@ -211,9 +211,9 @@ action-check-slow-disk = vérifier le disque, son câble et son contrôleur (`jo
 status-disk-failing = le disque { $disk } ({ $path }) du nœud { $node } est défaillant : { $detail }
 action-replace-failing-spare = retirer ce disque de secours avec `gemel disk spare remove { $path }`, et en ajouter un autre
 action-fail-disk-to-spare = si tous les autres disques sont sains, lancer `gemel disk fail { $disk }` ; le disque de secours le remplace alors
-action-fail-and-replace-disk = si tous les autres disques sont sains, lancer `gemel disk fail { $disk }`, puis `gemel disk replace { $disk } PATH`
+action-fail-and-replace-disk = si tous les autres disques sont sains, installer un nouveau disque et lancer `gemel disk replace { $disk } PATH`. Si aucune baie n’est libre, lancer d’abord `gemel disk fail { $disk }`
 status-disks-unencrypted = le nœud { $node } a des disques non chiffrés : { $disks }
-action-encrypt-disks = pour les chiffrer, les remplacer un par un : `gemel disk fail DISK`, puis `gemel disk replace DISK PATH`
+action-encrypt-disks = pour les chiffrer, les remplacer un par un : `gemel disk fail DISK`, puis `gemel disk replace DISK PATH` (PATH peut être le même disque). Attendre la fin de chaque reconstruction
 disk-failed-on-request = le disque { $disk } a été mis hors service par un administrateur
 disk-retired-reason = écarté parce qu’il était défaillant : { $reason }
 failing-disk-retired = le disque { $disk } ({ $path }) du nœud { $node } est défaillant et a été écarté : { $reason }. Le disque de secours le remplace, et aucune donnée n’a été en danger. Retirer le disque et ajouter un autre disque de secours
@@ -245,7 +245,7 @@ status-link-lost =
 action-repair-link = réparer le chemin réseau vers cette adresse (câbles, commutateurs, pare-feu) ; la liaison est ensuite réutilisée automatiquement
 status-member-unreachable = { $member } est injoignable ({ $reason }) ; { $consequence }
 status-member-rejected = { $member } et ce nœud refusent de se connecter l’un à l’autre ({ $reason }) ; { $consequence }
-member-loss-risks-quorum = si un autre membre tombe en panne maintenant, le cluster perd le quorum et aucune modification n’est possible
+member-loss-risks-quorum = si un autre membre tombe en panne maintenant, le cluster perd le quorum : des volumes peuvent passer hors ligne, et aucune modification n’est possible
 member-needed-for-quorum = il est nécessaire pour le quorum
 action-start-member = démarrer { $member } ou réparer le réseau qui y mène
 action-fix-member-mismatch = corriger l’incompatibilité indiquée ; { $member } rattrape ensuite son retard automatiquement

@@ -68,7 +68,7 @@ pub enum SnapshotVerb {
     Diff(DiffArguments),
     /// Set a volume's retention window for point-in-time recovery.
     ///
-    /// Use `volume clone --at` or `snapshot rollback --at` to return to any time within the window.
+    /// Use `volume clone --at` or `snapshot rollback --at` to return to any recovery point in the window.
     Window {
         /// Volume name.
         volume: String,

@@ -30,7 +30,7 @@ use gemel_data_plane::data::{self, Setup};
 use gemel_data_plane::formatting;
 use gemel_data_plane::memory;
 use gemel_data_plane::pool_keys::commands::{self, KeyTask};
-use gemel_message::message;
+use gemel_message::{Message, message};
 use gemel_node::config::{self, Config};
 use gemel_node::control_requests::{ControlHandle, ControlRequest};
 use gemel_node::engine::EngineHandle;
@@ -176,8 +176,12 @@ fn after_stop(status: &str, config: &Path) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn failed(message: &str) -> ExitCode {
+fn failed(text: &str) -> ExitCode {
+    let message = Message::from(text);
     eprintln!("gemeld: {message}");
+    if let Some(number) = message.os_error() {
+        eprintln!("  os error: {number}");
+    }
     ExitCode::from(FAILED)
 }
 

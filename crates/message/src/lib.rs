@@ -46,15 +46,21 @@ impl Message {
     /// Text that is not translated. An "(os error N)" in it moves to [`Self::os_error`].
     #[must_use]
     pub fn plain(text: impl fmt::Display) -> Self {
-        let (mut text, mut arguments) = (text.to_string(), Vec::new());
-        while let Some((before, rest)) = text.split_once(" (os error ")
-            && let Some((number, after)) = rest.split_once(')')
-            && number.parse::<u32>().is_ok()
-        {
-            arguments.push((OS_ERROR.to_owned(), Self::plain(number)));
-            text = format!("{before}{after}");
+        let full = text.to_string();
+        let mut parts = full.split(OS_ERROR_PREFIX);
+        let mut message = Self { text: parts.next().unwrap_or_default().to_owned(), ..Self::default() };
+        for part in parts {
+            match part.split_once(')').filter(|(number, _)| number.parse::<u32>().is_ok()) {
+                Some((number, rest)) => {
+                    message.text += rest;
+                    if message.arguments.is_empty() {
+                        message.arguments.push((OS_ERROR.to_owned(), Self::plain(number)));
+                    }
+                }
+                None => message.text.extend([OS_ERROR_PREFIX, part]),
+            }
         }
-        Self { text, id: String::new(), arguments }
+        message
     }
 
     /// Items separated by commas.
@@ -150,3 +156,4 @@ impl<T: ToMessage + ?Sized> ToMessage for &T {
 const LIST: &str = "list";
 const CLAUSES: &str = "clauses";
 const OS_ERROR: &str = "os-error";
+const OS_ERROR_PREFIX: &str = " (os error ";

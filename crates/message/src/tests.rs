@@ -65,6 +65,8 @@ fn an_os_error_number_leaves_the_text() {
     assert_eq!(failed, "disk 1 failed: Connection refused");
     assert_eq!(failed.os_error(), Some("111"));
     assert_eq!(Message::plain("a (os error x)"), "a (os error x)");
+    let two = Message::plain("a (os error 1), b (os error 2)");
+    assert_eq!((two.as_str(), two.os_error(), two.arguments().len()), ("a, b", Some("1"), 1));
 }
 
 #[test]

@@ -11,7 +11,7 @@ pub fn encode(message: &Message) -> (String, Option<Text>) {
         let (value, text) = encode(value);
         TextArgument { name: name.clone(), value, text }
     };
-    let text = (!message.id().is_empty()).then(|| Text {
+    let text = (!message.id().is_empty() || !message.arguments().is_empty()).then(|| Text {
         id: message.id().to_owned(),
         arguments: message.arguments().iter().map(argument).collect(),
     });
@@ -21,7 +21,19 @@ pub fn encode(message: &Message) -> (String, Option<Text>) {
 /// The message of a sentence and its `_text` field.
 #[must_use]
 pub fn decode(sentence: &str, text: &Option<Text>) -> Message {
-    let Some(text) = text else { return Message::plain(sentence) };
+    let Some(text) = text else { return Message::from_parts(sentence.to_owned(), String::new(), Vec::new()) };
     let argument = |argument: &TextArgument| (argument.name.clone(), decode(&argument.value, &argument.text));
     Message::from_parts(sentence.to_owned(), text.id.clone(), text.arguments.iter().map(argument).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_os_error_number_is_sent_and_old_text_is_not_changed() {
+        let (sentence, text) = encode(&Message::plain("refused (os error 111)"));
+        assert_eq!((sentence.as_str(), decode(&sentence, &text).os_error()), ("refused", Some("111")));
+        assert_eq!(decode("refused (os error 111)", &None), "refused (os error 111)");
+    }
 }

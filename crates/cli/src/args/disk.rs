@@ -9,7 +9,7 @@ pub enum DiskVerb {
     List,
     /// Mark a disk as failed and take it out of service.
     ///
-    /// Refused if the pool cannot run without the disk.
+    /// If the pool cannot run without the disk, this requires --confirm and takes the pool offline.
     #[command(visible_alias = "remove")]
     Fail {
         /// Disk ID, path or slot, as shown by `gemel disk list`.
@@ -36,7 +36,7 @@ pub enum DiskVerb {
         #[arg(long)]
         node: Option<String>,
     },
-    /// Add a disk to take the place of the one that is out of service.
+    /// Add a disk in place of the failed or missing one (this does not expand the pool).
     Add {
         /// Path of the disk on the node.
         path: String,

@@ -110,8 +110,8 @@ pub enum Noun {
     Support(SupportVerb),
     /// Test failover, and report how long host I/O paused.
     ///
-    /// Moves a test volume between the nodes and drains each node. With --stop or --kill, also stops or kills each
-    /// node.
+    /// Moves a test volume between the nodes and puts each node into maintenance mode in turn, which moves all its
+    /// mirrored volumes. With --stop or --kill, also stops or kills each node.
     Drill(DrillArguments),
     /// Set up a new machine in a web browser (run as root).
     ///

@@ -33,7 +33,7 @@ pub enum NodeVerb {
         #[arg(long)]
         force: bool,
     },
-    /// Readmit a node or witness that has lost its consensus log, or a replacement machine, as a new member.
+    /// Give a node or the witness its vote back after it has lost its Raft log or its machine was replaced.
     Replace {
         /// Name of the node or witness.
         name: String,

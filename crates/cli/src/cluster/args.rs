@@ -39,7 +39,7 @@ pub enum ClusterVerb {
         /// File to create. Protect it like a private key.
         file: PathBuf,
     },
-    /// Recreate a cluster from a backup after both nodes have lost their state.
+    /// Recreate a cluster from a backup after both nodes have lost their state directories.
     ///
     /// Volumes keep their data if a pool has survived; otherwise they start empty.
     Restore(RestoreArguments),
@@ -52,7 +52,7 @@ pub enum ClusterVerb {
     },
     /// Shut down both nodes cleanly.
     ///
-    /// Afterwards, either node can bring all volumes back online. The witness keeps running.
+    /// Afterwards, either node and the witness can bring all mirrored volumes back online. The witness keeps running.
     Shutdown {
         /// Shut down even if a volume is not in sync or a node is unreachable. Only the node with the current data can
         /// then bring that volume online.

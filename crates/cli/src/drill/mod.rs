@@ -39,7 +39,7 @@ pub struct DrillArguments {
     /// Number of times to move the test volume.
     #[arg(long, default_value_t = 4)]
     moves: u32,
-    /// Only move the test volume; do not drain the nodes.
+    /// Only move the test volume; do not use maintenance mode.
     #[arg(long)]
     only_moves: bool,
     /// Command that stops a node cleanly; {node} is replaced by the node's name. Each node is stopped and restarted in

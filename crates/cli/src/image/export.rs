@@ -42,7 +42,7 @@ pub struct ExportArguments {
     /// Record the backing file's format as raw instead of qcow2.
     #[arg(long, requires = "backing")]
     backing_raw: bool,
-    /// Do not record a digest of the base that the increment applies to. This saves a pass over the volume's map.
+    /// Do not record a checksum of the --since snapshot. The export is faster, but an import cannot verify its base.
     #[arg(long, requires = "since")]
     no_base_check: bool,
     /// Overwrite an existing file.

@@ -91,7 +91,9 @@ fn target(alert: messages::Alert) -> Result<AlertTarget, Refusal> {
             let from = mail.from.trim().to_owned();
             for address in to.iter().chain([&from]) {
                 let parsed = address.parse::<lettre::Address>();
-                parsed.map_err(|error| invalid(message!("alert-mail-address-invalid", address, error)))?;
+                parsed.map_err(|error| {
+                    invalid(message!("alert-mail-address-invalid", address = address.escape_debug(), error))
+                })?;
             }
             Channel::Mail { server: mail.server, port, security, credentials, from, to }
         }

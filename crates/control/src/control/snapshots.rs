@@ -230,7 +230,9 @@ pub(super) fn checked(
 ) -> Result<(String, Option<u64>), Refusal> {
     let name = if name.is_empty() { show_seconds(now_ms) } else { name };
     if !SnapshotRecord::is_name(&name) {
-        return Err(Refusal::Invalid(message!("snapshot-name-not-allowed", name).into()));
+        return Err(Refusal::Invalid(
+            message!("snapshot-name-not-allowed", name = name.escape_debug()).into(),
+        ));
     }
     if protected_until_ms.is_some_and(|until| until <= now_ms) {
         return Err(Refusal::Invalid(message!("protection-date-in-past").into()));
