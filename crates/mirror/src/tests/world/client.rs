@@ -33,10 +33,13 @@ impl Primary {
             world.sleep(micros(world.random() % 300)).await;
             let index = (world.random() % (CLIENTS * BLOCKS)) as usize;
             let before = cluster.oracle.borrow()[index].clone();
+            let submitted_before = cluster.submitted.borrow()[index].len();
             let Ok(pieces) = self.volume.read(address_of(index), 1).await else { return };
             let stamp = u64::from_le_bytes(pieces[0][..8].try_into().unwrap());
             let possible = &mut cluster.oracle.borrow_mut()[index];
-            if !before.contains(&stamp) && !possible.contains(&stamp) {
+            // A slow read may return a write that both began and was overwritten meanwhile.
+            let is_concurrent = cluster.submitted.borrow()[index][submitted_before..].contains(&stamp);
+            if !before.contains(&stamp) && !possible.contains(&stamp) && !is_concurrent {
                 cluster.fail(format!("block {index} shows {stamp}, not one of {before:?} or {possible:?}"));
             }
             let in_flight = cluster.in_flight.borrow()[index];
@@ -109,6 +112,7 @@ impl Primary {
         let indices = index..index + stamps.len();
         for (index, stamp) in indices.clone().zip(&stamps) {
             cluster.oracle.borrow_mut()[index].push(*stamp);
+            cluster.submitted.borrow_mut()[index].push(*stamp);
             cluster.note_write(self.turn, index, *stamp);
             cluster.in_flight.borrow_mut()[index] = Some(*stamp);
         }

@@ -81,6 +81,8 @@ struct Cluster {
     oracle: RefCell<Vec<Vec<u64>>>,
     /// The value of an unacknowledged write, by client and block.
     in_flight: RefCell<Vec<Option<u64>>>,
+    /// The values of all writes so far, by client and block.
+    submitted: RefCell<Vec<Vec<u64>>>,
     snapshots: RefCell<Vec<snapshots::Known>>,
     turns: Cell<u64>,
     /// No connection can be established.
@@ -160,6 +162,7 @@ impl Cluster {
             sites: [site(0), site(1)],
             oracle: RefCell::new(vec![vec![0]; (CLIENTS * BLOCKS) as usize]),
             in_flight: RefCell::new(vec![None; (CLIENTS * BLOCKS) as usize]),
+            submitted: RefCell::new(vec![Vec::new(); (CLIENTS * BLOCKS) as usize]),
             snapshots: RefCell::default(),
             turns: Cell::default(),
             is_cut: Cell::new(false),
