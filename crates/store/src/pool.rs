@@ -484,6 +484,10 @@ impl Store {
             items.push(Item { entry, payload, new_blocks: u32::from(is_promised) });
         }
         if new_blocks > 0 && !self.shared.takes(contents, volume, new_blocks) {
+            // Writes that failed because the pool is offline keep their reservations.
+            if self.is_offline() {
+                return Err(StoreError::Offline);
+            }
             // Overwritten blocks may still be counted as used.
             self.shared.want_full_merge(contents);
             return Err(StoreError::OutOfSpace);

@@ -63,6 +63,11 @@ fn random_seeds_lose_nothing_on_encrypted_disks() {
 }
 
 #[test]
+fn an_offline_pool_does_not_report_that_it_is_full() {
+    run_theme(19, Theme::Healing).unwrap();
+}
+
+#[test]
 fn a_seed_run_twice_gives_the_same_trace() {
     for (seed, theme) in (1..).zip(Theme::ALL) {
         for seed in [seed, TREE_SEEDS + seed, ENCRYPTED_SEEDS + seed] {
