@@ -37,6 +37,7 @@ const EDGES: &[&str] = &[
     "peer",
     "mirror-stream",
     "service",
+    "threads",
     "node",
     "data-plane",
     "control",

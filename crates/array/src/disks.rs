@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,10 +13,10 @@ use futures::stream::FuturesUnordered;
 use crate::mutant::{self, Mutant};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::event::EventSink;
-use gemel_base::runtime::RuntimeHandle;
+use gemel_base::runtime::{RuntimeHandle, compute};
 use gemel_base::signal::Signal;
 use gemel_base::units::BLOCK_SIZE;
-use gemel_disk::{DiskErrorKind, Operation};
+use gemel_disk::{Disk, DiskErrorKind, DiskFuture, Inspect, Operation};
 use gemel_message::{Message, ToMessage, message};
 
 use super::geometry::{Geometry, MemberSet, SegmentIndex, Slot, StripeLayout};
@@ -171,7 +172,8 @@ impl Array {
     }
 
     pub(super) async fn write_rows(&self, slot: Slot, segment: SegmentIndex, row: u32, data: Bytes) {
-        self.write_column(slot, self.shared.geometry.offset(segment, row), vec![data]).await;
+        let (offset, length) = (self.shared.geometry.offset(segment, row), data.len());
+        self.write_column(slot, (offset, length), move || vec![data.clone()]).await;
     }
 
     /// The array's geometry.
@@ -324,28 +326,38 @@ impl Array {
         if mutant::is(Mutant::ReadBeforeWrite) {
             let _ = self.read_rows(segment, layout.data_slot(0), first_row, 1).await;
         }
-        let mut writes = Vec::with_capacity(columns.len() + 1);
-        if let Some(slot) = layout.parity_slot() {
-            let mut buffer = self.shared.buffers.get(height * BLOCK_SIZE);
-            parity::of_columns(&mut buffer, &columns);
-            writes.push(self.write_column(slot, offset, vec![buffer.freeze()]));
-        }
-        for (column, pieces) in columns.into_iter().enumerate() {
-            writes.push(self.write_column(layout.data_slot(column), offset, pieces));
-        }
+        let (stripe, length) = (Arc::new((columns, self.shared.buffers.clone())), height * BLOCK_SIZE);
+        let data = (0..layout.data_columns()).map(|column| (layout.data_slot(column), Some(column)));
+        let writes =
+            layout.parity_slot().map(|slot| (slot, None)).into_iter().chain(data).map(|(slot, column)| {
+                let stripe = stripe.clone();
+                self.write_column(slot, (offset, length), move || {
+                    let (columns, buffers) = &*stripe;
+                    if let Some(column) = column {
+                        return columns[column].clone();
+                    }
+                    let mut buffer = buffers.get(length);
+                    parity::of_columns(&mut buffer, columns);
+                    vec![buffer.freeze()]
+                })
+            });
         join_all(writes).await;
         self.shared.membership.settled().await
     }
 
-    /// Writes to one disk if it is in use. An error fails the disk.
-    async fn write_column(&self, slot: Slot, offset: u64, pieces: Vec<Bytes>) {
+    /// Writes the `length` bytes that `pieces` produces to one disk, if it is in use. An error fails the disk.
+    async fn write_column(
+        &self,
+        slot: Slot,
+        (offset, length): (u64, usize),
+        pieces: impl Fn() -> Vec<Bytes> + Clone + Send + 'static,
+    ) {
         let mut space_waits = None;
         loop {
             let Some(disk) = self.shared.membership.disk(slot) else { return };
-            let bytes: usize = pieces.iter().map(Bytes::len).sum();
             add(&self.shared.counters.writes, 1);
-            add(&self.shared.counters.written_bytes, bytes as u64);
-            let writing = disk.write(offset, pieces.clone());
+            add(&self.shared.counters.written_bytes, length as u64);
+            let writing = disk.write_prepared(offset, length, Box::new(pieces.clone()));
             match self.membership().watched(slot, Operation::Write, writing).await {
                 Some(Err(error))
                     if error.kind == DiskErrorKind::NoSpace && !mutant::is(Mutant::NoSpaceFailsDisk) =>
@@ -404,17 +416,39 @@ impl Array {
         row: u32,
         count: u32,
     ) -> Result<AlignedBuf, ArrayError> {
+        let start = |disk: &dyn Disk, offset, buffer| disk.read(offset, buffer);
+        self.read_with((segment, slot), (row, count), start).await
+    }
+
+    /// Like [`Array::read_rows`], and runs `inspect` on the thread that did the I/O.
+    pub(super) async fn read_rows_inspected(
+        &self,
+        column: (SegmentIndex, Slot),
+        rows: (u32, u32),
+        inspect: Inspect,
+    ) -> Result<(AlignedBuf, bool), ArrayError> {
+        let start = |disk: &dyn Disk, offset, buffer| disk.read_inspected(offset, buffer, inspect);
+        self.read_with(column, rows, start).await
+    }
+
+    /// Reads rows with the operation that `start` issues to the disk that has them.
+    async fn read_with<T>(
+        &self,
+        (segment, slot): (SegmentIndex, Slot),
+        (row, count): (u32, u32),
+        start: impl FnOnce(&dyn Disk, u64, AlignedBuf) -> DiskFuture<T>,
+    ) -> Result<T, ArrayError> {
         if self.is_offline() {
             return Err(ArrayError::Offline);
         }
         let (length, offset) = (count as usize * BLOCK_SIZE, self.shared.geometry.offset(segment, row));
+        let start = |disk: &dyn Disk| start(disk, offset, self.shared.buffers.get(length));
         let Some(disk) = self.shared.membership.disk(slot).filter(|_| !self.lacks(slot, segment)) else {
-            return self.read_predecessor(slot, offset, segment, length).await;
+            return self.read_predecessor(slot, segment, start).await;
         };
-        let buffer = self.shared.buffers.get(length);
         add(&self.shared.counters.reads, 1);
-        match self.membership().watched(slot, Operation::Read, disk.read(offset, buffer)).await {
-            Some(Ok(buffer)) => Ok(buffer),
+        match self.membership().watched(slot, Operation::Read, start(&*disk)).await {
+            Some(Ok(read)) => Ok(read),
             Some(Err(error)) => {
                 self.note_read_error(slot);
                 if matches!(error.kind, DiskErrorKind::Gone | DiskErrorKind::Short) {
@@ -470,14 +504,14 @@ impl Array {
             return Err(ArrayError::Unreadable);
         }
         let columns = join_all(others.iter().map(|other| self.read_rows(segment, other, row, count))).await;
-        let mut sum: Option<AlignedBuf> = None;
-        for column in columns {
-            let column = column?;
-            match &mut sum {
-                None => sum = Some(column),
-                Some(sum) => parity::xor_into(sum, &column),
-            }
-        }
+        let mut columns = columns.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let bytes = columns.len() * count as usize * BLOCK_SIZE;
+        let sum = compute(&*self.shared.runtime, bytes, move || {
+            let mut sum = columns.pop()?;
+            columns.iter().for_each(|column| parity::xor_into(&mut sum, column));
+            Some(sum)
+        });
+        let sum = sum.await;
         add(&self.shared.counters.reconstructed_rows, u64::from(count));
         sum.ok_or(ArrayError::Unreadable)
     }
@@ -486,7 +520,7 @@ impl Array {
     pub async fn repair_rows(&self, segment: SegmentIndex, slot: Slot, row: u32, data: Bytes) {
         if self.shared.membership.disk(slot).is_some() && !self.lacks(slot, segment) {
             add(&self.membership().watch(slot).repairs, (data.len() / BLOCK_SIZE) as u64);
-            self.write_column(slot, self.shared.geometry.offset(segment, row), vec![data]).await;
+            self.write_rows(slot, segment, row, data).await;
         }
     }
 

@@ -98,6 +98,9 @@ seeded_bugs! {
         OlderCopyUsed,
         ReplayNotVerified,
         MissedWritesSkipped,
+        BitmapUsedBeforeIndexed,
+        BlindMoveOverLostBlock,
+        WriteOvertakesBarrier,
     }
 }
 
@@ -125,6 +128,9 @@ pub const FOUND_BY_UNIT_TESTS: &[Mutant] = &[
     Mutant::JoinedRowsNotParted,
     Mutant::ExtentBetweenRows,
     Mutant::ExtentsCountedInCheckpoint,
+    Mutant::BitmapUsedBeforeIndexed,
+    Mutant::BlindMoveOverLostBlock,
+    Mutant::WriteOvertakesBarrier,
 ];
 
 /// The mutants that the simulator's scenarios with swapped and copied disks find.

@@ -19,7 +19,7 @@ use futures::future::{Either, select};
 use crate::mutant::{self, Mutant};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::event::{Event, Severity};
-use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskProperties};
+use gemel_disk::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties};
 use gemel_message::{Message, ToMessage, message};
 
 use super::disks::{Array, ArrayError};
@@ -244,17 +244,15 @@ impl Array {
     }
 
     /// Reads rows from the disk that was retired from `slot`, because its replacement lacks them.
-    pub(super) async fn read_predecessor(
+    pub(super) async fn read_predecessor<T>(
         &self,
         slot: Slot,
-        offset: u64,
         segment: SegmentIndex,
-        length: usize,
-    ) -> Result<AlignedBuf, ArrayError> {
+        start: impl FnOnce(&dyn Disk) -> DiskFuture<T>,
+    ) -> Result<T, ArrayError> {
         let disk = self.replacement().predecessor(slot, segment).ok_or(ArrayError::Unreadable)?;
-        let buffer = self.buffers().get(length);
-        match select(disk.read(offset, buffer), self.runtime().sleep(RETIRED_READ_TIMEOUT)).await {
-            Either::Left((Ok(buffer), _)) => Ok(buffer),
+        match select(start(&*disk), self.runtime().sleep(RETIRED_READ_TIMEOUT)).await {
+            Either::Left((Ok(read), _)) => Ok(read),
             Either::Left((Err(error), _)) if matches!(error.kind, DiskErrorKind::Io(_)) => {
                 Err(ArrayError::Unreadable)
             }

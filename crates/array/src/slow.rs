@@ -11,6 +11,7 @@ use futures::future::{Either, select};
 use super::disks::Array;
 use super::geometry::{MemberSet, SegmentIndex, Slot};
 use super::superblock::Cause;
+use crate::mutant::{self, Mutant};
 use gemel_base::buffer::AlignedBuf;
 use gemel_base::event::Severity;
 use gemel_message::message;
@@ -26,15 +27,48 @@ impl Array {
         members: impl FnOnce() -> MemberSet,
         is_good: impl FnOnce(&[u8]) -> bool,
     ) -> Option<AlignedBuf> {
-        let watch = self.membership().watch(slot);
-        let from_parity = async {
-            let rows = self.reconstruct_rows(segment, members(), slot, row, count).await;
-            rows.ok().filter(|rows| is_good(rows))
-        };
         let array = self.clone();
-        let mut direct = Box::pin(async move { array.read_rows(segment, slot, row, count).await.ok() });
+        let direct = async move { array.read_rows(segment, slot, row, count).await.ok() };
+        self.hedge((segment, slot), (row, count), direct, members, is_good).await
+    }
+
+    /// Like [`Array::read_rows_hedged`], but returns only data that `is_good` accepts. Data from the disk is verified
+    /// on the thread that read it.
+    pub async fn read_rows_verified(
+        &self,
+        column: (SegmentIndex, Slot),
+        rows: (u32, u32),
+        members: impl FnOnce() -> MemberSet,
+        is_good: impl FnOnce(&[u8]) -> bool + Clone + Send + 'static,
+    ) -> Option<AlignedBuf> {
+        let (array, verify) = (self.clone(), is_good.clone());
+        let direct = async move {
+            let read = array.read_rows_inspected(column, rows, Box::new(|data| verify(data))).await;
+            let (data, is_good) = read.ok()?;
+            (is_good || mutant::is(Mutant::ReadUnverified)).then_some(data)
+        };
+        self.hedge(column, rows, direct, members, is_good).await
+    }
+
+    async fn hedge(
+        &self,
+        (segment, slot): (SegmentIndex, Slot),
+        (row, count): (u32, u32),
+        direct: impl Future<Output = Option<AlignedBuf>> + 'static,
+        members: impl FnOnce() -> MemberSet,
+        is_good: impl FnOnce(&[u8]) -> bool,
+    ) -> Option<AlignedBuf> {
+        let watch = self.membership().watch(slot);
+        // Boxed, because it is large and rarely needed.
+        let from_parity = || {
+            Box::pin(async {
+                let rows = self.reconstruct_rows(segment, members(), slot, row, count).await;
+                rows.ok().filter(|rows| is_good(rows))
+            })
+        };
+        let mut direct = Box::pin(direct);
         if watch.is_lagging.get() {
-            return match Box::pin(from_parity).await {
+            return match from_parity().await {
                 Some(rows) => Some(rows),
                 None => direct.await,
             };
@@ -42,7 +76,7 @@ impl Array {
         if let Either::Left((rows, _)) = select(&mut direct, pin!(watch.lags.wait())).await {
             return rows;
         }
-        match select(direct, Box::pin(from_parity)).await {
+        match select(direct, from_parity()).await {
             Either::Left((Some(rows), _)) => Some(rows),
             Either::Left((None, from_parity)) => from_parity.await,
             Either::Right((None, direct)) => direct.await,

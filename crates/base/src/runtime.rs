@@ -6,6 +6,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::channel::oneshot;
+use futures::future::Either;
 pub use futures::future::LocalBoxFuture;
 
 /// Nanoseconds on a monotonic clock with an arbitrary start.
@@ -35,6 +37,38 @@ pub trait Runtime {
     fn give_way(&self) -> LocalBoxFuture<'static, ()> {
         Box::pin(yield_now())
     }
+
+    /// Whether work on `bytes` bytes should go to an I/O thread at the moment.
+    fn offloads(&self, _bytes: usize) -> bool {
+        false
+    }
+
+    /// Runs `job`, which works on `bytes` bytes, on an I/O thread. Completes when it has run. Use [`compute`].
+    fn offload(&self, _bytes: usize, job: Job) -> LocalBoxFuture<'static, ()> {
+        job();
+        Box::pin(std::future::ready(()))
+    }
+}
+
+/// Work that any thread can do.
+pub type Job = Box<dyn FnOnce() + Send>;
+
+/// Runs `work`, whose cost is that of copying `bytes` bytes: on an I/O thread, or in place if that is cheaper. Other
+/// tasks may run before the result is ready.
+pub fn compute<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
+    runtime: &dyn Runtime,
+    bytes: usize,
+    work: W,
+) -> impl Future<Output = T> + use<T, W> {
+    if !runtime.offloads(bytes) {
+        return Either::Left(std::future::ready(work()));
+    }
+    let (sender, receiver) = oneshot::channel();
+    let done = runtime.offload(bytes, Box::new(move || drop(sender.send(work()))));
+    Either::Right(async move {
+        done.await;
+        receiver.await.expect("the job has run")
+    })
 }
 
 /// A shared handle to a runtime.

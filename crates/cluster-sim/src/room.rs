@@ -226,6 +226,9 @@ impl Incarnation {
     pub(super) fn start(cluster: &Rc<Cluster>, index: usize) -> Result<(), String> {
         let room = &cluster.rooms[index];
         let world = cluster.executor.world(NAMES[index]);
+        if world.random().is_multiple_of(2) {
+            world.use_io_threads();
+        }
         let member = Member::start(cluster, index, &world)?;
         cluster.incarnations.set(cluster.incarnations.get() + 1);
         let life = Rc::new(Self {

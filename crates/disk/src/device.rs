@@ -9,6 +9,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
+use super::write_cache::CacheMode;
+
 /// Flags for opening a block device, besides those common to all disks.
 pub(super) const OPEN_FLAGS: i32 = libc::O_EXCL;
 
@@ -40,6 +42,26 @@ pub(super) fn flush_group(device: &File) -> std::io::Result<u64> {
     Ok(parent_of(own).unwrap_or(own))
 }
 
+/// How writes to the device become durable. A partition has no `queue` directory and counts as write-back, because its
+/// flush must also cover the other partitions of its disk.
+pub(super) fn cache_mode(device: &File) -> CacheMode {
+    let is = |name: &str, value: &str| {
+        device.metadata().is_ok_and(|found| queue_attribute(found.rdev(), name).as_deref() == Some(value))
+    };
+    if is("write_cache", "write through") {
+        CacheMode::WriteThrough
+    } else if is("fua", "1") {
+        CacheMode::ForcedUnitAccess
+    } else {
+        CacheMode::WriteBack
+    }
+}
+
+fn queue_attribute(device: u64, name: &str) -> Option<String> {
+    let entry = format!("/sys/dev/block/{}:{}/queue/{name}", libc::major(device), libc::minor(device));
+    Some(std::fs::read_to_string(entry).ok()?.trim().to_owned())
+}
+
 /// Whether the kernel says that the block device at `path` has rotating media. False for a file.
 #[must_use]
 pub fn is_rotational(path: &Path) -> bool {
@@ -48,8 +70,7 @@ pub fn is_rotational(path: &Path) -> bool {
         return false;
     };
     let whole = parent_of(device.rdev()).unwrap_or(device.rdev());
-    let entry = format!("/sys/dev/block/{}:{}/queue/rotational", libc::major(whole), libc::minor(whole));
-    std::fs::read_to_string(entry).is_ok_and(|flag| flag.trim() == "1")
+    queue_attribute(whole, "rotational").as_deref() == Some("1")
 }
 
 /// The disk that contains a partition, according to sysfs; `None` for a whole disk.

@@ -115,10 +115,9 @@ impl Engine {
         park(self.as_raw_fd());
     }
 
-    pub(super) fn channel(&self, file: OpenFile) -> Box<dyn Channel> {
-        let file = Arc::new(file);
+    fn channel(&self, file: Arc<OpenFile>, is_long_lived: bool) -> Box<dyn Channel> {
         match self {
-            Self::Uring(engine) => engine.channel(file),
+            Self::Uring(engine) => engine.channel(file, is_long_lived),
             Self::Threads(engine) => engine.channel(file),
         }
     }
@@ -187,17 +186,31 @@ pub(super) trait Channel {
     fn start(&self, work: Work) -> oneshot::Receiver<Finished>;
 }
 
+/// An open disk that belongs to no engine, and can be sent to another thread. The disk stays locked while it exists.
+#[derive(Clone)]
+pub struct SharedDisk {
+    file: Arc<OpenFile>,
+    properties: Arc<DiskProperties>,
+}
+
+impl SharedDisk {
+    /// The disk on the calling thread's engine. This is cheap enough to do for each operation.
+    #[must_use]
+    pub fn on(self, engine: &Engine) -> impl Disk + use<> {
+        OpenDisk { channel: engine.channel(self.file.clone(), false), disk: self }
+    }
+}
+
 /// A block device or file, open and locked.
 pub(super) struct OpenDisk {
     channel: Box<dyn Channel>,
-    properties: Rc<DiskProperties>,
-    discard: DiscardMethod,
+    disk: SharedDisk,
 }
 
 impl OpenDisk {
     pub(super) fn new(engine: &Engine, file: OpenFile, properties: DiskProperties) -> Self {
-        let discard = file.discard;
-        Self { channel: engine.channel(file), properties: Rc::new(properties), discard }
+        let disk = SharedDisk { file: Arc::new(file), properties: Arc::new(properties) };
+        Self { channel: engine.channel(disk.file.clone(), true), disk }
     }
 
     fn start(
@@ -208,7 +221,7 @@ impl OpenDisk {
         work: Work,
     ) -> impl Future<Output = Result<Finished, DiskError>> + use<> {
         let finished = self.channel.start(work);
-        let properties = self.properties.clone();
+        let properties = self.disk.properties.clone();
         async move {
             // The engine replies before it shuts down, so a missing reply means that it panicked.
             let finished = finished.await;
@@ -224,12 +237,12 @@ impl OpenDisk {
 
 impl Disk for OpenDisk {
     fn properties(&self) -> &DiskProperties {
-        &self.properties
+        &self.disk.properties
     }
 
     fn read(&self, offset: u64, buffer: AlignedBuf) -> DiskFuture<AlignedBuf> {
         let length = buffer.len() as u64;
-        assert_transfer(&self.properties, offset, length);
+        assert_transfer(&self.disk.properties, offset, length);
         let finished = self.start(Operation::Read, offset, length, Work::read(offset, buffer));
         Box::pin(async move {
             let finished = finished.await?;
@@ -240,19 +253,26 @@ impl Disk for OpenDisk {
     fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()> {
         assert!(data.iter().all(|piece| is_block_aligned(piece)), "pieces must be whole, aligned blocks");
         let length = data.iter().map(|piece| piece.len() as u64).sum();
-        assert_transfer(&self.properties, offset, length);
+        assert_transfer(&self.disk.properties, offset, length);
         let finished = self.start(Operation::Write, offset, length, Work::write(offset, data));
-        Box::pin(async move { finished.await.map(drop) })
+        let cache = self.disk.file.cache.clone();
+        Box::pin(async move { finished.await.map(|_| cache.note_write(length)) })
     }
 
     fn flush(&self) -> DiskFuture<()> {
+        let cache = self.disk.file.cache.clone();
+        let Some(writes) = cache.unflushed() else { return Box::pin(std::future::ready(Ok(()))) };
         let finished = self.start(Operation::Flush, 0, 0, Work::Flush);
-        Box::pin(async move { finished.await.map(drop) })
+        Box::pin(async move { finished.await.map(|_| cache.note_flush(writes)) })
+    }
+
+    fn shared(&self) -> Option<SharedDisk> {
+        Some(self.disk.clone())
     }
 
     fn discard(&self, offset: u64, length: u64) -> DiskFuture<()> {
-        assert_transfer(&self.properties, offset, length);
-        if self.discard == DiscardMethod::None {
+        assert_transfer(&self.disk.properties, offset, length);
+        if self.disk.file.discard == DiscardMethod::None {
             return Box::pin(std::future::ready(Ok(())));
         }
         let work = Work::Discard { offset, length };

@@ -17,9 +17,10 @@ mod request;
 pub mod signature;
 pub mod threads;
 pub mod uring;
+mod write_cache;
 
 pub use device::is_rotational;
-pub use engine::{Engine, EnginePreference};
+pub use engine::{Engine, EnginePreference, SharedDisk};
 pub use open::{OpenError, OpenOptions, Opened, open};
 
 use bytes::Bytes;
@@ -50,7 +51,38 @@ pub trait Disk {
     /// Tells the device that `length` bytes at `offset` are unused. Their contents are unspecified afterwards. On a
     /// device without discard support this succeeds and does nothing.
     fn discard(&self, offset: u64, length: u64) -> DiskFuture<()>;
+
+    /// Like [`Disk::read`], and then runs `inspect` on the thread that did the I/O. Also returns its result.
+    fn read_inspected(
+        &self,
+        offset: u64,
+        buffer: AlignedBuf,
+        inspect: Inspect,
+    ) -> DiskFuture<(AlignedBuf, bool)> {
+        let reading = self.read(offset, buffer);
+        Box::pin(async move {
+            let mut buffer = reading.await?;
+            let is_good = inspect(&mut buffer);
+            Ok((buffer, is_good))
+        })
+    }
+
+    /// Like [`Disk::write`], with `length` bytes that `prepare` produces on the thread that does the I/O.
+    fn write_prepared(&self, offset: u64, _length: usize, prepare: Prepare) -> DiskFuture<()> {
+        self.write(offset, prepare())
+    }
+
+    /// A handle through which other threads can use the disk, if it is a plain file or device.
+    fn shared(&self) -> Option<SharedDisk> {
+        None
+    }
 }
+
+/// Decrypts or verifies data that was read. Returns whether it is good.
+pub type Inspect = Box<dyn FnOnce(&mut [u8]) -> bool + Send>;
+
+/// Produces the pieces of a write, for example by computing parity or encrypting.
+pub type Prepare = Box<dyn FnOnce() -> Vec<Bytes> + Send>;
 
 /// The properties of an open disk.
 #[derive(Clone, Debug)]

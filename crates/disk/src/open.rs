@@ -9,11 +9,13 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::engine::{Engine, OpenDisk};
 use super::lock::{LockError, lock, while_busy};
 use super::request::{DiscardMethod, OpenFile};
+use super::write_cache::{CacheMode, WriteCache};
 use super::{Disk, DiskProperties, device, file};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_message::{Message, ToMessage, message};
@@ -121,6 +123,7 @@ pub struct Opened {
     size_bytes: u64,
     flush_group: Option<u64>,
     discard: DiscardMethod,
+    cache_mode: CacheMode,
 }
 
 impl Opened {
@@ -141,7 +144,8 @@ impl Opened {
             flush_group: self.flush_group,
             is_encrypted: false,
         };
-        let file = OpenFile { file: self.file, discard: self.discard };
+        let cache = Arc::new(WriteCache::new(self.cache_mode));
+        let file = OpenFile { file: self.file, discard: self.discard, cache };
         Rc::new(OpenDisk::new(engine, file, properties))
     }
 
@@ -171,7 +175,8 @@ impl Opened {
         let size_bytes = usable(device::size_bytes(&file).map_err(system("reading the size"))?)?;
         let flush_group = Some(device::flush_group(&file).map_err(system("querying"))?);
         let (path, discard) = (path.to_owned(), DiscardMethod::BlockDiscard);
-        Ok(Self { path, file, size_bytes, flush_group, discard })
+        let cache_mode = device::cache_mode(&file);
+        Ok(Self { path, file, size_bytes, flush_group, discard, cache_mode })
     }
 
     fn file(path: &Path, file: File, direct: bool, size_bytes: u64) -> Result<Self, OpenRefusal> {
@@ -183,7 +188,14 @@ impl Opened {
             None
         };
         let discard = if flush_group.is_some() { DiscardMethod::None } else { DiscardMethod::PunchHole };
-        Ok(Self { path: path.to_owned(), file, size_bytes, flush_group, discard })
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            size_bytes,
+            flush_group,
+            discard,
+            cache_mode: CacheMode::WriteBack,
+        })
     }
 }
 

@@ -5,10 +5,12 @@
 //! Every other result is final and is reported once.
 
 use std::os::fd::RawFd;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::DiskErrorKind;
+use super::write_cache::WriteCache;
 use gemel_base::buffer::AlignedBuf;
 
 /// An operation and its memory.
@@ -153,9 +155,15 @@ pub(super) struct Finished {
 pub(super) struct OpenFile {
     pub(super) file: std::fs::File,
     pub(super) discard: DiscardMethod,
+    pub(super) cache: Arc<WriteCache>,
 }
 
 impl OpenFile {
+    /// The `RWF_*` flags for a write of `length` bytes.
+    pub(super) fn write_flags(&self, length: u64) -> i32 {
+        if self.cache.is_bypassed(length) { libc::RWF_DSYNC } else { 0 }
+    }
+
     pub(super) fn descriptor(&self) -> RawFd {
         std::os::fd::AsRawFd::as_raw_fd(&self.file)
     }

@@ -226,9 +226,10 @@ fn execute(file: &OpenFile, work: &mut Work) -> Result<(), super::DiskErrorKind>
         let position = work.position();
         let result = match work {
             Work::Read { buffer, done, .. } => file.file.read_at(&mut buffer[*done..], position),
-            Work::Write { .. } => {
+            Work::Write { length, .. } => {
+                let flags = file.write_flags(*length);
                 work.segments(&mut segments);
-                write_vectored(file, &segments, position)
+                write_vectored(file, &segments, position, flags)
             }
             Work::Flush => file.file.sync_data().map(|()| 0),
             Work::Discard { offset, length } => discard(file, *offset, *length),
@@ -240,10 +241,16 @@ fn execute(file: &OpenFile, work: &mut Work) -> Result<(), super::DiskErrorKind>
     }
 }
 
-fn write_vectored(file: &OpenFile, segments: &[libc::iovec], offset: u64) -> std::io::Result<usize> {
+fn write_vectored(
+    file: &OpenFile,
+    segments: &[libc::iovec],
+    offset: u64,
+    flags: i32,
+) -> std::io::Result<usize> {
     let count = i32::try_from(segments.len()).expect("the number of segments is limited");
     // SAFETY: the segments point into the job's pieces, which the job owns and which are immutable.
-    let moved = unsafe { libc::pwritev64(file.descriptor(), segments.as_ptr(), count, signed(offset)?) };
+    let moved =
+        unsafe { libc::pwritev64v2(file.descriptor(), segments.as_ptr(), count, signed(offset)?, flags) };
     usize::try_from(moved).map_err(|_| std::io::Error::last_os_error())
 }
 
@@ -281,11 +288,17 @@ const MAX_THREADS_PER_DISK: usize = 6;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::write_cache::{CacheMode, WriteCache};
 
     #[test]
     fn a_disk_that_hangs_leaves_threads_to_the_others() {
-        let open =
-            || Arc::new(OpenFile { file: tempfile::tempfile().unwrap(), discard: DiscardMethod::None });
+        let open = || {
+            Arc::new(OpenFile {
+                file: tempfile::tempfile().unwrap(),
+                discard: DiscardMethod::None,
+                cache: Arc::new(WriteCache::new(CacheMode::WriteBack)),
+            })
+        };
         let (hung, other) = (open(), open());
         let mut jobs = Jobs::default();
         for (number, file) in std::iter::repeat_n(&hung, ENGINE_THREADS).chain([&other]).enumerate() {

@@ -100,9 +100,10 @@ impl UringEngine {
         self.inner.borrow().blocking > 0
     }
 
-    pub(super) fn channel(self: &Rc<Self>, file: Arc<OpenFile>) -> Box<dyn Channel> {
+    /// Registering a file takes two system calls, so only a long-lived channel does it.
+    pub(super) fn channel(self: &Rc<Self>, file: Arc<OpenFile>, is_long_lived: bool) -> Box<dyn Channel> {
         let inner = &mut *self.inner.borrow_mut();
-        let file_index = inner.free_indexes.pop().filter(|&file_index| {
+        let file_index = inner.free_indexes.pop_if(|_| is_long_lived).filter(|&file_index| {
             let registered = inner.ring.submitter().register_files_update(file_index, &[file.descriptor()]);
             registered.is_ok_and(|count| count == 1)
         });
@@ -243,12 +244,16 @@ impl Slot {
             (Work::Read { .. }, [one, ..]) => {
                 opcode::Read::new(descriptor, one.iov_base.cast(), length_of(one)).offset(position).build()
             }
-            (Work::Write { .. }, [one]) => {
-                opcode::Write::new(descriptor, one.iov_base.cast(), length_of(one)).offset(position).build()
+            (Work::Write { length, .. }, [one]) => {
+                opcode::Write::new(descriptor, one.iov_base.cast(), length_of(one))
+                    .offset(position)
+                    .rw_flags(file.file.write_flags(*length))
+                    .build()
             }
-            (Work::Write { .. }, many) => {
-                opcode::Writev::new(descriptor, many.as_ptr(), count).offset(position).build()
-            }
+            (Work::Write { length, .. }, many) => opcode::Writev::new(descriptor, many.as_ptr(), count)
+                .offset(position)
+                .rw_flags(file.file.write_flags(*length))
+                .build(),
             (Work::Discard { length, .. }, _) => {
                 let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
                 opcode::Fallocate::new(descriptor, *length).offset(position).mode(mode).build()

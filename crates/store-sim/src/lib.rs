@@ -202,6 +202,9 @@ impl PoolUnderTest {
         });
         for attempt in 0.. {
             let world = executor.world("node");
+            if world.random().is_multiple_of(2) {
+                world.use_io_threads();
+            }
             let mut disks = self.disks(&world).await;
             if let Some(disk) = withheld {
                 disks.remove(disk);

@@ -25,15 +25,15 @@ use gemel_base::checksum::Crc32;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 
 use super::batch::{BatchHeader, BatchKind, Content, Entry, HEADS, HeadRecord, SegmentUse, height};
-use super::checkpoint_codec::{Decoder, encode_end, encode_sharers, encode_table, encode_volumes};
+use super::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_sharers, encode_volumes};
 pub(super) use super::checkpoint_codec::{SEGMENT_BYTES, SHARER_BYTES};
 use super::image::{SegmentImage, memberships};
 use super::log::{MAX_BATCH_BLOCKS, lay_out};
 use super::map::lsm::TreeOptions;
 use super::map::{Map, SavePosition};
 use super::root::{CheckpointReference, Root};
-use super::segments::SegmentState;
-use super::shared::{Contents, Shared, VolumeState, add};
+use super::segments::{Segment, SegmentState};
+use super::shared::{Contents, Shared, add};
 use super::tables::PoolTables;
 use gemel_store_api::StoreError;
 
@@ -51,7 +51,7 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
         let mut contents = shared.contents.borrow_mut();
         let mut releasable = releasable_segments(&contents, position.last_number);
         releasable.retain(|segment| !shared.sharing.is_pinned(*segment));
-        contents.volumes.values_mut().for_each(VolumeState::begin_checkpoint);
+        contents.volumes.for_each_mut(|_, volume| volume.begin_checkpoint());
         let passed: Vec<_> = contents.volumes.iter().map(|(id, volume)| (*id, volume.newest)).collect();
         if let Some(map) = contents.tree() {
             map.tree().freeze();
@@ -59,7 +59,7 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
         (releasable, passed)
     };
     let early = mutant::is(Mutant::SegmentsBeforeTablesInCheckpoint)
-        .then(|| encode_table(&shared.contents.borrow(), &releasable));
+        .then(|| CapturedTable::of(&shared.contents.borrow(), &releasable));
     flush_map(shared).await?;
     let (head, retired) = encode_head(shared, &releasable, early);
     let segments = shared.checkpoint_segments();
@@ -106,12 +106,11 @@ pub(super) async fn write(shared: &Rc<Shared>) -> Result<(), StoreError> {
 /// The segments that have no references and end before the start of replay, and those of the checkpoint that is being
 /// replaced.
 fn releasable_segments(contents: &Contents, replay_from: u64) -> Vec<SegmentIndex> {
-    let releasable = |segment: &super::segments::Segment| match segment.state {
-        SegmentState::Sealed => segment.is_empty() && segment.last_batch <= replay_from,
-        SegmentState::Checkpoint => true,
-        SegmentState::Free | SegmentState::Open | SegmentState::Table => false,
-    };
-    contents.segments.iter().filter(|(_, segment)| releasable(segment)).map(|(index, _)| index).collect()
+    let is_releasable = |segment: &Segment| !segment.is_empty() || segment.last_batch <= replay_from;
+    let releasable = contents.segments.reclaimable().filter(|(_, segment)| is_releasable(segment));
+    let mut releasable: Vec<SegmentIndex> = releasable.map(|(index, _)| index).collect();
+    releasable.sort_unstable();
+    releasable
 }
 
 /// Flushes the frozen memtables of an on-disk map to SSTables.
@@ -128,20 +127,21 @@ async fn flush_map(shared: &Rc<Shared>) -> Result<(), StoreError> {
 
 /// Encodes the part of the stream that must be captured atomically: the segments with their live counts, and the map's
 /// SSTables. Also returns how many SSTables the map had retired by then.
-fn encode_head(shared: &Shared, releasable: &[SegmentIndex], early: Option<Vec<u8>>) -> (Head, usize) {
+fn encode_head(shared: &Shared, releasable: &[SegmentIndex], early: Option<CapturedTable>) -> (Head, usize) {
     let mut contents = shared.contents.borrow_mut();
-    let mut bytes = early.unwrap_or_else(|| encode_table(&contents, releasable));
-    let mut retired = 0;
+    let table = early.unwrap_or_else(|| CapturedTable::of(&contents, releasable));
+    let (mut bytes, mut retired) = (Vec::new(), 0);
     if let Some(map) = contents.tree() {
         retired = map.tables().retire(map.tree().take_retired());
         map.tables().save(&map.tree().tables(), &mut bytes);
     }
     let next = save_piece(shared, &mut contents, SavePosition::START, &mut bytes);
-    (Head { bytes, next }, retired)
+    (Head { table, bytes, next }, retired)
 }
 
 /// The beginning of a stream, and the position at which saving the map continues.
 struct Head {
+    table: CapturedTable,
     bytes: Vec<u8>,
     next: Option<SavePosition>,
 }
@@ -165,6 +165,9 @@ async fn write_contents(
     writer: &mut CheckpointWriter,
     head: Head,
 ) -> Result<CheckpointReference, StoreError> {
+    for piece in head.table {
+        writer.put(&piece).await?;
+    }
     writer.put(&head.bytes).await?;
     let (mut next, mut piece) = (head.next, Vec::new());
     while let Some(from) = next {

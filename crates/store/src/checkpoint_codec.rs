@@ -17,8 +17,8 @@ use super::batch::COUNTER_END;
 use super::map::lsm::{TAG_TREE, TreeOptions};
 use super::map::record::{PACKED, TAG_PACKED_PAGE, TAG_PAGE};
 use super::map::{Map, MemoryMap, StoreMap, TreeMap, View};
-use super::segments::{Segment, SegmentState, SegmentTable};
-use super::shared::{Contents, VolumeState};
+use super::segments::{Chunk, Segment, SegmentState, SegmentTable};
+use super::shared::{Contents, VolumeState, Volumes};
 use super::sharing::SharedRange;
 use super::tables::{PoolTables, TAG_TABLE_LOCATION};
 use gemel_store_api::MAX_SNAPSHOT_RECORD_BYTES;
@@ -41,41 +41,68 @@ const TAG_SHARER: u8 = 9;
 /// Bytes of a range of shared blocks in the stream.
 pub(super) const SHARER_BYTES: usize = 1 + 4 + 4 + 8 + 12 + 2;
 
-/// Encodes the segment table, which starts the stream. The segments in `released`, which must be sorted, are written as
-/// free.
-pub(super) fn encode_table(contents: &Contents, released: &[SegmentIndex]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    bytes.put_u8(TAG_TABLE);
-    let tree = contents.tree();
-    bytes.put_u32(if tree.is_some() { STREAM_VERSION } else { STREAM_VERSION_IN_MEMORY });
-    bytes.put_u64(contents.segments.next_generation());
-    // Blocks that only memtables reference are left out, because replay counts them again.
-    let count = contents.segments.count();
-    let mut in_memory = vec![0u32; count];
-    tree.iter()
-        .flat_map(|map| map.places_in_memory())
-        .for_each(|(place, rows)| in_memory[place.segment().index()] += rows);
-    bytes.put_u32(count as u32);
-    // Also reserves space for the rest of the checkpoint's head.
-    bytes.reserve(count * (SEGMENT_BYTES + 1));
-    let mut released = released.iter().peekable();
-    for ((index, segment), replayed) in contents.segments.iter().zip(in_memory) {
-        let is_released = released.next_if_eq(&&index).is_some();
-        let in_use = matches!(segment.state, SegmentState::Open | SegmentState::Sealed) && !is_released;
-        bytes.put_u8(u8::from(in_use));
-        bytes.put_u32(segment.members.0);
-        bytes.put_u64(segment.generation);
-        bytes.put_u64(segment.last_batch);
-        if tree.is_some() {
-            let live_blocks = if in_use { segment.live_blocks.saturating_sub(replayed) } else { 0 };
-            bytes.put_u32(live_blocks);
+/// The segment table at one instant. It starts the stream, and yields its encoding in pieces.
+pub(super) struct CapturedTable {
+    head: Vec<u8>,
+    chunks: std::vec::IntoIter<Chunk>,
+    /// The first segment of the next chunk.
+    next: SegmentIndex,
+    released: Vec<SegmentIndex>,
+    /// With an on-disk map: the blocks that only memtables reference. They are left out, because replay counts them
+    /// again.
+    in_memory: Option<BTreeMap<SegmentIndex, u32>>,
+    tail: Vec<u8>,
+}
+
+impl CapturedTable {
+    /// Captures the table. The segments in `released`, which must be sorted, are written as free.
+    pub(super) fn of(contents: &Contents, released: &[SegmentIndex]) -> Self {
+        assert!(released.is_sorted());
+        let (mut head, mut tail) = (Vec::new(), Vec::new());
+        head.put_u8(TAG_TABLE);
+        head.put_u32(if contents.tree().is_some() { STREAM_VERSION } else { STREAM_VERSION_IN_MEMORY });
+        head.put_u64(contents.segments.next_generation());
+        head.put_u32(contents.segments.count() as u32);
+        let in_memory = contents.tree().map(|map| {
+            let mut counts: BTreeMap<SegmentIndex, u32> = BTreeMap::new();
+            map.places_in_memory()
+                .for_each(|(place, rows)| *counts.entry(place.segment()).or_default() += rows);
+            counts
+        });
+        if mutant::is(Mutant::SnapshotsBeforeMapInCheckpoint) {
+            put_volumes(&mut tail, contents);
         }
+        let chunks = contents.segments.capture().into_iter();
+        Self { head, chunks, next: SegmentIndex(0), released: released.to_vec(), in_memory, tail }
     }
-    assert!(released.next().is_none(), "released segments are sorted");
-    if mutant::is(Mutant::SnapshotsBeforeMapInCheckpoint) {
-        put_volumes(&mut bytes, contents);
+}
+
+impl Iterator for CapturedTable {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        let Some(chunk) = self.chunks.next() else {
+            return Some(std::mem::take(&mut self.tail)).filter(|tail| !tail.is_empty());
+        };
+        let mut bytes = std::mem::take(&mut self.head);
+        bytes.reserve(chunk.len() * SEGMENT_BYTES);
+        let mut released =
+            self.released[self.released.partition_point(|index| *index < self.next)..].iter().peekable();
+        for segment in chunk.iter() {
+            let is_released = released.next_if_eq(&&self.next).is_some();
+            let in_use = matches!(segment.state, SegmentState::Open | SegmentState::Sealed) && !is_released;
+            bytes.put_u8(u8::from(in_use));
+            bytes.put_u32(segment.members.0);
+            bytes.put_u64(segment.generation);
+            bytes.put_u64(segment.last_batch);
+            if let Some(in_memory) = &self.in_memory {
+                let replayed = in_memory.get(&self.next).copied().unwrap_or(0);
+                bytes.put_u32(if in_use { segment.live_blocks.saturating_sub(replayed) } else { 0 });
+            }
+            self.next.0 += 1;
+        }
+        Some(bytes)
     }
-    bytes
 }
 
 /// Encodes the volumes, each followed by its snapshots. Call it after the map has been encoded.
@@ -86,7 +113,7 @@ pub(super) fn encode_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
 }
 
 fn put_volumes(bytes: &mut Vec<u8>, contents: &Contents) {
-    for (volume, state) in &contents.volumes {
+    for (volume, state) in contents.volumes.iter() {
         bytes.put_u8(TAG_VOLUME);
         bytes.put_u32(volume.0);
         put_version(bytes, state.record_version);
@@ -145,7 +172,7 @@ pub(super) struct Decoder {
     pending: Vec<u8>,
     version: u32,
     segments: Option<SegmentTable>,
-    volumes: BTreeMap<VolumeId, VolumeState>,
+    volumes: Volumes,
     map: StoreMap,
     /// The storage and options for the LSM tree, in case the stream holds one.
     tree: Option<(PoolTables, TreeOptions)>,
@@ -266,7 +293,7 @@ impl Decoder {
         let length = usize::from(reader.u16()?);
         let record = Bytes::copy_from_slice(reader.bytes(length)?);
         let state = VolumeState { record, record_version, newest, ..VolumeState::default() };
-        self.volumes.insert(volume, state);
+        *self.volumes.get_or_default(volume) = state;
         Ok(true)
     }
 

@@ -78,7 +78,7 @@ impl Shared {
         if is_wanted && !self.merges.is_full_wanted.replace(true) {
             self.progress.notify();
         }
-        is_wanted || map.tree().is_merging_oldest()
+        self.merges.is_full_wanted.get() || map.tree().is_merging_oldest()
     }
 
     /// Whether a full compaction would include all records so far.

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use super::batch::{BatchHeader, HeaderError, sign};
-use super::checkpoint_codec::{Decoder, encode_end, encode_table, encode_volumes};
+use super::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_volumes};
 use super::map::{Map, MemoryMap, SavePosition, StoreMap};
 use super::root::Root;
 use super::segments::SegmentTable;
@@ -131,7 +131,7 @@ fn contents(stream: &[u8], piece_bytes: usize) -> Option<Contents> {
 
 fn encode(contents: &mut Contents, is_packed: bool) -> Vec<u8> {
     contents.map.allow_packing(is_packed);
-    let mut bytes = encode_table(contents, &[]);
+    let mut bytes: Vec<u8> = CapturedTable::of(contents, &[]).flatten().collect();
     let table_bytes = bytes.len();
     let mut next = Some(SavePosition::START);
     while let Some(from) = next {

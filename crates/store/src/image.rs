@@ -36,13 +36,22 @@ struct Column {
 impl SegmentImage {
     /// Reads all available columns.
     pub(super) async fn read(array: &Array, segment: SegmentIndex) -> Result<Self, ArrayError> {
+        Self::read_reporting(array, segment, &|_| ()).await
+    }
+
+    /// Like [`Self::read`], and calls `on_read` with the number of blocks of each disk read.
+    pub(super) async fn read_reporting(
+        array: &Array,
+        segment: SegmentIndex,
+        on_read: &dyn Fn(usize),
+    ) -> Result<Self, ArrayError> {
         let geometry = array.geometry();
-        let read = geometry.all_slots().iter().map(|slot| read_column(array, segment, slot, geometry.rows));
+        let read = geometry.all_slots().iter().map(|slot| read_column(array, segment, slot, on_read));
         let mut columns = join_all(read).await;
         // In the meantime, this column may have been rebuilt and another disk may have failed.
         for (slot, column) in geometry.all_slots().iter().zip(&mut columns) {
             if column.is_none() && !array.lacks_column(slot, segment) {
-                *column = read_column(array, segment, slot, geometry.rows).await;
+                *column = read_column(array, segment, slot, on_read).await;
             }
         }
         if array.is_offline() {
@@ -216,12 +225,18 @@ fn decode(row: u32, rows: impl Fn(u32, u32) -> Option<Bytes>) -> Option<(BatchHe
 }
 
 /// Reads one column in pieces, and row by row where a piece fails.
-async fn read_column(array: &Array, segment: SegmentIndex, slot: Slot, rows: u32) -> Option<Column> {
-    let mut column = Column::default();
+async fn read_column(
+    array: &Array,
+    segment: SegmentIndex,
+    slot: Slot,
+    on_read: &dyn Fn(usize),
+) -> Option<Column> {
+    let (mut column, rows) = (Column::default(), array.geometry().rows);
     for first in (0..rows).step_by(PIECE_ROWS as usize) {
         let count = PIECE_ROWS.min(rows - first);
         if let Ok(piece) = array.read_rows(segment, slot, first, count).await {
             column.pieces.push(piece.freeze());
+            on_read(count as usize);
             continue;
         }
         if array.lacks_column(slot, segment) {

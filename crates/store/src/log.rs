@@ -18,11 +18,14 @@ use gemel_array::mutant::{self, Mutant};
 use gemel_array::superblock::{LogKey, MIN_FORMAT, Uuid};
 use gemel_array::{Location, MemberSet, SegmentIndex};
 use gemel_base::checksum::Crc32;
-use gemel_base::units::BLOCK_SIZE;
+use gemel_base::runtime::Instant;
+use gemel_base::units::{BLOCK_SIZE, VolumeId};
 
 use super::batch::{
-    BatchHeader, BatchKind, Entry, HEADS, HeadRecord, MAX_ENTRIES, SegmentUse, block_place, height,
+    BatchHeader, BatchKind, Entry, HEADS, HeadRecord, MAX_ENTRIES, SegmentUse, block_place, header_blocks,
+    height,
 };
+use super::queue::{AppendQueue, SMALL_BLOCKS};
 use super::root::{HeadPosition, LogPosition};
 use super::segments::{SegmentState, SegmentTable};
 use super::sharing::PinnedBlocks;
@@ -52,7 +55,8 @@ pub(super) struct Log {
     /// The last foreground batch.
     last_foreground: u64,
     heads: [Head; HEADS],
-    queues: [VecDeque<Pending>; HEADS],
+    appends: AppendQueue,
+    moves: VecDeque<Pending>,
     pub(super) in_flight: VecDeque<InFlight>,
 }
 
@@ -133,6 +137,11 @@ pub(super) struct InFlight {
     pub(super) items: Vec<Settling>,
     pub(super) trackers: Vec<Rc<Tracker>>,
     head: usize,
+    began: Instant,
+    /// Its blocks of large writes.
+    bulk_blocks: usize,
+    /// It is small, and no other batch has been in flight with it.
+    is_alone: bool,
 }
 
 /// A log record that takes effect when its batch is durable.
@@ -175,6 +184,7 @@ pub(super) struct BatchResources<'a> {
     pub(super) is_left: &'a dyn Fn(SegmentIndex) -> bool,
     /// Free segments that each head has to leave for others.
     pub(super) keep_free: [usize; HEADS],
+    pub(super) now: Instant,
 }
 
 impl Log {
@@ -198,7 +208,8 @@ impl Log {
             acknowledged: 0,
             last_foreground: 0,
             heads: [head(&position.heads[0]), head(&position.heads[1])],
-            queues: Default::default(),
+            appends: AppendQueue::default(),
+            moves: VecDeque::new(),
             in_flight: VecDeque::new(),
         }
     }
@@ -218,14 +229,27 @@ impl Log {
         }
     }
 
-    /// Queues an append.
+    /// Queues records that keep their order with all others of their head.
     pub(super) fn enqueue(&mut self, head: usize, pending: Pending) {
-        self.queues[head].push_back(pending);
+        match head {
+            FOREGROUND => self.appends.push(None, pending),
+            _ => self.moves.push_back(pending),
+        }
+    }
+
+    /// Queues a foreground append. With `volume`, it may be reordered with the writes of other volumes.
+    pub(super) fn enqueue_append(&mut self, volume: Option<VolumeId>, pending: Pending) {
+        self.appends.push(volume, pending);
+    }
+
+    /// The number of moves that are in no batch yet.
+    pub(super) fn queued_moves(&self) -> usize {
+        self.moves.iter().map(|pending| pending.items.len()).sum()
     }
 
     /// Whether nothing is queued or in flight.
     pub(super) fn is_idle(&self) -> bool {
-        self.in_flight.is_empty() && self.queues.iter().all(VecDeque::is_empty)
+        self.in_flight.is_empty() && self.appends.is_empty() && self.moves.is_empty()
     }
 
     /// Whether an acknowledged batch still needs a later batch to prove that it was acknowledged.
@@ -233,34 +257,27 @@ impl Log {
         self.proven < self.acknowledged
     }
 
-    /// Whether the next batch of `head` should start now: immediately if nothing is being written, otherwise once
-    /// enough is queued to justify overlapping.
+    /// Whether the next batch of `head` should start now. A foreground batch starts immediately if none is being
+    /// written, otherwise once enough is queued to justify overlapping.
     pub(super) fn should_start(&self, head: usize, max_in_flight: usize) -> bool {
-        if self.queues[head].is_empty() {
-            return false;
-        }
         let own = self.in_flight.iter().filter(|batch| batch.head == head);
         if head == CLEANING {
-            return own.count() == 0;
+            return !self.moves.is_empty() && own.count() < max_in_flight;
         }
-        let writing = own.clone().filter(|batch| !batch.written).count();
-        writing == 0 || (own.count() < max_in_flight && self.waiting_blocks(head) >= OVERLAP_BLOCKS)
+        // A seal has no trackers, and nothing waits for it.
+        let is_writing = own.clone().any(|batch| !batch.written && !batch.trackers.is_empty());
+        let may_overlap = own.count() < max_in_flight && self.appends.records() >= OVERLAP_BLOCKS;
+        (!is_writing || may_overlap) && self.appends.is_ready(self.bulk_in_flight())
     }
 
-    fn waiting_blocks(&self, head: usize) -> usize {
-        let mut blocks = 0;
-        for pending in &self.queues[head] {
-            blocks += pending.items.len();
-            if blocks >= OVERLAP_BLOCKS {
-                break;
-            }
-        }
-        blocks
+    fn bulk_in_flight(&self) -> usize {
+        self.in_flight.iter().map(|batch| batch.bulk_blocks).sum()
     }
 
     /// Fails all appends that are queued or in flight.
     pub(super) fn fail_everything(&mut self, error: &StoreError) {
-        let waiting = self.queues.iter_mut().flat_map(|queue| queue.drain(..)).map(|pending| pending.tracker);
+        let waiting =
+            self.appends.drain().into_iter().chain(self.moves.drain(..)).map(|pending| pending.tracker);
         let flying = self.in_flight.drain(..).flat_map(|batch| batch.trackers);
         waiting.chain(flying).for_each(|tracker| tracker.complete(Err(error.clone())));
     }
@@ -274,10 +291,15 @@ impl Log {
 
     /// Marks the oldest batch as durable, and returns the trackers to notify. There are none if all appends have failed
     /// in the meantime.
-    pub(super) fn finish_settling(&mut self) -> Vec<Rc<Tracker>> {
+    pub(super) fn finish_settling(&mut self, now: Instant) -> Vec<Rc<Tracker>> {
         let Some(batch) = self.in_flight.pop_front() else { return Vec::new() };
         assert_eq!(batch.number, self.durable + 1, "batches settle in order");
         self.durable = batch.number;
+        if batch.bulk_blocks > 0 {
+            self.appends.window.note_bulk_batch(now.since(batch.began));
+        } else if batch.is_alone {
+            self.appends.window.note_small_batch(now.since(batch.began));
+        }
         if !batch.trackers.is_empty() {
             self.acknowledged = batch.number;
         }
@@ -302,12 +324,16 @@ impl Log {
         let is_beside_hosts = head == CLEANING && self.next_number <= self.last_foreground + RECENT_BATCHES;
         let rows =
             if is_beside_hosts { rows.min(CONCURRENT_MOVE_BLOCKS.div_ceil(columns) as u32) } else { rows };
-        let mut load = BatchContents::default();
-        load.take(&mut self.queues[head], rows as usize, columns, |_| true);
-        if head == FOREGROUND && !load.items.is_empty() {
-            let rows = height(load.items.len(), load.payloads, columns);
-            load.take(&mut self.queues[CLEANING], rows, columns, is_isolated_move);
+        let (mut load, mut bulk_blocks) = (BatchContents::new(rows as usize, columns), 0);
+        if head == FOREGROUND {
+            let bulk_in_flight = self.bulk_in_flight();
+            bulk_blocks = self.appends.fill(&mut load, bulk_in_flight);
+            load.pad_with(&mut self.moves);
+        } else {
+            load.take(&mut self.moves, |_| true);
         }
+        let is_alone = self.in_flight.is_empty() && load.blocks() <= SMALL_BLOCKS;
+        self.in_flight.iter_mut().for_each(|batch| batch.is_alone = false);
         let BatchContents { items, trackers, .. } = load;
         let (entries, payloads, new_blocks) = split_items(items);
         let records = record_payloads(&entries, &payloads);
@@ -335,7 +361,16 @@ impl Log {
         let segment = open.segment_use.segment;
         let columns = lay_out(&header_bytes, payloads, columns, batch_height as usize);
         let items = place_items(header, new_blocks, records);
-        self.in_flight.push_back(InFlight { number, written: false, items, trackers, head });
+        self.in_flight.push_back(InFlight {
+            number,
+            written: false,
+            items,
+            trackers,
+            head,
+            began: supply.now,
+            bulk_blocks,
+            is_alone,
+        });
         if head == FOREGROUND {
             self.last_foreground = number;
         }
@@ -399,47 +434,73 @@ impl Log {
 }
 
 /// The contents of a batch that is being built.
-#[derive(Default)]
-struct BatchContents {
-    items: Vec<Item>,
+pub(super) struct BatchContents {
+    pub(super) items: Vec<Item>,
     /// How many of them have a payload.
     payloads: usize,
     trackers: Vec<Rc<Tracker>>,
+    /// The maximum height, and the data columns.
+    rows: usize,
+    columns: usize,
 }
 
 impl BatchContents {
-    /// Takes queued records while the batch fits in `rows` rows, and while `may_go` accepts the remaining records of
-    /// the first append.
-    fn take(
+    pub(super) fn new(rows: usize, columns: usize) -> Self {
+        Self { items: Vec::new(), payloads: 0, trackers: Vec::new(), rows, columns }
+    }
+
+    pub(super) fn records(&self) -> usize {
+        self.items.len()
+    }
+
+    /// The number of payload blocks.
+    pub(super) fn blocks(&self) -> usize {
+        self.payloads
+    }
+
+    /// Takes queued records while they fit, and while `may_go` accepts the remaining records of the first append.
+    fn take(&mut self, queue: &mut VecDeque<Pending>, may_go: impl Fn(&VecDeque<Item>) -> bool) {
+        while let Some(pending) = queue.front_mut().filter(|pending| may_go(&pending.items))
+            && self.take_append(pending, MAX_BATCH_BLOCKS, &may_go)
+        {
+            queue.pop_front();
+        }
+    }
+
+    /// Fills the rest of the last row with moves.
+    fn pad_with(&mut self, moves: &mut VecDeque<Pending>) {
+        if !self.items.is_empty() {
+            self.rows = height(self.items.len(), self.payloads, self.columns);
+            self.take(moves, is_isolated_move);
+        }
+    }
+
+    /// Takes the records of one append while they fit, the batch has at most `max_blocks` blocks, and `may_go` accepts
+    /// the remaining ones. Returns whether it took all.
+    pub(super) fn take_append(
         &mut self,
-        queue: &mut VecDeque<Pending>,
-        rows: usize,
-        columns: usize,
+        pending: &mut Pending,
+        max_blocks: usize,
         may_go: impl Fn(&VecDeque<Item>) -> bool,
-    ) {
-        while let Some(pending) = queue.front_mut().filter(|pending| may_go(&pending.items)) {
-            let tracker = pending.tracker.clone();
-            let before = self.items.len();
-            while let Some(item) = pending.items.front().filter(|_| may_go(&pending.items)) {
-                let more = self.payloads + usize::from(item.payload.is_some());
-                let fits = height(self.items.len() + 1, more, columns) <= rows;
-                if !fits || more > MAX_BATCH_BLOCKS || self.items.len() >= MAX_ENTRIES {
-                    break;
-                }
-                self.payloads = more;
-                self.items.extend(pending.items.pop_front());
-            }
-            if pending.items.is_empty() {
-                queue.pop_front();
-                self.trackers.push(tracker);
-            } else {
-                if self.items.len() > before {
-                    tracker.parts.set(tracker.parts.get() + 1);
-                    self.trackers.push(tracker);
-                }
+    ) -> bool {
+        let before = self.items.len();
+        self.items.reserve(pending.items.len().min(MAX_BATCH_BLOCKS));
+        while let Some(item) = pending.items.front().filter(|_| may_go(&pending.items)) {
+            let more = self.payloads + usize::from(item.payload.is_some());
+            let header = header_blocks(self.items.len() + 1);
+            let fits = header <= self.rows && header + more <= self.rows * self.columns;
+            if !fits || more > max_blocks || self.items.len() >= MAX_ENTRIES {
                 break;
             }
+            self.payloads = more;
+            self.items.extend(pending.items.pop_front());
         }
+        let is_complete = pending.items.is_empty();
+        if is_complete || self.items.len() > before {
+            pending.tracker.parts.set(pending.tracker.parts.get() + usize::from(!is_complete));
+            self.trackers.push(pending.tracker.clone());
+        }
+        is_complete
     }
 }
 
@@ -518,7 +579,7 @@ const RECENT_BATCHES: u64 = 4;
 mod tests {
     use super::*;
     use crate::batch::Content;
-    use gemel_base::units::{BlockAddress, Version, VolumeId};
+    use gemel_base::units::{BlockAddress, Version};
 
     fn waiting(addresses: &[u64]) -> (VecDeque<Pending>, oneshot::Receiver<Result<(), StoreError>>) {
         let item = |address: &u64| {
@@ -535,9 +596,9 @@ mod tests {
         for (moves, taken) in
             [(&[10, 20, 30, 40, 50][..], 3), (&[10, 20, 21, 40], 1), (&[10, 20], 1), (&[10], 0)]
         {
-            let (mut load, (mut moves, mut done)) = (BatchContents::default(), waiting(moves));
-            load.take(&mut waiting(&[1]).0, 100, 5, |_| true);
-            load.take(&mut moves, height(1, 1, 5), 5, is_isolated_move);
+            let (mut load, (mut moves, mut done)) = (BatchContents::new(100, 5), waiting(moves));
+            load.take(&mut waiting(&[1]).0, |_| true);
+            load.pad_with(&mut moves);
             assert_eq!(load.items.len(), 1 + taken);
             load.trackers.iter().for_each(|tracker| tracker.part_settled());
             assert_eq!(done.try_recv(), Ok(None), "the others are still to be moved");
@@ -547,10 +608,10 @@ mod tests {
     /// A rebuild sends an empty append to make the cleaner's head leave its segment.
     #[test]
     fn an_empty_append_waits_for_a_batch_of_its_own_head() {
-        let (mut load, (mut moves, _done)) = (BatchContents::default(), waiting(&[]));
-        load.take(&mut moves, 100, 5, is_isolated_move);
+        let (mut load, (mut moves, _done)) = (BatchContents::new(100, 5), waiting(&[]));
+        load.take(&mut moves, is_isolated_move);
         assert_eq!((moves.len(), load.trackers.len()), (1, 0));
-        load.take(&mut moves, 100, 5, |_| true);
+        load.take(&mut moves, |_| true);
         assert_eq!((moves.len(), load.trackers.len()), (0, 1));
     }
 }

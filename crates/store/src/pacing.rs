@@ -4,37 +4,46 @@
 //! whole in-memory map, or an SSTable and the segment table. If hosts took every free segment, fewer and fewer would be
 //! cleaned between checkpoints, until checkpoints dominated all writes. Some segments are therefore kept in reserve
 //! ([`reserve_segments`]). While the reserve is short, hosts may write only part of what each round of cleaning gains.
+//! They get that credit in small steps as the round proceeds, so that they are slowed down evenly.
 //!
-//! Guarantees: hosts are throttled only during a cleaning round or its checkpoint, and by each for at most
-//! [`MAX_HOLD`].
+//! Guarantees: hosts are throttled only during a cleaning round, and each round holds them for at most [`MAX_HOLD`] at
+//! a time.
 
 use std::cell::Cell;
-use std::pin::pin;
 use std::time::Duration;
-
-use futures::future::{Either, select};
 
 use super::shared::Shared;
 use gemel_array::mutant::{self, Mutant};
+use gemel_base::runtime::Instant;
 
 /// The hosts' write budget.
 #[derive(Default)]
 pub(super) struct Pacing {
-    is_on: Cell<bool>,
+    /// The paced rounds in progress.
+    rounds: Cell<usize>,
     /// In blocks, including headers and padding. The last batch may overdraw it.
     credit: Cell<i64>,
+    /// When hosts last had credit, or a round began.
+    renewed: Cell<Instant>,
 }
 
 impl Pacing {
-    /// Whether the next foreground batch has to wait.
-    pub(super) fn holds(&self) -> bool {
-        self.is_on.get() && self.credit.get() <= 0 && !mutant::is(Mutant::HostsNotPaced)
+    /// Whether hosts are limited to the cleaner's rate.
+    pub(super) fn is_on(&self) -> bool {
+        self.rounds.get() > 0
+    }
+
+    /// The longest that the next foreground batch has to wait; `None` if it may start.
+    pub(super) fn hold(&self, now: Instant) -> Option<Duration> {
+        let is_spent = self.is_on() && self.credit.get() <= 0 && !mutant::is(Mutant::HostsNotPaced);
+        MAX_HOLD.checked_sub(now.since(self.renewed.get())).filter(|left| is_spent && !left.is_zero())
     }
 
     /// Charges a foreground batch of `blocks` blocks.
-    pub(super) fn spend(&self, blocks: u64) {
-        if self.is_on.get() {
+    pub(super) fn spend(&self, blocks: u64, now: Instant) {
+        if self.is_on() && self.credit.get() > 0 {
             self.credit.set(self.credit.get() - blocks as i64);
+            self.renewed.set(now);
         }
     }
 }
@@ -44,21 +53,45 @@ pub(super) fn reserve_segments(segments: usize) -> usize {
     1 + segments / 128
 }
 
-/// Runs a cleaner task that reclaims `gain` blocks, and limits hosts to writing less than that in the meantime.
-pub(super) async fn paced<T>(shared: &Shared, gain: u64, round: impl Future<Output = T>) -> T {
-    let (pacing, geometry) = (&shared.pacing, shared.array.geometry());
-    let most = geometry.data_blocks(geometry.all_slots()) as i64;
-    pacing.credit.set((pacing.credit.get() + (gain * 3).div_ceil(4) as i64).clamp(-most, most));
-    pacing.is_on.set(true);
-    let round = pin!(round);
-    let first = select(round, shared.runtime.sleep(MAX_HOLD)).await;
-    pacing.is_on.set(false);
-    shared.work.notify();
-    match first {
-        Either::Left((done, _)) => done,
-        Either::Right(((), round)) => round.await,
+/// Reports the progress of one round of cleaning. Hosts are paced by it until it is dropped.
+pub(super) struct Meter<'a> {
+    shared: &'a Shared,
+    /// The credit that the whole round earns; `None` if it does not pace hosts.
+    credit: Option<u64>,
+    earned: Cell<u64>,
+}
+
+impl<'a> Meter<'a> {
+    /// Begins a round. If hosts must be throttled to its rate, `gain` is the number of blocks that it reclaims.
+    pub(super) fn begin(shared: &'a Shared, gain: Option<u64>) -> Self {
+        if gain.is_some() {
+            shared.pacing.rounds.set(shared.pacing.rounds.get() + 1);
+            shared.pacing.renewed.set(shared.runtime.now());
+        }
+        Self { shared, credit: gain.map(|gain| (gain * 3).div_ceil(4)), earned: Cell::new(0) }
+    }
+
+    /// Records that the round has done `done` of `total` equal steps.
+    pub(super) fn reach(&self, done: usize, total: usize) {
+        let Some(credit) = self.credit else { return };
+        let earned = (credit * done as u64 / total.max(1) as u64).max(self.earned.get());
+        let (pacing, geometry) = (&self.shared.pacing, self.shared.array.geometry());
+        let (before, max) = (pacing.credit.get(), geometry.data_blocks(geometry.all_slots()) as i64);
+        pacing.credit.set((before + (earned - self.earned.replace(earned)) as i64).min(max));
+        if before <= 0 && pacing.credit.get() > 0 {
+            self.shared.work.notify();
+        }
     }
 }
 
-/// A round that takes longer than this is limited by something other than disk throughput.
+impl Drop for Meter<'_> {
+    fn drop(&mut self) {
+        if self.credit.is_some() {
+            self.shared.pacing.rounds.set(self.shared.pacing.rounds.get() - 1);
+            self.shared.work.notify();
+        }
+    }
+}
+
+/// A round that holds hosts longer than this is limited by something other than disk throughput.
 const MAX_HOLD: Duration = Duration::from_millis(500);

@@ -12,7 +12,7 @@ use gemel_array::geometry::data_columns;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, Geometry, OpenError, SegmentIndex};
 use gemel_base::buffer::{AlignedBuf, is_block_aligned};
-use gemel_base::checksum::Crc32;
+use gemel_base::checksum::{Binder, Crc32};
 use gemel_base::event::EventSink;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
@@ -22,7 +22,7 @@ use gemel_message::{Message, ToMessage};
 use super::batch::{Content, Entry};
 use super::compaction::Merges;
 use super::defragment;
-use super::log::{FOREGROUND, Item, Log, Pending, Tracker};
+use super::log::{Item, Log, Pending, Tracker};
 use super::map::Map;
 use super::map::lsm::TreeUsage;
 use super::recovery::{self, RecoveryError, RecoveryReport};
@@ -30,7 +30,7 @@ use super::root::{LogPosition, MAX_RECOVERY_BOUNDARIES};
 use super::segments::{Segment, SegmentState, SegmentTable};
 use super::shared::{Shared, Statistics, StoreOptions, VolumeState, add};
 use super::sharing::{self, PinnedBlocks, Sharing};
-use super::{checkpoint, cleaner, compaction, rebuild, writer};
+use super::{checkpoint, checkpointer, cleaner, compaction, liveness, rebuild, writer};
 use gemel_store_api::{
     BlockRun, BlockStore, BlockWrite, MAX_SNAPSHOT_RECORD_BYTES, Prepared, SharedBlocks, StoreError,
 };
@@ -128,6 +128,7 @@ impl Store {
             checkpointing: Default::default(),
             hole_floors: Default::default(),
             statistics: Statistics::default(),
+            flush_latency: Default::default(),
             sharing: Sharing::new(progress.clone()),
             healing: Default::default(),
             space: Default::default(),
@@ -136,6 +137,7 @@ impl Store {
         if let Some(map) = shared.contents.borrow().tree() {
             map.tables().attach(&shared);
         }
+        liveness::enable(&shared);
         rebuild::resume(&shared);
         if must_checkpoint {
             // The new checkpoint starts at the new incarnation, so it replaces all recovery boundaries.
@@ -146,6 +148,7 @@ impl Store {
         let (noting, given_up) = (shared.clone(), recovered.given_up);
         shared.runtime.spawn(Box::pin(async move { rebuild::note_lost_blocks(&noting, &given_up).await }));
         writer::start(&shared);
+        checkpointer::start(&shared);
         cleaner::start(&shared);
         compaction::start(&shared);
         rebuild::start(&shared);
@@ -329,10 +332,22 @@ impl Store {
         if self.is_offline() {
             tracker.complete(Err(StoreError::Offline));
         } else {
-            self.shared.log.borrow_mut().enqueue(FOREGROUND, Pending { items: items.into(), tracker });
+            let volume = self.reorderable_volume(&items);
+            self.shared.log.borrow_mut().enqueue_append(volume, Pending { items: items.into(), tracker });
             self.shared.work.notify();
         }
         async move { done.await.unwrap_or(Err(StoreError::Offline)) }
+    }
+
+    /// The volume of an append that only changes that volume's current blocks. No other volume depends on such an
+    /// append, whereas clones read their origin's history.
+    fn reorderable_volume(&self, items: &[Item]) -> Option<VolumeId> {
+        let Entry { volume, version, .. } = items.first()?.entry;
+        let is_current =
+            self.shared.contents.borrow().volumes.get(&volume)?.snapshots.newest() < Some(version);
+        let is_write =
+            |item: &Item| matches!(item.entry.content, Content::Data { .. } | Content::Hole { .. });
+        (is_current && items.iter().all(is_write)).then_some(volume)
     }
 
     /// Admits and queues an append.
@@ -414,7 +429,7 @@ impl Store {
         // A write into history always needs new space, because the existing data stays.
         let is_history = newest.is_some_and(|newest| version <= newest);
         let (mut items, mut shared) = (Vec::with_capacity(writes.len()), Vec::new());
-        let (mut new_blocks, mut promised) = (0, 0);
+        let (mut new_blocks, mut promised, mut binder) = (0, 0, Binder::default());
         // Whether a block's data needs new space, and whether space must be reserved for it.
         let needs = |state: &VolumeState, address: BlockAddress, has_space: bool| {
             let needs_space = mutant::is(Mutant::OverwriteNeedsSpace) || is_history || !has_space;
@@ -435,7 +450,7 @@ impl Store {
                 BlockWrite::Data { address, data, checksum } => {
                     let identity = BlockIdentity { volume, address, version };
                     (entry.address, entry.content) =
-                        (address, Content::Data { checksum: checksum.bind(&identity) });
+                        (address, Content::Data { checksum: binder.bind(checksum, &identity) });
                     payload = Some(aligned(&self.shared, data));
                 }
                 BlockWrite::Hole { address, count } => {

@@ -1,6 +1,7 @@
 //! The read path: map lookup, coalesced disk reads, checksum verification and repair.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -12,6 +13,7 @@ use gemel_base::event::{Event, Severity};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
 use gemel_message::message;
 
+use super::degraded;
 use super::log::zero_block;
 use super::runs::{Run, Source};
 use super::shared::{Shared, add};
@@ -33,6 +35,9 @@ pub(super) async fn read(
     let held: Vec<SegmentPin> = runs.iter().filter_map(|run| SegmentPin::of(shared, run)).collect();
     add(&shared.statistics.read_blocks, count);
     let pieces = match runs.as_slice() {
+        runs if degraded::is_needed(&shared.array, runs) => {
+            Box::pin(read_degraded(shared, volume, runs)).await
+        }
         [run] => vec![read_run(shared, volume, run).await],
         runs => join_all(runs.iter().map(|run| read_run(shared, volume, run))).await,
     };
@@ -92,6 +97,23 @@ async fn plan(
     Ok(lookup.await?.all)
 }
 
+async fn read_degraded(
+    shared: &Rc<Shared>,
+    volume: VolumeId,
+    runs: &[Run],
+) -> Vec<Result<Vec<Bytes>, StoreError>> {
+    let or_alone = async |(run, data): (&Run, Option<Bytes>)| match data {
+        Some(data) => Ok(vec![data]),
+        None => read_run(shared, volume, run).await,
+    };
+    join_all(runs.iter().zip(degraded::read(shared, runs).await).map(or_alone)).await
+}
+
+/// Whether each block of `data` has its checksum.
+pub(super) fn has_checksums(data: &[u8], checksums: &[Crc32]) -> bool {
+    data.chunks(BLOCK_SIZE).zip(checksums).all(|(block, checksum)| Crc32::of(block) == *checksum)
+}
+
 async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Vec<Bytes>, StoreError> {
     let (place, checksums) = match &run.source {
         Source::Zeros => return Ok(vec![zero_block(); run.count as usize]),
@@ -100,13 +122,10 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
     };
     let array = &shared.array;
     let members = || shared.contents.borrow().segments.get(place.segment()).members;
-    let is_good = |rows: &[u8]| {
-        rows.chunks(BLOCK_SIZE).zip(checksums).all(|(block, checksum)| Crc32::of(block) == *checksum)
-    };
+    let expected: Arc<[Crc32]> = checksums[..].into();
+    let is_good = move |rows: &[u8]| has_checksums(rows, &expected);
     let column = (place.segment(), place.slot());
-    if let Some(rows) = array.read_rows_hedged(column, (place.row(), run.count), members, is_good).await
-        && (is_good(&rows) || mutant::is(Mutant::ReadUnverified))
-    {
+    if let Some(rows) = array.read_rows_verified(column, (place.row(), run.count), members, is_good).await {
         return Ok(vec![rows.freeze()]);
     }
     // Some blocks are unreadable or corrupt, so read them one by one.
@@ -114,7 +133,7 @@ async fn read_run(shared: &Rc<Shared>, volume: VolumeId, run: &Run) -> Result<Ve
     for (offset, checksum) in (0u32..).zip(checksums) {
         let place = place.down(offset);
         let address = run.first.offset(u64::from(offset));
-        match read_verified(array, members(), place, *checksum).await {
+        match Box::pin(read_verified(array, members(), place, *checksum)).await {
             Some(block) => blocks.push(block),
             None if array.is_offline() => return Err(StoreError::Offline),
             None => return Err(report_lost(shared, volume, address, place)),

@@ -3,11 +3,13 @@
 //! A segment goes free -> open -> sealed -> free. It is freed only by a checkpoint that references nothing in it and
 //! starts after its last batch, and only while no read has it pinned.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
 
 use gemel_array::{Geometry, Location, MemberSet, SegmentIndex};
 
 use super::batch::SegmentUse;
+use super::liveness::Liveness;
 use super::map::{References, SegmentGenerations};
 use super::sharing::{SharedRange, Sharers};
 
@@ -67,11 +69,22 @@ impl Segment {
     pub fn is_empty(&self) -> bool {
         self.state == SegmentState::Sealed && (self.live_blocks == 0 || self.is_emptied)
     }
+
+    /// Whether the next checkpoint may free it: it is empty, or holds a checkpoint.
+    fn is_reclaimable(&self) -> bool {
+        self.is_empty() || self.state == SegmentState::Checkpoint
+    }
 }
 
 /// All segments of the pool.
 pub struct SegmentTable {
-    segments: Vec<Segment>,
+    /// Copied on write, so that a checkpoint can capture the table at once and encode it bit by bit.
+    chunks: Vec<Chunk>,
+    count: usize,
+    /// The segments that are [reclaimable](Segment::is_reclaimable). It may be wrong about `changed`.
+    reclaimable: BTreeSet<SegmentIndex>,
+    /// The segment that was last borrowed mutably, and whether it is in `reclaimable`.
+    changed: Option<(SegmentIndex, bool)>,
     free: VecDeque<SegmentIndex>,
     next_generation: u64,
     /// Whether live blocks are counted. Off during replay, when the map may reference segments that replay has not
@@ -81,17 +94,19 @@ pub struct SegmentTable {
     /// The number of segments that hold SSTables.
     tables: usize,
     sharers: Sharers,
+    pub(super) liveness: Liveness,
 }
+
+/// Consecutive segments: [`CHUNK_SEGMENTS`], or fewer at the end.
+pub(super) type Chunk = Rc<Vec<Segment>>;
+
+const CHUNK_SEGMENTS: usize = 256;
 
 impl SegmentTable {
     /// A table of free segments.
     #[must_use]
     pub fn new(geometry: &Geometry) -> Self {
-        let segments = vec![Segment::FREE; geometry.segment_count as usize];
-        let free = (0..geometry.segment_count).map(SegmentIndex).collect();
-        let uses = SegmentGenerations::default();
-        let sharers = Sharers::default();
-        Self { segments, free, next_generation: 1, counting: true, uses, tables: 0, sharers }
+        Self { counting: true, ..Self::restore(vec![Segment::FREE; geometry.segment_count as usize], 1) }
     }
 
     /// Restores a table from a checkpoint, with the next generation to assign. References are not counted before
@@ -103,8 +118,21 @@ impl SegmentTable {
         for (index, segment) in (0u32..).zip(&segments).filter(in_use) {
             uses.set(SegmentIndex(index), segment.generation);
         }
-        let (free, counting, tables, sharers) = Default::default();
-        let mut table = Self { segments, free, next_generation, counting, uses, tables, sharers };
+        let reclaimable =
+            (0..).map(SegmentIndex).zip(&segments).filter(|(_, segment)| segment.is_reclaimable());
+        let mut table = Self {
+            reclaimable: reclaimable.map(|(index, _)| index).collect(),
+            chunks: segments.chunks(CHUNK_SEGMENTS).map(|chunk| Rc::new(chunk.to_vec())).collect(),
+            count: segments.len(),
+            changed: None,
+            free: VecDeque::new(),
+            next_generation,
+            counting: false,
+            uses,
+            tables: 0,
+            sharers: Sharers::default(),
+            liveness: Liveness::default(),
+        };
         table.find_free();
         table
     }
@@ -145,7 +173,7 @@ impl SegmentTable {
     #[must_use]
     pub fn recount(&mut self, references: impl Iterator<Item = Location>) -> Option<Location> {
         self.counting = true;
-        self.segments.iter_mut().for_each(|segment| segment.live_blocks = 0);
+        self.for_each_mut(|segment| segment.live_blocks = 0);
         for place in references {
             let info = self.get_mut(place.segment());
             if !matches!(info.state, SegmentState::Open | SegmentState::Sealed) {
@@ -159,14 +187,16 @@ impl SegmentTable {
 
     /// Records that no segment holds a batch after `last_number`.
     pub fn end_at(&mut self, last_number: u64) {
-        for segment in &mut self.segments {
-            segment.last_batch = segment.last_batch.min(last_number);
-        }
+        self.for_each_mut(|segment| segment.last_batch = segment.last_batch.min(last_number));
+    }
+
+    fn for_each_mut(&mut self, mut change: impl FnMut(&mut Segment)) {
+        (0..self.count as u32).for_each(|index| change(self.get_mut(SegmentIndex(index))));
     }
 
     fn find_free(&mut self) {
-        let free = |(_, segment): &(u32, &Segment)| segment.state == SegmentState::Free;
-        self.free = (0u32..).zip(&self.segments).filter(free).map(|(index, _)| SegmentIndex(index)).collect();
+        let free = self.iter().filter(|(_, segment)| segment.state == SegmentState::Free);
+        self.free = free.map(|(index, _)| index).collect();
     }
 
     /// The number of segments available for allocation.
@@ -178,23 +208,55 @@ impl SegmentTable {
     /// Number of all segments.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.segments.len()
+        self.count
     }
 
     /// All segments.
     pub fn iter(&self) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
-        (0u32..).map(SegmentIndex).zip(&self.segments)
+        (0u32..).map(SegmentIndex).zip(self.chunks.iter().flat_map(|chunk| chunk.iter()))
+    }
+
+    /// The current contents of the table. Later changes do not affect them.
+    pub(super) fn capture(&self) -> Vec<Chunk> {
+        self.chunks.clone()
+    }
+
+    /// The segments that are empty or hold a checkpoint, in no particular order. It visits no others.
+    pub(super) fn reclaimable(&self) -> impl Iterator<Item = (SegmentIndex, &Segment)> {
+        let unlisted = self.changed.filter(|(_, is_listed)| !is_listed).map(|(index, _)| index);
+        let all = self.reclaimable.iter().copied().chain(unlisted).map(|index| (index, self.get(index)));
+        all.filter(|(_, segment)| segment.is_reclaimable())
+    }
+
+    /// An upper bound on the number of [`Self::reclaimable`] segments.
+    pub(super) fn max_reclaimable(&self) -> usize {
+        self.reclaimable.len() + 1
     }
 
     /// One segment.
     #[must_use]
     pub fn get(&self, segment: SegmentIndex) -> &Segment {
-        &self.segments[segment.index()]
+        &self.chunks[segment.index() / CHUNK_SEGMENTS][segment.index() % CHUNK_SEGMENTS]
     }
 
     /// One segment, mutably.
     pub fn get_mut(&mut self, segment: SegmentIndex) -> &mut Segment {
-        &mut self.segments[segment.index()]
+        if self.changed.is_none_or(|(changed, _)| changed != segment) {
+            self.list_changed();
+            self.changed = Some((segment, self.get(segment).is_reclaimable()));
+        }
+        &mut Rc::make_mut(&mut self.chunks[segment.index() / CHUNK_SEGMENTS])
+            [segment.index() % CHUNK_SEGMENTS]
+    }
+
+    /// Brings `reclaimable` up to date.
+    fn list_changed(&mut self) {
+        let Some((index, is_listed)) = self.changed.take() else { return };
+        match (is_listed, self.get(index).is_reclaimable()) {
+            (false, true) => _ = self.reclaimable.insert(index),
+            (true, false) => _ = self.reclaimable.remove(&index),
+            _ => {}
+        }
     }
 
     /// The generation that the next allocated segment gets.
@@ -213,6 +275,9 @@ impl SegmentTable {
         *info = Segment { state, generation, members, ..Segment::FREE };
         self.uses.set(segment, generation);
         self.tables += usize::from(state == SegmentState::Table);
+        if state == SegmentState::Open {
+            self.liveness.track(segment, true);
+        }
         Some(SegmentUse { segment, generation })
     }
 
@@ -260,6 +325,7 @@ impl SegmentTable {
         (info.state, info.live_blocks, info.is_emptied) = (SegmentState::Free, 0, false);
         self.tables -= usize::from(was_table);
         self.uses.end(segment);
+        self.liveness.forget(segment);
         self.sharers.forget(segment);
     }
 
@@ -277,6 +343,7 @@ impl References for SegmentTable {
     fn gained_rows(&mut self, first: Location, rows: u32) {
         if self.counting {
             self.get_mut(first.segment()).live_blocks += rows;
+            self.liveness.toggle(first, rows);
         }
     }
 
@@ -285,6 +352,7 @@ impl References for SegmentTable {
             let info = self.get_mut(place.segment());
             assert!(info.live_blocks > 0, "segment {:?} released more than it holds", place.segment());
             info.live_blocks -= 1;
+            self.liveness.toggle(place, 1);
         }
     }
 }

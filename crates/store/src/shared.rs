@@ -10,6 +10,7 @@ use bytes::Bytes;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, Geometry, Location, MemberSet, SegmentIndex, Slot};
 use gemel_base::event::EventSink;
+use gemel_base::histogram::Histogram;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::signal::Signal;
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -27,6 +28,7 @@ use super::segments::SegmentTable;
 use super::sharing::{self, SharedRange, Sharing};
 use super::snapshots::Snapshots;
 use super::tables::{PoolTables, TABLE_LOCATION_BYTES};
+use super::volume_map::{Summed, VolumeMap};
 
 /// The tunable settings of a store.
 #[derive(Clone, Debug)]
@@ -60,11 +62,11 @@ impl StoreOptions {
         Self { map_memory_bytes: bytes, tree: TreeOptions::within(bytes), ..self }
     }
 
-    /// The maximum memory for the map when volumes have `blocks` blocks, plus three segments: one being cleaned, the
-    /// live blocks of earlier victims, and one being scrubbed or rebuilt.
+    /// The maximum memory for the map when volumes have `blocks` blocks, plus four segments: one being cleaned, the
+    /// live blocks of two rounds of cleaning, and one being scrubbed or rebuilt.
     #[must_use]
     pub fn most_bytes(&self, blocks: u64) -> u64 {
-        self.tree.most_bytes(blocks) + 3 * Geometry::MOST_SEGMENT_BYTES
+        self.tree.most_bytes(blocks) + 4 * Geometry::MOST_SEGMENT_BYTES
     }
 }
 
@@ -128,6 +130,8 @@ pub(super) struct Shared {
     /// Per volume, if it has been set: the version through which holes may be purged.
     pub(super) hole_floors: RefCell<BTreeMap<VolumeId, Version>>,
     pub(super) statistics: Statistics,
+    /// In nanoseconds.
+    pub(super) flush_latency: RefCell<Histogram>,
     /// Copies that share blocks instead of moving data.
     pub(super) sharing: Sharing,
     pub(super) healing: super::rebuild::RepairState,
@@ -139,7 +143,16 @@ pub(super) struct Shared {
 pub(super) struct Contents {
     pub(super) map: StoreMap,
     pub(super) segments: SegmentTable,
-    pub(super) volumes: BTreeMap<VolumeId, VolumeState>,
+    pub(super) volumes: Volumes,
+}
+
+/// The volumes, and the bytes that a checkpoint needs for them.
+pub(super) type Volumes = VolumeMap<VolumeState, 1>;
+
+impl Summed<1> for VolumeState {
+    fn amounts(&self) -> [u64; 1] {
+        [self.record.len() as u64 + 64 + self.snapshots.saved_bytes()]
+    }
 }
 
 /// The store's state of a volume.
@@ -213,7 +226,7 @@ pub(super) fn add(counter: &Cell<u64>, amount: u64) {
 impl Contents {
     /// The contents of an empty pool.
     pub(super) fn blank(segments: SegmentTable) -> Self {
-        Self { map: StoreMap::Memory(MemoryMap::default()), segments, volumes: BTreeMap::new() }
+        Self { map: StoreMap::Memory(MemoryMap::default()), segments, volumes: Volumes::default() }
     }
 
     /// The map's LSM tree, if it has one.
@@ -227,13 +240,16 @@ impl Contents {
         // Use large memtables: each SSTable takes whole segments, however little of them it fills.
         let most = options.table_blocks as usize * ROWS_PER_BLOCK;
         let mut tree = TreeMap::new(tables, options, self.segments.uses());
-        for (volume, state) in &self.volumes {
+        for (volume, state) in self.volumes.iter() {
             tree.set_snapshots(*volume, state.snapshots.versions());
         }
         // The locations are already counted. Insert the older versions of a block first, as in the log.
         let entries = map.older_entries().chain(map.newest_entries());
         for (count, (volume, address, entry)) in entries.enumerate() {
             let snapshots = self.volumes.get(&volume).map_or(&[][..], |state| state.snapshots.versions());
+            if entry.value == MapValue::Lost {
+                self.segments.liveness.note_lost_block(volume);
+            }
             tree.take_over(volume, address, entry, snapshots);
             if count % most == most - 1 {
                 tree.tree().freeze();
@@ -348,7 +364,7 @@ impl Contents {
 
     /// Passes each volume's snapshots to the map, after the volumes have been loaded.
     pub(super) fn announce_snapshots(&mut self) {
-        for (volume, state) in &self.volumes {
+        for (volume, state) in self.volumes.iter() {
             self.map.set_snapshots(*volume, state.snapshots.versions());
         }
     }
@@ -378,18 +394,31 @@ impl Contents {
     /// Releases the versions that no snapshot shows, once all snapshots are known. A checkpoint may hold older versions
     /// whose snapshots were deleted while it was written.
     pub(super) fn release_unshown(&mut self) {
-        for (volume, state) in &mut self.volumes {
+        self.volumes.for_each_mut(|volume, state| {
             state.is_unswept = false;
             let mut rest = Some(BlockAddress(0));
             while let Some(from) = rest {
                 let left = state.snapshots.versions();
-                rest = self.map.drop_snapshot(*volume, Version::default(), from, left, &mut self.segments);
+                rest = self.map.drop_snapshot(volume, Version::default(), from, left, &mut self.segments);
             }
-        }
+        });
+    }
+
+    /// Applies the data records of consecutive blocks at once. `first` is the record of the first block.
+    pub(super) fn apply_extent(&mut self, first: &Entry, extent: MapExtent) {
+        let Some(state) = self.volumes.get_mut(&first.volume) else { return };
+        state.note_write(first.version);
+        self.map.apply_extent(
+            first.volume,
+            first.address,
+            extent,
+            state.snapshots.versions(),
+            &mut self.segments,
+        );
     }
 
     fn apply_volume(&mut self, entry: &Entry, payload: &Bytes, length: u16) {
-        let state = self.volumes.entry(entry.volume).or_default();
+        let state = self.volumes.get_or_default(entry.volume);
         if state.record_version <= entry.version {
             state.record = record(payload, length);
             state.record_version = entry.version;
@@ -409,6 +438,7 @@ impl Contents {
         let (snapshots, mut next) = (state.snapshots.versions(), address);
         let Some(extents) = extents else {
             let lost = MapEntry { version, value: MapValue::Lost };
+            self.segments.liveness.note_lost_block(volume);
             for block in (0..u64::from(blocks)).map(|offset| address.offset(offset)) {
                 self.map.apply(volume, block, lost, snapshots, &mut self.segments);
             }
@@ -436,6 +466,9 @@ impl Contents {
         let snapshots = state.snapshots.versions();
         let at = |value| MapEntry { version, value };
         let (map, segments) = (&mut self.map, &mut self.segments);
+        if matches!(entry.content, Content::Lost | Content::Unreadable) {
+            segments.liveness.note_lost_block(volume);
+        }
         match (entry.content, place) {
             (Content::Data { checksum }, Some(place)) => {
                 map.apply(volume, address, at(MapValue::Data { place, checksum }), snapshots, segments);
@@ -554,8 +587,7 @@ impl Shared {
         let geometry = self.array.geometry();
         let map = contents.map.saved_bytes();
         let table = u64::from(geometry.segment_count) * super::checkpoint::SEGMENT_BYTES as u64;
-        let saved = |volume: &VolumeState| volume.record.len() as u64 + 64 + volume.snapshots.saved_bytes();
-        let volumes: u64 = contents.volumes.values().map(saved).sum();
+        let [volumes] = contents.volumes.totals();
         let bytes = map + table + volumes + (1 << 16);
         let tables = contents.segments.table_count() * TABLE_LOCATION_BYTES;
         bytes + (tables + contents.segments.sharers().len() * SHARER_BYTES) as u64

@@ -127,7 +127,12 @@ impl Sharing {
 
     /// Records that the cleaner begins to move the live blocks of these segments.
     pub(super) fn begin_cleaning(&self, segments: &[SegmentIndex]) {
-        *self.pins.cleaned.borrow_mut() = segments.iter().copied().collect();
+        self.pins.cleaned.borrow_mut().extend(segments);
+    }
+
+    /// Records that the cleaner is done with these segments.
+    pub(super) fn end_cleaning(&self, segments: &[SegmentIndex]) {
+        self.pins.cleaned.borrow_mut().retain(|segment| !segments.contains(segment));
     }
 
     /// Whether a segment has gained no references since its cleaning began.

@@ -9,7 +9,7 @@
 //! Without rules, the check costs an append one lookup. The peer's free space is enforced in the same way
 //! (`peer_space`).
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Store;
@@ -32,6 +32,8 @@ pub(super) enum SpaceVerdict {
 #[derive(Default)]
 pub(super) struct SpaceRules {
     of_volumes: RefCell<BTreeMap<VolumeId, Rule>>,
+    /// The sum of all reservations, used or not.
+    reserved_blocks: Cell<u64>,
     bound: RefCell<BTreeSet<VolumeId>>,
     pub(super) peer: PeerSpace,
 }
@@ -46,7 +48,10 @@ struct Rule {
 impl Store {
     /// Sets a volume's quota and reservation.
     pub fn set_space_rule(&self, volume: VolumeId, rule: SpaceRule) {
-        let mut rules = self.shared().space.of_volumes.borrow_mut();
+        let (mut rules, total) =
+            (self.shared().space.of_volumes.borrow_mut(), &self.shared().space.reserved_blocks);
+        let before = rules.get(&volume).map_or(0, |known| known.rule.reserved_bytes / BLOCK_SIZE as u64);
+        total.set(total.get() - before + rule.reserved_bytes / BLOCK_SIZE as u64);
         if rule == SpaceRule::default() {
             rules.remove(&volume);
         } else {
@@ -97,7 +102,8 @@ impl SpaceRules {
             let reserved = rule.rule.reserved_bytes / BLOCK_SIZE as u64;
             if *other == volume { 0 } else { reserved.saturating_sub(taken(*other, rule)) }
         };
-        is_within && blocks + rules.iter().map(kept).sum::<u64>() <= free_blocks
+        let fits = |reserved: u64| blocks + reserved <= free_blocks;
+        is_within && (fits(self.reserved_blocks.get()) || fits(rules.iter().map(kept).sum()))
     }
 
     fn quota(&self, contents: &Contents, volume: VolumeId) -> Option<Headroom> {

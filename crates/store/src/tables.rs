@@ -11,13 +11,13 @@ use std::ops::Range;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-use futures::future::OptionFuture;
+use futures::future::{Either, OptionFuture};
 
 use gemel_array::geometry::{StripeLayout, data_columns};
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Array, Geometry, Location, MemberSet, SegmentIndex};
-use gemel_base::buffer::AlignedBuf;
 use gemel_base::codec::{CutShort, Reader, Writer};
+use gemel_base::runtime::compute;
 use gemel_base::units::BLOCK_SIZE;
 
 use super::batch::{SegmentUse, put_segment_use, read_segment_use};
@@ -241,7 +241,7 @@ impl PoolTables {
     async fn write(&self, table: TableId, is_end: bool) -> Result<(), StoreError> {
         while let Some((stripe, segment, blocks)) = self.next_stripe(table, is_end)? {
             let (columns, height) = (stripe.layout.data_columns(), stripe.height as usize);
-            let mut buffer = AlignedBuf::zeroed(blocks.len() * BLOCK_SIZE);
+            let mut buffer = self.0.array.buffers().get(blocks.len() * BLOCK_SIZE);
             for (target, block) in buffer.chunks_mut(BLOCK_SIZE).zip(&blocks) {
                 target.copy_from_slice(block);
             }
@@ -312,7 +312,7 @@ impl PoolTables {
             let layout = whole.get(&table).ok_or(StoreError::Offline)?;
             blocks.clone().filter_map(|block| layout.location_of(block, &geometry)).collect()
         };
-        let mut data = AlignedBuf::zeroed(blocks.len() * BLOCK_SIZE);
+        let mut data = array.buffers().get(blocks.len() * BLOCK_SIZE);
         let mut done = 0;
         while let Some((place, members)) = places.get(done) {
             let (segment, slot, row) = (place.segment(), place.slot(), place.row());
@@ -320,26 +320,32 @@ impl PoolTables {
                 *next == Location::of_row(segment, slot, row + n)
             };
             let count = (0u32..).zip(&places[done..]).take_while(follows).count();
-            let target = &mut data[done * BLOCK_SIZE..(done + count) * BLOCK_SIZE];
-            let are_good = |rows: &[u8]| {
-                let mut numbered = (blocks.start + done as u32..).zip(rows.chunks(BLOCK_SIZE));
-                numbered.all(|(number, block)| is_intact(table, number, block))
+            let first = blocks.start + done as u32;
+            let are_good = move |rows: &[u8]| {
+                (first..).zip(rows.chunks(BLOCK_SIZE)).all(|(number, block)| is_intact(table, number, block))
             };
-            let reading = array.read_rows_hedged((segment, slot), (row, count as u32), || *members, are_good);
-            if let Some(rows) = reading.await {
-                target.copy_from_slice(&rows);
+            let (column, rows) = ((segment, slot), (row, count as u32));
+            let target = &mut data[done * BLOCK_SIZE..(done + count) * BLOCK_SIZE];
+            match array.read_rows_verified(column, rows, || *members, are_good).await {
+                Some(rows) if count == blocks.len() => return Ok(rows.freeze()),
+                Some(rows) => target.copy_from_slice(&rows),
+                None => match Box::pin(array.read_rows(segment, slot, row, count as u32)).await {
+                    Ok(rows) => target.copy_from_slice(&rows),
+                    Err(_) => target.fill(0),
+                },
             }
             for (offset, block) in target.chunks_mut(BLOCK_SIZE).enumerate() {
                 let number = blocks.start + (done + offset) as u32;
                 let is_good = |block: &[u8]| is_intact(table, number, block);
                 if !is_good(block)
-                    && let Some(good) = self.repaired(places[done + offset], is_good).await
+                    && let Some(good) = Box::pin(self.repaired(places[done + offset], is_good)).await
                 {
                     block.copy_from_slice(&good);
                 }
             }
             done += count;
         }
+        data[done * BLOCK_SIZE..].fill(0);
         if array.is_offline() { Err(StoreError::Offline) } else { Ok(data.freeze()) }
     }
 
@@ -399,6 +405,17 @@ impl TableStorage for PoolTables {
             let turn = this.0.shared.borrow().upgrade().map(|shared| shared.runtime.give_way());
             OptionFuture::from(turn).await;
             this.write(table, false).await
+        }
+    }
+
+    fn compute<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + 'static {
+        match self.0.shared.borrow().upgrade() {
+            Some(shared) => Either::Left(compute(&*shared.runtime, bytes, work)),
+            None => Either::Right(std::future::ready(work())),
         }
     }
 

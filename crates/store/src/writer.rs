@@ -11,8 +11,9 @@ use futures::future::{Either, select};
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::runtime::yield_now;
 
-use super::batch::{Content, HEADS};
-use super::log::{Batch, BatchResources, CLEANING, FOREGROUND};
+use super::batch::{Content, Entry, HEADS};
+use super::log::{Batch, BatchResources, CLEANING, FOREGROUND, Settling};
+use super::map::MapExtent;
 use super::shared::{Shared, add};
 use gemel_store_api::StoreError;
 
@@ -38,6 +39,8 @@ async fn run_writer(shared: Rc<Shared>) {
                 Either::Left(_) => {}
                 Either::Right(_) => seal(&shared),
             }
+        } else if let Some(hold) = shared.pacing.hold(shared.runtime.now()) {
+            select(work, shared.runtime.sleep(hold)).await;
         } else {
             work.await;
         }
@@ -46,14 +49,17 @@ async fn run_writer(shared: Rc<Shared>) {
 
 /// Starts the next batch of `head` if one is due and there is space for it.
 fn start_batch(shared: &Rc<Shared>, head: usize) -> bool {
-    if !shared.log.borrow().should_start(head, shared.options.max_in_flight) {
+    // Host batches settle behind batches of moves, so those overlap only while hosts depend on the cleaner.
+    let is_urgent = shared.pacing.is_on() || shared.stalled[FOREGROUND].get();
+    let max_in_flight = if head == FOREGROUND || is_urgent { shared.options.max_in_flight } else { 1 };
+    if !shared.log.borrow().should_start(head, max_in_flight) {
         return false;
     }
     if head == FOREGROUND && shared.is_map_behind() {
         shared.progress.notify(); // compaction has to catch up
         return false;
     }
-    if head == FOREGROUND && shared.pacing.holds() {
+    if head == FOREGROUND && shared.pacing.hold(shared.runtime.now()).is_some() {
         return false;
     }
     let started = build(shared, head);
@@ -77,7 +83,11 @@ fn needs_seal(shared: &Shared) -> bool {
 fn seal(shared: &Rc<Shared>) {
     if needs_seal(shared) && !mutant::is(Mutant::SealOmitted) {
         // Throttled host writes must not bypass the throttle in this batch.
-        let heads = if shared.pacing.holds() { [CLEANING, FOREGROUND] } else { [FOREGROUND, CLEANING] };
+        let heads = if shared.pacing.hold(shared.runtime.now()).is_some() {
+            [CLEANING, FOREGROUND]
+        } else {
+            [FOREGROUND, CLEANING]
+        };
         let heads =
             heads.into_iter().filter(|head| *head == FOREGROUND || !mutant::is(Mutant::SealNeedsRoom));
         let _sealed = heads.into_iter().any(|head| build(shared, head));
@@ -90,6 +100,7 @@ fn build(shared: &Rc<Shared>, head: usize) -> bool {
     }
     let (members, mut keep_free) = (shared.members_for_writing(), shared.keep_free());
     keep_free[FOREGROUND] += shared.defragment_reserve.get();
+    let now = shared.runtime.now();
     let batch = {
         let mut contents = shared.contents.borrow_mut();
         let mut supply = BatchResources {
@@ -98,13 +109,14 @@ fn build(shared: &Rc<Shared>, head: usize) -> bool {
             members,
             live: shared.array.live(),
             keep_free,
+            now,
             is_left: &|segment| shared.array.is_unproven(segment),
         };
         shared.log.borrow_mut().build(head, &mut supply)
     };
     let Some(batch) = batch else { return false };
     if head == FOREGROUND {
-        shared.pacing.spend(batch.blocks());
+        shared.pacing.spend(batch.blocks(), now);
     }
     shared.runtime.spawn(Box::pin(write_batch(shared.clone(), batch)));
     true
@@ -143,9 +155,11 @@ async fn run_flusher(shared: Rc<Shared>) {
             written.await;
             continue;
         }
+        let began = shared.runtime.now();
         if !mutant::is(Mutant::AcknowledgeBeforeFlush) && shared.array.flush().await.is_err() {
             return;
         }
+        shared.flush_latency.borrow_mut().record(shared.runtime.now().since(began).as_nanos() as u64);
         settle(&shared, through).await;
     }
 }
@@ -155,8 +169,17 @@ async fn run_flusher(shared: Rc<Shared>) {
 async fn settle(shared: &Shared, through: u64) {
     loop {
         let Some(items) = shared.log.borrow_mut().begin_settling(through) else { break };
-        for (index, item) in items.iter().enumerate() {
-            let next = items.get(index + 1).map(|next| &next.entry);
+        let mut index = 0;
+        while let Some(item) = items.get(index) {
+            if let Some(extent) = extent_of(&items[index..]) {
+                let items = &items[index..][..extent.checksums.len()];
+                shared.contents.borrow_mut().apply_extent(&item.entry, extent);
+                release_reservation(shared, items);
+                index += items.len();
+                continue;
+            }
+            index += 1;
+            let next = items.get(index).map(|next| &next.entry);
             if shared.contents.borrow_mut().drop_with_next(&item.entry, next) {
                 continue;
             }
@@ -168,16 +191,40 @@ async fn settle(shared: &Shared, through: u64) {
             if let Content::Hole { count } = item.entry.content {
                 shared.contents.borrow_mut().hole_settled(item.entry.volume, item.entry.address, count);
             }
-            if item.new_blocks > 0 && !mutant::is(Mutant::ReservationLeaks) {
-                shared.promise_settled(item.entry.volume, u64::from(item.new_blocks));
-            }
+            release_reservation(shared, std::slice::from_ref(item));
         }
-        let trackers = shared.log.borrow_mut().finish_settling();
+        let trackers = shared.log.borrow_mut().finish_settling(shared.runtime.now());
         trackers.iter().for_each(|tracker| tracker.part_settled());
     }
     shared.progress.notify();
     shared.work.notify();
 }
+
+/// The extent that the first records form, if it is long enough to be worth applying as one.
+fn extent_of(items: &[Settling]) -> Option<MapExtent> {
+    let (first, place) = (&items[0].entry, items[0].place?);
+    let checksum_at = |(offset, item): (u32, &Settling)| {
+        let Entry { volume, address, version, content: Content::Data { checksum } } = item.entry else {
+            return None;
+        };
+        let is_next =
+            (volume, address, version) == (first.volume, first.address.offset(offset.into()), first.version);
+        (is_next && item.place == Some(place.down(offset))).then_some(checksum)
+    };
+    let checksums = || (0..).zip(items).map_while(checksum_at);
+    checksums().nth(MIN_EXTENT_BLOCKS - 1)?;
+    Some(MapExtent { version: first.version, place, checksums: checksums().collect() })
+}
+
+/// Releases the space that was reserved for records of one volume.
+fn release_reservation(shared: &Shared, items: &[Settling]) {
+    let blocks: u64 = items.iter().map(|item| u64::from(item.new_blocks)).sum();
+    if blocks > 0 && !mutant::is(Mutant::ReservationLeaks) {
+        shared.promise_settled(items[0].entry.volume, blocks);
+    }
+}
+
+const MIN_EXTENT_BLOCKS: usize = 8;
 
 /// Fails all pending appends when the array goes offline or the store stops.
 async fn watch_array(shared: Rc<Shared>) {

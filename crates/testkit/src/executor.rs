@@ -15,8 +15,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use futures::channel::oneshot;
+
 use super::random::{Random, mix};
-use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime};
+use gemel_base::runtime::{Instant, Job, LocalBoxFuture, Runtime};
 
 /// Owner of all tasks, timers and worlds of one simulation.
 pub struct Executor {
@@ -56,7 +58,7 @@ impl Executor {
         let id = state.worlds.len();
         state.worlds.push(WorldState { name: name.to_owned(), alive: true, held: None });
         let random = self.shared.worlds_random.fork();
-        Rc::new(World { id, random, shared: self.shared.clone() })
+        Rc::new(World { id, has_io_threads: Cell::new(false), random, shared: self.shared.clone() })
     }
 
     /// Runs all worlds until `main` is complete. It belongs to no world, so no crash drops it.
@@ -163,6 +165,7 @@ impl Drop for Executor {
 /// One node of the simulation. Its tasks are paused and crashed together.
 pub struct World {
     id: usize,
+    has_io_threads: Cell<bool>,
     random: Random,
     shared: Rc<Shared>,
 }
@@ -183,6 +186,11 @@ impl World {
     pub fn resume(&self) {
         let held = self.shared.state.borrow_mut().worlds[self.id].held.take();
         self.shared.ready.lock().extend(held.into_iter().flatten());
+    }
+
+    /// Gives the world I/O threads. Most offloaded jobs then run as tasks of their own, after a random delay.
+    pub fn use_io_threads(&self) {
+        self.has_io_threads.set(true);
     }
 
     /// Whether it is paused.
@@ -219,6 +227,27 @@ impl Runtime for World {
 
     fn random(&self) -> u64 {
         self.random.next()
+    }
+
+    fn offloads(&self, _bytes: usize) -> bool {
+        self.has_io_threads.get() && !self.random.next().is_multiple_of(4)
+    }
+
+    fn offload(&self, _bytes: usize, job: Job) -> LocalBoxFuture<'static, ()> {
+        // A thread is occasionally preempted for much longer than a disk operation takes.
+        let max_us = if self.random.next().is_multiple_of(64) { 20_000 } else { 100 };
+        let delay = self.sleep(Duration::from_micros(self.random.next() % max_us));
+        let (sender, done) = oneshot::channel();
+        self.spawn(Box::pin(async move {
+            delay.await;
+            job();
+            let _ = sender.send(());
+        }));
+        Box::pin(async move {
+            if done.await.is_err() {
+                std::future::pending::<()>().await; // the world has crashed
+            }
+        })
     }
 }
 

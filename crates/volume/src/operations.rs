@@ -15,7 +15,7 @@ use super::range_lock::{LockMode, RangeGuard};
 use super::statistics::OperationKind;
 use super::watch::Watch;
 use gemel_base::buffer::AlignedBuf;
-use gemel_base::runtime::RuntimeHandle;
+use gemel_base::runtime::{RuntimeHandle, compute};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version};
 use gemel_store_api::{BlockRun, BlockStore, BlockWrite, StoreError};
 
@@ -33,7 +33,10 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
         let length: u64 = data.iter().map(|piece| piece.len() as u64).sum();
         let count = self.whole_logical_blocks(length);
         self.run(OperationKind::Write, address, count, async |range| {
-            self.put(range, Source::Data(Cursor::new(&data))).await
+            match range.is_whole() && self.shared.services.runtime.offloads(length as usize) {
+                true => self.put_offloaded(range, data).await,
+                false => self.put(range, Source::Data(Cursor::new(&data))).await,
+            }
         })
         .await
     }
@@ -171,6 +174,19 @@ impl<S: BlockStore + 'static> Volume<S> {
         self.append(range, edges, source, guard).await
     }
 
+    /// Like `put` for whole blocks, but an I/O thread computes their checksums.
+    async fn put_offloaded(&self, range: ByteRange, data: Vec<Bytes>) -> Result<(), DeviceError> {
+        let (services, blocks) = (&self.shared.services, range.blocks());
+        let guard = self.shared.locks.acquire(blocks.clone(), LockMode::Shared).await;
+        let (pool, count) = (services.pool.clone(), blocks.end - blocks.start);
+        let writes = compute(&*services.runtime, range.length() as usize, move || {
+            let mut builder = AppendBuilder::new(count as usize);
+            builder.push_blocks(blocks.start, count, &mut Source::Data(Cursor::new(&data)), &pool);
+            builder.finish()
+        });
+        self.append_writes(range, writes.await, guard).await
+    }
+
     async fn compare_and_put(
         &self,
         range: ByteRange,
@@ -207,7 +223,15 @@ impl<S: BlockStore + 'static> Volume<S> {
         mut source: Source<'_>,
         guard: RangeGuard,
     ) -> Result<(), DeviceError> {
-        let writes = self.block_writes(range, edges, &mut source);
+        self.append_writes(range, self.block_writes(range, edges, &mut source), guard).await
+    }
+
+    async fn append_writes(
+        &self,
+        range: ByteRange,
+        writes: Vec<BlockWrite>,
+        guard: RangeGuard,
+    ) -> Result<(), DeviceError> {
         let _prepared = self.shared.services.store.prepare(self.shared.id, &writes).await;
         self.settle(writes, guard).await.map_err(|error| self.device_error(error, range.start()))
     }

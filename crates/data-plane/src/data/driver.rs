@@ -1,4 +1,4 @@
-//! Runs the disk engine inside the data thread's event loop.
+//! Runs the disk engine inside the event loop of a data-path thread.
 //!
 //! A disk operation wakes the driver task. It runs after the tasks that were already ready, so all their requests are
 //! submitted in one system call. Under load it busy-polls for completions and lets the event loop poll the network,
@@ -14,12 +14,11 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use gemel_base::buffer::AlignedBuf;
-use gemel_disk::{Disk, DiskFuture, DiskProperties, Engine};
+pub use super::driven_disk::DrivenDisk;
+use gemel_disk::Engine;
 
 /// Wakes the driver.
 #[derive(Clone, Default)]
@@ -31,6 +30,7 @@ pub struct Kick {
 struct Shared {
     waker: RefCell<Option<Waker>>,
     kicked: Cell<bool>,
+    polled: Cell<Duration>,
 }
 
 impl Kick {
@@ -41,6 +41,12 @@ impl Kick {
         {
             waker.wake();
         }
+    }
+
+    /// The time that the driver has spent busy-polling while the thread had nothing else to do.
+    #[must_use]
+    pub fn polled(&self) -> Duration {
+        self.shared.polled.get()
     }
 
     fn take(&self) -> bool {
@@ -59,6 +65,20 @@ impl Kick {
     }
 }
 
+/// Starts a task that drives `engine`, and returns the handle that wakes it.
+pub(super) fn spawn(engine: Engine, spin: Duration) -> Kick {
+    let kick = Kick::default();
+    let driven = drive(engine, kick.clone(), spin);
+    tokio::task::spawn_local(async move {
+        if let Err(error) = driven.await {
+            // No I/O can complete without the engine. Acknowledged data is safe.
+            tracing::error!(%error, "the disk engine cannot be polled");
+            std::process::abort();
+        }
+    });
+    kick
+}
+
 /// Drives `engine` until the task is dropped.
 pub async fn drive(engine: Engine, kick: Kick, spin: Duration) -> std::io::Result<()> {
     // SAFETY: the descriptor belongs to the engine, and `Descriptor` holds a handle to the engine. So it stays open and
@@ -69,10 +89,13 @@ pub async fn drive(engine: Engine, kick: Kick, spin: Duration) -> std::io::Resul
     loop {
         engine.submit();
         let reaped = engine.reap();
+        let now = Instant::now();
         if kick.take() || reaped > 0 {
-            pace.work(Instant::now());
+            pace.work(now);
+        } else if let Some(idle) = pace.looked.map(|looked| now - looked).filter(|idle| *idle <= EMPTY_POLL) {
+            kick.shared.polled.set(kick.polled() + idle);
         }
-        if pace.is_worth_waiting_for(Instant::now()) && engine.give_way() {
+        if pace.is_worth_waiting_for(now) && engine.give_way() {
             // The event loop polls sockets and timers without sleeping, then returns here.
             tokio::task::yield_now().await;
             continue;
@@ -137,6 +160,8 @@ impl Pace {
     }
 }
 
+/// An iteration that takes no longer ran no other task.
+const EMPTY_POLL: Duration = Duration::from_micros(3);
 /// An iteration that takes longer was preempted or had much to do. In both cases busy-polling wastes time.
 const PREEMPTED: Duration = Duration::from_millis(1);
 
@@ -149,46 +174,6 @@ struct Descriptor(Engine);
 impl AsRawFd for Descriptor {
     fn as_raw_fd(&self) -> RawFd {
         self.0.as_raw_fd()
-    }
-}
-
-/// A disk whose operations wake the driver.
-pub struct DrivenDisk {
-    disk: Rc<dyn Disk>,
-    kick: Kick,
-}
-
-impl DrivenDisk {
-    /// Wraps `disk` so that its operations trigger `kick`.
-    #[must_use]
-    pub fn new(disk: Rc<dyn Disk>, kick: Kick) -> Self {
-        Self { disk, kick }
-    }
-}
-
-impl Disk for DrivenDisk {
-    fn properties(&self) -> &DiskProperties {
-        self.disk.properties()
-    }
-
-    fn read(&self, offset: u64, buffer: AlignedBuf) -> DiskFuture<AlignedBuf> {
-        self.kick.kick();
-        self.disk.read(offset, buffer)
-    }
-
-    fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()> {
-        self.kick.kick();
-        self.disk.write(offset, data)
-    }
-
-    fn flush(&self) -> DiskFuture<()> {
-        self.kick.kick();
-        self.disk.flush()
-    }
-
-    fn discard(&self, offset: u64, length: u64) -> DiskFuture<()> {
-        self.kick.kick();
-        self.disk.discard(offset, length)
     }
 }
 

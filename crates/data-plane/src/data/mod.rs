@@ -1,6 +1,6 @@
-//! The data plane: disks, store, volumes and iSCSI sessions, on one thread and one event loop.
+//! The data plane: disks, store, volumes and iSCSI sessions, on the ordering thread and its I/O threads.
 //!
-//! An I/O never leaves this thread. Invariant: changes to volumes, access rules and disks are applied one at a time, in
+//! Invariant: changes to volumes, access rules and disks are applied one at a time, in
 //! request order. Only reports and requests for snapshots or volume data can overtake them.
 
 pub mod access;
@@ -9,6 +9,7 @@ mod discovery;
 pub mod disk_changes;
 pub mod disk_pool;
 pub mod disk_registry;
+mod driven_disk;
 pub mod driver;
 mod encryption;
 pub mod healing;
@@ -43,7 +44,6 @@ use super::iscsi_server::{IscsiServer, OtherNode};
 use super::memory::KEPT_BUFFER_BYTES;
 use access::Access;
 use disk_pool::{DiskPool, PoolOpenError};
-use driver::Kick;
 use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::VolumeId;
@@ -58,6 +58,7 @@ use gemel_node::event_log::EventReporter;
 use gemel_node::pool_recreation;
 use gemel_pair::ForceRefused;
 use gemel_service::notify;
+use gemel_threads::IoThreads;
 use lost_pool::PoolRecreator;
 use mirrored::{Mirrored, PairSetup};
 use pool::Pool;
@@ -122,6 +123,19 @@ pub fn spawn(
 }
 
 async fn run(setup: Setup, started: oneshot::Sender<Result<(), StartError>>) {
+    // With one thread configured, the ordering thread does all the work.
+    let count = Some(setup.config.io_threads.get() as usize).filter(|count| *count > 1).unwrap_or(0);
+    let preference = engine_preference(&setup.config);
+    match IoThreads::start(count, move || driven_disk::start_engine(preference)).await {
+        Ok(threads) => {
+            open_and_serve(setup, started).await;
+            threads.stop();
+        }
+        Err(error) => drop(started.send(Err(message!("start-cannot-start-io-threads", error).into()))),
+    }
+}
+
+async fn open_and_serve(setup: Setup, started: oneshot::Sender<Result<(), StartError>>) {
     let world =
         World { runtime: TokioRuntime::start().handle(), buffers: BufferPool::new(KEPT_BUFFER_BYTES) };
     #[cfg(feature = "memory-pool")]
@@ -143,21 +157,13 @@ struct World {
 }
 
 async fn open_disks(setup: &Setup, world: &World) -> Result<(DiskPool, &'static str), StartError> {
-    let kick = Kick::default();
     let engine = start_engine(&setup.config)?;
     let name = match &engine {
         Engine::Uring(_) => "io_uring",
         Engine::Threads(_) => "threads",
     };
     let spin = Duration::from_micros(setup.config.pool.spin_us.get());
-    let driven = driver::drive(engine.clone(), kick.clone(), spin);
-    tokio::task::spawn_local(async move {
-        if let Err(error) = driven.await {
-            // No I/O can complete without the engine. Acknowledged data is safe.
-            tracing::error!(%error, "the disk engine cannot be polled");
-            std::process::abort();
-        }
-    });
+    let kick = driver::spawn(engine.clone(), spin);
     let open = || {
         let (runtime, buffers) = (world.runtime.clone(), world.buffers.clone());
         DiskPool::open_for(&setup.state, (&engine, &kick), &setup.config, runtime, buffers, &setup.events)
@@ -214,13 +220,16 @@ async fn heartbeat() {
     }
 }
 
-fn start_engine(config: &Config) -> Result<Engine, StartError> {
-    let preference = match config.pool.engine {
+fn engine_preference(config: &Config) -> EnginePreference {
+    match config.pool.engine {
         EngineChoice::Auto => EnginePreference::Automatic,
         EngineChoice::IoUring => EnginePreference::Uring,
         EngineChoice::Threads => EnginePreference::Threads,
-    };
-    Engine::start(preference).map_err(|error| {
+    }
+}
+
+fn start_engine(config: &Config) -> Result<Engine, StartError> {
+    Engine::start(engine_preference(config)).map_err(|error| {
         StartError(format!("{error}; set pool.engine in the configuration to select another disk engine"))
     })
 }

@@ -4,22 +4,24 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use gemel_base::runtime::{Instant, LocalBoxFuture, Runtime, RuntimeHandle};
+use gemel_base::runtime::{Instant, Job, LocalBoxFuture, Runtime, RuntimeHandle};
+use gemel_threads::IoThreads;
 
 /// The runtime of the data plane. Tasks run on the caller's `LocalSet`.
 pub struct TokioRuntime {
     start: std::time::Instant,
     random: Cell<u64>,
+    threads: IoThreads,
 }
 
 impl TokioRuntime {
-    /// A runtime whose clock starts now.
+    /// A runtime whose clock starts now, with the calling thread's I/O threads.
     #[must_use]
     pub fn start() -> Rc<Self> {
         let start = std::time::Instant::now();
         // Fall back to the process ID if the system has no randomness: this is not for secrets.
         let seed = getrandom::u64().unwrap_or_else(|_| u64::from(std::process::id()) << 32 | 1);
-        Rc::new(Self { start, random: Cell::new(seed | 1) })
+        Rc::new(Self { start, random: Cell::new(seed | 1), threads: IoThreads::current() })
     }
 
     /// A handle for the lower layers.
@@ -48,6 +50,14 @@ impl Runtime for TokioRuntime {
         Box::pin(tokio::task::yield_now())
     }
 
+    fn offloads(&self, bytes: usize) -> bool {
+        bytes >= MIN_OFFLOAD_BYTES && self.threads.offloads(bytes)
+    }
+
+    fn offload(&self, bytes: usize, job: Job) -> LocalBoxFuture<'static, ()> {
+        Box::pin(self.threads.pick(bytes).run(bytes, job))
+    }
+
     fn random(&self) -> u64 {
         // xorshift64* (Marsaglia 2003; Vigna 2016).
         let mut state = self.random.get();
@@ -58,3 +68,6 @@ impl Runtime for TokioRuntime {
         state.wrapping_mul(0x2545_f491_4f6c_dd1d)
     }
 }
+
+/// A checksum over fewer bytes costs the ordering thread less than handing it over.
+const MIN_OFFLOAD_BYTES: usize = 16 << 10;

@@ -17,12 +17,13 @@ pub mod record;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, Shared};
 
-use super::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties, Operation};
+use super::{Disk, DiskError, DiskErrorKind, DiskFuture, DiskProperties, Inspect, Operation, Prepare};
 use cipher::{Cipher, DataKey};
 use gemel_base::buffer::{AlignedBuf, BufferPool};
 use gemel_base::units::BLOCK_SIZE;
@@ -34,7 +35,7 @@ use record::{
 pub struct EncryptedDisk {
     disk: Rc<dyn Disk>,
     properties: DiskProperties,
-    cipher: Rc<Cipher>,
+    cipher: Arc<Cipher>,
     key: DataKey,
     found: Rc<RefCell<StoredRecord>>,
     is_recorded: Rc<Cell<bool>>,
@@ -124,7 +125,7 @@ impl EncryptedDisk {
         Self {
             disk,
             properties,
-            cipher: Rc::new(Cipher::new(&key)),
+            cipher: Arc::new(Cipher::new(&key)),
             key,
             found: Rc::new(RefCell::new(found)),
             is_recorded: Rc::new(Cell::new(is_recorded)),
@@ -196,18 +197,19 @@ impl EncryptedDisk {
         recording.take_if(|recording| matches!(recording.peek(), Some(Err(_))));
         recording.get_or_insert_with(begin).clone()
     }
+}
 
-    fn encrypt_pieces(&self, offset: u64, data: &[Bytes]) -> Vec<Bytes> {
-        let mut buffer = self.buffers.get(data.iter().map(Bytes::len).sum());
-        let mut rest = &mut buffer[..];
-        for piece in data {
-            let (part, others) = rest.split_at_mut(piece.len());
-            part.copy_from_slice(piece);
-            rest = others;
-        }
-        self.cipher.conceal(offset / BLOCK_SIZE as u64, &mut buffer);
-        vec![buffer.freeze()]
+/// Encrypts a copy of `data`, which goes to `offset`.
+fn encrypt(cipher: &Cipher, buffers: &BufferPool, offset: u64, data: &[Bytes]) -> Vec<Bytes> {
+    let mut buffer = buffers.get(data.iter().map(Bytes::len).sum());
+    let (mut rest, mut block) = (&mut buffer[..], offset / BLOCK_SIZE as u64);
+    for piece in data {
+        let (part, others) = rest.split_at_mut(piece.len());
+        part.copy_from_slice(piece);
+        cipher.conceal(block, part);
+        (rest, block) = (others, block + (piece.len() / BLOCK_SIZE) as u64);
     }
+    vec![buffer.freeze()]
 }
 
 /// Completes when no record update is in progress.
@@ -240,32 +242,47 @@ impl Disk for EncryptedDisk {
         &self.properties
     }
 
-    fn read(&self, offset: u64, mut buffer: AlignedBuf) -> DiskFuture<AlignedBuf> {
+    fn read(&self, offset: u64, buffer: AlignedBuf) -> DiskFuture<AlignedBuf> {
+        let reading = self.read_inspected(offset, buffer, Box::new(|_| true));
+        Box::pin(async move { Ok(reading.await?.0) })
+    }
+
+    fn read_inspected(
+        &self,
+        offset: u64,
+        mut buffer: AlignedBuf,
+        inspect: Inspect,
+    ) -> DiskFuture<(AlignedBuf, bool)> {
         if !self.is_recorded.get() {
             buffer.fill(0);
-            return Box::pin(async move { Ok(buffer) });
+            let is_good = inspect(&mut buffer);
+            return Box::pin(async move { Ok((buffer, is_good)) });
         }
-        let reading = self.disk.read(offset + DATA_START, buffer);
         let cipher = self.cipher.clone();
-        Box::pin(async move {
-            let mut buffer = reading.await?;
-            cipher.reveal(offset / BLOCK_SIZE as u64, &mut buffer);
-            Ok(buffer)
-        })
+        let decrypt = move |data: &mut [u8]| {
+            cipher.reveal(offset / BLOCK_SIZE as u64, data);
+            inspect(data)
+        };
+        self.disk.read_inspected(offset + DATA_START, buffer, Box::new(decrypt))
     }
 
     fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()> {
+        self.write_prepared(offset, data.iter().map(Bytes::len).sum(), Box::new(|| data))
+    }
+
+    fn write_prepared(&self, offset: u64, length: usize, prepare: Prepare) -> DiskFuture<()> {
         if let Some(error) = self.failure() {
             return Box::pin(async { Err(error) });
         }
-        let data = self.encrypt_pieces(offset, &data);
+        let (cipher, buffers) = (self.cipher.clone(), self.buffers.clone());
+        let prepare = Box::new(move || encrypt(&cipher, &buffers, offset, &prepare()));
         if self.is_recorded.get() {
-            return self.disk.write(offset + DATA_START, data);
+            return self.disk.write_prepared(offset + DATA_START, length, prepare);
         }
         let (disk, recorded) = (self.disk.clone(), self.recorded());
         Box::pin(async move {
             recorded.await?;
-            disk.write(offset + DATA_START, data).await
+            disk.write_prepared(offset + DATA_START, length, prepare).await
         })
     }
 

@@ -39,6 +39,9 @@ pub struct Config {
     /// Directory for the node's own state: volumes, access lists, reservations and events. Must not be in the pool.
     #[serde(default = "default_state_dir")]
     pub state_dir: PathBuf,
+    /// Threads that move data. With 1, one thread does everything. With more, one further thread orders their work.
+    #[serde(default = "default_io_threads")]
+    pub io_threads: Bounded<1, 64>,
     /// Disks and memory of the pool.
     pub pool: PoolConfig,
     /// The other node and the witness. Absent on a single node.
@@ -322,6 +325,12 @@ fn default_retire_failing_disks() -> bool {
 
 fn default_defragment() -> bool {
     true
+}
+
+/// Leaves one core for the ordering thread, and from four cores on one for everything else.
+fn default_io_threads() -> Bounded<1, 64> {
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    Bounded(if cores <= 3 { cores.saturating_sub(1).max(1) } else { (cores - 2).min(16) })
 }
 
 fn default_map_memory() -> ByteSize {

@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use foldhash::HashMap;
+use futures::FutureExt;
 use futures::future::Either;
 
 use super::lsm::{DataEntries, LsmMap, MergeStep, TreeOptions, VisibleBlock};
@@ -22,7 +23,7 @@ use crate::tables::PoolTables;
 use gemel_array::mutant::{self, Mutant};
 use gemel_array::{Geometry, Location, SegmentIndex};
 use gemel_base::codec::{CutShort, Reader};
-use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_store_api::{ChangedRun, Changes, StoreError};
 
 /// The map that the store uses.
@@ -166,6 +167,11 @@ impl TreeMap {
         self.uses.find_entry(*entry).value.place()
     }
 
+    /// Translates a location from the tree's form; `None` if its generation has ended.
+    pub(crate) fn physical(&self, place: Location) -> Option<Location> {
+        self.uses.found(place)
+    }
+
     /// Updates the live counts for the locations that a flush or merge released.
     pub(crate) fn apply_merge_step(&self, turn: &MergeStep, segments: &mut SegmentTable) {
         let mut named = TranslatedReferences { references: segments, uses: &self.uses };
@@ -260,16 +266,26 @@ impl StoreMap {
         })
     }
 
-    /// The version of a block's entry that follows `version`.
-    pub(crate) fn next_version(
+    /// For each block version: its entry if it is kept, and whether a newer one exists. It leaves the cache as it is.
+    pub(crate) fn look_up_versions(
         &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        version: Version,
-    ) -> impl Future<Output = Result<Option<Version>, StoreError>> + use<> {
+        blocks: Vec<BlockIdentity>,
+    ) -> impl Future<Output = Result<Vec<Option<(MapEntry, bool)>>, StoreError>> + use<> {
         match self {
-            Self::Memory(map) => Either::Left(ready(Ok(map.next_version(volume, address, version)))),
-            Self::Tree(map) => Either::Right(map.tree.next_version(volume, address, version)),
+            Self::Memory(map) => {
+                let look_up = |BlockIdentity { volume, address, version }| {
+                    let entry = map.look_up_version(volume, address, version).now_or_never()?.ok()??;
+                    Some((entry, map.next_version(volume, address, version).is_some()))
+                };
+                Either::Left(ready(Ok(blocks.into_iter().map(look_up).collect())))
+            }
+            Self::Tree(map) => {
+                let (looking, uses) = (map.tree.look_up_versions(blocks), map.uses.clone());
+                let translate = move |(entry, is_older)| (uses.find_entry(entry), is_older);
+                Either::Right(async move {
+                    Ok(looking.await?.into_iter().map(|found| found.map(&translate)).collect())
+                })
+            }
         }
     }
 }

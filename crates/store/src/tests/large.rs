@@ -108,6 +108,25 @@ fn a_long_read_loads_only_its_part_of_the_map() {
 }
 
 #[test]
+fn a_long_read_without_one_disk_reads_each_row_of_the_others_once() {
+    for slot in 0..4 {
+        let mut pool = Pool::new(4, 300, 30, StoreOptions::default());
+        pool.write(VOLUME, 0..256).unwrap();
+        let healthy = pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 256)).unwrap().concat();
+        pool.block_on(pool.store.array().fail(gemel_array::Slot(slot), "test")).unwrap();
+        pool.wait(Duration::from_secs(1));
+        let reads = pool.store.array().counters().reads.get();
+        let read = bytes_read_by(&mut pool, |pool| {
+            assert!(
+                pool.block_on(pool.store.read(VOLUME, BlockAddress(0), 256)).unwrap().concat() == healthy
+            );
+        });
+        assert!(read <= 3 * 87 * BLOCK, "slot {slot}: {read} bytes");
+        assert_eq!(pool.store.array().counters().reads.get() - reads, 3, "slot {slot}");
+    }
+}
+
+#[test]
 fn tall_segments_are_scrubbed_cleaned_and_replayed_around_what_can_not_be_read() {
     let mut pool = Pool::new(4, 300, 30, StoreOptions::default());
     // Batches of all heights, so that some headers lie across two pieces.

@@ -2,6 +2,7 @@
 
 pub(crate) mod healing;
 mod large;
+mod liveness;
 mod mutants;
 mod peer_space;
 mod recovery;

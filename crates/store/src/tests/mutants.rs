@@ -1,7 +1,7 @@
 //! The seeded bugs that are found by a scenario, or by random histories of the store's state (`versions`) or of a tree
 //! (`histories`).
 
-use super::{healing, recovery, space, versions};
+use super::{healing, liveness, recovery, space, versions};
 use crate::map::lsm::tests::{histories, runs};
 use gemel_array::mutant::{FOUND_BY_UNIT_TESTS, Mutant, with};
 use gemel_test_support::mutant_search::{self as search, Found};
@@ -20,6 +20,9 @@ fn find(mutant: Mutant) -> Option<Found> {
         Mutant::OrderTakesAllRoom => {
             space::hosts_that_resume_during_defragmentation_leave_it_the_room_that_it_needs
         }
+        Mutant::WriteOvertakesBarrier => crate::queue::tests::nothing_crosses_a_barrier,
+        Mutant::BitmapUsedBeforeIndexed => liveness::blocks_survive_cleaning_while_bitmaps_are_rebuilt,
+        Mutant::BlindMoveOverLostBlock => liveness::cleaning_does_not_replace_a_lost_block_with_earlier_data,
         Mutant::AllPinned => space::copies_in_flight_leave_the_cleaner_enough_victims,
         Mutant::SharedWhileCleaned => space::what_is_copied_while_its_segment_is_cleaned_stays,
         Mutant::SharedPlacesNotPinned => space::a_copy_survives_an_overwrite_of_its_source,

@@ -363,7 +363,8 @@ pub(crate) fn a_copy_survives_an_overwrite_of_its_source() {
     pool.write(VOLUME, 0..256).unwrap();
     let found = pool.block_on(pool.store.share(VOLUME, BlockAddress(0), 64)).unwrap().unwrap();
     pool.write(VOLUME, 0..256).unwrap();
-    pool.block_on(pool.store.renew_checkpoint()).unwrap();
+    // The first checkpoint's flush finds the overwritten blocks, and the second frees their segments.
+    (0..2).for_each(|_| pool.block_on(pool.store.renew_checkpoint()).unwrap());
     pool.finish_copy(found);
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use crate::batch::{Content, Entry, SegmentUse};
-use crate::checkpoint_codec::{Decoder, encode_end, encode_table, encode_volumes};
+use crate::checkpoint_codec::{CapturedTable, Decoder, encode_end, encode_volumes};
 use crate::map::{Lineage, Map, MapEntry, MapValue, SavePosition, View};
 use crate::segments::{SegmentState, SegmentTable};
 use crate::shared::Contents;
@@ -229,7 +229,7 @@ impl History {
     }
 
     fn begin_checkpoint(&mut self) {
-        let bytes = encode_table(&self.contents, &[]);
+        let bytes = CapturedTable::of(&self.contents, &[]).flatten().collect();
         let state = self.contents.volumes.get_mut(&VOLUME);
         let passed = state.map_or_else(Version::default, |state| {
             state.begin_checkpoint();

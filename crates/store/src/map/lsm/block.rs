@@ -222,22 +222,6 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Row>> {
     Some(rows)
 }
 
-/// Whether [`decode`] would accept a block. Usually this does not unpack it.
-pub(super) fn is_sound(bytes: &[u8]) -> bool {
-    let Some(packed) = Packed::new(bytes) else { return false };
-    let may_overflow =
-        |column: &Column| column.width == 64 || column.base.checked_add(1 << column.width).is_none();
-    if packed.columns.iter().any(may_overflow) {
-        return decode(bytes).is_some();
-    }
-    let is_row = |row| {
-        let [start, length, kind] =
-            [START, LENGTH, KIND].map(|column| packed.field(column, row).unwrap_or(0));
-        kind & 3 != 0 && start.checked_add(length).is_some_and(|last| last < u64::MAX)
-    };
-    (0..packed.count).all(is_row)
-}
-
 /// Calls `found` for each row that overlaps `addresses`, in order, without unpacking the others. `None` if the block is
 /// invalid.
 pub(super) fn rows_overlapping(
@@ -341,7 +325,6 @@ const COLUMNS: usize = 11;
 const START: usize = 0;
 /// Stored as the length minus one.
 const LENGTH: usize = 1;
-const KIND: usize = 5;
 /// This and the following columns hold locations and checksums.
 const FIRST_LOCATION_COLUMN: usize = 6;
 const FIXED_BYTES: usize = 12;
@@ -398,7 +381,6 @@ mod tests {
                 rows_overlapping(&bytes, &addresses, |row| found.push(row)).unwrap();
                 assert_eq!(found, about, "seed {seed}, {addresses:?}");
             }
-            assert!(is_sound(&bytes));
             assert_eq!(decode(&bytes), Some(expected), "seed {seed}");
         }
     }
@@ -411,7 +393,7 @@ mod tests {
             bytes[4] = FORMAT;
             bytes[5] = 0;
             bytes.iter_mut().skip(12).take(60).for_each(|byte| *byte %= 70);
-            assert_eq!(is_sound(&bytes), decode(&bytes).is_some());
+            let _ = decode(&bytes);
             let _ = rows_overlapping(&bytes, &(random.next()..u64::MAX), drop);
         }
     }

@@ -1,8 +1,9 @@
 //! SSTable blocks in memory: a bounded cache, and the blocks that one lookup or merge has pinned.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -16,21 +17,24 @@ use super::table::{self, Table};
 use gemel_base::units::BLOCK_SIZE;
 use gemel_store_api::StoreError;
 
-type BlockKey = (TableId, u32);
+pub(super) type BlockKey = (TableId, u32);
 
-/// An LRU cache of blocks and indexes with a size limit. Blocks get the space that indexes leave.
+/// A cache of blocks and indexes with a size limit and second-chance (CLOCK) eviction. Blocks get the space that indexes leave.
 pub(super) struct Cache {
     capacity: usize,
     index_capacity: usize,
-    blocks: HashMap<BlockKey, (Bytes, u64)>,
-    by_use: BTreeMap<u64, BlockKey>,
-    clock: u64,
+    /// Each block, and whether it was used since it was last considered for eviction.
+    blocks: HashMap<BlockKey, (Bytes, bool)>,
+    eviction_order: VecDeque<BlockKey>,
     /// Tables whose indexes are in memory, and how many bytes those take.
     indexed: VecDeque<(Weak<Table>, usize)>,
     index_bytes: usize,
     /// The number of data block reads and index reads so far.
     pub(super) block_reads: u64,
     pub(super) index_reads: u64,
+    /// The blocks that caching lookups have found, and those that they had to read.
+    pub(super) hits: u64,
+    pub(super) misses: u64,
 }
 
 impl Cache {
@@ -39,45 +43,52 @@ impl Cache {
             capacity,
             index_capacity,
             blocks: HashMap::default(),
-            by_use: BTreeMap::new(),
-            clock: 0,
+            eviction_order: VecDeque::new(),
             indexed: VecDeque::new(),
             index_bytes: 0,
             block_reads: 0,
             index_reads: 0,
+            hits: 0,
+            misses: 0,
         }
     }
 
-    fn get(&mut self, key: BlockKey) -> Option<Bytes> {
-        let (bytes, used) = self.blocks.get_mut(&key)?;
-        self.by_use.remove(used);
-        self.clock += 1;
-        *used = self.clock;
-        self.by_use.insert(self.clock, key);
+    /// Reduces the size limit by `bytes`.
+    pub(super) fn shrink(&mut self, bytes: usize) {
+        self.capacity = self.capacity.saturating_sub(bytes);
+        self.index_capacity = self.index_capacity.saturating_sub(bytes);
+        self.bound_blocks();
+    }
+
+    /// A cached block. With `is_use`, it counts as a hit and stays longer.
+    fn get(&mut self, key: BlockKey, is_use: bool) -> Option<Bytes> {
+        let (bytes, is_used) = self.blocks.get_mut(&key)?;
+        *is_used |= is_use;
+        self.hits += u64::from(is_use);
         Some(bytes.clone())
     }
 
     fn put(&mut self, key: BlockKey, bytes: Bytes) {
-        if self.get(key).is_none() {
-            self.clock += 1;
-            self.blocks.insert(key, (bytes, self.clock));
-            self.by_use.insert(self.clock, key);
+        if self.blocks.insert(key, (bytes, false)).is_none() {
+            self.eviction_order.push_back(key);
             self.bound_blocks();
         }
     }
 
     fn bound_blocks(&mut self) {
         while self.blocks.len() * CACHED_BLOCK_BYTES > self.capacity.saturating_sub(self.index_bytes) {
-            let Some((_, oldest)) = self.by_use.pop_first() else { break };
-            self.blocks.remove(&oldest);
+            let Some(key) = self.eviction_order.pop_front() else { break };
+            match self.blocks.get_mut(&key).is_some_and(|(_, is_used)| std::mem::take(is_used)) {
+                true => self.eviction_order.push_back(key),
+                false => _ = self.blocks.remove(&key),
+            }
         }
     }
 
     /// Accounts for a table's newly loaded index, and evicts other indexes if the limit is exceeded.
     pub(super) fn note_index(&mut self, table: &Rc<Table>) {
         let bytes = table.index.borrow().as_ref().map_or(0, |index| index.memory());
-        self.clock += 1;
-        table.used.set(self.clock);
+        table.used.set(1);
         self.indexed.push_back((Rc::downgrade(table), bytes));
         self.forget_dropped_tables();
         let mut spared = self.indexed.len();
@@ -113,11 +124,11 @@ impl Cache {
 /// The blocks and indexes that one lookup or merge has read.
 pub(super) struct Pins {
     cache: Rc<RefCell<Cache>>,
-    rows: RefCell<HashMap<BlockKey, Rc<Vec<Row>>>>,
+    rows: RefCell<HashMap<BlockKey, Arc<Vec<Row>>>>,
     /// Blocks in packed form, because not all their rows may be needed.
     blocks: RefCell<HashMap<BlockKey, Bytes>>,
-    indexes: RefCell<HashMap<TableId, Rc<Index>>>,
-    /// Whether the blocks that it reads are added to the cache.
+    indexes: RefCell<HashMap<TableId, Arc<Index>>>,
+    /// Whether it affects the cache. Background work does not, so that it evicts nothing that hosts need.
     is_cached: bool,
 }
 
@@ -127,11 +138,9 @@ impl Pins {
         Self { cache, rows, blocks, indexes, is_cached }
     }
 
-    /// Unpins the decoded rows when there are many. Their users hold their own references.
-    pub(super) fn bound_rows(&self) {
-        if self.rows.borrow().len() >= MAX_PINNED {
-            self.rows.borrow_mut().clear();
-        }
+    /// The blocks and indexes that it has read.
+    pub(super) fn into_parts(self) -> (HashMap<BlockKey, Bytes>, HashMap<TableId, Arc<Index>>) {
+        (self.blocks.into_inner(), self.indexes.into_inner())
     }
 
     /// Reads what is missing.
@@ -154,7 +163,7 @@ impl Pins {
                     .zip(bytes.chunks(BLOCK_SIZE))
                     .all(|(number, block)| block::is_intact(meta.id, number, block));
                 let index = is_good.then(|| table::read_index(meta, &bytes)).flatten();
-                let index = Rc::new(index.ok_or(Unreadable { block: None, error: None })?);
+                let index = Arc::new(index.ok_or(Unreadable { block: None, error: None })?);
                 self.indexes.borrow_mut().insert(meta.id, index.clone());
                 if table.index.replace(Some(index)).is_none() {
                     self.cache.borrow_mut().note_index(table);
@@ -165,6 +174,9 @@ impl Pins {
             Missing::Blocks(table, wanted) => {
                 let id = table.meta.id;
                 let unreadable = |error| Unreadable { block: Some(wanted.start), error };
+                if self.blocks.borrow().contains_key(&(id, wanted.start)) {
+                    return Err(unreadable(None)); // it is intact, but could not be decoded
+                }
                 let reading = storage.read(id, wanted.start, wanted.len() as u32);
                 let bytes = match reading.await {
                     Ok(bytes) => bytes,
@@ -175,37 +187,29 @@ impl Pins {
                     Err(error) => return Err(unreadable(Some(error))),
                 };
                 self.cache.borrow_mut().block_reads += 1;
+                self.cache.borrow_mut().misses += u64::from(self.is_cached);
                 for (offset, number) in wanted.clone().enumerate() {
                     let block = (offset + 1) * BLOCK_SIZE <= bytes.len();
                     let block = block.then(|| bytes.slice(offset * BLOCK_SIZE..(offset + 1) * BLOCK_SIZE));
-                    let block = block.filter(|block| block::is_intact(id, number, block));
-                    if !block.is_some_and(|block| self.take((id, number), block)) {
-                        if number == wanted.start {
-                            return Err(unreadable(None));
-                        }
-                        break;
+                    match block.filter(|block| block::is_intact(id, number, block)) {
+                        Some(block) => self.pin((id, number), block, bytes.len() > BLOCK_SIZE),
+                        None if number == wanted.start => return Err(unreadable(None)),
+                        None => break,
                     }
                 }
                 Ok(())
             }
         }
     }
-}
 
-impl Pins {
-    /// Pins a block that was read. Returns whether it is valid.
-    fn take(&self, key: BlockKey, block: Bytes) -> bool {
-        if !self.is_cached {
-            let rows = block::decode(&block);
-            return rows.map(|rows| self.rows.borrow_mut().insert(key, Rc::new(rows))).is_some();
+    /// Pins a block that was read. The cache gets a copy if the block is a slice of a larger read.
+    fn pin(&self, key: BlockKey, block: Bytes, is_slice: bool) {
+        if self.is_cached {
+            self.cache
+                .borrow_mut()
+                .put(key, if is_slice { Bytes::copy_from_slice(&block) } else { block.clone() });
         }
-        let is_sound = block::is_sound(&block);
-        if is_sound {
-            // Copied, because the block may be a slice of a large read.
-            self.cache.borrow_mut().put(key, Bytes::copy_from_slice(&block));
-            self.blocks.borrow_mut().insert(key, block);
-        }
-        is_sound
+        self.blocks.borrow_mut().insert(key, block);
     }
 
     /// A data block; `None` if it must be read first.
@@ -213,7 +217,7 @@ impl Pins {
         if let Some(bytes) = self.blocks.borrow().get(&key) {
             return Some(bytes.clone());
         }
-        let bytes = self.cache.borrow_mut().get(key)?;
+        let bytes = self.cache.borrow_mut().get(key, self.is_cached)?;
         self.blocks.borrow_mut().insert(key, bytes.clone());
         Some(bytes)
     }
@@ -221,8 +225,6 @@ impl Pins {
 
 /// The memory that a cached block takes, including its bookkeeping.
 const CACHED_BLOCK_BYTES: usize = BLOCK_SIZE + 192;
-/// Maximum blocks that a merge pins besides its current ones.
-const MAX_PINNED: usize = 512;
 
 /// Part of a table is unreadable or corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -233,18 +235,20 @@ pub(super) struct Unreadable {
     pub(super) error: Option<StoreError>,
 }
 
-impl Blocks for Pins {
-    fn rows(&self, table: &Rc<Table>, number: u32) -> Option<Rc<Vec<Row>>> {
+impl Blocks<Rc<Table>> for Pins {
+    const READ_AHEAD: u32 = 8;
+
+    fn rows(&self, table: &Rc<Table>, number: u32) -> Option<Arc<Vec<Row>>> {
         let key = (table.meta.id, number);
         if let Some(rows) = self.rows.borrow().get(&key) {
             return Some(rows.clone());
         }
-        let rows = Rc::new(block::decode(&self.block(key)?)?);
+        let rows = Arc::new(block::decode(&self.block(key)?)?);
         self.rows.borrow_mut().insert(key, rows.clone());
         Some(rows)
     }
 
-    fn index(&self, table: &Rc<Table>) -> Option<Rc<Index>> {
+    fn index(&self, table: &Rc<Table>) -> Option<Arc<Index>> {
         table.used.set(1);
         let index = table.index.borrow().clone();
         // An index read for this lookup stays available to it after eviction.

@@ -22,7 +22,7 @@ use super::tree::State;
 use super::{DataEntries, block};
 use gemel_array::SegmentIndex;
 use gemel_base::runtime::yield_now;
-use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_store_api::{ChangedRun, Changes, StoreError};
 
 /// The parts of a tree that a lookup needs. It borrows nothing.
@@ -138,6 +138,39 @@ impl<S: TableStorage> Tree<S> {
             Ok(kept.iter().find(|kept| kept.version == version).map(LogRecord::entry))
         })
         .await
+    }
+
+    /// For each block version: its entry if it is kept, and whether a newer one exists. The lookups share their reads.
+    /// Each result was valid at some instant during the call.
+    pub(super) async fn look_up_versions(
+        &self,
+        blocks: &[BlockIdentity],
+    ) -> Result<Vec<Option<(MapEntry, bool)>>, StoreError> {
+        let mut attempt =
+            Attempt { tree: self, pins: Pins::new(self.cache.clone(), false), bad: BTreeMap::new() };
+        let (mut found, mut open) = (vec![None; blocks.len()], Vec::from_iter(0..blocks.len()));
+        while !open.is_empty() {
+            let mut missing = Vec::new();
+            for index in std::mem::take(&mut open) {
+                let BlockIdentity { volume, address, version } = blocks[index];
+                match attempt.entries(&self.state.borrow(), (volume, address.0), version) {
+                    Ok(kept) => {
+                        let is_older = kept.iter().any(|kept| kept.version > version);
+                        found[index] = kept
+                            .iter()
+                            .find(|kept| kept.version == version)
+                            .map(|kept| (kept.entry(), is_older));
+                    }
+                    Err(Stop::Failed(error)) => return Err(error),
+                    Err(Stop::Missing(more)) => {
+                        missing.extend(more);
+                        open.push(index);
+                    }
+                }
+            }
+            attempt.fetch(missing).await;
+        }
+        Ok(found)
     }
 
     /// The version of the block's entry that follows `version`.
@@ -414,7 +447,7 @@ impl<S: TableStorage> Attempt<'_, S> {
         from: Key,
         memtable_rows: usize,
         is_wanted: impl Fn(&Table) -> bool,
-    ) -> (Sweep, Key) {
+    ) -> (Sweep<Rc<Table>>, Key) {
         let mut until = (VolumeId(from.0.0.saturating_add(1)), 0);
         let mut sources = Vec::new();
         for run in &state.runs {
@@ -430,7 +463,7 @@ impl<S: TableStorage> Attempt<'_, S> {
             if let Some(behind) = here.get(TABLES_PER_RUN) {
                 until = until.min(behind.meta.first);
             }
-            sources.push(Source::of_run(Rc::new(here), start));
+            sources.push(Source::of_run(here, start));
         }
         for memtable in state.memtables().rev() {
             let (rows, end) = memtable.rows_from(from, memtable_rows);

@@ -30,7 +30,7 @@ pub(super) fn encode(state: &State) -> Vec<Vec<u8>> {
         job.inputs.iter().for_each(|input| head.put_u64(*input));
     }
     records.push(head);
-    for (volume, known) in &state.volumes {
+    for (volume, known) in state.volumes.iter() {
         let mut bytes = vec![TAG_TREE, VOLUME];
         bytes.put_u32(volume.0);
         put_version(&mut bytes, known.history.newest);
@@ -131,7 +131,7 @@ fn load_volume(state: &mut State, reader: &mut Reader<'_>) -> Result<bool, CutSh
         snapshots.extend(Some(snapshot).filter(|_| died == ALIVE));
     }
     snapshots.sort_unstable();
-    let known = state.volumes.entry(volume).or_default();
+    let known = state.volumes.get_or_default(volume);
     known.in_tables = in_tables;
     known.history = History { snapshots, newest };
     Ok(true)

@@ -13,17 +13,18 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::cache::{Cache, Pins, Unreadable};
 use super::memtable::Memtable;
-use super::record::{END_OF_KEYS, History, Key, Resolved, Row, resolve};
+use super::merger::{Limits, Merger, Need};
+use super::record::{END_OF_KEYS, History, Key};
 use super::storage::{TableId, TableStorage};
-use super::sweep::{Group, Source, Sweep};
-use super::table::{Table, TableBuilder};
+use super::sweep::{Missing, Source};
+use super::table::{Table, TableBuilder, TableMeta};
 use super::tree::{BOTTOM, Job, Run, State, TreeOptions};
-use crate::map::MapValue;
 use gemel_array::Location;
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
@@ -48,9 +49,11 @@ struct MergeOutput {
     forgot_holes: bool,
 }
 
-/// The inputs that decide what a merge may drop.
+/// The inputs of a step, and the rules for what it may drop.
 struct Rules<'a, F> {
-    histories: BTreeMap<VolumeId, Option<History>>,
+    /// The input tables, which are not freed while the step holds them.
+    tables: BTreeMap<TableId, Rc<Table>>,
+    is_flush: bool,
     /// No older records exist outside the inputs.
     is_all: bool,
     has_presence: bool,
@@ -61,15 +64,11 @@ struct Rules<'a, F> {
 }
 
 impl<F: Fn(VolumeId, Version) -> bool> Rules<'_, F> {
-    /// The volume's snapshots as of when the merge reached it; `None` if the volume was deleted.
-    fn history(&mut self, volume: VolumeId) -> Option<&History> {
-        let found = self.histories.entry(volume).or_insert_with(|| {
-            let state = self.state.borrow();
-            let is_dropped = state.dropped.contains(&volume);
-            let history = state.volumes.get(&volume).map(|state| state.history.clone());
-            (!is_dropped).then(|| history.unwrap_or_default())
-        });
-        found.as_ref()
+    /// The volume's snapshots; `None` if the volume was deleted.
+    fn history(&self, volume: VolumeId) -> Option<History> {
+        let state = self.state.borrow();
+        let history = state.volumes.get(&volume).map(|state| state.history.clone());
+        (!state.dropped.contains(&volume)).then(|| history.unwrap_or_default())
     }
 
     /// Whether a hole can be purged, because no data that it hides can reappear.
@@ -89,19 +88,18 @@ pub(super) async fn flush<S: TableStorage>(
 ) -> Result<Option<MergeStep>, StoreError> {
     let Some(memtable) = state.borrow().frozen.front().cloned() else { return Ok(None) };
     let is_all = state.borrow().runs.is_empty();
-    let mut rules = Rules {
-        histories: BTreeMap::new(),
+    let rules = Rules {
+        tables: BTreeMap::new(),
+        is_flush: true,
         is_all,
         has_presence: true,
         oldest_above: BTreeMap::new(),
         may_forget: &|_: VolumeId, _: Version| false,
         state,
     };
-    let pins = Pins::new(cache.clone(), false);
-    let mut sweep = Sweep::new(vec![Source::of_memtable(memtable.clone())]);
-    let made = make(storage, &mut sweep, &pins, &mut rules, u64::MAX).await?;
+    let made = make(storage, cache, vec![Source::of_memtable(memtable.clone())], rules).await?;
     let mut state = state.borrow_mut();
-    let is_there = state.frozen.front().is_some_and(|front| Rc::ptr_eq(front, &memtable));
+    let is_there = state.frozen.front().is_some_and(|front| Arc::ptr_eq(front, &memtable));
     if !is_there || state.runs.is_empty() != is_all {
         return Ok(Some(discard(made))); // another flush finished first
     }
@@ -147,28 +145,30 @@ pub(super) async fn merge<S: TableStorage>(
     may_forget: &impl Fn(VolumeId, Version) -> bool,
 ) -> Result<Option<MergeStep>, StoreError> {
     begin(&mut state.borrow_mut());
-    let (job, from, mut sweep, mut rules, late) = {
+    let (job, from, sources, rules, late) = {
         let state_now = state.borrow();
         let Some(job) = next_job(&state_now) else { return Ok(None) };
         let inputs: Vec<&Run> = job.inputs.iter().filter_map(|number| state_now.run(*number)).collect();
         let from = inputs.iter().map(|run| run.from).max().unwrap_or(END_OF_KEYS);
-        let sources = inputs.iter().map(|run| Source::of_run(run.tables.clone(), from));
+        let sources = inputs
+            .iter()
+            .map(|run| Source::of_run(run.tables.iter().map(|table| table.meta.clone()).collect(), from));
+        let tables = inputs.iter().flat_map(|run| run.tables.iter());
         let oldest = state_now.runs.iter().find(|run| run.number != job.output);
         let is_all = oldest.is_some_and(|run| Some(&run.number) == job.inputs.first());
         let output = state_now.run(job.output);
         let rules = Rules {
-            histories: BTreeMap::new(),
+            tables: tables.map(|table| (table.meta.id, table.clone())).collect(),
+            is_flush: false,
             is_all,
             has_presence: output.is_some_and(|run| run.level != BOTTOM),
             oldest_above: oldest_above(&state_now, &job),
             may_forget,
             state,
         };
-        (job.clone(), from, Sweep::new(sources.collect()), rules, state_now.late_records)
+        (job.clone(), from, sources.collect(), rules, state_now.late_records)
     };
-    let limit = u64::from(state.borrow().options.table_blocks);
-    let pins = Pins::new(cache.clone(), false);
-    let made = make(storage, &mut sweep, &pins, &mut rules, limit).await?;
+    let made = make(storage, cache, sources, rules).await?;
     let mut state = state.borrow_mut();
     let present = job.inputs.first().and_then(|number| state.run(*number)).map(|run| run.from);
     state.was_overtaken = made.forgot_holes && state.late_records != late;
@@ -318,129 +318,69 @@ fn note_indexes(state: &State, cache: &Rc<RefCell<Cache>>) {
     }
 }
 
-/// Writes tables from a sweep: one table of `limit` blocks, or as many as needed if there is no limit.
+/// Writes tables from sources: all of a flush, or one of a merge.
 async fn make<S: TableStorage, F: Fn(VolumeId, Version) -> bool>(
     storage: &S,
-    sweep: &mut Sweep,
-    pins: &Pins,
-    rules: &mut Rules<'_, F>,
-    limit: u64,
+    cache: &Rc<RefCell<Cache>>,
+    sources: Vec<Source<Arc<TableMeta>>>,
+    rules: Rules<'_, F>,
 ) -> Result<MergeOutput, StoreError> {
-    let mut made = MergeOutput {
-        tables: Vec::new(),
-        until: END_OF_KEYS,
-        lost: Vec::new(),
-        counted: BTreeMap::new(),
-        written_blocks: 0,
-        forgot_holes: false,
-    };
-    let (whole, block_rows) = {
-        let state = rules.state.borrow();
-        (u64::from(state.options.table_blocks), state.options.block_rows)
-    };
-    let (mut group, mut found, mut steps) = (Group::default(), Resolved::default(), 0u64);
-    let begin = |rules: &Rules<'_, F>| {
+    let TreeOptions { table_blocks, block_rows, .. } = rules.state.borrow().options;
+    let begin = || {
         let builder = TableBuilder::new(new_table(rules.state), rules.has_presence, block_rows);
         let table = Some(builder.id());
         (builder, Unfinished { storage, table })
     };
-    let (mut builder, mut unfinished) = begin(rules);
-    loop {
-        match sweep.step(pins, &mut group) {
-            Ok(true) => take(&mut group, &mut found, rules, &mut builder, &mut made),
-            Ok(false) => break,
-            Err(missing) => {
-                pins.bound_rows();
-                pins.fetch(storage, &missing).await.map_err(unreadable)?;
-                continue;
-            }
-        }
-        steps += 1 + take_plain(sweep, group.volume, rules, (&mut builder, whole), &mut made);
+    let (builder, mut unfinished) = begin();
+    let limits = Limits { is_all: rules.is_all, table_blocks, is_one_table: !rules.is_flush };
+    let mut merger = Box::new(Merger::new(sources, builder, limits));
+    let (tables, lost, counted, written_blocks, forgot_holes) = Default::default();
+    let mut made = MergeOutput { tables, until: END_OF_KEYS, lost, counted, written_blocks, forgot_holes };
+    let until = loop {
         // A flush is not urgent while the memtables have space left.
         let is_leisurely =
-            || limit == u64::MAX && rules.state.borrow().memtables_worth() < TreeOptions::PRESSING_MEMTABLES;
-        let ready = builder.ready.len();
-        if ready >= APPEND_BYTES || ready >= BACKGROUND_APPEND_BYTES && is_leisurely() {
-            append(storage, &mut builder, &mut made).await?;
+            rules.is_flush && rules.state.borrow().memtables_worth() < TreeOptions::PRESSING_MEMTABLES;
+        let bytes = if is_leisurely { BACKGROUND_APPEND_BYTES } else { APPEND_BYTES };
+        let need;
+        (need, merger) = storage.compute(bytes * MERGING_COST, move || (merger.advance(bytes), merger)).await;
+        match need {
+            Need::Read(missing) => load(storage, cache, &rules.tables, missing, &mut merger).await?,
+            Need::History(volume) => _ = merger.histories.insert(volume, rules.history(volume)),
+            Need::Hole(volume, hole) => merger.answer_hole(volume, hole, rules.may_forget(volume, hole)),
+            Need::Append => append(storage, &mut merger.builder, &mut made).await?,
+            Need::NextTable => {
+                complete(&mut unfinished, &mut merger.builder, &mut made, rules.state).await?;
+                (merger.builder, unfinished) = begin();
+            }
+            Need::End(until) => break until,
         }
-        let is_full = u64::from(builder.blocks()) >= whole;
-        if is_full && limit == u64::MAX {
-            complete(&mut unfinished, &mut builder, &mut made, rules.state).await?;
-            (builder, unfinished) = begin(rules);
-        } else if is_full
-            || limit != u64::MAX && (steps >= limit * KEYS_PER_BLOCK || made.lost.len() >= MAX_LOST)
-        {
-            made.until = loop {
-                match sweep.position(pins) {
-                    Ok(until) => break until,
-                    Err(missing) => pins.fetch(storage, &missing).await.map_err(unreadable)?,
-                }
-            };
-            break;
-        }
-    }
-    complete(&mut unfinished, &mut builder, &mut made, rules.state).await?;
-    Ok(made)
+    };
+    complete(&mut unfinished, &mut merger.builder, &mut made, rules.state).await?;
+    let Merger { lost, counted, forgot_holes, .. } = *merger;
+    Ok(MergeOutput { until, lost, counted, forgot_holes, ..made })
 }
 
-/// Resolves the records of a group of blocks, and adds the survivors to the table.
-fn take<F: Fn(VolumeId, Version) -> bool>(
-    group: &mut Group,
-    found: &mut Resolved,
-    rules: &mut Rules<'_, F>,
-    builder: &mut TableBuilder,
-    made: &mut MergeOutput,
-) {
-    let (volume, is_all) = (group.volume, rules.is_all);
-    let Some(history) = rules.history(volume) else {
-        made.lost.extend(group.records.iter().filter_map(|record| record.place()));
-        return;
+/// Reads what a merger lacks.
+async fn load<S: TableStorage>(
+    storage: &S,
+    cache: &Rc<RefCell<Cache>>,
+    tables: &BTreeMap<TableId, Rc<Table>>,
+    missing: Missing<Arc<TableMeta>>,
+    merger: &mut Merger,
+) -> Result<(), StoreError> {
+    if merger.loaded.is_invalid.get() {
+        return Err(unreadable(Unreadable { block: None, error: None }));
+    }
+    let missing = match missing {
+        Missing::Index(meta) => Missing::Index(tables[&meta.id].clone()),
+        Missing::Blocks(meta, blocks) => Missing::Blocks(tables[&meta.id].clone(), blocks),
     };
-    resolve(&mut group.records, history, is_all, found);
-    made.lost.append(&mut found.lost);
-    if found.counted != 0 {
-        *made.counted.entry(volume).or_default() += found.counted;
-    }
-    let goes = |first: &super::record::LogRecord| {
-        first.value == MapValue::Hole && !first.is_move && rules.may_forget(volume, first.version)
-    };
-    let forgotten = found.kept.iter().take_while(|first| goes(first)).count();
-    made.forgot_holes |= forgotten > 0;
-    let newest = found.kept.iter().rposition(|kept| !kept.is_move);
-    for (index, record) in found.kept.iter().enumerate().skip(forgotten) {
-        let is_older = !record.is_move && record.is_mapped() && newest.is_some_and(|newest| index < newest);
-        let row = Row { volume, start: group.start, end: group.end, order: 0, record: *record };
-        builder.push(row, is_older);
-    }
-}
-
-/// Copies the next rows of a volume that need no resolving, while the table has fewer than `whole` blocks. Returns
-/// their number.
-fn take_plain<F: Fn(VolumeId, Version) -> bool>(
-    sweep: &mut Sweep,
-    volume: VolumeId,
-    rules: &mut Rules<'_, F>,
-    (builder, whole): (&mut TableBuilder, u64),
-    made: &mut MergeOutput,
-) -> u64 {
-    if rules.history(volume).is_none() {
-        return 0;
-    }
-    let (mut taken, mut counted) = (0, 0);
-    sweep.take_plain(|row| {
-        let takes = row.volume == volume && u64::from(builder.blocks()) < whole;
-        if takes {
-            let record = row.record.alone(rules.is_all);
-            counted += i64::from(record.counts) - i64::from(row.record.counts);
-            builder.push(Row { order: 0, record, ..*row }, false);
-            taken += 1;
-        }
-        takes
-    });
-    if counted != 0 {
-        *made.counted.entry(volume).or_default() += counted;
-    }
-    taken
+    let pins = Pins::new(cache.clone(), false);
+    pins.fetch(storage, &missing).await.map_err(unreadable)?;
+    let (blocks, indexes) = pins.into_parts();
+    merger.loaded.blocks.get_mut().extend(blocks);
+    merger.loaded.indexes.extend(indexes);
+    Ok(())
 }
 
 fn new_table(state: &RefCell<State>) -> TableId {
@@ -501,7 +441,5 @@ const NEW: u64 = u64::MAX;
 const APPEND_BYTES: usize = 16 * BLOCK_SIZE;
 /// Bytes appended at a time when host I/O has priority. A block holds about a thousand rows of a copy.
 const BACKGROUND_APPEND_BYTES: usize = 2 * BLOCK_SIZE;
-/// Maximum keys that a step scans per block of its table. This ends a step that drops most of its input.
-const KEYS_PER_BLOCK: u64 = 4096;
-/// Maximum locations that a step releases, for example after a volume was deleted. They are processed without yielding.
-const MAX_LOST: usize = 1 << 20;
+/// Merging takes this many times as long as copying its output.
+const MERGING_COST: usize = 32;

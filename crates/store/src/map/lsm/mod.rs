@@ -22,7 +22,9 @@ mod lookup;
 mod manifest;
 mod memtable;
 mod merge;
+mod merger;
 mod record;
+mod references;
 mod sorted_rows;
 mod space;
 mod storage;
@@ -41,7 +43,7 @@ pub use block::is_intact;
 use cache::Cache;
 use gemel_array::{Geometry, Location, SegmentIndex};
 use gemel_base::codec::{CutShort, Reader};
-use gemel_base::units::{BlockAddress, Version, VolumeId};
+use gemel_base::units::{BlockAddress, BlockIdentity, Version, VolumeId};
 use gemel_store_api::{ChangedRun, Changes, StoreError};
 use lookup::Tree;
 pub(crate) use lookup::VisibleBlock;
@@ -181,7 +183,8 @@ impl<S: TableStorage> LsmMap<S> {
     }
 
     /// Runs one merge step. Dropping the future abandons only that step. Returns `None` if there is nothing to merge.
-    /// `may_forget` is as for [`Map::save`]. Calls must not overlap.
+    /// `may_forget` is as for [`Map::save`]; if it holds for a version, it must hold for all that this version covers.
+    /// Calls must not overlap.
     ///
     /// # Errors
     /// The storage's error, or [`StoreError::Offline`] if a block of an input is corrupt. Nothing has changed in either
@@ -269,6 +272,31 @@ impl<S: TableStorage> LsmMap<S> {
     ) -> impl Future<Output = Result<Option<Version>, StoreError>> + use<S> {
         let tree = self.tree.clone();
         async move { tree.next_version((volume, address.0), version).await }
+    }
+
+    /// For each block version: its entry if it is kept, and whether a newer one exists. It leaves the cache as it is.
+    pub(crate) fn look_up_versions(
+        &self,
+        blocks: Vec<BlockIdentity>,
+    ) -> impl Future<Output = Result<Vec<Option<(MapEntry, bool)>>, StoreError>> + use<S> {
+        let tree = self.tree.clone();
+        async move { tree.look_up_versions(&blocks).await }
+    }
+
+    /// Begins a scan of the locations that the current tables reference.
+    pub(crate) fn scan_references(&self) -> references::Scan<S> {
+        references::Scan::new(self.tree.clone())
+    }
+
+    /// Reduces the memory for cached blocks and indexes by `bytes`.
+    pub(crate) fn shrink_cache(&self, bytes: usize) {
+        self.tree.cache.borrow_mut().shrink(bytes);
+    }
+
+    /// The blocks that lookups have found in the cache, and those that they had to read.
+    pub(crate) fn cache_counts(&self) -> (u64, u64) {
+        let cache = self.tree.cache.borrow();
+        (cache.hits, cache.misses)
     }
 
     /// Takes the tables that neither the tree nor any lookup references. They may be freed once no durable manifest
@@ -471,18 +499,16 @@ impl<S: TableStorage> Map for LsmMap<S> {
     }
 
     fn total_mapped_blocks(&self) -> u64 {
-        let state = self.tree.state.borrow();
-        state.volumes.values().map(|known| known.counted().saturating_sub(known.older)).sum()
+        self.tree.state.borrow().totals().mapped_blocks
     }
 
     fn held_blocks(&self, volume: VolumeId) -> u64 {
         let state = self.tree.state.borrow();
-        state.volumes.get(&volume).map_or(0, |known| known.older.min(known.counted()))
+        state.volumes.get(&volume).map_or(0, tree::VolumeState::held)
     }
 
     fn total_held_blocks(&self) -> u64 {
-        let state = self.tree.state.borrow();
-        state.volumes.values().map(|known| known.older.min(known.counted())).sum()
+        self.tree.state.borrow().totals().held_blocks
     }
 
     fn entries_in(
@@ -533,11 +559,9 @@ impl<S: TableStorage> Map for LsmMap<S> {
 
     fn saved_bytes(&self) -> u64 {
         let state = self.tree.state.borrow();
-        let of_volumes =
-            state.volumes.values().map(|known| known.history.saved_bytes() + known.space.saved_bytes());
         let jobs = state.jobs.iter().map(|job| 16 + 8 * job.inputs.len() as u64);
         let heads = 64 + 4 * state.dropped.len() as u64 + 32 * state.runs.len() as u64;
-        heads + of_volumes.sum::<u64>() + jobs.sum::<u64>() + state.table_bytes
+        heads + state.totals().saved_bytes + jobs.sum::<u64>() + state.table_bytes
     }
 
     fn load(&mut self, reader: &mut Reader<'_>, _: u32, _: &Geometry) -> Result<bool, CutShort> {

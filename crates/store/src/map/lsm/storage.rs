@@ -28,6 +28,15 @@ pub trait TableStorage: 'static {
     fn append(&self, table: TableId, blocks: Bytes)
     -> impl Future<Output = Result<(), StoreError>> + 'static;
 
+    /// Runs `work`, which takes as long as copying `bytes` bytes. An implementation may use another thread.
+    fn compute<T: Send + 'static>(
+        &self,
+        _bytes: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + 'static {
+        std::future::ready(work())
+    }
+
     /// Discards an unfinished table, which may not have been created yet.
     fn abandon(&self, table: TableId);
 

@@ -6,69 +6,91 @@
 
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::index::Index;
 use super::memtable::Memtable;
 use super::record::{END_OF_KEYS, Key, LogRecord, Row};
-use super::table::Table;
+use super::table::{Table, TableMeta};
 use gemel_base::units::VolumeId;
+
+/// A reference to a table. A merge uses only the metadata, so that it can run on another thread.
+pub(super) trait TableHandle: Clone {
+    fn meta(&self) -> &TableMeta;
+}
+
+impl TableHandle for Rc<Table> {
+    fn meta(&self) -> &TableMeta {
+        &self.meta
+    }
+}
+
+impl TableHandle for Arc<TableMeta> {
+    fn meta(&self) -> &TableMeta {
+        self
+    }
+}
 
 /// Data that must be read first.
 #[derive(Clone)]
-pub(super) enum Missing {
-    Index(Rc<Table>),
-    Blocks(Rc<Table>, Range<u32>),
+pub(super) enum Missing<T = Rc<Table>> {
+    Index(T),
+    Blocks(T, Range<u32>),
 }
 
 /// The blocks and indexes that are in memory.
-pub(super) trait Blocks {
+pub(super) trait Blocks<T> {
+    /// Blocks that are read at a time.
+    const READ_AHEAD: u32;
+
     /// The rows of a data block.
-    fn rows(&self, table: &Rc<Table>, number: u32) -> Option<Rc<Vec<Row>>>;
+    fn rows(&self, table: &T, number: u32) -> Option<Arc<Vec<Row>>>;
+
     /// The index of a table.
-    fn index(&self, table: &Rc<Table>) -> Option<Rc<Index>>;
+    fn index(&self, table: &T) -> Option<Arc<Index>>;
 }
 
 /// Rows starting at a key, sorted by first block and within a block in log order.
-pub(super) struct Source {
+pub(super) struct Source<T> {
     from: Key,
     /// The buffered rows, and the index of the next one.
-    rows: Rc<Vec<Row>>,
+    rows: Arc<Vec<Row>>,
     position: usize,
-    rest: Rest,
+    rest: Rest<T>,
 }
 
 /// The origin of the rows after the buffered ones.
-enum Rest {
+enum Rest<T> {
     Nothing,
     /// From this key on.
-    Memtable(Rc<Memtable>, Key),
+    Memtable(Arc<Memtable>, Key),
     /// `block` is the next block; `None` until the index has been consulted.
     Run {
-        tables: Rc<Vec<Rc<Table>>>,
+        tables: Vec<T>,
         table: usize,
         block: Option<u32>,
     },
 }
 
-impl Source {
+impl<T: TableHandle> Source<T> {
     pub(super) fn of_rows(rows: Vec<Row>) -> Self {
-        Self { from: (VolumeId(0), 0), rows: Rc::new(rows), position: 0, rest: Rest::Nothing }
+        Self { from: (VolumeId(0), 0), rows: Arc::new(rows), position: 0, rest: Rest::Nothing }
     }
 
     /// All rows of a frozen memtable.
-    pub(super) fn of_memtable(memtable: Rc<Memtable>) -> Self {
+    pub(super) fn of_memtable(memtable: Arc<Memtable>) -> Self {
         Self { rest: Rest::Memtable(memtable, (VolumeId(0), 0)), ..Self::of_rows(Vec::new()) }
     }
 
     /// The tables of a run, from a key on.
-    pub(super) fn of_run(tables: Rc<Vec<Rc<Table>>>, from: Key) -> Self {
-        let table = tables.partition_point(|table| table.meta.last < from);
+    pub(super) fn of_run(tables: Vec<T>, from: Key) -> Self {
+        let table = tables.partition_point(|table| table.meta().last < from);
         Self { from, rest: Rest::Run { tables, table, block: None }, ..Self::of_rows(Vec::new()) }
     }
 
     /// Advances to the next row, and returns its first key.
     #[inline]
-    fn settle(&mut self, blocks: &impl Blocks) -> Result<Key, Missing> {
+    fn settle(&mut self, blocks: &impl Blocks<T>) -> Result<Key, Missing<T>> {
         loop {
             // Skip rows that end before the source's start.
             while let Some(row) = self.rows.get(self.position) {
@@ -83,20 +105,20 @@ impl Source {
     }
 }
 
-impl Rest {
-    fn next(&mut self, from: Key, blocks: &impl Blocks) -> Result<Option<Rc<Vec<Row>>>, Missing> {
+impl<T: TableHandle> Rest<T> {
+    fn next<B: Blocks<T>>(&mut self, from: Key, blocks: &B) -> Result<Option<Arc<Vec<Row>>>, Missing<T>> {
         match self {
             Self::Nothing | Self::Memtable(_, END_OF_KEYS) => Ok(None),
             Self::Memtable(memtable, next) => {
                 let rows;
                 (rows, *next) = memtable.rows_beginning(*next, MEMTABLE_ROWS);
-                Ok(Some(Rc::new(rows)))
+                Ok(Some(Arc::new(rows)))
             }
             Self::Run { tables, table: number, block: next } => loop {
                 let Some(table) = tables.get(*number) else { return Ok(None) };
                 let block = match *next {
                     Some(block) => block,
-                    None if table.meta.first >= from => 0,
+                    None if table.meta().first >= from => 0,
                     None => {
                         blocks
                             .index(table)
@@ -105,11 +127,11 @@ impl Rest {
                             .start
                     }
                 };
-                if block == table.meta.data_blocks {
+                if block == table.meta().data_blocks {
                     (*number, *next) = (*number + 1, Some(0));
                     continue;
                 }
-                let end = table.meta.data_blocks.min(block + READ_AHEAD);
+                let end = table.meta().data_blocks.min(block + B::READ_AHEAD);
                 let rows =
                     blocks.rows(table, block).ok_or_else(|| Missing::Blocks(table.clone(), block..end))?;
                 *next = Some(block + 1);
@@ -136,9 +158,9 @@ impl Default for Group {
 }
 
 /// A merging iterator over sources.
-pub(super) struct Sweep {
+pub(super) struct Sweep<T> {
     /// The oldest first.
-    sources: Vec<Source>,
+    sources: Vec<Source<T>>,
     /// The key of each source's next row. It is not valid for the sources in `unsettled`.
     heads: Vec<Key>,
     unsettled: Vec<usize>,
@@ -152,15 +174,15 @@ pub(super) struct Sweep {
     taking: bool,
 }
 
-impl Sweep {
-    pub(super) fn new(sources: Vec<Source>) -> Self {
+impl<T: TableHandle> Sweep<T> {
+    pub(super) fn new(sources: Vec<Source<T>>) -> Self {
         let (heads, unsettled) = (vec![END_OF_KEYS; sources.len()], (0..sources.len()).collect());
         let (active, points) = (Vec::new(), Vec::new());
         Self { sources, heads, unsettled, active, volume: VolumeId(0), at: 0, points, taking: false }
     }
 
     /// Advances all sources to their next rows.
-    fn settle(&mut self, blocks: &impl Blocks) -> Result<(), Missing> {
+    fn settle(&mut self, blocks: &impl Blocks<T>) -> Result<(), Missing<T>> {
         if self.unsettled.is_empty() {
             return Ok(());
         }
@@ -180,13 +202,13 @@ impl Sweep {
     }
 
     /// The smallest key among the sources' next rows.
-    fn next(&mut self, blocks: &impl Blocks) -> Result<Key, Missing> {
+    fn next(&mut self, blocks: &impl Blocks<T>) -> Result<Key, Missing<T>> {
         self.settle(blocks)?;
         Ok(self.heads.iter().copied().min().unwrap_or(END_OF_KEYS))
     }
 
     /// The key at which the next group begins. No records remain for earlier blocks.
-    pub(super) fn position(&mut self, blocks: &impl Blocks) -> Result<Key, Missing> {
+    pub(super) fn position(&mut self, blocks: &impl Blocks<T>) -> Result<Key, Missing<T>> {
         if self.taking {
             return Ok((self.volume, self.at));
         }
@@ -222,7 +244,7 @@ impl Sweep {
     }
 
     /// Fills `group` with the records of the next blocks. Returns false at the end.
-    pub(super) fn step(&mut self, blocks: &impl Blocks, group: &mut Group) -> Result<bool, Missing> {
+    pub(super) fn step(&mut self, blocks: &impl Blocks<T>, group: &mut Group) -> Result<bool, Missing<T>> {
         if !self.taking {
             let next = self.next(blocks)?;
             if !self.active.is_empty() {
@@ -276,7 +298,5 @@ impl Sweep {
     }
 }
 
-/// Blocks that are read at a time.
-const READ_AHEAD: u32 = 8;
 /// Rows taken from a memtable at a time.
 const MEMTABLE_ROWS: usize = 256;

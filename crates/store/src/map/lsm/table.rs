@@ -6,6 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use futures::lock::Mutex;
 
@@ -113,9 +114,9 @@ pub(super) type Retired = Rc<RefCell<Vec<TableId>>>;
 
 /// A table, and its index while that is in memory.
 pub(super) struct Table {
-    pub(super) meta: TableMeta,
+    pub(super) meta: Arc<TableMeta>,
     retired: Retired,
-    pub(super) index: RefCell<Option<Rc<Index>>>,
+    pub(super) index: RefCell<Option<Arc<Index>>>,
     // Only one task reads the index, which can be megabytes, however many miss it.
     pub(super) reading_index: Mutex<()>,
     /// When the index was last used.
@@ -125,9 +126,9 @@ pub(super) struct Table {
 impl Table {
     pub(super) fn new(meta: TableMeta, index: Option<Index>, retired: Retired) -> Self {
         Self {
-            meta,
+            meta: Arc::new(meta),
             retired,
-            index: RefCell::new(index.map(Rc::new)),
+            index: RefCell::new(index.map(Arc::new)),
             reading_index: Mutex::new(()),
             used: Cell::new(0),
         }

@@ -1,14 +1,16 @@
 //! The state of the LSM tree (memtables, runs and volumes), and how log records change it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::super::{MapExtent, MapValue, References};
 use super::memtable::Memtable;
 use super::record::{History, Key, LogRecord, Resolved, Row};
 use super::space::{AllocationCache, FULL_REGION_BYTES, REGION_BLOCKS, REGION_BYTES};
 use super::table::{Retired, Table};
+use crate::volume_map::{Summed, VolumeMap};
 use gemel_array::mutant::{self, Mutant};
 use gemel_base::units::{Version, VolumeId};
 
@@ -61,11 +63,16 @@ impl TreeOptions {
     /// At this many memtables, a write stall is imminent.
     pub const PRESSING_MEMTABLES: usize = Self::MOST_MEMTABLES - 1;
 
-    /// Options for a memory budget: a sixteenth for the allocation cache, what the memtables need, and the rest for
-    /// indexes and cached blocks. If memtables need more than a quarter, the excess is added to the budget.
+    /// Options for a memory budget: a sixteenth for the allocation cache, up to a quarter for memtables, and the rest
+    /// for indexes, cached blocks and liveness bitmaps. Memtables have a minimum size, which may exceed their share.
     #[must_use]
     pub fn within(bytes: u64) -> Self {
         let (bytes, defaults) = (usize::try_from(bytes).unwrap_or(usize::MAX), Self::default());
+        let records = bytes / 4 / (Self::MOST_MEMTABLES * LOG_RECORD_BYTES);
+        let defaults = Self {
+            memtable_statements: records.clamp(MIN_MEMTABLE_RECORDS, defaults.memtable_statements),
+            ..defaults
+        };
         let mixed_regions = (bytes / 16 / REGION_BYTES).max(64);
         let cache_bytes = bytes - bytes / 16 - defaults.memtable_bytes().min(bytes / 4);
         Self { index_bytes: cache_bytes - cache_bytes / 32, cache_bytes, mixed_regions, ..defaults }
@@ -128,7 +135,27 @@ pub(super) struct VolumeState {
     pub(super) changes: u64,
 }
 
+/// Sums over all volumes.
+pub(super) struct Totals {
+    pub(super) mapped_blocks: u64,
+    pub(super) held_blocks: u64,
+    pub(super) saved_bytes: u64,
+    mixed_regions: u64,
+}
+
+impl Summed<4> for VolumeState {
+    fn amounts(&self) -> [u64; 4] {
+        let saved_bytes = self.history.saved_bytes() + self.space.saved_bytes();
+        [self.counted() - self.held(), self.held(), saved_bytes, self.space.mixed() as u64]
+    }
+}
+
 impl VolumeState {
+    /// The blocks that only snapshots reference.
+    pub(super) fn held(&self) -> u64 {
+        self.older.min(self.counted())
+    }
+
     pub(super) fn counted(&self) -> u64 {
         self.in_tables + self.in_memory
     }
@@ -149,14 +176,12 @@ impl VolumeState {
 /// The state of the tree.
 pub(super) struct State {
     pub(super) options: TreeOptions,
-    pub(super) volumes: BTreeMap<VolumeId, VolumeState>,
-    /// Records applied since the limit of the allocation cache was last enforced.
-    unbounded: usize,
+    pub(super) volumes: VolumeMap<VolumeState, 4>,
     /// Deleted volumes that may still have records.
     pub(super) dropped: BTreeSet<VolumeId>,
     pub(super) active: Memtable,
     /// Memtables waiting to be flushed, oldest first.
-    pub(super) frozen: VecDeque<Rc<Memtable>>,
+    pub(super) frozen: VecDeque<Arc<Memtable>>,
     /// The oldest first.
     pub(super) runs: Vec<Run>,
     pub(super) jobs: Vec<Job>,
@@ -184,8 +209,7 @@ impl State {
     pub(super) fn new(options: TreeOptions) -> Self {
         Self {
             options,
-            volumes: BTreeMap::new(),
-            unbounded: 0,
+            volumes: VolumeMap::default(),
             dropped: BTreeSet::new(),
             active: Memtable::default(),
             frozen: VecDeque::new(),
@@ -218,7 +242,7 @@ impl State {
         if self.dropped.contains(&volume) {
             return;
         }
-        let known = self.volumes.entry(volume).or_default();
+        let known = self.volumes.get_or_default(volume);
         let has_gone = known.history.observe(snapshots);
         known.changes += u64::from(has_gone);
         self.has_dropped |= has_gone;
@@ -237,7 +261,7 @@ impl State {
             return;
         }
         let limit = self.options.mixed_regions;
-        let state = self.volumes.entry(volume).or_default();
+        let state = self.volumes.get_or_default(volume);
         let marks_hold = state.space.holds_under(state.history.newest_snapshot());
         for (address, mut record) in (first..).zip(records) {
             let is_late = state.observe(record.version, snapshots);
@@ -273,7 +297,7 @@ impl State {
         if self.dropped.contains(&volume) {
             return;
         }
-        let (blocks, state) = (first..first + extent.blocks(), self.volumes.entry(volume).or_default());
+        let (blocks, state) = (first..first + extent.blocks(), self.volumes.get_or_default(volume));
         let with_space = state.space.count(&blocks, state.history.newest_snapshot());
         let is_alike = with_space == 0 || with_space == extent.blocks();
         if !is_alike || extent.version < state.history.newest || !self.active.takes_extent(volume, &blocks) {
@@ -306,7 +330,7 @@ impl State {
             return;
         }
         let limit = self.options.mixed_regions;
-        let state = self.volumes.entry(volume).or_default();
+        let state = self.volumes.get_or_default(volume);
         self.late_records += u64::from(state.observe(version, Some(snapshots)));
         if !mutant::is(Mutant::SpaceKnownUnderHole) {
             state.space.clear(start, end, limit);
@@ -317,21 +341,20 @@ impl State {
         self.bound_space();
     }
 
-    /// Enforces the limit on partly known regions over all volumes, by evicting from the volume that has most. It runs
-    /// only periodically, because there may be thousands of volumes.
+    /// Enforces the limit on partly known regions over all volumes, by evicting from the volume that has most. It allows
+    /// some excess, because finding that volume visits all of them.
     fn bound_space(&mut self) {
-        let most = self.options.mixed_regions;
-        self.unbounded += 1;
-        if self.unbounded <= most / 64 {
-            return;
-        }
-        self.unbounded = 0;
-        let known: usize = self.volumes.values().map(|volume| volume.space.mixed()).sum();
-        if known > most
-            && let Some(largest) = self.volumes.values_mut().max_by_key(|volume| volume.space.mixed())
+        let (max, known) = (self.options.mixed_regions, self.totals().mixed_regions as usize);
+        if known > max + max / 64
+            && let Some((&largest, _)) = self.volumes.iter().max_by_key(|(_, volume)| volume.space.mixed())
         {
-            largest.space.forget(known - most);
+            self.volumes.get_or_default(largest).space.forget(known - max);
         }
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        let [mapped_blocks, held_blocks, saved_bytes, mixed_regions] = self.volumes.totals();
+        Totals { mapped_blocks, held_blocks, saved_bytes, mixed_regions }
     }
 
     pub(super) fn drop_volume(&mut self, volume: VolumeId) {
@@ -343,7 +366,7 @@ impl State {
     pub(super) fn freeze(&mut self) {
         if self.active.len() > 0 {
             let full = std::mem::take(&mut self.active);
-            self.frozen.push_back(Rc::new(full));
+            self.frozen.push_back(Arc::new(full));
         }
     }
 
@@ -389,6 +412,8 @@ impl State {
 
 /// Approximate memory of a record in a memtable.
 const LOG_RECORD_BYTES: usize = 100;
+/// Each flush takes a checkpoint and at least one segment, which a smaller memtable would not justify.
+const MIN_MEMTABLE_RECORDS: usize = 1 << 14;
 /// The level of the oldest run.
 pub(super) const BOTTOM: u8 = u8::MAX;
 

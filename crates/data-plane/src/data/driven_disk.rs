@@ -1,0 +1,110 @@
+//! The data plane's view of a disk: each operation goes to the ordering thread's engine or to an I/O thread's.
+
+use std::cell::OnceCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::driver::{self, Kick};
+use gemel_base::buffer::AlignedBuf;
+use gemel_disk::{Disk, DiskFuture, DiskProperties, Engine, EnginePreference, Inspect, Prepare, SharedDisk};
+use gemel_threads::IoThreads;
+
+thread_local! {
+    /// The engine of an I/O thread.
+    static ENGINE: OnceCell<(Engine, Kick)> = const { OnceCell::new() };
+}
+
+/// Gives the calling I/O thread an engine. It never busy-polls, because it gets work only in batches.
+pub(super) fn start_engine(preference: EnginePreference) -> std::io::Result<()> {
+    let engine = Engine::start(preference).map_err(std::io::Error::other)?;
+    let kick = driver::spawn(engine.clone(), Duration::ZERO);
+    ENGINE.with(|own| _ = own.set((engine, kick)));
+    Ok(())
+}
+
+/// A disk whose operations wake the driver, or run on an I/O thread.
+pub struct DrivenDisk {
+    disk: Rc<dyn Disk>,
+    kick: Kick,
+    threads: IoThreads,
+    /// Each operation on an I/O thread holds a reference.
+    shared: Option<Arc<SharedDisk>>,
+}
+
+impl DrivenDisk {
+    /// Wraps `disk` so that its operations trigger `kick`, or go to the calling thread's I/O threads.
+    #[must_use]
+    pub fn new(disk: Rc<dyn Disk>, kick: Kick) -> Self {
+        Self { shared: disk.shared().map(Arc::new), disk, kick, threads: IoThreads::current() }
+    }
+
+    /// Issues the operation of `bytes` bytes that `start` begins.
+    fn issue<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        start: impl FnOnce(&dyn Disk) -> DiskFuture<T> + Send + 'static,
+    ) -> DiskFuture<T> {
+        let has_room = |shared: &&Arc<SharedDisk>| Arc::strong_count(shared) <= MAX_OFFLOADED;
+        let Some(shared) = self.shared.as_ref().filter(|_| self.threads.offloads(bytes)).filter(has_room)
+        else {
+            self.kick.kick();
+            return start(&*self.disk);
+        };
+        let shared = shared.clone();
+        Box::pin(self.threads.pick(bytes).call(bytes, move || {
+            let operation = ENGINE.with(|own| {
+                let (engine, kick) = own.get().expect("every I/O thread has an engine");
+                kick.kick();
+                start(&SharedDisk::clone(&shared).on(engine))
+            });
+            async move {
+                let result = operation.await;
+                drop(shared);
+                result
+            }
+        }))
+    }
+}
+
+impl Disk for DrivenDisk {
+    fn properties(&self) -> &DiskProperties {
+        self.disk.properties()
+    }
+
+    fn read(&self, offset: u64, buffer: AlignedBuf) -> DiskFuture<AlignedBuf> {
+        self.issue(buffer.len(), move |disk| disk.read(offset, buffer))
+    }
+
+    fn read_inspected(
+        &self,
+        offset: u64,
+        buffer: AlignedBuf,
+        inspect: Inspect,
+    ) -> DiskFuture<(AlignedBuf, bool)> {
+        self.issue(buffer.len(), move |disk| disk.read_inspected(offset, buffer, inspect))
+    }
+
+    fn write(&self, offset: u64, data: Vec<Bytes>) -> DiskFuture<()> {
+        self.issue(data.iter().map(Bytes::len).sum(), move |disk| disk.write(offset, data))
+    }
+
+    fn write_prepared(&self, offset: u64, length: usize, prepare: Prepare) -> DiskFuture<()> {
+        self.issue(length, move |disk| disk.write(offset, prepare()))
+    }
+
+    fn flush(&self) -> DiskFuture<()> {
+        self.issue(0, |disk| disk.flush())
+    }
+
+    fn discard(&self, offset: u64, length: u64) -> DiskFuture<()> {
+        self.kick.kick();
+        self.disk.discard(offset, length)
+    }
+}
+
+/// Maximum operations of one disk on I/O threads. Further ones wait in the ordering thread's engine, so that a hung
+/// disk cannot fill the I/O threads' rings.
+const MAX_OFFLOADED: usize = 256;

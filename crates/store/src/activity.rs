@@ -1,0 +1,37 @@
+//! Figures that show what limits a pool's throughput.
+
+use super::cleaner;
+use super::pool::Store;
+use gemel_base::histogram::Histogram;
+use gemel_base::units::BLOCK_SIZE;
+
+/// The pool's current backlog, and counts since it was opened.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Activity {
+    /// Blocks of an on-disk map that lookups found in the cache. The cleaner's lookups do not count.
+    pub map_cache_hits: u64,
+    /// Blocks that they had to read.
+    pub map_cache_misses: u64,
+    /// The space that the cleaner has yet to reclaim to reach its target.
+    pub cleaner_debt_bytes: u64,
+    /// The duration of each flush of the log, in nanoseconds.
+    pub flush_latency: Histogram,
+}
+
+impl Store {
+    /// The figures that show what limits the pool.
+    #[must_use]
+    pub fn activity(&self) -> Activity {
+        let shared = self.shared();
+        let segment_blocks = shared.array.geometry().data_blocks(shared.members_for_writing());
+        let lookups = shared.contents.borrow().tree().map(|map| map.tree().cache_counts());
+        let (map_cache_hits, map_cache_misses) = lookups.unwrap_or_default();
+        Activity {
+            map_cache_hits,
+            map_cache_misses,
+            cleaner_debt_bytes: cleaner::debt_segments(shared) as u64 * segment_blocks * BLOCK_SIZE as u64,
+            flush_latency: shared.flush_latency.borrow().clone(),
+        }
+    }
+}

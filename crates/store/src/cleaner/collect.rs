@@ -1,0 +1,206 @@
+//! Reads a victim, finds its live blocks, and verifies and copies them for moving.
+//!
+//! A move keeps the block's version and checksum. The checksum is verified during the move, and is never recomputed
+//! from unverified data. An unrecoverable block is moved as *lost*, so that reading it stays an error and never
+//! silently returns other data. Only a block that a lookup has found live is moved as lost.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use crate::batch::{BatchHeader, BatchKind, Content, Entry};
+use crate::image::SegmentImage;
+use crate::liveness;
+use crate::log::Item;
+use crate::map::{Map, MapEntry, MapValue};
+use crate::segments::Segment;
+use crate::shared::{Shared, add};
+use crate::sharing;
+use gemel_array::mutant::{self, Mutant};
+use gemel_array::{Location, MemberSet, SegmentIndex};
+use gemel_base::buffer::BufferPool;
+use gemel_base::checksum::Crc32;
+use gemel_base::runtime::compute;
+use gemel_base::units::{BLOCK_SIZE, BlockAddress, BlockIdentity, VolumeId};
+use gemel_store_api::StoreError;
+
+/// The live blocks of a segment.
+pub(super) struct Collected {
+    /// The verified blocks, as moves.
+    pub(super) moves: Vec<Item>,
+    /// The volumes that have moves for which no lookup was made.
+    pub(super) not_looked_up: BTreeSet<VolumeId>,
+    /// Some blocks are lost, but a disk that is present had read errors, so a retry may recover them.
+    pub(super) may_be_more: bool,
+}
+
+/// A block version and its data in the victim.
+#[derive(Clone, Copy)]
+struct Block {
+    identity: BlockIdentity,
+    place: Location,
+    /// Bound to the identity.
+    checksum: Crc32,
+}
+
+impl Block {
+    fn of_entry((volume, address, entry): (VolumeId, BlockAddress, MapEntry)) -> Option<Self> {
+        let MapValue::Data { place, checksum } = entry.value else { return None };
+        Some(Self { identity: BlockIdentity { volume, address, version: entry.version }, place, checksum })
+    }
+
+    fn item(&self, content: Content, payload: Option<bytes::Bytes>) -> Item {
+        let BlockIdentity { volume, address, version } = self.identity;
+        Item { entry: Entry { volume, address, version, content }, payload, new_blocks: 0 }
+    }
+}
+
+/// Collects the live blocks of a pinned segment. `on_read` is called with the number of blocks of each disk read.
+pub(super) async fn collect(
+    shared: &Rc<Shared>,
+    segment: SegmentIndex,
+    on_read: &dyn Fn(usize),
+) -> Result<Collected, StoreError> {
+    liveness::rebuild_for(shared, segment);
+    let info = *shared.contents.borrow().segments.get(segment);
+    let image = SegmentImage::read_reporting(&shared.array, segment, on_read).await;
+    let image = Arc::new(image.map_err(|_| StoreError::Offline)?);
+    let (listing, live) = (image.clone(), shared.array.live());
+    let header_bytes = shared.array.geometry().data_blocks(info.members) as usize * ENTRY_COST_BYTES;
+    let (listed, has_all_headers) =
+        compute(&*shared.runtime, header_bytes, move || list(&listing, &info, live)).await;
+    let (mut referenced, unknown) = sort_out(shared, segment, listed);
+    let mut live = look_up(shared, &unknown).await?;
+    if !mutant::is(Mutant::SharersNotMoved) {
+        live.extend(sharing::live_in(shared, segment).await?.into_iter().filter_map(Block::of_entry));
+    }
+    let is_all = match shared.has_tree {
+        // The live count is not exact here.
+        true => has_all_headers,
+        // Some may have been overwritten since they were found.
+        false => live.len() as u64 >= u64::from(shared.contents.borrow().segments.get(segment).live_blocks),
+    };
+    if !is_all {
+        // A header is unrecoverable, but the map still knows the contents of the segment.
+        let inside = shared.contents.borrow().map.entries_in(segment);
+        (live, referenced) = (inside.await?.into_iter().filter_map(Block::of_entry).collect(), Vec::new());
+    }
+    let not_looked_up = referenced.chunk_by(|one, other| one.identity.volume == other.identity.volume);
+    let not_looked_up = not_looked_up.map(|blocks| blocks[0].identity.volume).collect();
+    let (mut moves, mut lost) = copy_out(shared, &image, info.members, &live).await;
+    let (more, unverified) = copy_out(shared, &image, info.members, &referenced).await;
+    lost.extend(look_up(shared, &unverified).await?);
+    moves.extend(more.into_iter().chain(lost.iter().map(|block| block.item(Content::Lost, None))));
+    Ok(Collected { moves, not_looked_up, may_be_more: !lost.is_empty() && image.is_partial() })
+}
+
+/// The blocks that the segment's headers list, in address order, and whether every header was found.
+fn list(image: &SegmentImage, segment: &Segment, live: MemberSet) -> (Vec<Block>, bool) {
+    // A batch that recovery discarded may follow the last one.
+    let accept = |header: &BatchHeader| {
+        header.kind == BatchKind::Log
+            && header.place.generation == segment.generation
+            && header.number <= segment.last_batch
+    };
+    let batches = image.batches(&[segment.members, live], accept);
+    let blocks = batches.iter().flat_map(BatchHeader::entries_with_places).filter_map(|(entry, place)| {
+        let (Content::Data { checksum } | Content::Moved { checksum }) = entry.content else { return None };
+        Some(Block { identity: entry.identity(), place: place?, checksum })
+    });
+    let mut blocks: Vec<Block> = blocks.collect();
+    blocks.sort_unstable_by_key(|block| (block.identity.volume, block.identity.address, block.place));
+    (blocks, batches.last().is_some_and(|last| last.number >= segment.last_batch))
+}
+
+/// Drops the blocks that are known to be dead. Returns those that can be moved without a lookup, and the others.
+fn sort_out(shared: &Shared, segment: SegmentIndex, mut blocks: Vec<Block>) -> (Vec<Block>, Vec<Block>) {
+    let contents = shared.contents.borrow();
+    let segments = &contents.segments;
+    let Some(bitmap) = segments.liveness.of(segment, segments.get(segment)) else {
+        return (Vec::new(), blocks);
+    };
+    blocks.retain(|block| bitmap.has(block.place) && contents.volumes.contains_key(&block.identity.volume));
+    // A set bit may stand for a copy of the block instead of the block itself.
+    if segments.sharers().of(segment).next().is_some() {
+        return (Vec::new(), blocks);
+    }
+    blocks
+        .into_iter()
+        .partition(|block| !segments.liveness.with_lost_blocks().contains(&block.identity.volume))
+}
+
+/// Those of `blocks` that the map has at their location.
+async fn look_up(shared: &Shared, blocks: &[Block]) -> Result<Vec<Block>, StoreError> {
+    let mut live = Vec::new();
+    for some in blocks.chunks(BLOCKS_PER_SLICE) {
+        let lookups =
+            shared.contents.borrow().map.look_up_versions(some.iter().map(|block| block.identity).collect());
+        for (block, found) in some.iter().zip(lookups.await?) {
+            let Some((MapEntry { value: MapValue::Data { place, checksum }, .. }, is_older)) = found else {
+                continue;
+            };
+            if place == block.place {
+                add(&shared.statistics.moved_older_blocks, u64::from(is_older));
+                live.push(Block { checksum, ..*block });
+            }
+        }
+        shared.runtime.give_way().await;
+    }
+    Ok(live)
+}
+
+/// Verifies and copies blocks. Returns their moves, and the blocks that are unrecoverable.
+async fn copy_out(
+    shared: &Shared,
+    image: &Arc<SegmentImage>,
+    members: MemberSet,
+    blocks: &[Block],
+) -> (Vec<Item>, Vec<Block>) {
+    let (mut moves, mut lost) = (Vec::with_capacity(blocks.len()), Vec::new());
+    let slice =
+        if shared.runtime.offloads(BLOCKS_PER_JOB * BLOCK_SIZE) { BLOCKS_PER_JOB } else { BLOCKS_PER_SLICE };
+    for some in blocks.chunks(slice) {
+        let (image, buffers, some) = (image.clone(), shared.array.buffers().clone(), some.to_vec());
+        let bytes = some.len() * BLOCK_SIZE;
+        let (copied, failed) =
+            compute(&*shared.runtime, bytes, move || copy(&image, members, &some, &buffers)).await;
+        moves.extend(copied);
+        lost.extend(failed);
+        shared.runtime.give_way().await;
+    }
+    (moves, lost)
+}
+
+/// Copies into one buffer, so that the image can be dropped and the moves are written from contiguous memory.
+fn copy(
+    image: &SegmentImage,
+    members: MemberSet,
+    blocks: &[Block],
+    buffers: &BufferPool,
+) -> (Vec<Item>, Vec<Block>) {
+    let (mut buffer, mut copied, mut lost) = (buffers.get(blocks.len() * BLOCK_SIZE), Vec::new(), Vec::new());
+    for block in blocks {
+        let (slot, row) = (block.place.slot(), block.place.row());
+        let raw = mutant::is(Mutant::MoveUnverified).then(|| image.raw(slot, row, 1)).flatten();
+        let checksum = raw.map_or(block.checksum, |raw| Crc32::of(&raw).bind(&block.identity));
+        match image.verified(members, slot, row, checksum.bind(&block.identity)) {
+            Some(data) => {
+                buffer[copied.len() * BLOCK_SIZE..][..BLOCK_SIZE].copy_from_slice(&data);
+                copied.push(block.item(Content::Moved { checksum }, None));
+            }
+            None => lost.push(*block),
+        }
+    }
+    let buffer = buffer.freeze();
+    for (index, item) in copied.iter_mut().enumerate() {
+        item.payload = Some(buffer.slice(index * BLOCK_SIZE..(index + 1) * BLOCK_SIZE));
+    }
+    (copied, lost)
+}
+
+/// Blocks looked up or copied before yielding to other tasks.
+const BLOCKS_PER_SLICE: usize = 64;
+/// Blocks that an I/O thread copies at a time.
+const BLOCKS_PER_JOB: usize = 256;
+/// Decoding and sorting a header entry takes as long as copying this many bytes.
+const ENTRY_COST_BYTES: usize = 512;

@@ -1,0 +1,178 @@
+//! The cleaner (garbage collector): moves the live blocks out of mostly dead segments, so that a checkpoint can free
+//! them.
+//!
+//! It works in rounds. While the moves of one round are written, the victims of the next are read.
+
+mod collect;
+mod deferred;
+mod round;
+mod victims;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures::future::{OptionFuture, join};
+
+use gemel_base::event::{Event, Severity};
+use gemel_message::message;
+
+use super::checkpointer::{self, emptied_segments, retired_tables, worthwhile_segments};
+use super::compaction;
+use super::log::FOREGROUND;
+use super::pacing;
+use super::segments::Segment;
+use super::shared::{CLEANER_SEGMENTS, Shared};
+pub(super) use deferred::DeferredSegments;
+use round::Round;
+use victims::Shortlist;
+
+/// Starts the task.
+pub(super) fn start(shared: &Rc<Shared>) {
+    shared.runtime.spawn(Box::pin(run(shared.clone())));
+}
+
+async fn run(shared: Rc<Shared>) {
+    let (mut shortlist, mut collected) = (Shortlist::default(), None);
+    loop {
+        let progress = shared.progress.wait();
+        if shared.stopped.get() {
+            return;
+        }
+        let moving = OptionFuture::from(collected.take().map(Round::finish));
+        let (moved, next) = join(moving, collect_next(&shared, &mut shortlist)).await;
+        let min_releasable = match next {
+            Next::Collected(round) => {
+                collected = Some(round);
+                continue;
+            }
+            _ if moved == Some(true) => continue,
+            Next::Wait => None,
+            Next::NoVictims { min_releasable } => Some(min_releasable),
+        };
+        if let Some(min_releasable) = min_releasable {
+            let is_wanted =
+                |shared: &Shared| emptied_segments(shared) + retired_tables(shared) >= min_releasable;
+            if checkpointer::write_if(&shared, is_wanted).await {
+                continue;
+            }
+            if !checkpointer::is_pending(&shared) {
+                report_if_stuck(&shared, FOREGROUND);
+            }
+            rest(&shared).await;
+        }
+        progress.await;
+    }
+}
+
+/// The outcome of looking for work.
+enum Next<'a> {
+    Collected(Round<'a>),
+    /// Space is short, but no segment is worth cleaning. A checkpoint is, if it frees this many.
+    NoVictims {
+        min_releasable: usize,
+    },
+    Wait,
+}
+
+async fn collect_next<'a>(shared: &'a Rc<Shared>, shortlist: &mut Shortlist) -> Next<'a> {
+    let (free, total) = {
+        let segments = &shared.contents.borrow().segments;
+        (segments.free_count(), segments.count())
+    };
+    let (needed, wanted) = (min_free_segments(shared), target_free_segments(shared));
+    let (victims, gain) = if free >= wanted {
+        let Some(segment) = victims::on_one_disk(shared) else { return Next::Wait };
+        (vec![segment], None)
+    } else {
+        let (emptied, moving) = (emptied_segments(shared), shared.healing.cleaned.borrow().len());
+        if free + emptied + moving >= wanted && emptied + moving >= worthwhile_segments(shared) {
+            return Next::Wait;
+        }
+        // If only defragmentation needs the space, clean only cheap segments. Otherwise the whole pool would be moved
+        // repeatedly.
+        let (min_gain, min_releasable) =
+            if free >= needed { (MIN_DEFRAGMENT_GAIN, wanted - free) } else { (MIN_GAIN, 1) };
+        let Some((victims, gain)) = shortlist.choose(shared, min_gain).await else {
+            return Next::NoVictims { min_releasable };
+        };
+        // The previous round's moves take up to one segment.
+        let is_behind = free + emptied + moving.saturating_sub(1)
+            < shared.keep_free()[FOREGROUND] + pacing::reserve_segments(total);
+        (victims, is_behind.then_some(gain))
+    };
+    Round::collect(shared, victims, gain).await.map_or(Next::Wait, Next::Collected)
+}
+
+/// Moves the live blocks of `victims`. Returns false if the pool has stopped.
+#[cfg(test)]
+pub(super) async fn clean(shared: &Rc<Shared>, victims: Vec<gemel_array::SegmentIndex>) -> bool {
+    OptionFuture::from(Round::collect(shared, victims, None).await.map(Round::finish)).await == Some(true)
+}
+
+/// After a fruitless ranking of all segments, this pause keeps a large pool from ranking them again for every batch.
+/// Writes can use a sixty-fourth of the pool before the pause would delay them.
+async fn rest(shared: &Shared) {
+    let pause =
+        Duration::from_millis((shared.contents.borrow().segments.count() / SEGMENTS_PER_PAUSE_MS) as u64);
+    if !pause.is_zero() {
+        shared.runtime.sleep(pause).await;
+    }
+}
+
+/// Reports that writes are stuck, so that they never block silently. The space accounting (see `USABLE_PERCENT`) should
+/// make that impossible: while writes wait, cleaning can always reclaim something. It may first have to wait for
+/// discards, or for reads in emptied segments; no new reads start there, and the disk timeout bounds each. `head` is
+/// the log head that lacks space: the cleaner's if its moves are waiting.
+pub(super) fn report_if_stuck(shared: &Shared, head: usize) {
+    let is_in_need = shared.stalled[FOREGROUND].get() && !shared.log.borrow().is_idle();
+    if !is_in_need || shared.want_full_merge(&shared.contents.borrow()) {
+        return;
+    }
+    let is_cleaning = head == FOREGROUND && !shared.healing.cleaned.borrow().is_empty();
+    let waits = shared.log.borrow().in_flight.is_empty() && !is_cleaning;
+    let is_read = |(_, segment): (_, &Segment)| segment.is_empty() && segment.readers > 0;
+    let comes_free =
+        shared.contents.borrow().segments.reclaimable().any(is_read) || shared.discarding.get() > 0;
+    let serves = !shared.stopped.get() && !shared.array.is_offline();
+    let may_be_read = shared.healing.deferred.is_any_new(shared.runtime.now());
+    let is_stuck = waits && !has_room(shared, head) && !comes_free && !may_be_read && serves;
+    if is_stuck && shared.merges.has_failed.get() {
+        compaction::stop_pool(shared);
+        return;
+    }
+    if is_stuck && !shared.reported_stuck.replace(true) {
+        (shared.events)(Event {
+            severity: Severity::Critical,
+            kind: "pool-stuck",
+            message: message!("store-writes-stuck").into(),
+        });
+    }
+}
+
+/// Whether there is a free segment that this head may take.
+pub(super) fn has_room(shared: &Shared, head: usize) -> bool {
+    shared.contents.borrow().segments.free_count() > shared.keep_free()[head]
+}
+
+/// Cleaning starts when fewer segments than this are free.
+pub(super) fn min_free_segments(shared: &Shared) -> usize {
+    shared.keep_free()[FOREGROUND] + CLEANER_SEGMENTS + shared.contents.borrow().segments.count() / 64
+}
+
+/// The free segments that writes and defragmentation need.
+pub(super) fn target_free_segments(shared: &Shared) -> usize {
+    min_free_segments(shared) + shared.defragment_target.get()
+}
+
+/// The segments that the cleaner has yet to empty for writes.
+pub(super) fn debt_segments(shared: &Shared) -> usize {
+    let free = shared.contents.borrow().segments.free_count();
+    min_free_segments(shared).saturating_sub(free + emptied_segments(shared))
+}
+
+/// Minimum gain from cleaning, in percent of a segment.
+const MIN_GAIN: u64 = 2;
+/// Minimum gain if only defragmentation needs the space.
+const MIN_DEFRAGMENT_GAIN: u64 = 50;
+/// The cleaner pauses one millisecond per this many segments, about thirty times as long as scanning them takes.
+const SEGMENTS_PER_PAUSE_MS: usize = 2048;

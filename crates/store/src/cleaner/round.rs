@@ -1,0 +1,156 @@
+//! One round of cleaning: collects the live blocks of some victims, and then moves them.
+//!
+//! Moves are sorted by address, which makes adjacent blocks contiguous again.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use futures::channel::oneshot;
+use futures::future::{Either, select};
+
+use super::collect::collect;
+use super::deferred::should_defer;
+use super::{has_room, report_if_stuck};
+use crate::batch::Content;
+use crate::checkpointer;
+use crate::log::{CLEANING, Item, Pending, Tracker};
+use crate::pacing::Meter;
+use crate::read::SegmentPin;
+use crate::rebuild::note_damaged;
+use crate::shared::{Shared, add};
+use gemel_array::mutant::{self, Mutant};
+use gemel_array::{MemberSet, SegmentIndex};
+use gemel_base::units::VolumeId;
+use gemel_store_api::StoreError;
+
+/// A round in progress. Its victims count as being cleaned until it is dropped.
+pub(super) struct Round<'a> {
+    shared: &'a Rc<Shared>,
+    victims: Vec<SegmentIndex>,
+    /// The victims that the moves empty, with their generations: an empty victim may be freed and reused meanwhile.
+    collected: Vec<(SegmentIndex, u64)>,
+    moves: Vec<Item>,
+    not_looked_up: BTreeSet<VolumeId>,
+    /// The victims were chosen for moves across these disks.
+    members: MemberSet,
+    /// Reading and moving each count for half.
+    meter: Meter<'a>,
+}
+
+impl<'a> Round<'a> {
+    /// Collects the live blocks of `victims`; `None` if the pool is offline. `gain` is as for [`Meter::begin`].
+    pub(super) async fn collect(
+        shared: &'a Rc<Shared>,
+        victims: Vec<SegmentIndex>,
+        gain: Option<u64>,
+    ) -> Option<Self> {
+        shared.sharing.begin_cleaning(&victims);
+        shared.healing.cleaned.borrow_mut().extend(&victims);
+        let (members, meter) = (shared.members_for_writing(), Meter::begin(shared, gain));
+        let (collected, moves, not_looked_up) = Default::default();
+        let mut round = Self { shared, victims, collected, moves, not_looked_up, members, meter };
+        // Pin the victims: the data read and the map lookups must refer to the same generation, however slow the disks
+        // are.
+        let _pins: Vec<_> = round.victims.iter().map(|victim| SegmentPin::segment(shared, *victim)).collect();
+        add(&shared.statistics.read_segments, round.victims.len() as u64);
+        let geometry = shared.array.geometry();
+        let (read, all) = (Cell::new(0), round.victims.len() * geometry.disk_count * geometry.rows as usize);
+        let on_read = |blocks: usize| {
+            read.set(all.min(read.get() + blocks));
+            round.meter.reach(read.get(), 2 * all);
+        };
+        for segment in round.victims.iter().copied() {
+            let victim = (segment, shared.contents.borrow().segments.get(segment).generation);
+            match collect(shared, segment, &on_read).await {
+                Ok(found) if found.may_be_more && should_defer(shared, victim).await => {}
+                Ok(found) => {
+                    shared.healing.deferred.forget(segment);
+                    round.collected.push(victim);
+                    round.moves.extend(found.moves);
+                    round.not_looked_up.extend(found.not_looked_up);
+                }
+                Err(StoreError::Offline) => return None,
+                Err(_) if should_defer(shared, victim).await => {}
+                // Part of the map is unreadable, so the blocks that it describes stay where they are.
+                Err(_) => shared.contents.borrow_mut().segments.get_mut(segment).is_unknown = true,
+            }
+        }
+        Some(round)
+    }
+
+    /// Moves the collected blocks. Returns false if the pool has stopped.
+    pub(super) async fn finish(mut self) -> bool {
+        let shared = self.shared;
+        // Once the store has stopped, nothing that is enqueued is ever written.
+        if shared.stopped.get() || self.collected.is_empty() || self.is_outdated() {
+            return !shared.stopped.get();
+        }
+        let mut moves = std::mem::take(&mut self.moves);
+        let lost = moves.iter().filter(|item| item.entry.content == Content::Lost);
+        let lost: Vec<_> = lost.map(|item| (item.entry.volume, item.entry.address)).collect();
+        moves.sort_by_key(|item| (item.entry.volume, item.entry.address, item.entry.version));
+        let ((tracker, done), count) = (Tracker::new(), moves.len());
+        add(&shared.statistics.moved_blocks, count as u64);
+        shared.log.borrow_mut().enqueue(CLEANING, Pending { items: moves.into(), tracker });
+        shared.work.notify();
+        if mutant::is(Mutant::EmptiedBeforeMoved) {
+            self.mark_emptied();
+        }
+        let is_moved = self.until_moved(done, count).await;
+        // Only now: a repair of these blocks no longer has to wait for the moves.
+        note_damaged(shared, lost);
+        if is_moved {
+            self.mark_emptied();
+            self.meter.reach(1, 1);
+            add(&shared.statistics.cleaned_segments, self.collected.len() as u64);
+            shared.progress.notify(); // a checkpoint can free them
+        }
+        is_moved
+    }
+
+    /// Whether the round must be abandoned: its moves may no longer fit, or they need lookups after all.
+    fn is_outdated(&self) -> bool {
+        let is_narrower = self.shared.members_for_writing().width() < self.members.width();
+        let contents = self.shared.contents.borrow();
+        is_narrower || !contents.segments.liveness.with_lost_blocks().is_disjoint(&self.not_looked_up)
+    }
+
+    /// An on-disk map drops the old locations only later, during compaction.
+    fn mark_emptied(&self) {
+        let (shared, mut contents) = (self.shared, self.shared.contents.borrow_mut());
+        for (victim, generation) in &self.collected {
+            let segment = contents.segments.get_mut(*victim);
+            let is_same = segment.generation == *generation;
+            // A victim whose blocks were shared in the meantime must be cleaned again.
+            segment.is_emptied |= is_same && shared.has_tree && shared.sharing.is_cleaned(*victim);
+        }
+    }
+
+    /// Waits for `count` moves, and returns whether they are durable.
+    async fn until_moved(&self, mut done: oneshot::Receiver<Result<(), StoreError>>, count: usize) -> bool {
+        let shared = self.shared;
+        loop {
+            let progress = shared.progress.wait();
+            self.meter.reach(2 * count - shared.log.borrow().queued_moves().min(count), 2 * count);
+            if shared.stalled[CLEANING].get() {
+                if has_room(shared, CLEANING) {
+                    shared.work.notify();
+                } else if !checkpointer::is_pending(shared) {
+                    report_if_stuck(shared, CLEANING);
+                }
+            }
+            done = match select(done, progress).await {
+                Either::Left((moved, _)) => return matches!(moved, Ok(Ok(()))),
+                Either::Right(((), done)) => done,
+            };
+        }
+    }
+}
+
+impl Drop for Round<'_> {
+    fn drop(&mut self) {
+        self.shared.sharing.end_cleaning(&self.victims);
+        self.shared.healing.cleaned.borrow_mut().retain(|segment| !self.victims.contains(segment));
+    }
+}

@@ -1,0 +1,170 @@
+//! Chooses the segments to clean.
+//!
+//! A large pool has a million segments. They are ranked in slices, and only now and then; each round chooses from the
+//! shortlist of the best.
+
+use std::collections::BinaryHeap;
+
+use crate::batch::height;
+use crate::log::{FOREGROUND, MAX_BATCH_BLOCKS};
+use crate::segments::{Segment, SegmentState};
+use crate::shared::Shared;
+use gemel_array::geometry::data_columns;
+use gemel_array::mutant::{self, Mutant};
+use gemel_array::{MemberSet, SegmentIndex};
+use gemel_base::runtime::Instant;
+
+/// The best candidates at the last ranking.
+#[derive(Default)]
+pub(super) struct Shortlist {
+    segments: Vec<SegmentIndex>,
+    /// The victims chosen since then.
+    chosen: usize,
+}
+
+impl Shortlist {
+    /// Chooses the best victims, as many as fit their live blocks into one segment. Also returns the blocks reclaimed.
+    /// `None` if that is at most `min_gain` percent of a segment. The choice is valid at the instant it is returned.
+    pub(super) async fn choose(
+        &mut self,
+        shared: &Shared,
+        min_gain: u64,
+    ) -> Option<(Vec<SegmentIndex>, u64)> {
+        let is_fresh = self.chosen * 4 < self.segments.len() && self.segments.len() > 2 * VICTIM_SEGMENTS;
+        let mut choice = is_fresh.then(|| self.best(shared, min_gain)).flatten();
+        if choice.is_none() {
+            *self = Self::rank_all(shared).await;
+            choice = self.best(shared, min_gain);
+        }
+        choice.inspect(|(victims, _)| self.chosen += victims.len())
+    }
+
+    async fn rank_all(shared: &Shared) -> Self {
+        let total = shared.contents.borrow().segments.count();
+        let (length, mut best) = (VICTIM_SEGMENTS.max(total / SHORTLIST_DIVISOR), BinaryHeap::new());
+        for first in (0..total).step_by(SEGMENTS_PER_SLICE) {
+            if first > 0 {
+                shared.runtime.give_way().await;
+            }
+            let (ranking, contents) = (Ranking::new(shared), shared.contents.borrow());
+            for index in
+                (first..total.min(first + SEGMENTS_PER_SLICE)).map(|index| SegmentIndex(index as u32))
+            {
+                let segment = contents.segments.get(index);
+                let Some(cost) = ranking.cost(segment) else { continue };
+                let is_better =
+                    best.len() < length || best.peek().is_some_and(|worst| (cost, index) < *worst);
+                if is_better && ranking.is_available(index, segment) {
+                    best.push((cost, index));
+                    if best.len() > length {
+                        best.pop();
+                    }
+                }
+            }
+        }
+        Self { segments: best.into_iter().map(|(_, index)| index).collect(), chosen: 0 }
+    }
+
+    fn best(&self, shared: &Shared, min_gain: u64) -> Option<(Vec<SegmentIndex>, u64)> {
+        let (ranking, contents) = (Ranking::new(shared), shared.contents.borrow());
+        let ranked = self.segments.iter().filter_map(|index| {
+            let segment = contents.segments.get(*index);
+            let cost = ranking.cost(segment).filter(|_| ranking.is_available(*index, segment))?;
+            Some((cost, *index, u64::from(segment.live_blocks)))
+        });
+        let mut ranked: Vec<_> = ranked.collect();
+        ranked.sort_unstable();
+        let (mut victims, mut live_sum) = (Vec::new(), 0);
+        for (_, segment, live) in ranked.into_iter().take(VICTIM_SEGMENTS) {
+            if !victims.is_empty() && live_sum + live > ranking.output {
+                break;
+            }
+            live_sum += live;
+            victims.push(segment);
+        }
+        let gain = (victims.len() as u64 * ranking.output).saturating_sub(live_sum);
+        // If headers and padding use up the gain, the same blocks would be moved forever on an idle pool.
+        let rows = victims.len() * shared.array.geometry().rows as usize;
+        let is_sure = rows_to_move(live_sum as usize, data_columns(ranking.members)) < rows;
+        let is_worth_it =
+            gain * 100 > ranking.output * min_gain && (is_sure || shared.stalled[FOREGROUND].get());
+        is_worth_it.then_some((victims, gain))
+    }
+}
+
+/// Rates segments at one instant.
+struct Ranking<'a> {
+    shared: &'a Shared,
+    /// Moved blocks are striped across these disks, which may include a failed one.
+    members: MemberSet,
+    /// The moved blocks that fit in a segment.
+    output: u64,
+    durable: u64,
+    now: Instant,
+}
+
+impl<'a> Ranking<'a> {
+    fn new(shared: &'a Shared) -> Self {
+        let members = match mutant::is(Mutant::CleanForWorkingDisks) {
+            true => shared.array.live(),
+            false => shared.members_for_writing(),
+        };
+        let output = shared.array.geometry().data_blocks(members) * 95 / 100;
+        Self { shared, members, output, durable: shared.log.borrow().durable, now: shared.runtime.now() }
+    }
+
+    /// The cost of cleaning a segment, the lower the better; `None` if it has nothing to clean.
+    ///
+    /// It goes by the number of live blocks, not by utilization: every victim frees one segment, and its live blocks
+    /// take the same space whatever its width. If cleaning gains more than half a segment, age counts too
+    /// (cost-benefit): old blocks tend to stay live, whereas new ones may soon die. This also applies while writes wait:
+    /// under a skewed workload, choosing the emptiest segments would make twice as many wait.
+    fn cost(&self, segment: &Segment) -> Option<(bool, u64)> {
+        let is_settled = segment.state == SegmentState::Sealed && segment.last_batch <= self.durable;
+        (is_settled && !segment.is_empty() && !segment.is_unknown).then(|| {
+            let live = u64::from(segment.live_blocks);
+            let (gain, age) = (self.output.saturating_sub(live), self.durable - segment.last_batch + 1);
+            if gain > self.output / 2 { (false, (live << 36) / (gain * age)) } else { (true, live) }
+        })
+    }
+
+    fn is_available(&self, index: SegmentIndex, segment: &Segment) -> bool {
+        let Shared { healing, sharing, .. } = self.shared;
+        let is_deferred = healing.deferred.has((index, segment.generation), self.now);
+        !is_deferred && !sharing.is_pinned(index) && !healing.is_cleaned(index)
+    }
+}
+
+/// Finds a segment that an earlier release wrote to the one surviving disk of a two-disk pool. Moving its blocks puts
+/// them on both disks again.
+pub(super) fn on_one_disk(shared: &Shared) -> Option<SegmentIndex> {
+    let is_none = &shared.healing.is_none_on_one_disk;
+    if is_none.get() || shared.members_for_writing().width() < 2 || shared.array.live().width() < 2 {
+        return None;
+    }
+    let is_on_one = |(_, segment): &(SegmentIndex, &Segment)| {
+        matches!(segment.state, SegmentState::Open | SegmentState::Sealed)
+            && segment.members.width() == 1
+            && !segment.is_empty()
+    };
+    let (ranking, contents) = (Ranking::new(shared), shared.contents.borrow());
+    let mut found = contents.segments.iter().filter(is_on_one).peekable();
+    is_none.set(found.peek().is_none()); // there will be no new ones
+    let found = found
+        .find(|(index, segment)| ranking.cost(segment).is_some() && ranking.is_available(*index, segment));
+    found.map(|(index, _)| index)
+}
+
+/// The maximum number of rows that moving `blocks` blocks takes while hosts are idle: the batches, one extra header at
+/// the end of a segment, and a seal.
+fn rows_to_move(blocks: usize, columns: usize) -> usize {
+    let rows = |blocks| height(blocks, blocks, columns);
+    blocks / MAX_BATCH_BLOCKS * rows(MAX_BATCH_BLOCKS) + rows(blocks % MAX_BATCH_BLOCKS) + 2
+}
+
+/// Maximum number of segments cleaned together.
+const VICTIM_SEGMENTS: usize = 6;
+/// The shortlist has one in this many segments. It is ranked again when a quarter of it has been cleaned.
+const SHORTLIST_DIVISOR: usize = 256;
+/// Segments ranked before yielding to other tasks.
+const SEGMENTS_PER_SLICE: usize = 4096;

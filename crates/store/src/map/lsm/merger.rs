@@ -1,0 +1,222 @@
+//! The computation of a flush or merge step: decodes the inputs, resolves their records, and encodes the output.
+//!
+//! A [`Merger`] owns everything that it uses, so it can run on an I/O thread. It stops whenever it needs something
+//! from the tree or the storage, and [`super::merge`] provides that.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use foldhash::HashMap;
+
+use super::block;
+use super::cache::BlockKey;
+use super::index::Index;
+use super::record::{END_OF_KEYS, History, Key, Resolved, Row, resolve};
+use super::storage::TableId;
+use super::sweep::{Blocks, Group, Missing, Source, Sweep};
+use super::table::{TableBuilder, TableMeta};
+use crate::map::MapValue;
+use gemel_array::Location;
+use gemel_base::units::{Version, VolumeId};
+
+/// A flush or merge step in progress.
+pub(super) struct Merger {
+    sweep: Sweep<Arc<TableMeta>>,
+    limits: Limits,
+    pub(super) loaded: Loaded,
+    pub(super) builder: TableBuilder,
+    /// Each volume's snapshots as of when the step reached it; `None` if the volume was deleted.
+    pub(super) histories: BTreeMap<VolumeId, Option<History>>,
+    holes: BTreeMap<VolumeId, HoleAnswers>,
+    group: Group,
+    /// Whether `group` has yet to be added to the table.
+    has_group: bool,
+    found: Resolved,
+    keys: u64,
+    /// Locations that the output no longer references.
+    pub(super) lost: Vec<Location>,
+    /// The change in each volume's count of used blocks.
+    pub(super) counted: BTreeMap<VolumeId, i64>,
+    pub(super) forgot_holes: bool,
+}
+
+/// What a step may drop, and where it ends.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// No older records exist outside the inputs.
+    pub(super) is_all: bool,
+    /// The data blocks of a full table.
+    pub(super) table_blocks: u32,
+    /// Whether it ends after one table. A flush writes as many as it needs.
+    pub(super) is_one_table: bool,
+}
+
+/// Why a merger has stopped.
+pub(super) enum Need {
+    /// Add this to [`Merger::loaded`].
+    Read(Missing<Arc<TableMeta>>),
+    /// Add this volume to [`Merger::histories`].
+    History(VolumeId),
+    /// Call [`Merger::answer_hole`].
+    Hole(VolumeId, Version),
+    /// Take the builder's complete blocks.
+    Append,
+    /// Finish the table, and replace the builder.
+    NextTable,
+    /// Finish the table. The step has covered the keys before this one.
+    End(Key),
+}
+
+/// The last version of a volume for which holes may be purged, and the last for which they may not.
+#[derive(Default)]
+struct HoleAnswers {
+    yes: Option<Version>,
+    no: Option<Version>,
+}
+
+impl Merger {
+    pub(super) fn new(sources: Vec<Source<Arc<TableMeta>>>, builder: TableBuilder, limits: Limits) -> Self {
+        let (loaded, histories, holes, group, found, lost, counted) = Default::default();
+        let (sweep, has_group, keys, forgot_holes) = (Sweep::new(sources), false, 0, false);
+        Self {
+            sweep,
+            limits,
+            loaded,
+            builder,
+            histories,
+            holes,
+            group,
+            has_group,
+            found,
+            keys,
+            lost,
+            counted,
+            forgot_holes,
+        }
+    }
+
+    /// Works until it needs something, or the builder has `append_bytes` of complete blocks.
+    pub(super) fn advance(&mut self, append_bytes: usize) -> Need {
+        while self.builder.ready.len() < append_bytes {
+            if let Err(need) = self.next_group().and_then(|()| self.take_group()) {
+                return need;
+            }
+            self.has_group = false;
+            self.keys += 1 + self.take_plain();
+        }
+        Need::Append
+    }
+
+    /// Records whether a hole of this version may be purged, because no data that it hides can reappear.
+    pub(super) fn answer_hole(&mut self, volume: VolumeId, version: Version, may_forget: bool) {
+        let answers = self.holes.entry(volume).or_default();
+        *(if may_forget { &mut answers.yes } else { &mut answers.no }) = Some(version);
+    }
+
+    fn next_group(&mut self) -> Result<(), Need> {
+        if self.has_group {
+            return Ok(());
+        }
+        let Limits { table_blocks, is_one_table, .. } = self.limits;
+        let is_full = self.builder.blocks() >= table_blocks;
+        let is_long = self.keys >= u64::from(table_blocks) * KEYS_PER_BLOCK || self.lost.len() >= MAX_LOST;
+        if is_one_table && (is_full || is_long) {
+            return Err(self.sweep.position(&self.loaded).map_or_else(Need::Read, Need::End));
+        } else if is_full {
+            return Err(Need::NextTable);
+        }
+        self.has_group = self.sweep.step(&self.loaded, &mut self.group).map_err(Need::Read)?;
+        if self.has_group { Ok(()) } else { Err(Need::End(END_OF_KEYS)) }
+    }
+
+    /// Resolves the records of the group, and adds the survivors to the table. Changes nothing if it needs something.
+    fn take_group(&mut self) -> Result<(), Need> {
+        let Group { volume, start, end, .. } = self.group;
+        let Some(history) = self.histories.get(&volume).ok_or(Need::History(volume))? else {
+            self.lost.extend(self.group.records.iter().filter_map(|record| record.place()));
+            return Ok(());
+        };
+        resolve(&mut self.group.records, history, self.limits.is_all, &mut self.found);
+        let forgotten = self.purgeable_holes(volume)?;
+        self.forgot_holes |= forgotten > 0;
+        self.lost.append(&mut self.found.lost);
+        if self.found.counted != 0 {
+            *self.counted.entry(volume).or_default() += self.found.counted;
+        }
+        let newest = self.found.kept.iter().rposition(|kept| !kept.is_move);
+        for (index, record) in self.found.kept.iter().enumerate().skip(forgotten) {
+            let is_older =
+                !record.is_move && record.is_mapped() && newest.is_some_and(|newest| index < newest);
+            self.builder.push(Row { volume, start, end, order: 0, record: *record }, is_older);
+        }
+        Ok(())
+    }
+
+    /// How many of the oldest surviving records are holes that may be purged.
+    fn purgeable_holes(&self, volume: VolumeId) -> Result<usize, Need> {
+        let mut count = 0;
+        let holes = self.found.kept.iter().take_while(|kept| kept.value == MapValue::Hole && !kept.is_move);
+        for hole in holes.map(|kept| kept.version).filter(|_| self.limits.is_all) {
+            match self.holes.get(&volume) {
+                Some(HoleAnswers { no: Some(no), .. }) if no.is_covered_by(hole) => break,
+                Some(HoleAnswers { yes: Some(yes), .. }) if hole.is_covered_by(*yes) => count += 1,
+                _ => return Err(Need::Hole(volume, hole)),
+            }
+        }
+        Ok(count)
+    }
+
+    /// Copies the next rows of the group's volume that need no resolving, until the table is full. Returns their number.
+    fn take_plain(&mut self) -> u64 {
+        let (volume, builder, limits) = (self.group.volume, &mut self.builder, self.limits);
+        if !matches!(self.histories.get(&volume), Some(Some(_))) {
+            return 0;
+        }
+        let (mut taken, mut counted) = (0, 0);
+        self.sweep.take_plain(|row| {
+            let takes = row.volume == volume && builder.blocks() < limits.table_blocks;
+            if takes {
+                let record = row.record.alone(limits.is_all);
+                counted += i64::from(record.counts) - i64::from(row.record.counts);
+                builder.push(Row { order: 0, record, ..*row }, false);
+                taken += 1;
+            }
+            takes
+        });
+        if counted != 0 {
+            *self.counted.entry(volume).or_default() += counted;
+        }
+        taken
+    }
+}
+
+/// The blocks that were read ahead, and the indexes.
+#[derive(Default)]
+pub(super) struct Loaded {
+    /// Each is used once, and removed then.
+    pub(super) blocks: RefCell<HashMap<BlockKey, Bytes>>,
+    pub(super) indexes: HashMap<TableId, Arc<Index>>,
+    /// A block was intact but could not be decoded.
+    pub(super) is_invalid: Cell<bool>,
+}
+
+impl Blocks<Arc<TableMeta>> for Loaded {
+    const READ_AHEAD: u32 = 32;
+
+    fn rows(&self, table: &Arc<TableMeta>, number: u32) -> Option<Arc<Vec<Row>>> {
+        let rows = block::decode(&self.blocks.borrow_mut().remove(&(table.id, number))?);
+        self.is_invalid.set(self.is_invalid.get() || rows.is_none());
+        rows.map(Arc::new)
+    }
+
+    fn index(&self, table: &Arc<TableMeta>) -> Option<Arc<Index>> {
+        self.indexes.get(&table.id).cloned()
+    }
+}
+
+/// Maximum keys that a step scans per block of its table. This ends a step that drops most of its input.
+const KEYS_PER_BLOCK: u64 = 4096;
+/// Maximum locations that a step releases, for example after a volume was deleted. They are processed without yielding.
+const MAX_LOST: usize = 1 << 20;
