@@ -13,7 +13,7 @@ const LAYERS: &[&[&str]] = &[
     &["message"],
     &["base", "service", "threads", "protocol-model"],
     &["store-api", "disk", "iscsi", "test-support"],
-    &["array", "volume", "testkit"],
+    &["array", "volume", "testkit", "load"],
     &["store", "scsi", "mirror", "cluster"],
     &["pair", "rpc", "peer", "store-sim"],
     &["mirror-stream", "witness", "cluster-sim"],

@@ -1,0 +1,206 @@
+//! Keeps the queues of a workload's sessions full, and measures the commands that complete.
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use gemel_iscsi::initiator::{Command, Event, InitiatorError};
+
+use crate::session::{MAX_RETRIES, Session, failure, is_unit_attention};
+use crate::{Access, Accesses, Contents, Endpoint, LoadError, Measurement, TIMEOUT, Workload};
+
+/// A workload on a logical unit. Its sessions share one sequence of accesses.
+pub struct Load {
+    workload: Workload,
+    lun: u8,
+    range_bytes: u64,
+    sector_bytes: u32,
+    accesses: Accesses,
+    contents: Contents,
+    sessions: Vec<Session>,
+    /// One for each session.
+    queues: Vec<Queue>,
+}
+
+/// The commands in flight in a session.
+#[derive(Default)]
+struct Queue {
+    by_tag: Vec<Option<Pending>>,
+    depth: usize,
+}
+
+#[derive(Clone, Copy)]
+struct Pending {
+    access: Access,
+    started: Instant,
+    retries: u8,
+}
+
+impl Load {
+    /// Logs in. The load stays within the first `limit_bytes` of the logical unit, which may be
+    /// [`WHOLE_VOLUME`](crate::WHOLE_VOLUME).
+    ///
+    /// # Errors
+    /// [`LoadError`].
+    pub fn open(endpoint: &Endpoint, workload: Workload, limit_bytes: u64) -> Result<Self, LoadError> {
+        if workload.sessions == 0 || workload.queue_depth == 0 || workload.block_bytes == 0 {
+            return Err(LoadError::Workload(
+                "the block size, queue depth and session count must not be zero",
+            ));
+        }
+        let (mut sessions, mut range_bytes, mut sector_bytes) = (Vec::new(), limit_bytes, 1);
+        for _ in 0..workload.sessions {
+            let mut session = Session::open(endpoint)?;
+            let capacity = session.capacity(endpoint.lun)?;
+            sector_bytes = capacity.sector_bytes;
+            range_bytes = capacity.bytes.min(limit_bytes - limit_bytes % u64::from(sector_bytes));
+            sessions.push(session);
+        }
+        if !workload.block_bytes.is_multiple_of(sector_bytes) {
+            return Err(LoadError::Workload("the block size is not a multiple of the volume's sector size"));
+        }
+        if range_bytes < workload.block_bytes.into() {
+            return Err(LoadError::Workload("the block size is larger than the address range"));
+        }
+        let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_nanos() as u64);
+        Ok(Self {
+            workload,
+            lun: endpoint.lun,
+            range_bytes,
+            sector_bytes,
+            accesses: Accesses::new(workload, range_bytes, seed),
+            contents: Contents::new(workload.block_bytes, !seed),
+            queues: sessions.iter().map(|_| Queue::default()).collect(),
+            sessions,
+        })
+    }
+
+    /// The size of the address range: the limit, or the logical unit's size if that is smaller.
+    #[must_use]
+    pub fn range_bytes(&self) -> u64 {
+        self.range_bytes
+    }
+
+    /// The offset of the next sequential access.
+    #[must_use]
+    pub fn position(&self) -> u64 {
+        self.accesses.position()
+    }
+
+    /// Continues a sequential workload at `offset`, modulo the range.
+    pub fn seek(&mut self, offset: u64) {
+        self.accesses.seek(offset);
+    }
+
+    /// Runs for `duration`. Commands stay in flight afterwards, so that a warm-up and a measurement can follow each
+    /// other without a gap. A pause before the next call adds to their latency, unless [`Self::drain`] precedes it.
+    ///
+    /// # Errors
+    /// [`LoadError`].
+    pub fn run_for(&mut self, duration: Duration) -> Result<Measurement, LoadError> {
+        self.run(u64::MAX, duration)
+    }
+
+    /// Runs as many commands as the range has blocks, and waits for them. A sequential workload, such as
+    /// [`Workload::FILL`], accesses each byte once.
+    ///
+    /// # Errors
+    /// [`LoadError`].
+    pub fn run_once(&mut self) -> Result<Measurement, LoadError> {
+        self.run(self.range_bytes.div_ceil(self.workload.block_bytes.into()), Duration::MAX)
+    }
+
+    /// Waits for the commands in flight.
+    ///
+    /// # Errors
+    /// [`LoadError`].
+    pub fn drain(&mut self) -> Result<Measurement, LoadError> {
+        self.run(0, Duration::MAX)
+    }
+
+    /// Waits for the commands in flight, and logs out.
+    ///
+    /// # Errors
+    /// [`LoadError`].
+    pub fn close(mut self) -> Result<(), LoadError> {
+        self.drain()?;
+        self.sessions.into_iter().try_for_each(Session::close)
+    }
+
+    /// Starts up to `commands`. Returns when none is in flight, or after `duration`.
+    fn run(&mut self, mut commands: u64, duration: Duration) -> Result<Measurement, LoadError> {
+        let mut measurement = Measurement::default();
+        let start = Instant::now();
+        let (mut now, mut progressed) = (start, start);
+        while now - start < duration {
+            for index in 0..self.sessions.len() {
+                while commands > 0 && self.queues[index].depth < self.workload.queue_depth {
+                    let access = self.accesses.next_access();
+                    self.submit(index, Pending { access, started: now, retries: 0 });
+                    commands -= 1;
+                }
+            }
+            if self.queues.iter().all(|queue| queue.depth == 0) {
+                break;
+            }
+            Session::exchange(&mut self.sessions)?;
+            now = Instant::now();
+            let before = measurement.operations;
+            for index in 0..self.sessions.len() {
+                self.complete(index, now, &mut measurement)?;
+            }
+            // A target's pings keep the socket active even if its commands hang.
+            if measurement.operations > before {
+                progressed = now;
+            } else if now - progressed > TIMEOUT {
+                return Err(std::io::Error::from(std::io::ErrorKind::TimedOut).into());
+            }
+        }
+        measurement.elapsed = now - start;
+        Ok(measurement)
+    }
+
+    /// Counts the completed commands of a session. Repeats those that met a unit attention, as a host does.
+    fn complete(
+        &mut self,
+        index: usize,
+        now: Instant,
+        measurement: &mut Measurement,
+    ) -> Result<(), LoadError> {
+        while let Some(event) = self.sessions[index].connection.poll_event() {
+            let Event::Completed { tag, outcome } = event else { continue };
+            let queue = &mut self.queues[index];
+            let pending = queue.by_tag.get_mut(tag.0 as usize).and_then(Option::take);
+            let pending = pending.ok_or(InitiatorError::Protocol("a status for an unknown task"))?;
+            queue.depth -= 1;
+            if outcome.is_good() {
+                measurement.record(pending.access.bytes, now - pending.started);
+            } else if is_unit_attention(&outcome) && pending.retries < MAX_RETRIES {
+                measurement.retries += 1;
+                self.submit(index, Pending { retries: pending.retries + 1, ..pending });
+            } else {
+                return Err(failure(&outcome));
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues a READ(16) or WRITE(16).
+    fn submit(&mut self, index: usize, pending: Pending) {
+        let Access { offset, bytes, writes } = pending.access;
+        let mut cdb = [0; 16];
+        cdb[0] = if writes { 0x8a } else { 0x88 };
+        cdb[2..10].copy_from_slice(&(offset / u64::from(self.sector_bytes)).to_be_bytes());
+        cdb[10..14].copy_from_slice(&(bytes / self.sector_bytes).to_be_bytes());
+        let command = Command { keeps_data: false, ..Command::new(&cdb).to_lun(self.lun) };
+        let command = match writes {
+            true => command.with_data_out(self.contents.next_block().split_to(bytes as usize)),
+            false => command.with_data_in(bytes),
+        };
+        let tag = self.sessions[index].connection.submit(command).0 as usize;
+        let queue = &mut self.queues[index];
+        if queue.by_tag.len() <= tag {
+            queue.by_tag.resize(tag + 1, None);
+        }
+        queue.by_tag[tag] = Some(pending);
+        queue.depth += 1;
+    }
+}
