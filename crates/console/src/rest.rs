@@ -81,6 +81,7 @@ pub const ROUTES: &[Route] = &[
     route("GET", "/pool", "get_pool"),
     route("PUT", "/pool/rebuild-priority", "set_rebuild_priority"),
     route("POST", "/pool/scrub", "control_scrub"),
+    route("GET", "/performance", "get_performance"),
     route("GET", "/alerts", "list_alerts"),
     route("PUT", "/alerts", "set_alert"),
     route("DELETE", "/alerts/{name}", "remove_alert"),

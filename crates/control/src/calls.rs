@@ -352,6 +352,7 @@ calls! {
         list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse, view, not_audited;
         list_disks(ListDisksRequest) -> ListDisksResponse, view, not_audited;
         get_pool(GetPoolRequest) -> Pool, view, not_audited;
+        get_performance(GetPerformanceRequest) -> Performance, view, not_audited;
         list_access(ListAccessRequest) -> ListAccessResponse, view, not_audited;
         list_host_groups(ListHostGroupsRequest) -> ListHostGroupsResponse, view, not_audited;
         list_alerts(ListAlertsRequest) -> ListAlertsResponse, view, not_audited;

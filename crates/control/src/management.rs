@@ -5,6 +5,7 @@
 //!
 //! A long file, because the service trait has to be implemented in one place. Each call takes only a few lines.
 
+mod credentials;
 mod events;
 #[macro_use]
 mod forwarding;
@@ -27,13 +28,11 @@ use super::cluster_stop;
 use super::control::{Control, Refusal};
 use super::history::History;
 use super::images::Answers;
-use gemel_cluster::name::{NameError, NodeName};
-use gemel_message::{Message, ToMessage, argument, message};
+use gemel_cluster::name::NameError;
+use gemel_message::{Message, ToMessage, message};
 use gemel_node::event_log::EventLog;
 use gemel_node::peer_clients::{PeerClients, forwarded, is_forwarded};
-use gemel_peer::backup::Backup;
-use gemel_peer::joining::service::{JoinService, JoinServiceError};
-use gemel_peer::joining::token_store::DEFAULT_VALIDITY;
+use gemel_peer::joining::service::JoinService;
 use gemel_rpc::error;
 use gemel_rpc::management as messages;
 use gemel_rpc::management::management_server::Management;
@@ -487,65 +486,40 @@ impl Management for ManagementService {
         &self,
         request: Request<messages::CreateAdministratorRequest>,
     ) -> Answer<messages::Administrator> {
-        let name = administrator(&request.into_inner().name)?;
-        let Some(desk) = &self.desk else {
-            return Err(failed_precondition(message!("identities-need-pair")));
-        };
-        if self.control.look(|state| state.is_revoked(name.as_str())) {
-            return Err(failed_precondition(message!("identity-name-revoked", name)));
-        }
-        let authority = desk.authority().map_err(|error| internal(argument!(error)))?;
-        let identity = authority.administrator_pem(&name).map_err(|error| internal(argument!(error)))?;
-        Ok(Response::new(messages::Administrator { name: name.to_string(), identity }))
+        self.new_administrator(&request.into_inner().name).map(Response::new)
     }
 
     async fn revoke_administrator(
         &self,
         request: Request<messages::RevokeAdministratorRequest>,
     ) -> Answer<messages::RevokeAdministratorResponse> {
-        let name = administrator(&request.into_inner().name)?;
-        if self.desk.is_none() {
-            return Err(failed_precondition(message!("identities-need-pair")));
-        }
-        let revoked = self.control.revoke_administrator(name).await;
-        answer(revoked.map(|()| messages::RevokeAdministratorResponse {}))
+        self.revoke(&request.into_inner().name).await?;
+        Ok(Response::new(messages::RevokeAdministratorResponse {}))
     }
 
     async fn create_join_token(
         &self,
         request: Request<messages::CreateJoinTokenRequest>,
     ) -> Answer<messages::JoinToken> {
-        let messages::CreateJoinTokenRequest { name, valid_seconds } = request.into_inner();
-        let name: NodeName = name.parse().map_err(invalid_name)?;
-        let Some(desk) = &self.desk else {
-            return Err(failed_precondition(message!("single-node-has-no-members")));
-        };
-        let validity = match valid_seconds {
-            0 => DEFAULT_VALIDITY,
-            seconds => Duration::from_secs(seconds),
-        };
-        self.control.may_be_joined(&name).map_err(status)?;
-        let token = desk.issue(&name, validity).map_err(|cause| {
-            let category = match &cause {
-                JoinServiceError::NoSuchSeat { .. } => Code::NotFound,
-                JoinServiceError::NoAddress(_) | JoinServiceError::Authority(_) => Code::FailedPrecondition,
-                JoinServiceError::Random(_) | JoinServiceError::Book(_) => Code::Internal,
-            };
-            error::status(category, cause.to_message())
-        })?;
-        self.control.note_token(&name);
-        Ok(Response::new(messages::JoinToken {
-            name: name.to_string(),
-            kind: token.kind.to_string(),
-            token: token.to_string(),
-            valid_seconds: validity.as_secs(),
-        }))
+        self.new_join_token(request.into_inner()).map(Response::new)
     }
 
     async fn get_pool(&self, request: Request<messages::GetPoolRequest>) -> Answer<messages::Pool> {
         match self.named(&request, &request.get_ref().node).await? {
             Some(mut other) => other.get_pool(forwarded(request.into_inner())).await,
             None => answer(self.control.look_at_pool().await),
+        }
+    }
+
+    async fn get_performance(
+        &self,
+        request: Request<messages::GetPerformanceRequest>,
+    ) -> Answer<messages::Performance> {
+        let messages::GetPerformanceRequest { node, volume } = request.get_ref();
+        let node = self.known(node)?.or_else(|| self.control.primary_of(volume));
+        match self.forwarding_client(node, is_forwarded(&request)).await? {
+            Some(mut other) => other.get_performance(forwarded(request.into_inner())).await,
+            None => answer(self.control.performance(volume).await),
         }
     }
 
@@ -717,24 +691,6 @@ impl Management for ManagementService {
         let activity = activity.map_err(|error| internal(Message::plain(error)))?;
         Ok(Response::new(messages::GetActivityResponse { activity }))
     }
-}
-
-impl ManagementService {
-    fn backup(&self) -> Result<messages::Backup, Status> {
-        let Some(desk) = &self.desk else {
-            return Err(failed_precondition(message!("backup-needs-pair")));
-        };
-        let authority = desk.authority().map_err(|error| internal(argument!(error)))?;
-        let backup = self.control.look(|state| Backup::new(state, desk.members(), &authority));
-        let contents =
-            backup.and_then(|backup| backup.encode()).map_err(|error| internal(argument!(error)))?;
-        Ok(messages::Backup { contents })
-    }
-}
-
-#[allow(clippy::result_large_err)] // the type that tonic requires
-fn administrator(name: &str) -> Result<NodeName, Status> {
-    name.parse().map_err(invalid_name)
 }
 
 fn answer<T>(result: Result<T, Refusal>) -> Answer<T> {

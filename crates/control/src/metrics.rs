@@ -4,7 +4,7 @@ use prometheus::TextEncoder;
 use prometheus::proto::{self, LabelPair, Metric, MetricFamily, MetricType};
 
 use gemel_base::histogram::Histogram;
-use gemel_node::engine::{DiskState, EngineReport, VolumeReport};
+use gemel_node::engine::{DiskState, EngineReport, PerformanceReport, VolumeReport};
 use gemel_rpc::json::name;
 use gemel_rpc::management::{Health, NodeState, Severity, Status, VolumeState, WitnessState};
 use gemel_volume::statistics::{OperationKind, OperationStatistics};
@@ -20,6 +20,7 @@ pub fn page(report: &EngineReport, status: &Status) -> String {
     cluster(&mut page, status);
     volumes(&mut page, report);
     pool(&mut page, report);
+    performance(&mut page, &report.performance);
     iscsi(&mut page, report);
     process(&mut page);
     page.text
@@ -79,7 +80,8 @@ fn volumes(page: &mut Page, report: &EngineReport) {
         page.counter(&metric("operations_total"), "Completed operations.", each(|totals| totals.operations));
         page.counter(&metric("errors_total"), "Failed operations.", each(|totals| totals.errors));
         page.counter(&metric("bytes_total"), "Bytes of successful operations.", each(|totals| totals.bytes));
-        let latencies = totals.iter().map(|(volume, totals)| latency(volume, &totals.latency_ns)).collect();
+        let latencies =
+            totals.iter().map(|(volume, totals)| latency(volume_label(volume), &totals.latency_ns)).collect();
         let help = "Time from receiving a command to its completion.";
         page.family(&metric("latency_seconds"), help, MetricType::HISTOGRAM, latencies);
     }
@@ -108,6 +110,25 @@ fn pool(page: &mut Page, report: &EngineReport) {
         counts.map(move |(kind, count)| (vec![label("disk", &disk.id), label("kind", kind)], count))
     });
     page.counter("gemel_disk_errors_total", "Disk errors by kind.", errors);
+}
+
+/// What limits throughput.
+fn performance(page: &mut Page, report: &PerformanceReport) {
+    let busy =
+        report.threads.iter().map(|(name, busy)| counter(vec![label("thread", name)], busy.as_secs_f64()));
+    let help = "CPU time of a thread of the data path, excluding idle polling.";
+    page.family("gemel_thread_busy_seconds_total", help, MetricType::COUNTER, busy.collect());
+    let hits = unlabelled(report.map_cache_hits);
+    page.counter("gemel_pool_map_cache_hits_total", "Blocks of the on-disk map found in its cache.", hits);
+    let misses = unlabelled(report.map_cache_misses);
+    page.counter("gemel_pool_map_cache_misses_total", "Blocks of the on-disk map read from disk.", misses);
+    let debt = unlabelled(report.cleaner_debt_bytes);
+    page.gauge("gemel_pool_cleaner_debt_bytes", "Space that the cleaner has yet to reclaim.", debt);
+    let flushes = vec![latency(Vec::new(), &report.flush_latency)];
+    page.family("gemel_pool_flush_latency_seconds", "Time to flush the log.", MetricType::HISTOGRAM, flushes);
+    let mirrored = vec![latency(Vec::new(), &report.mirror_latency)];
+    let help = "Time until the other node acknowledges a mirrored write.";
+    page.family("gemel_mirror_latency_seconds", help, MetricType::HISTOGRAM, mirrored);
 }
 
 fn iscsi(page: &mut Page, report: &EngineReport) {
@@ -155,12 +176,7 @@ impl Page {
     }
 
     fn counter(&mut self, name: &str, help: &str, series: impl IntoIterator<Item = Series>) {
-        let metric = |(labels, value): Series| {
-            let (mut metric, mut counter) = (Metric::from_label(labels), proto::Counter::default());
-            counter.set_value(value as f64);
-            metric.set_counter(counter);
-            metric
-        };
+        let metric = |(labels, value): Series| counter(labels, value as f64);
         self.family(name, help, MetricType::COUNTER, series.into_iter().map(metric).collect());
     }
 
@@ -182,8 +198,15 @@ impl Page {
     }
 }
 
-/// A volume's latency histogram, in seconds. The encoder adds the `+Inf` bucket.
-fn latency(volume: &str, latency_ns: &Histogram) -> Metric {
+fn counter(labels: Vec<LabelPair>, value: f64) -> Metric {
+    let (mut metric, mut counter) = (Metric::from_label(labels), proto::Counter::default());
+    counter.set_value(value);
+    metric.set_counter(counter);
+    metric
+}
+
+/// A latency histogram, in seconds. The encoder adds the `+Inf` bucket.
+fn latency(labels: Vec<LabelPair>, latency_ns: &Histogram) -> Metric {
     let bucket = |exponent: u32| {
         let (bound, mut bucket) = (1u64 << exponent, proto::Bucket::default());
         bucket.set_upper_bound(bound as f64 / 1e9);
@@ -194,7 +217,7 @@ fn latency(volume: &str, latency_ns: &Histogram) -> Metric {
     histogram.set_bucket(LATENCY_BUCKETS.map(bucket).collect());
     histogram.set_sample_count(latency_ns.count());
     histogram.set_sample_sum(latency_ns.sum() as f64 / 1e9);
-    let mut metric = Metric::from_label(volume_label(volume));
+    let mut metric = Metric::from_label(labels);
     metric.set_histogram(histogram);
     metric
 }
@@ -231,6 +254,30 @@ mod tests {
         let text = page(&EngineReport::default(), &Status::default());
         assert!(text.contains("\n# TYPE gemel_attention gauge\n# HELP "), "{text}");
         assert!(text.contains("\n# TYPE gemel_volume_read_latency_seconds histogram\n# HELP "), "{text}");
+    }
+
+    #[test]
+    fn performance_figures_are_in_base_units() {
+        let mut performance = PerformanceReport {
+            threads: vec![("io-0".to_owned(), std::time::Duration::from_millis(1500))],
+            map_cache_hits: 7,
+            map_cache_misses: 3,
+            cleaner_debt_bytes: 4096,
+            ..PerformanceReport::default()
+        };
+        performance.flush_latency.record(250_000_000);
+        performance.mirror_latency.record(500_000_000);
+        let text = page(&EngineReport { performance, ..EngineReport::default() }, &Status::default());
+        for line in [
+            "gemel_thread_busy_seconds_total{thread=\"io-0\"} 1.5",
+            "gemel_pool_map_cache_hits_total 7",
+            "gemel_pool_map_cache_misses_total 3",
+            "gemel_pool_cleaner_debt_bytes 4096",
+            "gemel_pool_flush_latency_seconds_sum 0.25",
+            "gemel_mirror_latency_seconds_sum 0.5",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
     }
 
     #[test]

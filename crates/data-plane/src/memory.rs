@@ -8,7 +8,7 @@ use std::path::Path;
 
 use gemel_message::message;
 use gemel_mirror::MAX_IN_FLIGHT_BYTES;
-use gemel_node::config::Config;
+use gemel_node::config::{Config, PoolConfig};
 use gemel_rpc::size::show as size;
 use gemel_scsi::limits;
 use gemel_store::StoreOptions;
@@ -16,15 +16,36 @@ use gemel_store::StoreOptions;
 /// Released buffers that are kept for reuse.
 pub(super) const KEPT_BUFFER_BYTES: usize = 32 << 20;
 
-/// The maximum memory use of a node whose volumes hold 16 TiB.
+/// The maximum memory use, on this machine, of a node whose volumes hold 16 TiB.
 #[must_use]
 pub fn most_bytes(config: &Config) -> u64 {
-    let store = StoreOptions::default().with_map_memory(config.pool.map_memory.0).most_bytes(WRITTEN_BLOCKS);
+    max_bytes(config, available_bytes())
+}
+
+fn max_bytes(config: &Config, available_bytes: u64) -> u64 {
+    let store = store_options(&config.pool, available_bytes).most_bytes(WRITTEN_BLOCKS);
     let commands = command_bytes(config) + config.iscsi.max_sessions.get() * SESSION_BYTES;
     let chunks = limits::CHUNKS as u64 * u64::from(limits::CHUNK_BYTES);
     // Commands forwarded by the other node, and writes for which this node is the replica.
     let pair = limits::FORWARDED_BYTES as u64 + MAX_IN_FLIGHT_BYTES + WINDOW_BYTES;
     PROCESS_BYTES + store + commands + chunks + pair + KEPT_BUFFER_BYTES as u64
+}
+
+/// The store's default options, with the memory for the map.
+pub(super) fn store_options(pool: &PoolConfig, available_bytes: u64) -> StoreOptions {
+    // Every checkpoint writes an in-memory map whole, so the limit for such a map does not grow with the machine.
+    let options = StoreOptions::default().with_map_memory(map_cache_bytes(pool, available_bytes));
+    StoreOptions { map_memory_bytes: pool.map_memory.0, ..options }
+}
+
+/// The memory for an on-disk map: `pool.map_memory` if it is set. Otherwise a quarter of the available memory, raised
+/// to 512 MiB as far as half of the available memory allows.
+fn map_cache_bytes(pool: &PoolConfig, available_bytes: u64) -> u64 {
+    if pool.is_map_memory_automatic() {
+        (available_bytes / 4).max(pool.map_memory.0).min(available_bytes / 2)
+    } else {
+        pool.map_memory.0
+    }
 }
 
 /// The memory that commands share beyond each session's guarantee: `iscsi.memory`, but at least enough for the largest
@@ -53,7 +74,9 @@ fn limit_of(root: &Path, group: &str) -> Option<u64> {
 /// A warning if the configured limits exceed `available_bytes`.
 #[must_use]
 pub fn conflict(config: &Config, available_bytes: u64) -> Option<String> {
-    let wanted = config.pool.map_memory.0.saturating_add(command_bytes(config));
+    // The map is either in memory or on disk.
+    let map = config.pool.map_memory.0.max(map_cache_bytes(&config.pool, available_bytes));
+    let wanted = map.saturating_add(command_bytes(config));
     (wanted > available_bytes).then(|| {
         message!(
             "memory-limits-too-high",
@@ -85,11 +108,35 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_fit_into_a_gibibyte() {
-        let most = |text: &str| most_bytes(&parse(text));
-        assert!(most(SMALLEST) <= 1 << 30, "{} MiB", most(SMALLEST) >> 20);
+    fn the_defaults_need_1_1_gib_on_a_machine_with_2_gib() {
+        let most = |text: &str| max_bytes(&parse(text), 2 << 30);
+        assert!(most(SMALLEST) <= (11 << 30) / 10, "{} MiB", most(SMALLEST) >> 20);
         assert_eq!(most(include_str!("../../../deploy/gemeld.toml")), most(SMALLEST));
         assert_eq!(most(&format!("{SMALLEST}map_memory = \"1G\"\n")), most(SMALLEST) + (512 << 20));
+        assert_eq!(max_bytes(&parse(SMALLEST), 4 << 30), most(SMALLEST) + (512 << 20));
+    }
+
+    #[test]
+    fn only_the_cache_of_the_default_map_follows_the_machine() {
+        let config = parse(SMALLEST);
+        for (available_mib, cache_mib) in [(768, 384), (1024, 512), (1536, 512), (65_536, 16_384)] {
+            let options = store_options(&config.pool, available_mib << 20);
+            let expected = StoreOptions::default().with_map_memory(cache_mib << 20);
+            assert_eq!(options.tree.cache_bytes, expected.tree.cache_bytes, "{available_mib} MiB");
+            assert_eq!(options.map_memory_bytes, 512 << 20);
+            assert_eq!(conflict(&config, available_mib << 20), None);
+        }
+    }
+
+    #[test]
+    fn a_configured_map_memory_ignores_the_machine() {
+        for mib in [1, 512, 4096] {
+            let options =
+                store_options(&parse(&format!("{SMALLEST}map_memory = \"{mib}M\"\n")).pool, 64 << 30);
+            let expected = StoreOptions::default().with_map_memory(mib << 20);
+            assert_eq!(options.tree.cache_bytes, expected.tree.cache_bytes);
+            assert_eq!(options.map_memory_bytes, mib << 20);
+        }
     }
 
     #[test]

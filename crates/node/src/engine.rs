@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 
 pub use crate::disks::DiskChange;
 use crate::disks::{Priority, ScrubProgress};
+use gemel_base::histogram::Histogram;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_message::{Message, ToMessage, message};
@@ -309,6 +310,8 @@ pub struct EngineReport {
     pub pool: PoolReport,
     /// In a pair, the connection that mirrors this node's volumes to the other node.
     pub mirror: Option<DirectionStatus>,
+    /// What limits throughput.
+    pub performance: PerformanceReport,
 }
 
 impl EngineReport {
@@ -317,6 +320,23 @@ impl EngineReport {
     pub fn volume(&self, id: VolumeId) -> Option<&VolumeReport> {
         self.volumes.iter().find(|volume| volume.id == id)
     }
+}
+
+/// Figures that show what limits a node's throughput. Counts are totals since startup.
+#[derive(Clone, Debug, Default)]
+pub struct PerformanceReport {
+    /// The name and CPU time of each thread of the data path, excluding idle polling. The ordering thread is first.
+    pub threads: Vec<(String, Duration)>,
+    /// Blocks of the on-disk map that were found in its cache.
+    pub map_cache_hits: u64,
+    /// Blocks of the on-disk map that had to be read.
+    pub map_cache_misses: u64,
+    /// Space that the cleaner has yet to reclaim.
+    pub cleaner_debt_bytes: u64,
+    /// The duration of each flush of the log, in nanoseconds.
+    pub flush_latency: Histogram,
+    /// The time until the other node acknowledged each mirrored write, in nanoseconds.
+    pub mirror_latency: Histogram,
 }
 
 /// The state of a volume.

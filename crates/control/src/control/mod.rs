@@ -18,6 +18,7 @@ mod machine;
 mod members;
 mod next_loss;
 mod operation;
+mod performance;
 mod portals;
 mod protection;
 pub mod quotas;

@@ -1,8 +1,10 @@
 //! The pool on real disks: opens it, and implements [`Pool`] for its store.
 
+mod blocks;
+mod report;
+
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,12 +22,12 @@ use super::ownership::{self, Verified};
 use super::pool::{Pool, PoolError};
 use super::scrubber::Scrubber;
 use super::volume_records::VolumeRecords;
-use gemel_array::{Array, DiskState, DiskStatus};
+use crate::memory;
+use gemel_array::Array;
 use gemel_base::buffer::BufferPool;
-use gemel_base::checksum::Crc32;
 use gemel_base::event::{Event, EventSink, Severity};
 use gemel_base::runtime::RuntimeHandle;
-use gemel_base::units::{BLOCK_SIZE, BlockAddress, Version, VolumeId};
+use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::ControlState;
 use gemel_cluster::state::format::{PACKING_FORMAT, SHARING_FORMAT};
@@ -35,14 +37,11 @@ use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::Coverage;
 use gemel_node::config::Config;
 use gemel_node::disks::DiskChange;
-use gemel_node::engine::{DiskReport, DiskState as ReportedState, PoolReport, RebuildReport};
+use gemel_node::engine::{PerformanceReport, PoolReport};
 use gemel_node::event_log::EventReporter;
 use gemel_store::{IdleThreshold, Store, StoreOptions};
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
-use gemel_store_api::{
-    BlockRun, BlockStore, BlockWrite, ChangeLog, ChangedRun, Changes, Prepared, SharedBlocks, SnapshotEntry,
-    SnapshotStore, SnapshotSummary, StoreError, WriteScope,
-};
+use gemel_store_api::{SnapshotSummary, StoreError};
 
 /// A store on disks.
 pub struct DiskPool {
@@ -139,8 +138,8 @@ impl DiskPool {
             events.log_warning("disk-not-encrypted", message, &[]);
         }
         let defragment = config.defragment.then(IdleThreshold::default);
-        let mut options = StoreOptions { discard: config.discard, defragment, ..StoreOptions::default() }
-            .with_map_memory(config.map_memory.0);
+        let defaults = memory::store_options(config, memory::available_bytes());
+        let mut options = StoreOptions { discard: config.discard, defragment, ..defaults };
         if has_peer {
             // Keep all holes until the version up to which the peer is in sync is known.
             options.forget_holes_through = Version::default();
@@ -299,189 +298,17 @@ fn sink(events: EventReporter) -> EventSink {
     })
 }
 
-impl BlockStore for DiskPool {
-    fn start_append(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.store.start_append(volume, version, writes)
-    }
-
-    async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
-        self.store.prepare(volume, writes).await
-    }
-
-    async fn share(
-        &self,
-        source: VolumeId,
-        from: BlockAddress,
-        count: u64,
-    ) -> Result<Option<(SharedBlocks, Prepared)>, StoreError> {
-        if self.may_share.get() { self.store.share(source, from, count).await } else { Ok(None) }
-    }
-
-    fn reach(&self) -> WriteScope {
-        if self.may_share.get() { WriteScope::Here } else { WriteScope::Unequal }
-    }
-
-    async fn read(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        self.store.read(volume, address, count).await
-    }
-
-    async fn allocation(
-        &self,
-        volume: VolumeId,
-        address: BlockAddress,
-        count: u64,
-        limit: usize,
-    ) -> Result<Vec<BlockRun>, StoreError> {
-        self.store.allocation(volume, address, count, limit).await
-    }
-
-    async fn flush(&self) -> Result<(), StoreError> {
-        self.store.flush().await
-    }
-}
-
-impl ChangeLog for DiskPool {
-    async fn changed_since(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        from: BlockAddress,
-        limit: usize,
-    ) -> Result<Changes, StoreError> {
-        self.store.changed_since(volume, since, from, limit).await
-    }
-
-    async fn history_since(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        from: BlockAddress,
-        count: u64,
-    ) -> Result<(Vec<ChangedRun>, BlockAddress), StoreError> {
-        self.store.history_since(volume, since, from, count).await
-    }
-}
-
-impl SnapshotStore for DiskPool {
-    fn snapshots(&self, volume: VolumeId) -> Result<Vec<SnapshotEntry>, StoreError> {
-        self.store.snapshots(volume)
-    }
-
-    fn snapshot_versions(&self, volume: VolumeId) -> Result<Rc<Vec<Version>>, StoreError> {
-        self.store.snapshot_versions(volume)
-    }
-
-    fn set_aside(&self, volume: VolumeId) -> Vec<SnapshotEntry> {
-        self.store.set_aside(volume)
-    }
-
-    async fn read_at(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        self.store.read_at(volume, at, address, count).await
-    }
-
-    async fn allocation_at(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        count: u64,
-        limit: usize,
-    ) -> Result<Vec<BlockRun>, StoreError> {
-        self.store.allocation_at(volume, at, address, count, limit).await
-    }
-
-    async fn changed_between(
-        &self,
-        volume: VolumeId,
-        since: Version,
-        at: Version,
-        from: BlockAddress,
-        limit: usize,
-    ) -> Result<Changes, StoreError> {
-        self.store.changed_between(volume, since, at, from, limit).await
-    }
-
-    async fn checksums(
-        &self,
-        volume: VolumeId,
-        at: Option<Version>,
-        address: BlockAddress,
-        count: u64,
-    ) -> Result<Vec<(BlockAddress, Crc32)>, StoreError> {
-        self.store.checksums(volume, at, address, count).await
-    }
-
-    async fn checksum(
-        &self,
-        volume: VolumeId,
-        at: Option<Version>,
-        address: BlockAddress,
-    ) -> Result<Option<Crc32>, StoreError> {
-        self.store.checksum(volume, at, address).await
-    }
-
-    async fn restore(
-        &self,
-        volume: VolumeId,
-        at: Version,
-        address: BlockAddress,
-        data: Bytes,
-    ) -> Result<bool, StoreError> {
-        self.store.restore(volume, at, address, data).await
-    }
-
-    fn takes_late_snapshots(&self, volume: VolumeId) -> bool {
-        self.store.takes_late_snapshots(volume)
-    }
-
-    fn start_append_at(
-        &self,
-        volume: VolumeId,
-        version: Version,
-        writes: Vec<BlockWrite>,
-    ) -> Result<impl Future<Output = Result<(), StoreError>> + 'static, StoreError> {
-        self.store.start_append_at(volume, version, writes)
-    }
-}
-
 impl Pool for DiskPool {
     fn report(&self) -> PoolReport {
-        let (usage, statistics) = (self.store.usage(), self.store.statistics());
-        let array = self.store.array();
-        let disk_count = array.geometry().disk_count;
-        let pages = self.registry.pages();
-        PoolReport {
-            id: array.pool().to_string(),
-            offline: self.store.is_offline(),
-            capacity_bytes: usage.capacity_bytes,
-            used_bytes: usage.used_bytes,
-            redundancy: u32::from(array.is_whole() && disk_count > 1),
-            cleaned_bytes: statistics.moved_blocks.get() * BLOCK_SIZE as u64,
-            repaired_blocks: statistics.rebuilt_blocks.get(),
-            disks: self.disks(),
-            rebuild_priority: pages.rebuild_priority,
-            scrub: pages.scrub,
-            segments: array.geometry().segment_count,
-            is_to_be_encrypted: self.encryption.is_wanted(),
-            map_damage: self.store.map_damage(),
-            awaited_blocks: pages.awaited.len(),
-        }
+        self.pool_report()
+    }
+
+    fn performance(&self) -> PerformanceReport {
+        self.performance_report()
+    }
+
+    fn polled(&self) -> Duration {
+        self.discovery.kick.polled()
     }
 
     fn health(&self) -> StoreHealth {
@@ -652,59 +479,6 @@ impl DiskPool {
             }
         };
         created.map_err(|error| PoolError::from(error.to_message()))
-    }
-
-    fn disks(&self) -> Vec<DiskReport> {
-        let members = self.store.array().status();
-        let spares = self.store.array().spares().into_iter().map(|spare| DiskReport {
-            id: spare.path.clone(),
-            path: spare.path,
-            size_bytes: spare.size_bytes,
-            is_encrypted: spare.is_encrypted,
-            state: ReportedState::Spare,
-            ..DiskReport::default()
-        });
-        let mut disks: Vec<DiskReport> =
-            members.iter().map(|status| self.disk(status)).chain(spares).collect();
-        for missing in (0..disks.len()).filter(|disk| disks[*disk].path.is_empty()).collect::<Vec<_>>() {
-            let last = self.registry.pages().last_paths.remove(&disks[missing].id);
-            let last = last.map_or_else(String::new, |path| path.display().to_string());
-            // If another disk has that path now, the path refers to that disk.
-            if disks.iter().all(|disk| disk.path != last) {
-                disks[missing].path = last;
-            }
-        }
-        disks
-    }
-
-    fn disk(&self, status: &DiskStatus) -> DiskReport {
-        let segment_bytes = u64::from(self.store.array().geometry().rows) * BLOCK_SIZE as u64;
-        let progress = self.store.rebuild_progress().filter(|progress| progress.slot == status.slot);
-        let stalled = self.store.array().stalled_disks();
-        DiskReport {
-            id: status.uuid.to_string(),
-            size_bytes: status.size_bytes,
-            is_encrypted: status.is_encrypted,
-            path: status.path.clone().unwrap_or_default(),
-            slot: Some(status.slot.0),
-            state: match status.state {
-                DiskState::Ok => ReportedState::Ok,
-                DiskState::Failed => ReportedState::Failed,
-                DiskState::Missing => ReportedState::Missing,
-                DiskState::Rebuilding => ReportedState::Rebuilding,
-            },
-            reason: status.reason.clone().unwrap_or_default(),
-            // A disk is failed on its first write error.
-            errors: [status.read_errors, 0, status.repairs],
-            operations: status.operations,
-            silence: stalled.iter().find(|(slot, _)| *slot == status.slot).map(|(_, silence)| *silence),
-            rebuild: progress.map(|progress| RebuildReport {
-                total_bytes: progress.segments.0 * segment_bytes,
-                done_bytes: progress.segments.1 * segment_bytes,
-                bytes_per_second: progress.bytes_per_second,
-                remaining: progress.remaining,
-            }),
-        }
     }
 }
 

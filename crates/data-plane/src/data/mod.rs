@@ -29,6 +29,7 @@ pub mod reservations;
 pub mod runtime;
 pub mod scrubber;
 mod snapshots;
+mod thread_times;
 mod volume_records;
 pub mod volumes;
 
@@ -63,6 +64,7 @@ use lost_pool::PoolRecreator;
 use mirrored::{Mirrored, PairSetup};
 use pool::Pool;
 use runtime::TokioRuntime;
+use thread_times::ThreadTimes;
 use volumes::Volumes;
 
 /// The startup parameters of the data plane.
@@ -248,6 +250,7 @@ struct DataThread<P: Pool> {
     runtime: RuntimeHandle,
     /// Serializes taking and dropping snapshots.
     snapshot_lock: tokio::sync::Mutex<()>,
+    thread_times: ThreadTimes,
 }
 
 impl<P: Pool> DataThread<P> {
@@ -270,6 +273,7 @@ impl<P: Pool> DataThread<P> {
             ..
         } = setup;
         let World { runtime, buffers } = world;
+        let thread_times = ThreadTimes::start().await;
         let specs = match pool.inventory().filter(|_| pair.is_none()) {
             Some(inventory) => {
                 let opened = control.ask(|reply| ControlRequest::PoolOpened(inventory, reply)).await;
@@ -341,6 +345,7 @@ impl<P: Pool> DataThread<P> {
                 drain_timeout,
                 runtime,
                 snapshot_lock: tokio::sync::Mutex::default(),
+                thread_times,
             }),
             requests,
         ))
@@ -547,10 +552,13 @@ impl<P: Pool> DataThread<P> {
             engine: self.engine,
             volumes: self.volumes.report(),
             pool: self.pool.report(),
+            performance: self.pool.performance(),
             ..EngineReport::default()
         };
+        report.performance.threads = self.thread_times.busy(self.pool.polled());
         if let Some(mirrored) = &self.mirrored {
             report.volumes.iter_mut().for_each(|volume| volume.part = mirrored.node().report(volume.id));
+            report.performance.mirror_latency = mirrored.mirror_latency();
         }
         report.mirror = self.connections.as_ref().map(|connections| connections.status().to_peer);
         self.server.report(&mut report);

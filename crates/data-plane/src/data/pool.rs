@@ -1,6 +1,7 @@
 //! The pool interface of the data plane beyond block I/O: volumes, disks, space and shutdown.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -8,7 +9,7 @@ use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
 use gemel_cluster::state::recovery::{Inventory, VolumeLabel};
 use gemel_message::{Message, ToMessage, message};
-use gemel_node::engine::{DiskChange, PoolReport};
+use gemel_node::engine::{DiskChange, PerformanceReport, PoolReport};
 use gemel_store_api::space::{Headroom, SpaceLimits, SpaceRule};
 use gemel_store_api::{ChangeLog, SnapshotStore, SnapshotSummary};
 
@@ -17,6 +18,14 @@ use gemel_store_api::{ChangeLog, SnapshotStore, SnapshotSummary};
 pub trait Pool: SnapshotStore + ChangeLog + 'static {
     /// The status of the pool.
     fn report(&self) -> PoolReport;
+    /// The pool's share of the performance counters: map cache, cleaner and flushes.
+    fn performance(&self) -> PerformanceReport {
+        PerformanceReport::default()
+    }
+    /// The time that the ordering thread has spent polling for disk I/O with nothing else to do.
+    fn polled(&self) -> Duration {
+        Duration::ZERO
+    }
     /// The health of the pool, for the lease and for the other node.
     fn health(&self) -> StoreHealth;
     /// Bytes in a volume's mapped blocks, excluding parity.

@@ -110,15 +110,26 @@ pub struct PoolConfig {
     /// Defragments the pool while the write load is low.
     #[serde(default = "default_defragment")]
     pub defragment: bool,
-    /// Memory for the block map.
+    /// Memory for the block map. See also [`PoolConfig::is_map_memory_automatic`].
     #[serde(default = "default_map_memory")]
     pub map_memory: ByteSize,
+    /// Whether the file lacks the key `map_memory`.
+    #[serde(skip)]
+    lacks_map_memory: bool,
     /// How long startup waits for missing pool disks.
     #[serde(default = "default_wait_for_disks_s")]
     pub wait_for_disks_s: Bounded<0, 3600>,
     /// How long writes wait for an unresponsive disk before it is marked failed.
     #[serde(default = "default_disk_timeout_s")]
     pub disk_timeout_s: Bounded<5, 600>,
+}
+
+impl PoolConfig {
+    /// Whether `map_memory` was left at its default, so that the map's cache follows the machine's memory.
+    #[must_use]
+    pub fn is_map_memory_automatic(&self) -> bool {
+        self.lacks_map_memory && self.map_memory == default_map_memory()
+    }
 }
 
 /// The disk I/O engine.
@@ -388,12 +399,17 @@ impl ConfigError {
 impl Config {
     /// Reads and validates the file at `path`.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        gemel_service::config::load(path).map_err(|error| ConfigError::new(path, error))
+        let text = std::fs::read_to_string(path);
+        Self::parse(path, &text.map_err(|error| ConfigError::new(path, LoadError::Read(error)))?)
     }
 
     /// Parses and validates `text`. `path` is used in error messages.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        gemel_service::config::parse(text).map_err(|error| ConfigError::new(path, error))
+        let mut config: Self =
+            gemel_service::config::parse(text).map_err(|error| ConfigError::new(path, error))?;
+        let keys = text.parse::<toml::Table>().unwrap_or_default();
+        config.pool.lacks_map_memory = keys.get("pool").is_some_and(|pool| pool.get("map_memory").is_none());
+        Ok(config)
     }
 
     /// The floating addresses, for hosts without multipath.
@@ -552,6 +568,8 @@ mod tests {
         let shown = parse(include_str!("../../../../deploy/gemeld.toml")).unwrap();
         let smallest = parse(SMALLEST).unwrap();
         assert_eq!(shown.state_dir, smallest.state_dir);
+        assert_eq!(shown.io_threads, smallest.io_threads);
+        assert!(shown.pool.is_map_memory_automatic());
         assert_eq!(shown.pool.spin_us, smallest.pool.spin_us);
         assert_eq!(shown.pool.soft_threshold_percent, smallest.pool.soft_threshold_percent);
         assert_eq!(shown.pool.scrub_interval_days, smallest.pool.scrub_interval_days);
@@ -563,6 +581,26 @@ mod tests {
         };
         assert_eq!(text(&shown), text(&smallest));
         assert_eq!(shown.shutdown.drain_timeout_ms, smallest.shutdown.drain_timeout_ms);
+    }
+
+    #[test]
+    fn map_memory_is_automatic_only_if_it_is_not_set() {
+        let mut pool = parse(SMALLEST).unwrap().pool;
+        assert!(pool.is_map_memory_automatic());
+        pool.map_memory = ByteSize(1 << 20);
+        assert!(!pool.is_map_memory_automatic());
+        assert!(
+            !parse(&format!("{SMALLEST}map_memory = \"512M\"\n")).unwrap().pool.is_map_memory_automatic()
+        );
+    }
+
+    #[test]
+    fn the_documented_keys_without_a_fixed_default_are_valid() {
+        let example = include_str!("../../../../deploy/gemeld.toml");
+        let set =
+            example.replace("# io_threads = ", "io_threads = ").replace("# map_memory = ", "map_memory = ");
+        let config = parse(&set).unwrap();
+        assert_eq!((config.io_threads.get(), config.pool.map_memory.0), (4, 4 << 30));
     }
 
     #[test]

@@ -1,0 +1,97 @@
+//! Describes the pool on disks to the control thread: its space, its disks and its performance counters.
+
+use super::DiskPool;
+use gemel_array::{DiskState, DiskStatus};
+use gemel_base::units::BLOCK_SIZE;
+use gemel_node::engine::{
+    DiskReport, DiskState as ReportedState, PerformanceReport, PoolReport, RebuildReport,
+};
+
+impl DiskPool {
+    pub(super) fn pool_report(&self) -> PoolReport {
+        let (usage, statistics) = (self.store.usage(), self.store.statistics());
+        let array = self.store.array();
+        let disk_count = array.geometry().disk_count;
+        let pages = self.registry.pages();
+        PoolReport {
+            id: array.pool().to_string(),
+            offline: self.store.is_offline(),
+            capacity_bytes: usage.capacity_bytes,
+            used_bytes: usage.used_bytes,
+            redundancy: u32::from(array.is_whole() && disk_count > 1),
+            cleaned_bytes: statistics.moved_blocks.get() * BLOCK_SIZE as u64,
+            repaired_blocks: statistics.rebuilt_blocks.get(),
+            disks: self.disks(),
+            rebuild_priority: pages.rebuild_priority,
+            scrub: pages.scrub,
+            segments: array.geometry().segment_count,
+            is_to_be_encrypted: self.encryption.is_wanted(),
+            map_damage: self.store.map_damage(),
+            awaited_blocks: pages.awaited.len(),
+        }
+    }
+
+    pub(super) fn performance_report(&self) -> PerformanceReport {
+        let activity = self.store.activity();
+        PerformanceReport {
+            map_cache_hits: activity.map_cache_hits,
+            map_cache_misses: activity.map_cache_misses,
+            cleaner_debt_bytes: activity.cleaner_debt_bytes,
+            flush_latency: activity.flush_latency,
+            ..PerformanceReport::default()
+        }
+    }
+
+    fn disks(&self) -> Vec<DiskReport> {
+        let members = self.store.array().status();
+        let spares = self.store.array().spares().into_iter().map(|spare| DiskReport {
+            id: spare.path.clone(),
+            path: spare.path,
+            size_bytes: spare.size_bytes,
+            is_encrypted: spare.is_encrypted,
+            state: ReportedState::Spare,
+            ..DiskReport::default()
+        });
+        let mut disks: Vec<DiskReport> =
+            members.iter().map(|status| self.disk(status)).chain(spares).collect();
+        for missing in (0..disks.len()).filter(|disk| disks[*disk].path.is_empty()).collect::<Vec<_>>() {
+            let last = self.registry.pages().last_paths.remove(&disks[missing].id);
+            let last = last.map_or_else(String::new, |path| path.display().to_string());
+            // If another disk has that path now, the path refers to that disk.
+            if disks.iter().all(|disk| disk.path != last) {
+                disks[missing].path = last;
+            }
+        }
+        disks
+    }
+
+    fn disk(&self, status: &DiskStatus) -> DiskReport {
+        let segment_bytes = u64::from(self.store.array().geometry().rows) * BLOCK_SIZE as u64;
+        let progress = self.store.rebuild_progress().filter(|progress| progress.slot == status.slot);
+        let stalled = self.store.array().stalled_disks();
+        DiskReport {
+            id: status.uuid.to_string(),
+            size_bytes: status.size_bytes,
+            is_encrypted: status.is_encrypted,
+            path: status.path.clone().unwrap_or_default(),
+            slot: Some(status.slot.0),
+            state: match status.state {
+                DiskState::Ok => ReportedState::Ok,
+                DiskState::Failed => ReportedState::Failed,
+                DiskState::Missing => ReportedState::Missing,
+                DiskState::Rebuilding => ReportedState::Rebuilding,
+            },
+            reason: status.reason.clone().unwrap_or_default(),
+            // A disk is failed on its first write error.
+            errors: [status.read_errors, 0, status.repairs],
+            operations: status.operations,
+            silence: stalled.iter().find(|(slot, _)| *slot == status.slot).map(|(_, silence)| *silence),
+            rebuild: progress.map(|progress| RebuildReport {
+                total_bytes: progress.segments.0 * segment_bytes,
+                done_bytes: progress.segments.1 * segment_bytes,
+                bytes_per_second: progress.bytes_per_second,
+                remaining: progress.remaining,
+            }),
+        }
+    }
+}
