@@ -14,7 +14,9 @@ use super::cluster::args::{AdministratorVerb, ClusterVerb};
 use super::error::{CliError, REFUSED};
 use super::snapshot::CloneVerb;
 use super::support::{self, SupportVerb};
-use super::{RunSetup, alert, client, cluster, demo, drill, image, locate, manual, show, snapshot, user};
+use super::{
+    RunSetup, alert, bench, client, cluster, demo, drill, image, locate, manual, show, snapshot, user,
+};
 use gemel_rpc::NODE_FILTER_KEY;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
@@ -56,6 +58,10 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
             return output.one(&cluster::backup::restore(restore)?, cluster::init::Created::text).map(|()| 0);
         }
         _ => {}
+    }
+    if let Noun::Bench(wanted) = &arguments.noun {
+        let report = bench::run(wanted, &arguments.cluster, arguments.identity.as_deref()).await?;
+        return output.one(&report, bench::Report::text).map(|()| 0);
     }
     if let Noun::Drill(wanted) = &arguments.noun {
         let drilled = drill::run(wanted, &arguments.cluster, arguments.identity.as_deref()).await;
@@ -169,6 +175,7 @@ pub async fn run(arguments: Arguments, setup: RunSetup) -> Result<u8, CliError> 
         | Noun::Setup(_)
         | Noun::Support(_)
         | Noun::Drill(_)
+        | Noun::Bench(_)
         | Noun::Completions { .. }
         | Noun::Man { .. }
         | Noun::Cluster(ClusterVerb::Init(_) | ClusterVerb::Join(_) | ClusterVerb::Restore(_)) => {}

@@ -6,6 +6,7 @@
 
 mod alert;
 mod args;
+mod bench;
 pub mod client;
 pub mod cluster;
 mod commands;
@@ -16,10 +17,12 @@ mod image;
 mod local_socket;
 mod locate;
 mod manual;
+mod portals;
 pub mod setup_args;
 mod show;
 mod snapshot;
 mod support;
+mod test_host;
 #[cfg(test)]
 mod tests;
 mod user;

@@ -23,6 +23,7 @@ pub use self::force::ForceVerb;
 pub use self::node::{NodeVerb, Switch};
 pub use self::pool::{PoolVerb, RebuildPriority, ScrubAction};
 pub use self::volume::VolumeVerb;
+use super::bench::BenchArguments;
 use super::cluster::args::ClusterVerb;
 use super::drill::DrillArguments;
 use super::setup_args::SetupArguments;
@@ -113,6 +114,11 @@ pub enum Noun {
     /// Moves a test volume between the nodes and puts each node into maintenance mode in turn, which moves all its
     /// mirrored volumes. With --stop or --kill, also stops or kills each node.
     Drill(DrillArguments),
+    /// Measure performance over iSCSI, and report what limits it.
+    ///
+    /// An existing volume is only read. Without VOLUME, a temporary volume is created, filled, read, written and
+    /// deleted. The load slows down other hosts while it runs.
+    Bench(BenchArguments),
     /// Set up a new machine in a web browser (run as root).
     ///
     /// A wizard creates a new cluster or joins an existing one.

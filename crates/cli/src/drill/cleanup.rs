@@ -1,17 +1,14 @@
 //! Setup and cleanup of a drill: the test volume, the test host's CHAP secret, and any node that was taken out of
 //! service. All of these are removed or restored at the end.
 
-use std::time::Instant;
-
 use tonic::transport::Channel;
 
-use super::{Drill, POLL_INTERVAL, RECOVERY_TIMEOUT, shell};
+use super::{Drill, RECOVERY_TIMEOUT, shell};
 use crate::error::CliError;
-use gemel_iscsi::initiator::ChapSecret;
+use crate::test_host::{self, interruption};
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
-    AllowAccessRequest, ChapCredential, ClearChapRequest, CreateVolumeRequest, DeleteVolumeRequest,
-    SetChapRequest, SetMaintenanceRequest,
+    ClearChapRequest, CreateVolumeRequest, DeleteVolumeRequest, SetMaintenanceRequest,
 };
 
 /// A node that the drill has taken out of service.
@@ -22,40 +19,15 @@ pub(super) enum OutOfService {
     Stopped(String),
 }
 
-/// Generates a unique name for the test volume, and the test host's iSCSI name and secret.
-pub(super) fn names() -> Result<(String, ChapSecret), CliError> {
-    let mut random = [0; 20];
-    getrandom::fill(&mut random)
-        .map_err(|error| CliError::Local(format!("cannot get random bytes: {error}")))?;
-    let volume = format!("drill-{}", hex::encode(&random[..4]));
-    let name = format!("iqn.2026-11.io.gemel:{volume}");
-    Ok((volume, ChapSecret { name, secret: hex::encode(&random[4..]).into_bytes() }))
-}
-
-/// Completes on Ctrl-C.
-pub(super) async fn interruption() {
-    // If the signal cannot be handled, the drill runs to its end.
-    if tokio::signal::ctrl_c().await.is_err() {
-        std::future::pending::<()>().await;
-    }
-}
-
 impl Drill<'_> {
     /// Creates the test volume, accessible only to the test host. Returns the name of its target.
     pub(super) async fn make_volume(&self) -> Result<String, CliError> {
         let mut client = self.client().await?;
-        let ChapSecret { name: initiator, secret } = self.initiator.clone();
         let name = self.volume.clone();
         let request =
             CreateVolumeRequest { name, size_bytes: VOLUME_BYTES, ..CreateVolumeRequest::default() };
         let made = client.create_volume(request).await?.into_inner();
-        // The cluster may require CHAP (`iscsi.require_chap`).
-        let secret = String::from_utf8_lossy(&secret).into_owned();
-        let incoming = Some(ChapCredential { user: initiator.clone(), secret });
-        client
-            .set_chap(SetChapRequest { initiator: initiator.clone(), incoming, ..SetChapRequest::default() })
-            .await?;
-        client.allow_access(AllowAccessRequest { volume: self.volume.clone(), initiator }).await?;
+        test_host::allow(&mut client, &self.initiator, &self.volume).await?;
         Ok(made.target)
     }
 
@@ -101,21 +73,7 @@ impl Drill<'_> {
         &self,
         act: impl AsyncFn(ManagementClient<Channel>) -> Result<(), tonic::Status>,
     ) -> Result<(), CliError> {
-        let began = Instant::now();
-        loop {
-            let error = match self.client().await {
-                Err(error) => error,
-                Ok(client) => match act(client).await {
-                    Ok(()) => return Ok(()),
-                    Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
-                    Err(status) => status.into(),
-                },
-            };
-            if began.elapsed() > RECOVERY_TIMEOUT {
-                return Err(error);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        test_host::retry_request(self.endpoints, self.identity, RECOVERY_TIMEOUT, act).await
     }
 }
 

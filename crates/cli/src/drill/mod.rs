@@ -7,7 +7,6 @@
 
 mod cleanup;
 mod host;
-mod portals;
 mod report;
 
 use std::net::SocketAddr;
@@ -20,8 +19,9 @@ use tonic::transport::Channel;
 use self::cleanup::OutOfService;
 use self::host::Host;
 use self::report::{Report, Step};
-use super::client;
 use super::error::CliError;
+use super::test_host::{self, POLL_INTERVAL};
+use super::{client, portals};
 use gemel_iscsi::initiator::ChapSecret;
 use gemel_rpc::management::management_client::ManagementClient;
 use gemel_rpc::management::{
@@ -77,18 +77,18 @@ pub async fn run(
     endpoints: &[String],
     identity: Option<&std::path::Path>,
 ) -> Result<(Report, bool), CliError> {
-    let (volume, initiator) = cleanup::names()?;
+    let (volume, initiator) = test_host::names("drill")?;
     let (nodes, acts, out_of_service) = (Vec::new(), Vec::new(), None);
     let mut drill = Drill { arguments, endpoints, identity, volume, initiator, nodes, acts, out_of_service };
     let status = drill.client().await?.get_status(GetStatusRequest {}).await?.into_inner();
     drill.check(&status)?;
     let portals = match &arguments.portal[..] {
-        [] => portals::find(&status, endpoints, identity).await?,
+        [] => portals::find(&status.nodes, endpoints, identity).await?,
         named => named.to_vec(),
     };
     let drilled = tokio::select! {
         drilled = drill.drill(portals) => drilled,
-        () = cleanup::interruption() => Err(CliError::Refused("the drill was interrupted".to_owned())),
+        () = test_host::interruption() => Err(CliError::Refused("the drill was interrupted".to_owned())),
     };
     let (operations, wrong) = match (drilled, drill.clean_up().await) {
         (Ok(seen), Ok(())) => seen,
@@ -303,5 +303,3 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_LOGIN: Duration = Duration::from_secs(30);
 /// The longest I/O pause before the drill is aborted.
 const MAX_PAUSE: Duration = Duration::from_secs(150);
-/// The polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);

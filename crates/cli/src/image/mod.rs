@@ -12,7 +12,7 @@ mod import;
 mod nbd;
 mod pieces;
 mod program;
-mod progress;
+pub(crate) mod progress;
 mod qcow2;
 mod qemu;
 mod sink;

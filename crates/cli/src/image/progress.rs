@@ -1,4 +1,4 @@
-//! Export and import progress on standard error: one updating line on a terminal, or else a line every few seconds.
+//! The progress of a transfer on standard error: one updating line on a terminal, or else a line every few seconds.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};

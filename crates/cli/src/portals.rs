@@ -1,4 +1,4 @@
-//! Chooses the portals for the drill's test host: one per node.
+//! Chooses the portals for the test host of a drill or a benchmark: one per node.
 //!
 //! A node that listens on a wildcard address reports no specific address. The host then uses the address at which the
 //! command line reaches that node, or else the address at which the other node reaches it.
@@ -11,20 +11,20 @@ use crate::client;
 use crate::error::CliError;
 use gemel_peer::settings::with_port;
 use gemel_rpc::MANAGEMENT_PORT;
-use gemel_rpc::management::{GetClusterRequest, Status};
+use gemel_rpc::management::{GetClusterRequest, Node};
 
-/// A portal of each node.
+/// A portal of each of `nodes`.
 ///
 /// # Errors
 /// If no portal address is known for a node.
 pub(super) async fn find(
-    status: &Status,
+    nodes: &[Node],
     endpoints: &[String],
     identity: Option<&Path>,
 ) -> Result<Vec<SocketAddr>, CliError> {
     let addresses = addresses(endpoints, identity).await;
-    let portals = status.nodes.iter().map(|node| {
-        let known = addresses.get(&node.name).map_or(&[][..], Vec::as_slice);
+    let portals = nodes.iter().map(|node| {
+        let known = addresses.get(&node.name).or(addresses.get(SINGLE_NODE)).map_or(&[][..], Vec::as_slice);
         choose(&node.portals, known).ok_or_else(|| {
             CliError::Usage(format!(
                 "node {} listens on all its addresses, and none of them is known here: specify both nodes with \
@@ -45,7 +45,11 @@ async fn addresses(endpoints: &[String], identity: Option<&Path>) -> BTreeMap<St
             continue;
         };
         let Ok(cluster) = client.get_cluster(GetClusterRequest {}).await else { continue };
-        for member in cluster.into_inner().members {
+        let members = cluster.into_inner().members;
+        if members.is_empty() {
+            reached.entry(SINGLE_NODE.to_owned()).or_default().extend(resolve(endpoint).await);
+        }
+        for member in members {
             let is_itself = member.kind == "node" && member.since_ms == 0;
             if is_itself {
                 reached.entry(member.name).or_default().extend(resolve(endpoint).await);
@@ -83,6 +87,9 @@ fn choose(portals: &[String], addresses: &[IpAddr]) -> Option<SocketAddr> {
         })
     })
 }
+
+/// Stands for the name of a single node, whose cluster lists no members.
+const SINGLE_NODE: &str = "";
 
 #[cfg(test)]
 mod tests {
