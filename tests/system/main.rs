@@ -8,6 +8,7 @@
 mod support;
 
 mod alerts;
+mod bench;
 mod browser;
 mod clones;
 mod cluster_setup;
@@ -29,6 +30,7 @@ mod identity;
 mod image_formats;
 mod images;
 mod install_guide;
+mod io_threads;
 mod life_cycle;
 mod limits;
 mod mixed_versions;

@@ -1,6 +1,6 @@
 //! iSCSI names (RFC 7143 section 4.2.7): validated once, then compared byte by byte.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use gemel_message::{Message, ToMessage, message};
 
@@ -9,7 +9,7 @@ pub const MAXIMUM_NAME_LENGTH: usize = 223;
 
 /// A valid iSCSI name, normalised to lower case for comparison. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct IscsiName(Rc<str>);
+pub struct IscsiName(Arc<str>);
 
 impl IscsiName {
     /// Validates and normalises a name.

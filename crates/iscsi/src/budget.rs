@@ -5,48 +5,57 @@
 //! those with large ones. When the limit is exhausted, connections queue and are woken in order. Commands that cannot
 //! wait bypass the queue, and a quarter of the limit is reserved for them, so that neither group starves the other. A
 //! charge is released when it is dropped.
+//!
+//! Connections on different threads may share a budget. A connection that stays within its guarantee takes no lock.
 
-use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
 
 /// Called when a waiting connection may retry. It must only record that, and must not call back.
 pub type Wake = Rc<dyn Fn()>;
 
 /// Memory for commands, of all connections together.
 #[derive(Clone)]
-pub struct DataBudget(Rc<Shared>);
+pub struct DataBudget(Arc<Shared>);
 
 struct Shared {
     limit_bytes: u64,
     guarantee_bytes: u64,
+    /// A lock, because connections on several threads draw from one limit.
+    usage: Mutex<Usage>,
+    /// Follows from `usage`. Every command reads it.
+    is_short: AtomicBool,
+    next_member: AtomicU64,
+}
+
+#[derive(Default)]
+struct Usage {
     /// Bytes taken from the shared limit: the connections' usage beyond their guarantees.
-    used_bytes: Cell<u64>,
+    used_bytes: u64,
     /// The part of `used_bytes` that bypassed the queue.
-    bypassed_bytes: Cell<u64>,
+    bypassed_bytes: u64,
     /// The queue of waiting connections. Each appears at most once.
-    waiting: RefCell<VecDeque<(u64, Wake)>>,
-    next_member: Cell<u64>,
+    waiting: VecDeque<(u64, Waker)>,
+    /// Counts the changes after which a refused request may succeed.
+    releases: u64,
 }
 
 impl DataBudget {
     /// A budget of `limit_bytes` to share, and `guarantee_bytes` for each connection.
     #[must_use]
     pub fn new(limit_bytes: u64, guarantee_bytes: u64) -> Self {
-        Self(Rc::new(Shared {
-            limit_bytes,
-            guarantee_bytes,
-            used_bytes: Cell::new(0),
-            bypassed_bytes: Cell::new(0),
-            waiting: RefCell::default(),
-            next_member: Cell::new(0),
-        }))
+        let (usage, is_short, next_member) = Default::default();
+        Self(Arc::new(Shared { limit_bytes, guarantee_bytes, usage, is_short, next_member }))
     }
 
     /// Bytes taken out of the shared limit.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
-        self.0.used_bytes.get()
+        self.0.usage().used_bytes
     }
 
     /// Largest charge that can ever be granted.
@@ -55,12 +64,15 @@ impl DataBudget {
         self.0.limit_bytes.saturating_add(self.0.guarantee_bytes)
     }
 
-    /// Creates one connection's share. `wake` tells it to retry after a refusal.
+    /// Creates one connection's share. `waker` tells it to retry after a refusal.
     #[must_use]
-    pub(super) fn member(&self, wake: Wake) -> MemberBudget {
-        let number = self.0.next_member.get();
-        self.0.next_member.set(number + 1);
-        MemberBudget(Rc::new(Member { shared: self.0.clone(), number, held_bytes: Cell::new(0), wake }))
+    pub(super) fn member(&self, waker: Waker) -> MemberBudget {
+        let (shared, number) = (self.0.clone(), self.0.next_member.fetch_add(1, Relaxed));
+        let (held_bytes, refused_at, is_waiting) = Default::default();
+        MemberBudget {
+            member: Arc::new(Member { shared, number, held_bytes, refused_at, is_waiting }),
+            waker,
+        }
     }
 }
 
@@ -83,18 +95,25 @@ pub(super) enum ChargeKind {
 
 /// One connection's part of a [`DataBudget`].
 #[derive(Debug)]
-pub(super) struct MemberBudget(Rc<Member>);
+pub(super) struct MemberBudget {
+    member: Arc<Member>,
+    waker: Waker,
+}
 
+/// Only the thread that runs the connection uses these fields. They are atomic so that the connection can move.
 struct Member {
-    shared: Rc<Shared>,
+    shared: Arc<Shared>,
     number: u64,
-    held_bytes: Cell<u64>,
-    wake: Wake,
+    held_bytes: AtomicU64,
+    /// [`Usage::releases`] at the last refusal.
+    refused_at: AtomicU64,
+    /// Whether the connection is in the queue.
+    is_waiting: AtomicBool,
 }
 
 impl std::fmt::Debug for Member {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Member({} bytes held)", self.held_bytes.get())
+        write!(f, "Member({} bytes held)", self.held_bytes.load(Relaxed))
     }
 }
 
@@ -102,58 +121,57 @@ impl MemberBudget {
     /// Takes `bytes`, or returns `None` if they are not available. The caller then either queues ([`Self::wait`]) or
     /// does without.
     pub(super) fn try_charge(&self, bytes: u64, claim: ChargeKind) -> Option<Charge> {
-        let member = &self.0;
-        let shared = &member.shared;
-        let growth = member.share_after(bytes) - member.share_after(0);
-        let mut passed = 0;
-        if growth > 0 {
-            let is_turn = match shared.waiting.borrow().front() {
-                Some((number, _)) => claim == ChargeKind::Waiting && *number == member.number,
-                None => true,
-            };
-            let (used, passed_before) = (shared.used_bytes.get(), shared.bypassed_bytes.get());
-            let free = shared.limit_bytes - used;
-            let kept = shared.limit_bytes / 4 - passed_before;
-            let room = match claim {
-                ChargeKind::Unsolicited if !is_turn => free.min(kept),
-                _ if !is_turn => 0,
-                // A waiter leaves the reserve free for commands that cannot wait, unless nothing else is in use.
-                ChargeKind::Waiting if used > 0 => free.saturating_sub(kept),
-                _ => free,
-            };
-            if growth > room {
-                return None;
-            }
-            passed = if is_turn { 0 } else { growth };
-            shared.used_bytes.set(used + growth);
-            shared.bypassed_bytes.set(passed_before + passed);
-        }
-        member.held_bytes.set(member.held_bytes.get() + bytes);
-        Some(Charge { member: self.0.clone(), bytes, passed })
+        let member = &self.member;
+        let held = member.held_bytes.load(Relaxed);
+        let growth = member.share_of(held + bytes) - member.share_of(held);
+        let passed = if growth > 0 { member.take_shared(growth, claim)? } else { 0 };
+        member.held_bytes.store(held + bytes, Relaxed);
+        Some(Charge { member: member.clone(), bytes, passed })
     }
 
     /// Joins the queue.
     pub(super) fn wait(&self) {
-        let mut waiting = self.0.shared.waiting.borrow_mut();
-        if waiting.iter().all(|(number, _)| *number != self.0.number) {
-            waiting.push_back((self.0.number, self.0.wake.clone()));
+        let member = &self.member;
+        if member.is_waiting.swap(true, Relaxed) {
+            return;
+        }
+        let may_retry = member.shared.update(|usage| {
+            usage.waiting.push_back((member.number, self.waker.clone()));
+            // Another thread may have released memory since the refusal, and found no connection to wake.
+            usage.waiting.len() == 1 && usage.releases != member.refused_at.load(Relaxed)
+        });
+        if may_retry {
+            self.waker.wake_by_ref();
         }
     }
 
     /// Leaves the queue, and wakes the next connection if this one was first.
     pub(super) fn stop_waiting(&self) {
-        let shared = &self.0.shared;
-        let was_first = shared.waiting.borrow().front().is_some_and(|(number, _)| *number == self.0.number);
-        shared.waiting.borrow_mut().retain(|(number, _)| *number != self.0.number);
-        if was_first {
-            shared.wake_first();
+        let member = &self.member;
+        if !member.is_waiting.swap(false, Relaxed) {
+            return;
         }
+        let next = member.shared.update(|usage| {
+            let was_first = usage.waiting.front().is_some_and(|(number, _)| *number == member.number);
+            usage.waiting.retain(|(number, _)| *number != member.number);
+            was_first.then(|| usage.note_release()).flatten()
+        });
+        next.into_iter().for_each(Waker::wake);
+    }
+
+    /// Replaces the waker, also in the queue.
+    pub(super) fn set_waker(&mut self, waker: Waker) {
+        let mut usage = self.member.shared.usage();
+        if let Some((_, queued)) = usage.waiting.iter_mut().find(|(number, _)| *number == self.member.number)
+        {
+            queued.clone_from(&waker);
+        }
+        self.waker = waker;
     }
 
     /// Whether memory is so low that the connection should accept fewer commands.
     pub(super) fn is_short(&self) -> bool {
-        let shared = &self.0.shared;
-        !shared.waiting.borrow().is_empty() || shared.used_bytes.get() > shared.limit_bytes / 4 * 3
+        self.member.shared.is_short.load(Relaxed)
     }
 }
 
@@ -164,25 +182,65 @@ impl Drop for MemberBudget {
 }
 
 impl Member {
-    /// This connection's usage of the shared limit if it held `more` additional bytes.
-    fn share_after(&self, more: u64) -> u64 {
-        (self.held_bytes.get() + more).saturating_sub(self.shared.guarantee_bytes)
+    /// This connection's usage of the shared limit while it holds `held` bytes.
+    fn share_of(&self, held: u64) -> u64 {
+        held.saturating_sub(self.shared.guarantee_bytes)
+    }
+
+    /// Takes `bytes` from the shared limit, and returns how many of them bypassed the queue.
+    fn take_shared(&self, bytes: u64, claim: ChargeKind) -> Option<u64> {
+        let limit = self.shared.limit_bytes;
+        self.shared.update(|usage| {
+            let is_turn = match usage.waiting.front() {
+                Some((number, _)) => claim == ChargeKind::Waiting && *number == self.number,
+                None => true,
+            };
+            let (free, kept) = (limit - usage.used_bytes, limit / 4 - usage.bypassed_bytes);
+            let room = match claim {
+                ChargeKind::Unsolicited if !is_turn => free.min(kept),
+                _ if !is_turn => 0,
+                // A waiter leaves the reserve free for commands that cannot wait, unless nothing else is in use.
+                ChargeKind::Waiting if usage.used_bytes > 0 => free.saturating_sub(kept),
+                _ => free,
+            };
+            if bytes > room {
+                self.refused_at.store(usage.releases, Relaxed);
+                return None;
+            }
+            let passed = if is_turn { 0 } else { bytes };
+            usage.used_bytes += bytes;
+            usage.bypassed_bytes += passed;
+            Some(passed)
+        })
     }
 }
 
 impl Shared {
-    fn wake_first(&self) {
-        let first = self.waiting.borrow().front().map(|(_, wake)| wake.clone());
-        if let Some(wake) = first {
-            wake();
-        }
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut Usage) -> T) -> T {
+        let mut usage = self.usage();
+        let result = change(&mut usage);
+        self.is_short
+            .store(!usage.waiting.is_empty() || usage.used_bytes > self.limit_bytes / 4 * 3, Relaxed);
+        result
+    }
+}
+
+impl Usage {
+    /// Returns the waker of the first connection in the queue, to be woken outside the lock.
+    fn note_release(&mut self) -> Option<Waker> {
+        self.releases += 1;
+        self.waiting.front().map(|(_, waker)| waker.clone())
     }
 }
 
 /// Bytes taken from a budget, until dropped.
 #[derive(Debug)]
 pub(super) struct Charge {
-    member: Rc<Member>,
+    member: Arc<Member>,
     bytes: u64,
     /// Bytes that it took from the limit while bypassing the queue.
     passed: u64,
@@ -191,14 +249,19 @@ pub(super) struct Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         let member = &self.member;
-        let before = member.share_after(0);
-        member.held_bytes.set(member.held_bytes.get() - self.bytes);
-        let freed = before - member.share_after(0);
-        member.shared.used_bytes.set(member.shared.used_bytes.get() - freed);
-        member.shared.bypassed_bytes.set(member.shared.bypassed_bytes.get() - self.passed);
+        let held = member.held_bytes.load(Relaxed);
+        member.held_bytes.store(held - self.bytes, Relaxed);
+        let freed = member.share_of(held) - member.share_of(held - self.bytes);
         // Wake even if nothing was freed for others: the first in the queue may be this connection, which is now back
         // within its guarantee.
-        member.shared.wake_first();
+        if freed > 0 || self.passed > 0 || member.is_waiting.load(Relaxed) {
+            let first = member.shared.update(|usage| {
+                usage.used_bytes -= freed;
+                usage.bypassed_bytes -= self.passed;
+                usage.note_release()
+            });
+            first.into_iter().for_each(Waker::wake);
+        }
     }
 }
 
@@ -206,10 +269,48 @@ impl Drop for Charge {
 mod tests {
     use super::*;
 
-    fn counter() -> (Rc<Cell<u32>>, Wake) {
-        let count = Rc::new(Cell::new(0));
-        let counted = count.clone();
-        (count, Rc::new(move || counted.set(counted.get() + 1)))
+    #[derive(Default)]
+    struct Counter(AtomicU64);
+
+    impl Counter {
+        fn get(&self) -> u64 {
+            self.0.load(Relaxed)
+        }
+    }
+
+    impl std::task::Wake for Counter {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Relaxed);
+        }
+    }
+
+    fn counter() -> (Arc<Counter>, Waker) {
+        let count = Arc::new(Counter::default());
+        (count.clone(), count.into())
+    }
+
+    #[test]
+    fn a_release_between_a_refusal_and_the_wait_is_not_missed() {
+        let budget = DataBudget::new(10, 0);
+        let (holder, (woken, waker)) = (budget.member(counter().1), counter());
+        let late = budget.member(waker);
+        let held = holder.try_charge(10, ChargeKind::New).unwrap();
+        assert!(late.try_charge(10, ChargeKind::New).is_none());
+        std::thread::spawn(move || drop(held)).join().unwrap();
+        late.wait();
+        assert_eq!(woken.get(), 1);
+    }
+
+    #[test]
+    fn a_queue_that_empties_between_a_refusal_and_the_wait_is_not_missed() {
+        let budget = DataBudget::new(10, 0);
+        let (first, (woken, waker)) = (budget.member(counter().1), counter());
+        let late = budget.member(waker);
+        first.wait();
+        assert!(late.try_charge(1, ChargeKind::New).is_none());
+        first.stop_waiting();
+        late.wait();
+        assert_eq!(woken.get(), 1);
     }
 
     #[test]

@@ -25,6 +25,7 @@ use gemel::peer::authority::Authority;
 use gemel::peer::quorum;
 use serde_json::Value;
 
+use super::node::io_threads_line;
 use rooms::Rooms;
 
 /// The data nodes.
@@ -42,6 +43,8 @@ pub struct ClusterSettings {
     pub allocation: Allocation,
     /// The CPU that each member is pinned to, by name.
     pub cpus: BTreeMap<&'static str, usize>,
+    /// The nodes' setting `io_threads`; see [`io_threads_line`].
+    pub io_threads: Option<usize>,
     /// Lines added to the `[pool]` section of the nodes' configurations.
     pub pool: String,
     /// The listen address of the nodes' portals, if it differs from the address that hosts use.
@@ -74,6 +77,7 @@ impl Default for ClusterSettings {
             hole_bytes: 0,
             allocation: Allocation::Sparse,
             cpus: BTreeMap::new(),
+            io_threads: None,
             pool: String::new(),
             portal: None,
             sections: String::new(),
@@ -266,14 +270,13 @@ impl Cluster {
                 // By default, one node keeps its map in memory and the other on its disks.
                 let is_free = !self.settings.pool.contains("map_memory");
                 let map = if member == "b" && is_free { "map_memory = \"1M\"" } else { "" };
-                // Older releases do not know the key.
-                let wait = if matches!(self.settings.release, Release::Programs(_)) {
-                    ""
-                } else {
-                    "wait_for_disks_s = 0"
+                // Older releases do not know these keys.
+                let (wait, threads) = match self.settings.release {
+                    Release::Programs(_) => ("", String::new()),
+                    _ => ("wait_for_disks_s = 0", io_threads_line(self.settings.io_threads)),
                 };
                 format!(
-                    "node = \"{member}\"\ncluster = \"test\"\nstate_dir = {state:?}\n[pool]\ndisks = {disks:?}\n{map}\n{wait}\n{}\n\
+                    "{threads}node = \"{member}\"\ncluster = \"test\"\nstate_dir = {state:?}\n[pool]\ndisks = {disks:?}\n{map}\n{wait}\n{}\n\
                      [iscsi]\nportals = [\"{}\"]\n[management]\nsocket = {:?}\n[console]\nlisten = []\n{}",
                     self.settings.pool,
                     self.settings.portal.unwrap_or_else(|| self.network.portal(member)),
@@ -337,6 +340,12 @@ impl Cluster {
 
     /// Installs another release on a stopped member.
     pub fn install(&self, member: &str, release: Release) {
+        if let (Release::Programs(_), Ok(text)) =
+            (&release, std::fs::read_to_string(self.configuration(member)))
+        {
+            let known = text.replace(&io_threads_line(self.settings.io_threads), "");
+            std::fs::write(self.configuration(member), known).expect("written");
+        }
         self.releases.borrow_mut().insert(member.to_owned(), release);
     }
 

@@ -26,6 +26,8 @@ pub struct NodeSettings {
     pub memory_pool: Option<u64>,
     /// The CPU that it is pinned to.
     pub cpu: Option<usize>,
+    /// The setting `io_threads`; see [`io_threads_line`].
+    pub io_threads: Option<usize>,
     /// Lines added to the `[pool]` section of the configuration.
     pub pool: String,
     /// Lines added to the `[iscsi]` section of the configuration.
@@ -45,6 +47,7 @@ impl Default for NodeSettings {
             hole_bytes: 0,
             memory_pool: None,
             cpu: None,
+            io_threads: None,
             pool: String::new(),
             iscsi: String::new(),
             with_ipv6: false,
@@ -75,8 +78,11 @@ impl Node {
             (0..settings.disks).map(|n| node_folder.join(format!("disk-{n}.img"))).collect();
         let paths: Vec<String> =
             disks.iter().map(|disk| format!("{:?}", disk.display().to_string())).collect();
+        // Older releases do not know the key.
+        let threads =
+            if settings.program.is_some() { String::new() } else { io_threads_line(settings.io_threads) };
         let configuration = format!(
-            "node = \"a\"\ncluster = \"test\"\nstate_dir = {:?}\n[pool]\ndisks = [{}]\n{}\n[iscsi]\n\
+            "{threads}node = \"a\"\ncluster = \"test\"\nstate_dir = {:?}\n[pool]\ndisks = [{}]\n{}\n[iscsi]\n\
              portals = [\"{first}\", \"{second}\"]\n{}\n[management]\nsocket = {:?}\n\
              [console]\nlisten = [\"{console}\"]\n",
             node_folder.join("state").display().to_string(),
@@ -245,6 +251,13 @@ impl Drop for Node {
             eprintln!("the node's log:\n{}", self.log());
         }
     }
+}
+
+/// The configuration line for `count` I/O threads. Without a count, `GEMEL_TEST_IO_THREADS` decides, and without that
+/// variable the line is empty.
+pub fn io_threads_line(count: Option<usize>) -> String {
+    let count = count.map(|count| count.to_string()).or_else(|| std::env::var("GEMEL_TEST_IO_THREADS").ok());
+    count.map(|count| format!("io_threads = {count}\n")).unwrap_or_default()
 }
 
 /// A command that runs `program` for at most `limit_s` seconds, and kills it when its parent exits.

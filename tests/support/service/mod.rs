@@ -60,8 +60,9 @@ impl Service {
     pub fn configure(&self) {
         let disks: Vec<_> =
             self.disks.iter().map(|disk| format!("{:?}", disk.display().to_string())).collect();
+        let threads = super::node::io_threads_line(None);
         let text = format!(
-            "node = \"a\"\ncluster = \"test\"\nstate_dir = {:?}\n[pool]\ndisks = [{}]\n{}\n[iscsi]\n\
+            "{threads}node = \"a\"\ncluster = \"test\"\nstate_dir = {:?}\n[pool]\ndisks = [{}]\n{}\n[iscsi]\n\
              portals = [\"127.0.0.1:{}\"]\n[management]\nsocket = {:?}\n\
              [console]\nlisten = [\"127.0.0.1:{}\"]\n{}",
             self.state_dir().display().to_string(),

@@ -15,6 +15,7 @@ use gemel_scsi::identity::NexusId;
 use gemel_scsi::sense::{AdditionalSense, Sense};
 use gemel_scsi::target::{Route, answer_missing, route};
 use gemel_scsi::task_set::TaskAttribute;
+use gemel_threads::InFlight;
 
 /// A session's attachment to its volume.
 pub struct Attachment<P: Pool> {
@@ -27,11 +28,13 @@ pub struct Attachment<P: Pool> {
 /// The outcome of a command. `None` means that it was aborted and gets no response.
 pub type Done = (TaskId, Option<ScsiResult>);
 
-/// Admits a command immediately and returns its future, which must be polled to completion.
+/// Admits a command immediately and returns its future, which must be polled to completion. `load` is held until
+/// then.
 pub fn execute<P: Pool>(
     unit: Rc<Unit<P>>,
     nexus: NexusId,
     received: ReceivedCommand,
+    load: InFlight,
 ) -> impl Future<Output = Done> {
     let ReceivedCommand { task: id, lun, cdb, attribute, writes, data_out, expected_in, .. } = received;
     let command = Command { cdb: Cdb::new(cdb.as_slice()), data_out, expected_in: expected_in as usize };
@@ -44,6 +47,7 @@ pub fn execute<P: Pool>(
             Ok(task) => unit.execute(task, command).await,
             Err(response) => Some(response),
         };
+        drop(load);
         (id, response.map(|response| result_of(response, writes)))
     }
 }

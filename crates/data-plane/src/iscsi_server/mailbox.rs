@@ -1,6 +1,6 @@
 //! Messages to a connection's task from the rest of the data plane.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::Waker;
 
@@ -27,7 +27,6 @@ pub struct Mailbox {
 #[derive(Default)]
 struct Shared {
     messages: RefCell<Vec<Message>>,
-    poked: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
 
@@ -35,28 +34,17 @@ impl Mailbox {
     /// Queues a message.
     pub fn send(&self, message: Message) {
         self.shared.messages.borrow_mut().push(message);
-        self.poke();
-    }
-
-    /// Wakes the connection, so that it rechecks what it is waiting for.
-    pub fn poke(&self) {
-        self.shared.poked.set(true);
         if let Some(waker) = self.shared.waker.borrow_mut().take() {
             waker.wake();
         }
     }
 
-    /// Whether there was a poke since the last call; the next one wakes `waker`.
-    pub fn take_poke(&self, waker: &Waker) -> bool {
+    /// Removes the queued messages, oldest first. The next one wakes `waker`.
+    pub fn take(&self, waker: &Waker) -> Vec<Message> {
         let mut known = self.shared.waker.borrow_mut();
         if !known.as_ref().is_some_and(|known| known.will_wake(waker)) {
             *known = Some(waker.clone());
         }
-        self.shared.poked.replace(false)
-    }
-
-    /// Removes the queued messages, oldest first.
-    pub fn take(&self) -> Vec<Message> {
         self.shared.messages.take()
     }
 }

@@ -1,21 +1,29 @@
 //! The iSCSI server: sockets and tasks around the protocol's state machines.
 //!
-//! One task per listener and one per connection, all on the data plane's thread. It limits the number of sessions, the
-//! number and duration of logins in progress, and the memory for data in flight.
+//! One task per listener and one per connection, all on the ordering thread. Under load, a connection's socket and
+//! state machine move to an I/O thread. The server limits the number of sessions, the number and duration of logins in
+//! progress, and the memory for data in flight.
 
 mod commands;
 mod connection;
 mod linger;
 mod mailbox;
+mod placement;
 mod policy;
 mod portals;
 mod refusals;
+mod remote;
 mod stall_detector;
+#[cfg(test)]
+mod tests;
+mod transport;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use socket2::SockRef;
@@ -28,10 +36,10 @@ use crate::data::pool::Pool;
 use crate::data::volumes::{ServedVolume, Volumes};
 use crate::memory::command_bytes;
 use gemel_base::buffer::BufferPool;
-use gemel_base::runtime::{Instant, RuntimeHandle};
+use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::VolumeId;
 use gemel_iscsi::DataBudget;
-use gemel_iscsi::connection::{CloseReason, Connection, ConnectionContext};
+use gemel_iscsi::connection::{CloseReason, ConnectionContext};
 use gemel_iscsi::login::{LoginClaim, LoginFailure, LoginRandom, SessionKind, SessionRequest};
 use gemel_iscsi::names::IscsiName;
 use gemel_iscsi::pdu::login::LoginStatus;
@@ -44,11 +52,13 @@ use gemel_node::event_log::EventReporter;
 use gemel_service::listen::{ListenError, listen};
 use linger::Lingering;
 use mailbox::{Mailbox, Message};
+use placement::{Placement, Workers};
 use policy::Policy;
 pub use portals::OtherNode;
 use portals::Portals;
 use refusals::{Cause, Refusals};
 use stall_detector::StallDetector;
+use transport::{Traffic, Transport};
 
 /// The memory guaranteed to each connection's commands: enough for a read or write of 64 KiB.
 const GUARANTEE_BYTES: u64 = 128 << 10;
@@ -67,7 +77,7 @@ pub struct IscsiServer<P: Pool> {
     settings: Rc<TargetSettings>,
     volumes: Rc<Volumes<P>>,
     access: Rc<Access>,
-    runtime: RuntimeHandle,
+    workers: Rc<Workers>,
     buffers: BufferPool,
     budget: DataBudget,
     sessions: RefCell<Sessions>,
@@ -95,8 +105,7 @@ pub struct IscsiServer<P: Pool> {
 struct Counters {
     logins: Cell<u64>,
     failed_logins: Cell<u64>,
-    received_bytes: Cell<u64>,
-    sent_bytes: Cell<u64>,
+    traffic: Arc<Traffic>,
 }
 
 impl<P: Pool> IscsiServer<P> {
@@ -119,8 +128,8 @@ impl<P: Pool> IscsiServer<P> {
             settings: Rc::new(settings),
             volumes,
             access,
-            refusals: Rc::new(Refusals::new(events, runtime.clone())),
-            runtime,
+            refusals: Rc::new(Refusals::new(events, runtime)),
+            workers: Rc::new(Workers::current()),
             buffers,
             budget: DataBudget::new(command_bytes(config), GUARANTEE_BYTES),
             sessions: RefCell::new(Sessions::new(max_sessions)),
@@ -220,22 +229,23 @@ impl<P: Pool> IscsiServer<P> {
         let mut random = [0; LoginRandom::LENGTH];
         getrandom::fill(&mut random).map_err(|error| std::io::Error::other(error.to_string()))?;
         let mailbox = Mailbox::default();
-        let wake = mailbox.clone();
         let context = ConnectionContext {
             settings: self.settings.clone(),
-            policy,
+            policy: policy.clone(),
             pool: self.buffers.clone(),
             budget: self.budget.clone(),
             portal: Portal { address: local.to_string(), group_tag: self.group_tag },
             random: LoginRandom::from_bytes(random),
-            wake: Rc::new(move || wake.poke()),
+            // The transport sets a waker that works across threads.
+            wake: Rc::new(|| ()),
         };
-        let machine = Connection::new(context, self.now());
+        let transport = Transport::new(stream, context, self.counters.traffic.clone());
+        let transport = Placement::new(transport, self.workers.clone(), policy);
         let id = ConnectionId(self.next_connection.get());
         self.next_connection.set(id.0 + 1);
         self.connections.borrow_mut().insert(id, (mailbox.clone(), local.ip()));
         self.begin_login(id);
-        tokio::task::spawn_local(connection::run(self.clone(), id, stream, peer, machine, mailbox));
+        tokio::task::spawn_local(connection::run(self.clone(), id, peer, transport, mailbox));
         Ok(())
     }
 
@@ -316,7 +326,8 @@ impl<P: Pool> IscsiServer<P> {
         report.logins_in_progress = self.logging_in.borrow().len() as u64;
         report.logins = counters.logins.get();
         report.failed_logins = counters.failed_logins.get();
-        report.network_bytes = (counters.received_bytes.get(), counters.sent_bytes.get());
+        let Traffic { received_bytes, sent_bytes } = &*counters.traffic;
+        report.network_bytes = (received_bytes.load(Ordering::Relaxed), sent_bytes.load(Ordering::Relaxed));
         report.write_memory_bytes = self.budget.used_bytes();
         report.initiators = self.refusals.initiators().into_iter().collect();
         for (identity, _, _) in self.sessions.borrow().iter() {
@@ -368,10 +379,6 @@ impl<P: Pool> IscsiServer<P> {
 
 /// The server's interface for connection tasks.
 impl<P: Pool> IscsiServer<P> {
-    fn now(&self) -> Instant {
-        self.runtime.now()
-    }
-
     fn group_tag(&self) -> u16 {
         self.group_tag
     }
@@ -445,14 +452,6 @@ impl<P: Pool> IscsiServer<P> {
             self.send(successor, Message::Admit(tsih));
         }
         self.connection_ended.notify_waiters();
-    }
-
-    fn count_received(&self, bytes: usize) {
-        add(&self.counters.received_bytes, bytes as u64);
-    }
-
-    fn count_sent(&self, bytes: usize) {
-        add(&self.counters.sent_bytes, bytes as u64);
     }
 }
 

@@ -4,6 +4,9 @@
 //! resumes, the queued commands are older than the host's writes there, and must be neither executed nor forwarded
 //! (I16). So every connection is dropped after a stall. No host abandons a path in less than [`STALL_THRESHOLD_MS`].
 //! If this node was the primary, its lease has expired by then too.
+//!
+//! An I/O thread can stall on its own. So each connection on one probes it, and is dropped if the last answered probe
+//! is older than the threshold.
 
 use std::cell::Cell;
 
@@ -35,6 +38,11 @@ impl StallDetector {
         }
         self.stalls.get()
     }
+}
+
+/// Whether a thread that last made progress at `progress_ms` has stalled.
+pub fn is_stalled_since(progress_ms: u64) -> bool {
+    clock_ms().saturating_sub(progress_ms) > STALL_THRESHOLD_MS
 }
 
 /// The stall threshold: the duration of a lease.

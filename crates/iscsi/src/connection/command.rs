@@ -257,6 +257,7 @@ impl FullFeature {
             expected_in,
             arrival: 0,
             buffer: None,
+            retained: None,
             charge: None,
             failure: None,
             transfer: Transfer {
@@ -323,6 +324,9 @@ impl FullFeature {
         self.delivered += 1;
         let was_ordered = task.attribute == TaskAttribute::Ordered;
         let data_out = task.buffer.take().map(AlignedBuf::freeze);
+        if channel.has_moved() {
+            task.retained.clone_from(&data_out);
+        }
         channel.events.push_back(Event::Command(Command {
             task: id,
             lun: task.lun,

@@ -79,7 +79,7 @@ impl FullFeature {
         }
         if !request.continues {
             let text = exchange.request.take();
-            match discovery::answer(self, &text) {
+            match discovery::answer(self, channel, &text) {
                 Ok(response) => exchange.response = response,
                 Err(_) => return self.reject_text(channel, request, RejectReason::ProtocolError),
             }

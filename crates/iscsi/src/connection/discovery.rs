@@ -1,6 +1,7 @@
 //! SendTargets and the other keys of text negotiation in full feature phase (RFC 7143 appendix C and
 //! section 13).
 
+use super::Channel;
 use super::full_feature::FullFeature;
 use crate::login::SessionKind;
 use crate::login::negotiation::{IRRELEVANT, NOT_UNDERSTOOD, REJECT, receive_length};
@@ -11,11 +12,15 @@ use crate::text::{KeyValue, TextError, TextWriter, parse_keys};
 ///
 /// # Errors
 /// If the text is malformed.
-pub(super) fn answer(session: &mut FullFeature, text: &[u8]) -> Result<Vec<u8>, TextError> {
+pub(super) fn answer(
+    session: &mut FullFeature,
+    channel: &Channel,
+    text: &[u8],
+) -> Result<Vec<u8>, TextError> {
     let mut reply = TextWriter::default();
     for KeyValue { key, value } in parse_keys(text)? {
         match key {
-            "SendTargets" => send_targets(session, value, &mut reply),
+            "SendTargets" => send_targets(session, channel, value, &mut reply),
             // The only operational parameter that may change after login. It is a declaration.
             "MaxRecvDataSegmentLength" => match receive_length(value) {
                 Ok(length) => session.parameters.send_data_segment_length = length,
@@ -54,7 +59,7 @@ pub(super) fn answer(session: &mut FullFeature, text: &[u8]) -> Result<Vec<u8>, 
 }
 
 /// Lists the targets that this initiator may see: all of them, one by name, or the session's own.
-fn send_targets(session: &FullFeature, value: &str, reply: &mut TextWriter) {
+fn send_targets(session: &FullFeature, channel: &Channel, value: &str, reply: &mut TextWriter) {
     let wanted = match (&session.session.kind, value) {
         (SessionKind::Discovery, "All") => None,
         // A normal session sees only its own target. "All" is not valid here, but answering it helps the initiators
@@ -67,8 +72,8 @@ fn send_targets(session: &FullFeature, value: &str, reply: &mut TextWriter) {
             (Err(_), _) => return reply.push("SendTargets", REJECT),
         },
     };
-    let basis = &session.basis;
-    for target in basis.policy.targets(&session.session.initiator, &basis.portal) {
+    let policy = channel.policy.0.as_ref().expect("text requests wait for the policy");
+    for target in policy.targets(&session.session.initiator, &session.basis.portal) {
         if wanted.as_ref().is_some_and(|wanted| *wanted != target.name) {
             continue;
         }

@@ -21,7 +21,7 @@ use crate::pdu::{
     BasicHeader, InitiatorPdu, LogoutRequest, NopOut, PduError, Reject, RejectReason, ResponseSerials,
     SerialNumber, TargetTransferTag, TaskManagementRequest, TextRequest,
 };
-use crate::settings::Parameters;
+use crate::settings::{Parameters, TargetSettings};
 use crate::text::MAXIMUM_TEXT_LENGTH;
 use gemel_base::runtime::Instant;
 
@@ -355,7 +355,7 @@ impl FullFeature {
 
     pub(super) fn handle_timeout(&mut self, channel: &mut Channel) {
         let now = channel.now;
-        let settings = self.basis.settings.clone();
+        let TargetSettings { ping_interval, ping_timeout, .. } = self.basis.settings;
         if self.logout_deadline.is_some_and(|deadline| now >= deadline) {
             self.announce_drop(channel);
             return channel.close(CloseReason::LogoutTimeout);
@@ -368,19 +368,19 @@ impl FullFeature {
             // Anything received since the ping counts as a response.
             if channel.receptions > ping.receptions {
                 self.ping = None;
-            } else if now.since(ping.sent) >= settings.ping_timeout {
+            } else if now.since(ping.sent) >= ping_timeout {
                 return channel.close(CloseReason::PingTimeout);
             }
         }
         if now < self.next_check {
             return;
         }
-        self.next_check = after(now, settings.ping_interval);
-        let timeout = settings.ping_interval + settings.ping_timeout;
+        self.next_check = after(now, ping_interval);
+        let timeout = ping_interval + ping_timeout;
         if self.is_stalled(channel, timeout) {
             return channel.close(CloseReason::Stalled);
         }
-        let is_silent = now.since(channel.last_received) >= settings.ping_interval;
+        let is_silent = now.since(channel.last_received) >= ping_interval;
         if is_silent && self.ping.is_none() && !self.is_discovery() {
             self.send_ping(channel);
         }

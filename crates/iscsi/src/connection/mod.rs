@@ -10,6 +10,7 @@
 //! - Complete or abandon every delivered command, even after the connection has closed. After [`Event::Close`], close
 //!   the socket once [`Connection::is_flushed`], and release the session (`Sessions::release`) once
 //!   [`Connection::is_drained`] too.
+//! - A logged-in connection can move to another thread as a [`PortableConnection`].
 //!
 //! # Guarantees
 //! Each command is delivered once, with all of its data, and in CmdSN order as far as task attributes require. Every
@@ -25,7 +26,9 @@ mod data_out;
 mod discovery;
 mod event;
 mod full_feature;
+mod local_wake;
 mod management;
+mod portable;
 mod receive;
 mod response;
 mod task;
@@ -42,6 +45,9 @@ pub use self::event::{
     CloseReason, Command, Event, ManagementId, ProtocolFault, ScsiResult, TaskId, TaskManagement,
 };
 use self::full_feature::{FullFeature, PduClass};
+use self::local_wake::LocalWake;
+use self::portable::LocalPolicy;
+pub use self::portable::PortableConnection;
 use self::receive::{Destination, Received, Receiver};
 use self::transmit::Transmitter;
 use super::budget::{DataBudget, MemberBudget, Wake};
@@ -92,6 +98,8 @@ pub struct Connection {
     phase: Phase,
     /// The identity claimed by a failed login.
     failed: Option<Box<LoginClaim>>,
+    /// The context's `wake`, until a waker replaces it.
+    wake: Option<LocalWake>,
 }
 
 #[derive(Debug)]
@@ -121,8 +129,7 @@ struct AdmissionPhase {
 
 /// Resources that are passed on to full feature phase.
 struct Resources {
-    settings: Rc<TargetSettings>,
-    policy: Rc<dyn LoginPolicy>,
+    settings: TargetSettings,
     portal: Portal,
     pool: BufferPool,
     budget: MemberBudget,
@@ -138,7 +145,8 @@ impl std::fmt::Debug for Resources {
 
 /// The state that all phases share: receiver, transmitter and events.
 #[derive(Debug)]
-struct Channel {
+struct Channel<P = LocalPolicy> {
+    policy: P,
     receiver: Receiver<PduClass>,
     transmitter: Transmitter,
     events: VecDeque<Event>,
@@ -162,6 +170,7 @@ impl Connection {
         let ConnectionContext { settings, policy, pool, budget, portal, random, wake } = context;
         let transfer_length = settings.transfer_length.min(largest_transfer(&budget));
         let channel = Channel {
+            policy: LocalPolicy(Some(policy.clone())),
             receiver: Receiver::new(pool.clone(), LOGIN_RING_LENGTH),
             transmitter: Transmitter::default(),
             events: VecDeque::new(),
@@ -174,16 +183,13 @@ impl Connection {
             last_transmitted: now,
         };
         let deadline = after(now, settings.login_timeout);
-        let login = Login::new(LoginContext {
-            settings: settings.clone(),
-            policy: policy.clone(),
-            portal: portal.clone(),
-            random,
-        });
-        let budget = budget.member(wake);
-        let basis = Resources { settings, policy, portal, pool, budget, transfer_length };
+        let login =
+            Login::new(LoginContext { settings: settings.clone(), policy, portal: portal.clone(), random });
+        let (wake, waker) = LocalWake::register(wake);
+        let (settings, budget) = (TargetSettings::clone(&settings), budget.member(waker));
+        let basis = Resources { settings, portal, pool, budget, transfer_length };
         let phase = Phase::Login(Box::new(LoginPhase { login, deadline, basis }));
-        Self { channel, phase, failed: None }
+        Self { channel, phase, failed: None, wake: Some(wake) }
     }
 
     /// The buffer to read into. It is empty while reading is paused, and any other call may end the pause.
@@ -419,7 +425,9 @@ impl Connection {
     fn is_paused(&self) -> bool {
         let is_waiting = match &self.phase {
             Phase::Login(_) => false,
-            Phase::FullFeature(full) => full.is_logging_out(),
+            Phase::FullFeature(full) => {
+                full.is_logging_out() || (self.channel.has_moved() && self.needs_policy())
+            }
             Phase::Admission(_) | Phase::Ended => true,
         };
         is_waiting || self.channel.closing.is_some() || self.channel.transmitter.is_backlogged()

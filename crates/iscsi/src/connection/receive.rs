@@ -114,6 +114,11 @@ impl<T> Receiver<T> {
         self.incoming = Some(Incoming { lengths, received: 0, destination, memory });
     }
 
+    /// The caller's state for the PDU whose data is being received.
+    pub(super) fn pending(&self) -> Option<&T> {
+        self.incoming.as_ref().map(|incoming| &incoming.memory)
+    }
+
     /// Returns the ring to the pool if it is empty.
     pub(super) fn rest(&mut self) {
         if self.start == self.end {

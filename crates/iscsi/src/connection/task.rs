@@ -1,5 +1,7 @@
 //! The commands of a connection between their arrival and their response.
 
+use bytes::Bytes;
+
 use crate::budget::Charge;
 use crate::pdu::{Cdb, InitiatorTaskTag, TargetTransferTag, TaskAttribute};
 use gemel_base::buffer::AlignedBuf;
@@ -25,6 +27,8 @@ pub(super) struct Task {
     pub(super) arrival: u64,
     /// The buffer for the data-out, from when the budget grants it until the command is delivered.
     pub(super) buffer: Option<AlignedBuf>,
+    /// The delivered data of a connection that has moved, so that the thread that filled the buffer also frees it.
+    pub(super) retained: Option<Bytes>,
     pub(super) charge: Option<Charge>,
     /// Set when the command must end without being executed.
     pub(super) failure: Option<TaskFailure>,

@@ -5,3 +5,4 @@ mod initiator;
 mod lifecycle;
 mod memory;
 mod negative;
+mod portable;

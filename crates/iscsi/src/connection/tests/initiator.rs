@@ -107,7 +107,7 @@ pub(crate) struct Wire {
     pub now: Instant,
     pub command_sn: u32,
     pub woken: Rc<Cell<u32>>,
-    received: Vec<u8>,
+    pub received: Vec<u8>,
     /// Maximum bytes per read or send.
     pub step: usize,
 }

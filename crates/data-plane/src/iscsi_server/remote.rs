@@ -1,0 +1,183 @@
+//! Runs a connection's transport half on an I/O thread.
+//!
+//! Instructions and events cross between the threads in order, with one batch for each turn. The transport returns
+//! only when it is recalled. Instructions given after the recall are applied once it is back, and all events that it
+//! reported arrive before it does. The state machine's own limits bound both queues.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+
+use futures::StreamExt;
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::future::LocalBoxFuture;
+
+use super::transport::{Instruction, MAX_ITERATIONS, PortableTransport, Transport};
+use gemel_iscsi::connection::Event;
+use gemel_peer::quorum::clock_ms;
+use gemel_threads::Thread;
+
+/// The ordering thread's handle to a transport on an I/O thread.
+pub struct Remote {
+    requests: Sender<Request>,
+    reports: UnboundedReceiver<Vec<Report>>,
+    returned: LocalBoxFuture<'static, PortableTransport>,
+    /// From the recall on: the instructions that wait for the transport.
+    deferred: Option<Vec<Instruction>>,
+    /// When the unanswered probe was sent.
+    probed_ms: Option<u64>,
+    /// When the last answered probe was sent.
+    confirmed_ms: u64,
+}
+
+enum Request {
+    Apply(Instruction),
+    /// Checks that the I/O thread is running.
+    Probe,
+    Return,
+}
+
+enum Report {
+    Event(Event),
+    ProbeAnswered,
+    /// Only the ordering thread can answer the next PDU.
+    NeedsPolicy,
+}
+
+impl Remote {
+    /// Starts to run `transport` on `thread`.
+    pub fn start(thread: &Thread, transport: PortableTransport) -> Self {
+        let (requests, received) = Sender::channel(thread.clone());
+        let (reporter, reports) = Sender::channel(Thread::current().expect("called on the ordering thread"));
+        let returned = Box::pin(thread.call(0, move || serve(transport, received, reporter)));
+        Self { requests, reports, returned, deferred: None, probed_ms: None, confirmed_ms: clock_ms() }
+    }
+
+    /// Queues an instruction for the next [`Self::flush`].
+    pub fn apply(&mut self, instruction: Instruction) {
+        match &mut self.deferred {
+            Some(deferred) => deferred.push(instruction),
+            None => self.requests.batch.push(Request::Apply(instruction)),
+        }
+    }
+
+    /// Asks the I/O thread to confirm that it is running, unless an answer is outstanding.
+    pub fn probe(&mut self) {
+        if self.probed_ms.is_none() && self.deferred.is_none() {
+            self.probed_ms = Some(clock_ms());
+            self.requests.batch.push(Request::Probe);
+        }
+    }
+
+    /// The latest time after which the I/O thread is known to have served this connection.
+    pub fn confirmed_ms(&self) -> u64 {
+        self.confirmed_ms
+    }
+
+    /// Asks for the transport to be returned.
+    pub fn recall(&mut self) {
+        if self.deferred.is_none() {
+            self.deferred = Some(Vec::new());
+            self.requests.batch.push(Request::Return);
+        }
+    }
+
+    /// Sends what this turn has queued.
+    pub fn flush(&mut self) {
+        self.requests.flush();
+    }
+
+    /// Appends the reported events to `events`. Ready with the returned transport, and the instructions to apply to it.
+    pub fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        events: &mut VecDeque<Event>,
+    ) -> Poll<(PortableTransport, Vec<Instruction>)> {
+        while let Poll::Ready(Some(reports)) = self.reports.poll_next_unpin(context) {
+            for report in reports {
+                match report {
+                    Report::Event(event) => events.push_back(event),
+                    Report::ProbeAnswered => {
+                        self.confirmed_ms = self.probed_ms.take().unwrap_or(self.confirmed_ms)
+                    }
+                    Report::NeedsPolicy => self.recall(),
+                }
+            }
+        }
+        let returned = self.returned.as_mut().poll(context);
+        returned.map(|transport| (transport, self.deferred.take().unwrap_or_default()))
+    }
+}
+
+/// The task on the I/O thread.
+async fn serve(
+    transport: PortableTransport,
+    mut requests: UnboundedReceiver<Vec<Request>>,
+    mut reports: Sender<Report>,
+) -> PortableTransport {
+    let mut transport = transport.resume(None);
+    let mut has_asked = false;
+    poll_fn(|context| {
+        let progress = turn(context, &mut transport, &mut requests, &mut reports.batch);
+        if !has_asked && transport.machine().needs_policy() {
+            has_asked = true;
+            reports.batch.push(Report::NeedsPolicy);
+        }
+        reports.flush();
+        progress
+    })
+    .await;
+    transport.into_portable()
+}
+
+/// Ready when the transport is to be returned.
+fn turn(
+    context: &mut Context<'_>,
+    transport: &mut Transport,
+    requests: &mut UnboundedReceiver<Vec<Request>>,
+    reports: &mut Vec<Report>,
+) -> Poll<()> {
+    transport.begin_turn(context);
+    while let Poll::Ready(batch) = requests.poll_next_unpin(context) {
+        // Without a sender, the ordering thread is exiting.
+        for request in batch.unwrap_or_else(|| vec![Request::Return]) {
+            match request {
+                Request::Apply(instruction) => transport.apply(instruction),
+                Request::Probe => reports.push(Report::ProbeAnswered),
+                Request::Return => return Poll::Ready(()),
+            }
+        }
+    }
+    for _ in 0..MAX_ITERATIONS {
+        let is_busy = transport.poll_input(context) | transport.poll_transmit(context);
+        reports.extend(std::iter::from_fn(|| transport.poll_event()).map(Report::Event));
+        if transport.ends_turn(context, is_busy) {
+            return Poll::Pending;
+        }
+    }
+    context.waker().wake_by_ref();
+    Poll::Pending
+}
+
+/// Sends batches to a task on another thread. They travel with that thread's other jobs, and share their wake-up.
+struct Sender<T> {
+    thread: Thread,
+    channel: UnboundedSender<Vec<T>>,
+    batch: Vec<T>,
+}
+
+impl<T: Send + 'static> Sender<T> {
+    fn channel(thread: Thread) -> (Self, UnboundedReceiver<Vec<T>>) {
+        let (channel, receiver) = unbounded();
+        (Self { thread, channel, batch: Vec::new() }, receiver)
+    }
+
+    fn flush(&mut self) {
+        if !self.batch.is_empty() {
+            let next = Vec::with_capacity(self.batch.len());
+            let (channel, batch) = (self.channel.clone(), std::mem::replace(&mut self.batch, next));
+            // The receiver is gone only if its thread is exiting.
+            self.thread.post(move || drop(channel.unbounded_send(batch)));
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Moves a logged-in connection between threads.
+//!
+//! A connection can move at any point of full feature phase: within a PDU, with commands delivered, with events or
+//! output queued, and while closing. Only the login policy stays behind. Text requests need it, so a connection without
+//! it stops reading at a text request until it is resumed with the policy.
+
+use std::rc::Rc;
+use std::task::Waker;
+
+use super::full_feature::{FullFeature, PduClass, Request, RequestPdu};
+use super::{Channel, Connection, Phase};
+use crate::policy::LoginPolicy;
+use gemel_base::runtime::Instant;
+
+/// A connection in full feature phase that can be sent to another thread.
+#[derive(Debug)]
+pub struct PortableConnection {
+    channel: Channel<()>,
+    full: Box<FullFeature>,
+}
+
+impl PortableConnection {
+    /// Continues on the calling thread. Without `policy`, watch [`Connection::needs_policy`].
+    #[must_use]
+    pub fn resume(self, policy: Option<Rc<dyn LoginPolicy>>, now: Instant) -> Connection {
+        let mut channel = self.channel.with_policy(LocalPolicy(policy));
+        channel.now = now;
+        let mut connection =
+            Connection { channel, phase: Phase::FullFeature(self.full), failed: None, wake: None };
+        connection.advance();
+        connection
+    }
+}
+
+impl Connection {
+    /// Replaces the context's `wake`, which works only on its own thread. If any connection of a budget runs on
+    /// another thread, all of them need a waker.
+    pub fn set_waker(&mut self, waker: Waker) {
+        self.wake = None;
+        match &mut self.phase {
+            Phase::Login(login) => login.basis.budget.set_waker(waker),
+            Phase::Admission(admission) => admission.basis.budget.set_waker(waker),
+            Phase::FullFeature(full) => full.basis.budget.set_waker(waker),
+            Phase::Ended => {}
+        }
+    }
+
+    /// Whether the connection needs the login policy to go on: it is not logged in, or a text request is pending.
+    #[must_use]
+    pub fn needs_policy(&self) -> bool {
+        let Phase::FullFeature(full) = &self.phase else { return true };
+        matches!(self.channel.receiver.pending(), Some(PduClass::Request(_, RequestPdu::Text(_))))
+            || full.early.iter().any(|(_, early)| matches!(early, Request::Other(RequestPdu::Text(_), _)))
+    }
+
+    /// Detaches the connection from its thread.
+    ///
+    /// # Panics
+    /// If it has no session, or [`Self::set_waker`] was never called.
+    #[must_use]
+    pub fn into_portable(self) -> PortableConnection {
+        assert!(self.wake.is_none(), "a connection that moves needs a waker");
+        let Phase::FullFeature(full) = self.phase else { panic!("only a logged-in connection can move") };
+        PortableConnection { channel: self.channel.with_policy(()), full }
+    }
+}
+
+/// The login policy, while the connection is on the policy's thread.
+pub(super) struct LocalPolicy(pub(super) Option<Rc<dyn LoginPolicy>>);
+
+impl std::fmt::Debug for LocalPolicy {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if self.0.is_some() { "present" } else { "absent" })
+    }
+}
+
+impl Channel {
+    /// Whether the connection runs on another thread than the one that accepted it.
+    pub(super) fn has_moved(&self) -> bool {
+        self.policy.0.is_none()
+    }
+}
+
+impl<P> Channel<P> {
+    fn with_policy<Q>(self, policy: Q) -> Channel<Q> {
+        Channel {
+            policy,
+            receiver: self.receiver,
+            transmitter: self.transmitter,
+            events: self.events,
+            status_sn: self.status_sn,
+            closing: self.closing,
+            closing_since: self.closing_since,
+            now: self.now,
+            last_received: self.last_received,
+            receptions: self.receptions,
+            last_transmitted: self.last_transmitted,
+        }
+    }
+}
