@@ -3,6 +3,7 @@
 ## Setup and handshake
 
 mirror-link-setup-failed = cannot set up the mirror connections: { $error }
+mirror-link-connect-timeout = the connection attempt timed out
 mirror-link-request-timeout = the request timed out
 mirror-link-hello-timeout = timed out waiting for the peer's hello
 mirror-link-hello-expected = protocol error: the first frame is not a hello
@@ -17,5 +18,6 @@ mirror-link-replaced = the connection was replaced by a newer one, or the node i
 mirror-link-timed-out = the connection timed out
 mirror-link-nothing-received = nothing received for { $seconds } s
 mirror-link-second-hello = protocol error: received a second hello
+mirror-link-invalid-frame = protocol error: received a malformed frame
 mirror-link-invalid-message = cannot decode a message: { $error }
 mirror-link-invalid-response = cannot decode a response: { $error }

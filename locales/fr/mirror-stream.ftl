@@ -3,6 +3,7 @@
 ## Setup and handshake
 
 mirror-link-setup-failed = impossible d’établir les connexions de miroir : { $error }
+mirror-link-connect-timeout = la tentative de connexion a expiré
 mirror-link-request-timeout = la requête a expiré
 mirror-link-hello-timeout = délai dépassé en attendant le message hello du pair
 mirror-link-hello-expected = erreur de protocole : la première trame n’est pas un message hello
@@ -17,5 +18,6 @@ mirror-link-replaced = la connexion a été remplacée par une plus récente, ou
 mirror-link-timed-out = la connexion a expiré
 mirror-link-nothing-received = aucune donnée reçue depuis { $seconds } s
 mirror-link-second-hello = erreur de protocole : second message hello reçu
+mirror-link-invalid-frame = erreur de protocole : trame mal formée reçue
 mirror-link-invalid-message = impossible de décoder un message : { $error }
 mirror-link-invalid-response = impossible de décoder une réponse : { $error }

@@ -11,6 +11,7 @@ const RESERVED: &[(&str, &[&str])] = &[
     ("tokio", &[EDGE]),
     ("tokio_stream", &[EDGE]),
     ("tonic", &[EDGE]),
+    ("h2", &[EDGE]),
     ("tonic_prost", &[EDGE]),
     ("prost", &[EDGE]),
     ("axum", &[EDGE]),

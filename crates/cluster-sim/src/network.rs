@@ -3,18 +3,21 @@
 //! A connection is ordered and lossless while it is open. A message delayed by a partition arrives if the partition
 //! ends in time; otherwise it is lost with the connection. Each end detects a closed connection independently, and two
 //! members may briefly have two connections, so messages on different connections can overtake each other.
+//! A mirror connection stands for a whole session: towards the replica, it keeps only the order of each volume.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::{FutureExt, StreamExt};
 
 use super::member::Frame;
 use super::room::{DataPlane, Incarnation};
 use super::{Cluster, NAMES, VOLUMES, micros};
 use gemel_base::runtime::{Instant, Runtime};
 use gemel_base::signal::Signal;
+use gemel_base::units::VolumeId;
 use gemel_cluster::state::format;
 use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY, Protocol, SupportedVersions};
 use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
@@ -109,12 +112,16 @@ impl<T> Lane<T> {
     }
 
     fn arrival(&self, sender: &Incarnation) -> Instant {
-        let cluster = &sender.cluster;
-        let delay = 10_000 + cluster.random.below(cluster.setting.latency * 1000);
-        let at = Instant(cluster.clock.now().0 + delay).max(self.last.get());
+        let at = earliest_arrival(sender).max(self.last.get());
         self.last.set(at);
         at
     }
+}
+
+/// When a message would arrive if no other were ahead of it.
+fn earliest_arrival(sender: &Incarnation) -> Instant {
+    let cluster = &sender.cluster;
+    Instant(cluster.clock.now().0 + 10_000 + cluster.random.below(cluster.setting.latency * 1000))
 }
 
 /// A quorum connection between two machines.
@@ -211,7 +218,9 @@ async fn until_arrived(incarnation: &Incarnation, from: usize, at: Instant, is_o
 /// A mirror connection from one node to the other.
 pub(super) struct MirrorConnection {
     ends: [Rc<Incarnation>; 2],
-    to_replica: Lane<ToReplica>,
+    to_replica: UnboundedSender<(Instant, ToReplica)>,
+    /// When the latest message that involves each volume arrives.
+    arrivals: RefCell<BTreeMap<VolumeId, Instant>>,
     /// Nothing more is sent.
     is_broken: Cell<bool>,
     /// The receiving ends are open. Messages in flight when the connection broke may arrive until this is false.
@@ -226,8 +235,12 @@ impl ReplicaLink for MirrorConnection {
             self.ends[0].cluster.check_epoch(&self.ends[0], volume, stream.epoch);
         }
         if !self.is_broken.get() {
-            let at = self.to_replica.arrival(&self.ends[0]);
-            let _ = self.to_replica.sender.unbounded_send((at, message));
+            let volumes = [message.belongs_to().0].into_iter().chain(message.shares_from());
+            let mut arrivals = self.arrivals.borrow_mut();
+            let earlier = volumes.clone().filter_map(|volume| arrivals.get(&volume).copied());
+            let at = earlier.fold(earliest_arrival(&self.ends[0]), Instant::max);
+            arrivals.extend(volumes.map(|volume| (volume, at)));
+            let _ = self.to_replica.unbounded_send((at, message));
         }
     }
 
@@ -286,11 +299,12 @@ fn connect(
     peer_data: &Rc<DataPlane>,
     peer: &Rc<Incarnation>,
 ) -> Rc<MirrorConnection> {
-    let (to_replica, mut at_replica) = Lane::<ToReplica>::new();
+    let (to_replica, mut at_replica) = unbounded();
     let (to_primary, mut at_primary) = Lane::<FromReplica>::new();
     let wire = Rc::new(MirrorConnection {
         ends: [incarnation.clone(), peer.clone()],
         to_replica,
+        arrivals: RefCell::default(),
         is_broken: Cell::new(false),
         is_open: Cell::new(true),
         broken: Signal::default(),
@@ -310,7 +324,8 @@ fn connect(
     });
     let (carried, at) = (wire.clone(), peer.clone());
     peer.world.spawn(Box::pin(async move {
-        while let Some((arrival, message)) = at_replica.next().await {
+        let mut in_transit = Vec::new();
+        while let Some((arrival, message)) = next_to_arrive(&mut at_replica, &mut in_transit).await {
             until_arrived(&at, carried.ends[0].index, arrival, &carried.is_open).await;
             if !carried.is_open.get() {
                 return;
@@ -335,6 +350,19 @@ fn connect(
         }
     }));
     wire
+}
+
+/// Takes the message that arrives first, or the one sent first if several arrive together.
+async fn next_to_arrive<T>(
+    sent: &mut UnboundedReceiver<(Instant, T)>,
+    in_transit: &mut Vec<(Instant, T)>,
+) -> Option<(Instant, T)> {
+    if in_transit.is_empty() {
+        in_transit.push(sent.next().await?);
+    }
+    in_transit.extend(std::iter::from_fn(|| sent.next().now_or_never().flatten()));
+    let first = (0..in_transit.len()).min_by_key(|index| in_transit[*index].0)?;
+    Some(in_transit.remove(first))
 }
 
 fn short(answer: &FromReplica) -> String {

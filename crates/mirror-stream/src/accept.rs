@@ -1,63 +1,53 @@
 //! Accepts the peer's connections, and passes their messages to the handlers.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::net::{SocketAddr, TcpListener};
-use std::pin::Pin;
-use std::rc::Rc;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::net::TcpListener;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, TryStreamExt};
-use tokio::sync::{mpsc, oneshot};
+use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
-use tokio::time::timeout;
-use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
 
-use super::frame::{Outbox, queue};
-use super::liveness::until_silent;
+use super::connection::{Call, Connection, Role, Running, spawn_lane};
+use super::dispatch::LANE_BYTES;
+use super::frame::{Inbound, Outbox, Reader};
+use super::merge::{Inbox, Merger};
 use super::{
-    CONNECTION_WINDOW_BYTES, EncodedHandler, EncodedIncoming, Handshake, KEEPALIVE_INTERVAL,
-    KEEPALIVE_TIMEOUT, MAX_FRAME_BYTES, MAX_TIMEOUT_DOUBLINGS, MirrorSetupError, MirrorStatus,
-    STREAM_WINDOW_BYTES, Sender, Service, ServiceHandlers, TRANSPORT_FRAME_BYTES,
+    ForwardHandler, Handler, Handshake, MAX_TIMEOUT_DOUBLINGS, MirrorHandler, MirrorSetupError, Service,
+    ServiceHandler,
 };
+use gemel_base::buffer::BufferPool;
+use gemel_cluster::versions::MIRROR_HEALS_HISTORY;
 use gemel_message::{Message, message};
-use gemel_peer::link::{HANDSHAKE_TIMEOUT, root_cause};
-use gemel_peer::messages::MirrorFrame;
-use gemel_peer::messages::mirror_server::{Mirror, MirrorServer};
-use gemel_peer::metered::Meter;
+use gemel_mirror::{FromReplica, ToReplica};
+use gemel_peer::link::{MIN_REDIAL_DELAY, root_cause};
+use gemel_scsi::forward::message::ToServing;
 
-/// The gRPC service. It exchanges hellos, then hands each connection's streams to the data thread.
-struct MirrorService {
+/// The state that all listeners share. Dropping it ends the accepted connections.
+struct Server {
     greeting: Arc<Handshake>,
-    mirrors: mpsc::Sender<Accepted>,
-    forwards: Option<mpsc::Sender<Accepted>>,
-    meters: Meters,
+    buffers: BufferPool,
+    /// Each service, and a sender whose drop ends its newest connection.
+    services: Vec<(ServiceHandler, RefCell<Option<oneshot::Sender<()>>>)>,
+    /// The newest mirror session.
+    session: RefCell<Weak<Session>>,
 }
 
-/// The meter of each connection of a listener, by client address. A lock because the transport's types must be `Send`.
-#[derive(Clone, Default)]
-struct Meters(Arc<Mutex<BTreeMap<Option<SocketAddr>, Meter>>>);
-
-impl Meters {
-    fn of(&self, caller: Option<SocketAddr>) -> Meter {
-        let mut meters = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        meters.retain(|_, meter| !meter.is_detached());
-        meters.entry(caller).or_default().clone()
-    }
-}
-
-/// A connection from the peer, after the exchange of hellos.
-struct Accepted {
-    address: String,
-    incoming: Streaming<MirrorFrame>,
+/// The connections that carry the peer's mirrored writes.
+struct Session {
+    /// The role of its main connection.
+    role: Role,
+    /// The queues of its main connection.
+    inbox: Inbox,
     outbox: Outbox,
-    /// The negotiated protocol version.
-    version: u32,
-    meter: Meter,
-    /// The connection is dead after receiving nothing for this long.
+    merger: RefCell<Merger>,
+    buffers: BufferPool,
+    /// A connection is dead after receiving nothing for this long.
     silence: Duration,
 }
 
@@ -65,187 +55,230 @@ struct Accepted {
 pub(super) fn start(
     greeting: &Arc<Handshake>,
     listeners: Vec<TcpListener>,
-    users: &ServiceHandlers,
+    services: &[ServiceHandler],
+    buffers: BufferPool,
 ) -> Result<Vec<AbortHandle>, MirrorSetupError> {
-    let failed = |error: &dyn std::error::Error| MirrorSetupError(Message::plain(root_cause(error)));
-    let mut tasks = Vec::new();
-    let mut take = |user: &super::ServiceHandler| {
-        let (sender, accepted) = mpsc::channel(1);
-        let taking = accept_connections(accepted, user.handler.clone(), user.status.clone());
-        tasks.push(tokio::task::spawn_local(taking).abort_handle());
-        sender
-    };
-    let (mirrors, forwards) = (take(&users.mirrors), users.forwards.as_ref().map(&mut take));
-    for listener in listeners {
-        let listener = tokio::net::TcpListener::from_std(listener).map_err(|error| failed(&error))?;
-        let mut server = Server::builder()
-            .tls_config(greeting.keys.server())
-            .map_err(|error| failed(&error))?
-            .max_concurrent_streams(2)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_frame_size(TRANSPORT_FRAME_BYTES)
-            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT));
-        let meters = Meters::default();
-        let service = MirrorService {
-            meters: meters.clone(),
-            greeting: greeting.clone(),
-            mirrors: mirrors.clone(),
-            forwards: forwards.clone(),
-        };
-        let service = MirrorServer::new(service).max_decoding_message_size(MAX_FRAME_BYTES);
-        // Without this, responses wait for the ACK of earlier ones. The server's own setting applies only to listeners
-        // it creates.
-        let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
-        let incoming = incoming.map_ok(move |stream| meters.of(stream.peer_addr().ok()).attach(stream));
-        let serving = server.add_service(service).serve_with_incoming(incoming);
-        let task = tokio::spawn(async move {
-            if let Err(error) = serving.await {
-                tracing::error!(%error, "stopped accepting mirror connections");
-            }
-        });
-        tasks.push(task.abort_handle());
-    }
-    Ok(tasks)
+    let services = services.iter().map(|service| (service.clone(), RefCell::default())).collect();
+    let server =
+        Rc::new(Server { greeting: greeting.clone(), buffers, services, session: RefCell::default() });
+    let listeners: Result<Vec<_>, _> = listeners.into_iter().map(tokio::net::TcpListener::from_std).collect();
+    let listeners = listeners.map_err(|error| MirrorSetupError(Message::plain(root_cause(&error))))?;
+    let spawn = |listener| tokio::task::spawn_local(listen(server.clone(), listener)).abort_handle();
+    Ok(listeners.into_iter().map(spawn).collect())
 }
 
-type Answers = Pin<Box<dyn Stream<Item = Result<MirrorFrame, Status>> + Send>>;
-
-#[tonic::async_trait]
-impl Mirror for MirrorService {
-    type CarryStream = Answers;
-    type ForwardStream = Answers;
-
-    async fn carry(
-        &self,
-        request: Request<Streaming<MirrorFrame>>,
-    ) -> Result<Response<Self::CarryStream>, Status> {
-        self.greet(request, Service::Mirrors, &self.mirrors).await
-    }
-
-    async fn forward(
-        &self,
-        request: Request<Streaming<MirrorFrame>>,
-    ) -> Result<Response<Self::ForwardStream>, Status> {
-        let unsupported = || Status::unimplemented(message!("mirror-link-no-forwarding"));
-        let taken = self.forwards.as_ref().ok_or_else(unsupported)?;
-        self.greet(request, Service::Forwards, taken).await
-    }
-}
-
-impl MirrorService {
-    async fn greet(
-        &self,
-        request: Request<Streaming<MirrorFrame>>,
-        service: Service,
-        taken: &mpsc::Sender<Accepted>,
-    ) -> Result<Response<Answers>, Status> {
-        let Handshake { introduction, keys, peer, .. } = &*self.greeting;
-        let certificates = request.peer_certs();
-        let address = request.remote_addr().map(|address| address.to_string()).unwrap_or_default();
-        let meter = self.meters.of(request.remote_addr());
-        let mut incoming = request.into_inner();
-        let first = timeout(HANDSHAKE_TIMEOUT, incoming.message()).await;
-        let first = first.map_err(|_| Status::deadline_exceeded(message!("mirror-link-hello-timeout")))??;
-        let hello = first.and_then(|frame| frame.hello);
-        let hello = hello.ok_or_else(|| Status::invalid_argument(message!("mirror-link-hello-expected")))?;
-        let greeted = introduction.check(&hello, service.protocol(), std::slice::from_ref(peer))?;
-        let certificates = certificates.as_ref().map(|certificates| certificates.as_slice());
-        keys.check_caller(certificates, &greeted.name, greeted.kind)
-            .map_err(|error| Status::permission_denied(format!("{error}: {}", greeted.name)))?;
-        let (outbox, frames) = queue(introduction.hello(service.protocol()));
-        let silence = match service {
-            // The client applies the real timeout: nothing on this node waits for this connection.
-            Service::Mirrors => self.greeting.timeout * (1 << MAX_TIMEOUT_DOUBLINGS),
-            Service::Forwards => self.greeting.timeout,
-        };
-        let accepted = Accepted { address, incoming, outbox, version: greeted.version, meter, silence };
-        let handed = taken.send(accepted).await;
-        handed.map_err(|_| Status::unavailable(message!("mirror-link-node-stopping")))?;
-        Ok(Response::new(Box::pin(frames)))
-    }
-}
-
-/// Reads from the peer's newest connection, and closes older ones.
-async fn accept_connections(
-    mut accepted: mpsc::Receiver<Accepted>,
-    handler: Rc<dyn EncodedHandler>,
-    status: Rc<RefCell<MirrorStatus>>,
-) {
-    let mut newest = None;
-    while let Some(call) = accepted.recv().await {
-        let (keep, over) = oneshot::channel();
-        // Dropping the previous sender ends the previous connection.
-        newest.replace(keep);
-        let address = call.address.clone();
-        status.borrow_mut().from_peer.address = Some(address.clone());
-        let (handler, status) = (handler.clone(), status.clone());
-        tokio::task::spawn_local(async move {
-            let reason = call.read(&*handler, over).await;
-            tracing::warn!(address, reason, "connection from the peer closed");
-            let from_peer = &mut status.borrow_mut().from_peer;
-            from_peer.reason = message!("mirror-link-closed-at", address, reason).into();
-            from_peer.address.take_if(|present| *present == address);
-        });
-    }
-}
-
-impl Accepted {
-    /// Reads until the connection ends, and returns the reason.
-    async fn read(self, handler: &dyn EncodedHandler, over: oneshot::Receiver<()>) -> String {
-        let Self { mut incoming, outbox, version, meter, silence, .. } = self;
-        let outbox = Rc::new(outbox);
-        let receiver = handler.accept(Sender { outbox: outbox.clone(), version });
-        let (is_dead, dead) = oneshot::channel();
-        let watching = async {
-            until_silent(&meter, &outbox, silence).await;
-            drop(is_dead);
-            std::future::pending().await
-        };
-        // The handling of a message is never cancelled midway.
-        let status = tokio::select! {
-            status = read(&mut incoming, &*receiver, &outbox, over, dead) => status,
-            never = watching => never,
-        };
-        let reason = status.message().to_owned();
-        outbox.end(Some(status));
-        reason
-    }
-}
-
-async fn read(
-    incoming: &mut Streaming<MirrorFrame>,
-    receiver: &dyn EncodedIncoming,
-    outbox: &Outbox,
-    mut over: oneshot::Receiver<()>,
-    mut dead: oneshot::Receiver<()>,
-) -> Status {
+async fn listen(server: Rc<Server>, listener: tokio::net::TcpListener) {
     loop {
-        let frame = tokio::select! {
-            biased;
-            _ = &mut over => return Status::aborted(message!("mirror-link-replaced")),
-            _ = &mut dead => return Status::unavailable(message!("mirror-link-timed-out")),
-            frame = incoming.message() => frame,
-        };
-        let frame = match frame {
-            Ok(Some(frame)) => frame,
-            Ok(None) => return Status::ok(message!("mirror-link-closed-by-peer")),
-            Err(status) => return status,
-        };
-        if frame.hello.is_some() {
-            return Status::invalid_argument(message!("mirror-link-second-hello"));
-        }
-        for message in frame.messages {
-            if receiver.applies_backpressure() {
-                outbox.room().await;
+        match listener.accept().await {
+            Ok((stream, address)) => {
+                let greeting = server.greeting.clone();
+                tokio::task::spawn_local(answer(
+                    Rc::downgrade(&server),
+                    greeting,
+                    stream,
+                    address.to_string(),
+                ));
             }
-            if over.try_recv() == Err(oneshot::error::TryRecvError::Closed) {
-                return Status::aborted(message!("mirror-link-replaced"));
-            }
-            if let Err(error) = receiver.receive(message.into_bytes()).await {
-                return Status::invalid_argument(message!("mirror-link-invalid-message", error));
-            }
+            // The process may be out of file descriptors.
+            Err(_) => tokio::time::sleep(MIN_REDIAL_DELAY).await,
         }
     }
 }
+
+/// Checks a caller, and either hands its connection to the server or rejects it.
+async fn answer(server: Weak<Server>, handshake: Arc<Handshake>, stream: TcpStream, address: String) {
+    let Some((call, greeting)) = Call::accept(&handshake, stream).await else { return };
+    let admitted = greeting.and_then(|greeting| {
+        let server =
+            server.upgrade().ok_or_else(|| Status::unavailable(message!("mirror-link-node-stopping")))?;
+        let index = server.services.iter().position(|(user, _)| user.handler.service() == greeting.service);
+        let index = index.ok_or_else(|| Status::unimplemented(message!("mirror-link-no-forwarding")))?;
+        let lane = match greeting.role {
+            Role::Lane { session, lane } if greeting.service == Service::Mirrors => {
+                let newest = server.session.borrow().upgrade();
+                let session = newest.filter(|newest| newest.role == Role::Main { session });
+                Some((session.ok_or_else(replaced)?, lane))
+            }
+            _ => None,
+        };
+        Ok((server, greeting, index, lane))
+    });
+    let (server, greeting, index, lane) = match admitted {
+        Ok(admitted) => admitted,
+        Err(status) => return call.refuse(status).await,
+    };
+    match (call.admit(&handshake, greeting), lane) {
+        (Some(connection), Some((session, lane))) => session.add_lane(connection, lane),
+        (Some(connection), None) => server.serve(index, connection, address),
+        (None, _) => {}
+    }
+}
+
+impl Server {
+    /// Reads from the newest connection of the service at `index`, and closes the previous one.
+    fn serve(&self, index: usize, connection: Connection, address: String) {
+        let (ServiceHandler { handler, status }, newest) = &self.services[index];
+        let ((keep, over), status) = (oneshot::channel(), status.clone());
+        newest.replace(Some(keep));
+        status.borrow_mut().from_peer.address = Some(address.clone());
+        let (role, version, outbox) = (connection.role, connection.version, Outbox::default());
+        let (reader, mut running) = connection.start(&outbox);
+        let end = move |running: Running, ending: Status| async move {
+            let reason = ending.message().to_owned();
+            tracing::warn!(address, reason, "connection from the peer closed");
+            {
+                let from_peer = &mut status.borrow_mut().from_peer;
+                from_peer.reason = message!("mirror-link-closed-at", address, reason).into();
+                from_peer.address.take_if(|present| *present == address);
+            }
+            running.end(ending).await;
+        };
+        let timeout = self.greeting.timeout;
+        match handler.clone() {
+            Handler::Mirrors(handler) => {
+                let inbox = Inbox::default();
+                let merger = RefCell::new(Merger::new(inbox.clone(), outbox.clone()));
+                // The client applies the real timeout: nothing on this node waits for these connections.
+                let (silence, buffers) = (timeout * (1 << MAX_TIMEOUT_DOUBLINGS), self.buffers.clone());
+                let session = Rc::new(Session { role, inbox, outbox, merger, buffers, silence });
+                self.session.replace(Rc::downgrade(&session));
+                tokio::task::spawn_local(async move {
+                    let ending = session.run(&*handler, version, reader, &mut running, over).await;
+                    end(running, ending).await;
+                })
+            }
+            Handler::Forwards(handler) => tokio::task::spawn_local(async move {
+                let ending = tokio::select! {
+                    biased;
+                    _ = over => replaced(),
+                    () = running.until_silent(timeout, None) => timed_out(),
+                    Err(status) = execute_forwarded(&*handler, reader, outbox) => status,
+                };
+                end(running, ending).await;
+            }),
+        };
+    }
+}
+
+impl Session {
+    /// Delivers messages until the main connection ends or `over` completes, and returns the reason.
+    async fn run(
+        self: Rc<Self>,
+        handler: &dyn MirrorHandler,
+        version: u32,
+        reader: Reader,
+        running: &mut Running,
+        mut over: oneshot::Receiver<()>,
+    ) -> Status {
+        let outbox = self.outbox.clone();
+        let receiver = handler.accept(Box::new(move |answer| {
+            // An older release would close the connection on this response.
+            let is_known =
+                version >= MIRROR_HEALS_HISTORY || !matches!(answer, FromReplica::DamagedAt { .. });
+            if is_known {
+                outbox.send(vec![answer.encode()]);
+            }
+            is_known
+        }));
+        let ending = RefCell::new(None);
+        let reading = async {
+            ending.replace(Some(tokio::select! {
+                Err(status) = decode(reader, &self.inbox, self.buffers.clone()) => status,
+                () = running.until_silent(self.silence, None) => timed_out(),
+            }));
+            self.inbox.close();
+            std::future::pending::<Infallible>().await
+        };
+        let delivering = async {
+            loop {
+                let next = async {
+                    self.outbox.room(MAX_BACKLOG_BYTES).await;
+                    poll_fn(|context| self.merger.borrow_mut().poll_next(context)).await
+                };
+                let message = tokio::select! {
+                    biased;
+                    _ = &mut over => return,
+                    message = next => message,
+                };
+                let Some(message) = message else { return };
+                // The handling of a message is never cancelled midway.
+                receiver.receive(message).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            never = reading => match never {},
+            () = delivering => ending.take().unwrap_or_else(replaced),
+        }
+    }
+
+    fn add_lane(&self, connection: Connection, lane: u64) {
+        let (inbox, main, buffers) = (Inbox::default(), self.outbox.clone(), self.buffers.clone());
+        let (over, silence) = (self.merger.borrow_mut().add_lane(lane, inbox.clone()), self.silence);
+        drop(spawn_lane(lane, move || async move {
+            let (reader, mut running) = connection.start(&Outbox::default());
+            let ending = tokio::select! {
+                _ = over => replaced(),
+                () = running.until_silent(silence, Some(&main)) => timed_out(),
+                Err(status) = decode(reader, &inbox, buffers) => status,
+            };
+            inbox.close();
+            tracing::info!(lane, reason = ending.message(), "an additional connection from the peer closed");
+            running.end(ending).await;
+        }));
+    }
+}
+
+/// Decodes the messages of a mirror connection, which verifies their checksums, and queues them.
+async fn decode(mut reader: Reader, inbox: &Inbox, buffers: BufferPool) -> Result<Infallible, Status> {
+    reader.align_blocks(buffers);
+    loop {
+        match reader.next().await? {
+            Inbound::Hello(_) => return Err(second_hello()),
+            Inbound::Message { start, blocks, positions } => {
+                let message = ToReplica::decode_split(&start, blocks).map_err(invalid)?;
+                let bytes = start.len().max(message.size_bytes() as usize);
+                inbox.push((message, positions), bytes);
+                inbox.room(LANE_BYTES).await;
+            }
+            Inbound::Heartbeat | Inbound::Receipt(_) => {}
+        }
+    }
+}
+
+/// Passes forwarded commands to the handler. None has to wait, because the sender limits them and their responses.
+async fn execute_forwarded(
+    handler: &dyn ForwardHandler,
+    mut reader: Reader,
+    outbox: Outbox,
+) -> Result<Infallible, Status> {
+    let receiver = handler.accept(Rc::new(move |answer| outbox.send(answer.encode())));
+    loop {
+        match reader.next().await? {
+            Inbound::Hello(_) => return Err(second_hello()),
+            Inbound::Message { start, .. } => {
+                receiver.receive(ToServing::decode(&start).map_err(invalid)?).map_err(invalid)?;
+            }
+            Inbound::Heartbeat | Inbound::Receipt(_) => {}
+        }
+    }
+}
+
+fn replaced() -> Status {
+    Status::aborted(message!("mirror-link-replaced"))
+}
+
+fn timed_out() -> Status {
+    Status::unavailable(message!("mirror-link-timed-out"))
+}
+
+fn second_hello() -> Status {
+    Status::invalid_argument(message!("mirror-link-second-hello"))
+}
+
+fn invalid(error: impl ToString) -> Status {
+    Status::invalid_argument(message!("mirror-link-invalid-message", error = error.to_string()))
+}
+
+/// No further message is delivered while more than this many bytes of responses are queued.
+const MAX_BACKLOG_BYTES: usize = 4 << 20;

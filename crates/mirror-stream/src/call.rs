@@ -3,35 +3,29 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use futures::StreamExt;
-use tokio::time::timeout;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Streaming};
+use futures::future::join_all;
+use tokio::sync::oneshot;
 
-use super::frame::{Outbox, queue};
-use super::liveness::until_silent;
-use super::{
-    CONNECTION_WINDOW_BYTES, EncodedHandler, Handshake, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT,
-    MAX_FRAME_BYTES, MAX_TIMEOUT_DOUBLINGS, MirrorStatus, RejectionCallback, STREAM_WINDOW_BYTES, Sender,
-    Service, TRANSPORT_FRAME_BYTES,
-};
+use super::connection::{Connection, LANE_SLOTS, Role, spawn_lane};
+use super::dispatch::{Dispatcher, LaneKind, Sequenced};
+use super::frame::{Inbound, Outbox, Reader};
+use super::{Handler, Handshake, MAX_TIMEOUT_DOUBLINGS, MirrorStatus, RejectionCallback, Service};
+use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY};
 use gemel_message::message;
-use gemel_peer::dial::dial_metered;
-use gemel_peer::link::{HANDSHAKE_TIMEOUT, LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
-use gemel_peer::messages::MirrorFrame;
-use gemel_peer::messages::mirror_client::MirrorClient;
-use gemel_peer::metered::Meter;
+use gemel_mirror::{FromReplica, ReplicaLink, ToReplica};
+use gemel_peer::link::{LinkFailure, MAX_REDIAL_DELAY, MIN_REDIAL_DELAY};
+use gemel_scsi::forward::message::FromServing;
+use gemel_threads::IoThreads;
 
 /// Keeps a connection to the peer, redialing as needed.
 pub(super) struct Dialer {
     pub(super) greeting: Arc<Handshake>,
-    pub(super) service: Service,
-    pub(super) handler: Rc<dyn EncodedHandler>,
+    pub(super) handler: Handler,
     pub(super) status: Rc<RefCell<MirrorStatus>>,
     pub(super) tell_refused: RejectionCallback,
 }
@@ -39,7 +33,17 @@ pub(super) struct Dialer {
 /// An established connection. Dropping it notifies the handler, however it ended.
 struct Connected<'a> {
     caller: &'a Dialer,
-    outbox: Rc<Outbox>,
+    link: Rc<Link>,
+}
+
+/// Sends to the replica while the main connection is open. Never blocks.
+struct Link {
+    outbox: Outbox,
+    /// `None` if the peer accepts no lanes, or the connection has ended.
+    dispatcher: RefCell<Option<Dispatcher>>,
+    threads: IoThreads,
+    /// The negotiated protocol version.
+    version: u32,
 }
 
 impl Dialer {
@@ -51,11 +55,11 @@ impl Dialer {
         // Consecutive connections that timed out early. If that happens on every address, the peer is slow and the
         // links are not dead.
         let mut timeouts = 0;
-        for address in addresses.iter().cycle() {
+        for (index, address) in addresses.iter().enumerate().cycle() {
             let began = Instant::now();
             let doublings = (timeouts / addresses.len() as u32).min(MAX_TIMEOUT_DOUBLINGS);
             let silence = self.greeting.timeout * (1 << doublings);
-            let trouble = self.call(address, silence).await.err().unwrap_or_else(|| {
+            let trouble = self.call(&addresses, index, silence).await.err().unwrap_or_else(|| {
                 timeouts += 1;
                 let seconds = format!("{:.1}", silence.as_secs_f64());
                 LinkFailure::unreachable(message!("mirror-link-nothing-received", seconds))
@@ -74,7 +78,7 @@ impl Dialer {
                 said.clear();
             }
             if said.insert(reason.clone()) {
-                let (peer, service) = (&self.greeting.peer.name, self.service.name());
+                let (peer, service) = (&self.greeting.peer.name, self.handler.service().name());
                 tracing::warn!(%peer, service, reason, "no connection to the peer");
                 if is_refusal {
                     (self.tell_refused)(service, &reason);
@@ -90,77 +94,97 @@ impl Dialer {
     }
 
     /// Runs one connection. Returns `Ok` if it received nothing for `silence`, and an error if it ended otherwise.
-    async fn call(&self, address: &str, silence: Duration) -> Result<(), LinkFailure> {
-        let Handshake { introduction, peer, .. } = &*self.greeting;
-        let meter = Meter::default();
-        let channel = self.connect(address, meter.clone()).await.map_err(LinkFailure::unreachable)?;
-        let mut client = MirrorClient::new(channel).max_decoding_message_size(MAX_FRAME_BYTES);
-        let (outbox, frames) = queue(introduction.hello(self.service.protocol()));
-        // A rejection arrives as the call's error. Local errors are never put into the stream.
-        let frames = frames.filter_map(|frame| std::future::ready(frame.ok()));
-        let frames = Request::new(frames);
-        let called = match self.service {
-            Service::Mirrors => timeout(HANDSHAKE_TIMEOUT, client.carry(frames)).await,
-            Service::Forwards => timeout(HANDSHAKE_TIMEOUT, client.forward(frames)).await,
+    async fn call(&self, addresses: &[String], index: usize, silence: Duration) -> Result<(), LinkFailure> {
+        let (address, service) = (&addresses[index], self.handler.service());
+        let role = match service {
+            Service::Mirrors => Role::Main { session: RandomState::new().hash_one(address) },
+            Service::Forwards => Role::Single,
         };
-        let called = called.map_err(|_| LinkFailure::unreachable(message!("mirror-link-request-timeout")))?;
-        let mut incoming = called?.into_inner();
-        let first = timeout(HANDSHAKE_TIMEOUT, incoming.message()).await;
-        let first = first.map_err(|_| LinkFailure::unreachable(message!("mirror-link-hello-timeout")))??;
-        let hello = first.and_then(|frame| frame.hello);
-        let hello = hello.ok_or_else(|| LinkFailure::refused(message!("mirror-link-hello-expected")))?;
-        let greeted = introduction.check(&hello, self.service.protocol(), std::slice::from_ref(peer));
-        let greeted = greeted.map_err(|status| LinkFailure::refused(status.message()))?;
+        let connection = Connection::dial(&self.greeting, address, service, role).await?;
         {
             let to_peer = &mut self.status.borrow_mut().to_peer;
-            (to_peer.address, to_peer.is_refused) = (Some(address.to_owned()), false);
+            (to_peer.address, to_peer.is_refused) = (Some(address.clone()), false);
         }
-        let connected = Connected::begin(self, outbox, greeted.version);
+        let (role, version, outbox) = (connection.role, connection.version, Outbox::default());
+        let (reader, mut running) = connection.start(&outbox);
+        let connected = Connected::begin(self, outbox, role, version);
         tokio::select! {
-            Err(trouble) = connected.read(incoming) => Err(trouble),
-            () = until_silent(&meter, &connected.outbox, silence) => Ok(()),
+            Err(trouble) = connected.read(reader) => Err(trouble),
+            () = running.until_silent(silence, None) => Ok(()),
+            never = connected.keep_lanes(role, addresses, index) => match never {},
         }
-    }
-
-    async fn connect(&self, address: &str, meter: Meter) -> Result<Channel, String> {
-        let Handshake { keys, peer, .. } = &*self.greeting;
-        let set = |endpoint: Endpoint| {
-            endpoint
-                .initial_stream_window_size(STREAM_WINDOW_BYTES)
-                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-                .max_frame_size(TRANSPORT_FRAME_BYTES)
-                .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-                .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-                .keep_alive_while_idle(true)
-        };
-        dial_metered(keys, (&peer.name, peer.kind()), address, meter, set).await
     }
 }
 
 impl<'a> Connected<'a> {
-    fn begin(caller: &'a Dialer, outbox: Outbox, version: u32) -> Self {
-        let outbox = Rc::new(outbox);
-        caller.handler.connected(Sender { outbox: outbox.clone(), version });
-        Self { caller, outbox }
+    fn begin(caller: &'a Dialer, outbox: Outbox, role: Role, version: u32) -> Self {
+        let dispatcher = RefCell::new((role != Role::Single).then(|| Dispatcher::new(outbox.clone())));
+        let link = Rc::new(Link { outbox, dispatcher, threads: IoThreads::current(), version });
+        match &caller.handler {
+            Handler::Mirrors(handler) => handler.connected(link.clone()),
+            Handler::Forwards(handler) => handler.connected(Rc::new(link.outbox.clone())),
+        }
+        Self { caller, link }
     }
 
-    async fn read(&self, mut incoming: Streaming<MirrorFrame>) -> Result<Infallible, LinkFailure> {
+    async fn read(&self, mut reader: Reader) -> Result<Infallible, LinkFailure> {
+        let invalid = |error: String| LinkFailure::refused(message!("mirror-link-invalid-response", error));
         loop {
-            let frame = incoming.message().await?;
-            let frame =
-                frame.ok_or_else(|| LinkFailure::unreachable(message!("mirror-link-closed-by-peer")))?;
-            if frame.hello.is_some() {
-                return Err(LinkFailure::refused(message!("mirror-link-second-hello")));
+            match (reader.next().await?, &self.caller.handler) {
+                (Inbound::Hello(_), _) => {
+                    return Err(LinkFailure::refused(message!("mirror-link-second-hello")));
+                }
+                (Inbound::Receipt(receipt), _) => self.link.dispatch(|to| to.handle_receipt(receipt)),
+                (Inbound::Heartbeat, Handler::Mirrors(handler)) => handler.heartbeat(),
+                (Inbound::Heartbeat, Handler::Forwards(_)) => {}
+                (Inbound::Message { start, .. }, Handler::Mirrors(handler)) => {
+                    handler
+                        .received(FromReplica::decode(&start).map_err(|error| invalid(error.to_string()))?);
+                }
+                (Inbound::Message { start, .. }, Handler::Forwards(handler)) => {
+                    handler
+                        .received(FromServing::decode(&start).map_err(|error| invalid(error.to_string()))?);
+                }
             }
-            if frame.messages.is_empty() {
-                self.caller.handler.heartbeat();
+        }
+    }
+
+    /// Keeps the lanes of a session open: a bulk lane for each link or I/O thread, whichever are more, and with I/O
+    /// threads one for small messages. `main` is the index of the main connection's address.
+    async fn keep_lanes(&self, role: Role, addresses: &[String], main: usize) -> Infallible {
+        if let Role::Main { session } = role {
+            let thread_count = self.link.threads.all().len();
+            let bulk_count = addresses.len().max(thread_count).min(MAX_BULK_LANES);
+            let bulk =
+                (0..bulk_count).map(|slot| (LaneKind::Bulk, &addresses[(main + slot) % addresses.len()]));
+            let small = (thread_count > 0).then_some((LaneKind::Small, &addresses[main]));
+            let lanes = (0..).zip(bulk.chain(small));
+            join_all(lanes.map(|(slot, (kind, address))| self.keep_lane(session, slot, kind, address))).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Dials a lane, and again whenever it has ended. The session does not depend on it.
+    async fn keep_lane(&self, session: u64, mut lane: u64, kind: LaneKind, address: &str) -> Infallible {
+        let (greeting, mut wait) = (&self.caller.greeting, MAX_REDIAL_DELAY);
+        loop {
+            let (role, began) = (Role::Lane { session, lane }, Instant::now());
+            let dialed = Connection::dial(greeting, address, Service::Mirrors, role).await;
+            if let Some(connection) = dialed.ok().filter(|connection| connection.role == role) {
+                let (outbox, (_keep, over)) = (Outbox::default(), oneshot::channel());
+                self.link.dispatch(|to| to.handle_lane_opened(lane, kind, outbox.clone()));
+                // Half the timeout leaves time to send its messages again before mirroring is suspended.
+                let silence = greeting.timeout / 2;
+                let _ = spawn_lane(lane, move || run_lane(connection, outbox, silence, over)).await;
+                self.link.dispatch(|to| to.handle_lane_closed(lane));
+                tracing::info!(address, lane, "an additional mirror connection closed");
             }
-            for message in frame.messages {
-                let answer: Bytes = message.into_bytes();
-                let received = self.caller.handler.received(answer);
-                received
-                    .map_err(|error| LinkFailure::refused(message!("mirror-link-invalid-response", error)))?;
+            if began.elapsed() >= STABLE {
+                wait = MAX_REDIAL_DELAY;
             }
+            tokio::time::sleep(wait).await;
+            wait = (wait * 2).min(STABLE);
+            lane += LANE_SLOTS;
         }
     }
 }
@@ -168,10 +192,54 @@ impl<'a> Connected<'a> {
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
         // Anything still sent on this link is dropped.
-        self.outbox.end(None);
-        self.caller.handler.disconnected();
+        self.link.outbox.close();
+        self.link.dispatcher.take();
+        match &self.caller.handler {
+            Handler::Mirrors(handler) => handler.disconnected(),
+            Handler::Forwards(handler) => handler.disconnected(),
+        }
     }
 }
 
+impl Link {
+    fn dispatch(&self, event: impl FnOnce(&mut Dispatcher)) {
+        if let Some(dispatcher) = &mut *self.dispatcher.borrow_mut() {
+            event(dispatcher);
+        }
+    }
+}
+
+impl ReplicaLink for Link {
+    fn send(&self, message: ToReplica) {
+        match &mut *self.dispatcher.borrow_mut() {
+            Some(dispatcher) => dispatcher.send(message, self.threads.is_loaded()),
+            None => {
+                let (outgoing, bytes) = Sequenced::single(message);
+                self.outbox.push(outgoing, bytes);
+            }
+        }
+    }
+
+    fn knows_every_write(&self) -> bool {
+        self.version >= MIRROR_EVERY_WRITE
+    }
+
+    fn heals_history(&self) -> bool {
+        self.version >= MIRROR_HEALS_HISTORY
+    }
+}
+
+/// Sends on a lane until it fails or `over` completes. A lane receives only heartbeats.
+async fn run_lane(connection: Connection, outbox: Outbox, silence: Duration, over: oneshot::Receiver<()>) {
+    let (mut reader, mut running) = connection.start(&outbox);
+    tokio::select! {
+        () = async { while let Ok(Inbound::Heartbeat) = reader.next().await {} } => {}
+        () = running.until_silent(silence, None) => {}
+        _ = over => {}
+    }
+}
+
+const MAX_BULK_LANES: usize = 4;
+const _: () = assert!(MAX_BULK_LANES < LANE_SLOTS as usize);
 /// A connection that lasted this long did not end because the timeout is too short.
 const STABLE: Duration = Duration::from_secs(30);

@@ -1,11 +1,11 @@
-//! Encodes and decodes forwarded SCSI commands.
+//! The handlers of forwarded SCSI commands.
 
 use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::{EncodedHandler, EncodedIncoming, Sender};
-use gemel_base::runtime::LocalBoxFuture;
+use super::frame::Outbox;
+use super::load_tracker;
 use gemel_scsi::forward::forwarder::{ForwardLink, Forwarder};
 use gemel_scsi::forward::message::{FromServing, ToServing};
 use gemel_scsi::forward::service::{Connection, Service};
@@ -47,7 +47,9 @@ impl<D: BlockDevice + 'static> ForwardHandler for (Forwarder, Service<D>) {
     }
 
     fn accept(&self, answer: Rc<dyn Fn(FromServing)>) -> Rc<dyn ForwardIncoming> {
-        self.1.accept(answer)
+        let connection = self.1.accept(answer);
+        connection.track_load(load_tracker());
+        connection
     }
 }
 
@@ -57,43 +59,8 @@ impl<D: BlockDevice + 'static> ForwardIncoming for Connection<D> {
     }
 }
 
-/// Adapts a [`ForwardHandler`] to encoded messages.
-pub(super) struct Forwards(pub(super) Rc<dyn ForwardHandler>);
-
-impl EncodedHandler for Forwards {
-    fn connected(&self, sender: Sender) {
-        self.0.connected(Rc::new(sender));
-    }
-
-    fn disconnected(&self) {
-        self.0.disconnected();
-    }
-
-    fn received(&self, answer: Bytes) -> Result<(), String> {
-        self.0.received(FromServing::decode(&answer).map_err(|error| error.to_string())?);
-        Ok(())
-    }
-
-    fn accept(&self, sender: Sender) -> Rc<dyn EncodedIncoming> {
-        Rc::new(IncomingForwards(self.0.accept(Rc::new(move |answer| sender.send(answer.encode())))))
-    }
-}
-
-impl ForwardLink for Sender {
+impl ForwardLink for Outbox {
     fn send(&self, message: Vec<Bytes>) {
-        Sender::send(self, message);
-    }
-}
-
-struct IncomingForwards(Rc<dyn ForwardIncoming>);
-
-impl EncodedIncoming for IncomingForwards {
-    fn receive(&self, message: Bytes) -> LocalBoxFuture<'_, Result<(), String>> {
-        let message = ToServing::decode(&message).map_err(|error| error.to_string());
-        Box::pin(std::future::ready(message.and_then(|message| self.0.receive(message))))
-    }
-
-    fn applies_backpressure(&self) -> bool {
-        false
+        Outbox::send(self, message);
     }
 }

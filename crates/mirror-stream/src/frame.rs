@@ -1,209 +1,402 @@
-//! The send queue of a connection, and the batching of its messages into frames.
+//! The gRPC messages of a connection (`MirrorFrame` in `proto/peer.proto`), encoded and decoded as a stream.
+//!
+//! Generated code would copy each frame into one buffer on both ends. Here, HTTP/2 is handed the sender's own buffers,
+//! and the blocks of a mirrored write are received into a page-aligned buffer that the store writes as it is.
+//!
+//! Guarantees: no input causes a panic, or an allocation larger than [`MAX_FRAME_BYTES`]. Unknown fields are skipped.
 
-use std::cell::RefCell;
-use std::pin::Pin;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io::IoSlice;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
-use futures::Stream;
-use tokio::sync::{Notify, mpsc};
-use tonic::Status;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use h2::{RecvStream, SendStream};
+use http::HeaderMap;
+use prost::encoding::{self, WireType, encode_key, encode_varint, encoded_len_varint};
+use tonic::{Code, Status};
 
-use gemel_peer::messages::{Hello, MirrorFrame};
-use gemel_peer::mirror_message::MirrorMessage;
+use super::dispatch::Sequenced;
+use super::queue::Queue;
+use super::{MAX_FRAME_BYTES, TRANSPORT_FRAME_BYTES};
+use gemel_base::buffer::BufferPool;
+use gemel_message::message;
+use gemel_mirror::ToReplica;
+use gemel_peer::link::root_cause;
+use gemel_peer::messages::{Hello, MirrorPosition, MirrorReceipt};
 
-/// The sending half of a connection's queue, on the data thread. Sending never blocks.
-pub(super) struct Outbox {
-    queue: RefCell<Option<mpsc::UnboundedSender<Queued>>>,
-    backlog: Arc<Backlog>,
-}
+/// The send queue of a connection.
+pub(super) type Outbox = Queue<Outgoing>;
 
-/// The half that the transport reads: first the hello, then the queued messages in frames of about [`BATCH_BYTES`].
-pub(super) struct Frames {
-    hello: Option<Hello>,
-    queue: mpsc::UnboundedReceiver<Queued>,
-    backlog: Arc<Backlog>,
-    end: Option<Status>,
-}
-
-enum Queued {
-    Message(MirrorMessage),
+/// Something to send.
+pub(super) enum Outgoing {
+    /// A message in pieces.
+    Encoded(Vec<Bytes>),
+    /// A message to the replica, which the connection's thread encodes.
+    Mirror(Arc<Sequenced>),
+    Receipt(MirrorReceipt),
+    /// A frame without messages ([`super::liveness`]).
     Heartbeat,
+    /// The end of the call. Only the server sends it.
     End(Status),
 }
 
-/// The number of queued bytes.
-#[derive(Default)]
-struct Backlog {
-    bytes: AtomicUsize,
-    shrunk: Notify,
-}
-
-/// Creates the queue of a connection whose first frame is `hello`.
-pub(super) fn queue(hello: Hello) -> (Outbox, Frames) {
-    let (sender, queue) = mpsc::unbounded_channel();
-    let backlog = Arc::new(Backlog::default());
-    let outbox = Outbox { queue: RefCell::new(Some(sender)), backlog: backlog.clone() };
-    (outbox, Frames { hello: Some(hello), queue, backlog, end: None })
+/// Something received.
+pub(super) enum Inbound {
+    Hello(Hello),
+    /// An encoded message: `start` followed by `blocks`, which is empty unless [`Reader::align_blocks`] was called.
+    Message {
+        start: Bytes,
+        blocks: Bytes,
+        positions: Vec<MirrorPosition>,
+    },
+    Receipt(MirrorReceipt),
+    Heartbeat,
 }
 
 impl Outbox {
-    /// Queues a message, or drops it if the connection has ended.
+    /// Queues an encoded message, or drops it if the connection has ended.
     pub(super) fn send(&self, pieces: Vec<Bytes>) {
-        let message = MirrorMessage::new(pieces);
-        if let Some(queue) = &*self.queue.borrow() {
-            self.backlog.bytes.fetch_add(message.byte_count(), Ordering::Relaxed);
-            let _ = queue.send(Queued::Message(message));
-        }
-    }
-
-    /// Queues a frame without messages ([`super::liveness`]).
-    pub(super) fn heartbeat(&self) {
-        // Queued data serves as a heartbeat too.
-        let is_idle = self.backlog.bytes.load(Ordering::Relaxed) == 0;
-        if let Some(queue) = self.queue.borrow().as_ref().filter(|_| is_idle) {
-            let _ = queue.send(Queued::Heartbeat);
-        }
-    }
-
-    /// Closes this direction after the queued messages. Only the server side transmits the status.
-    pub(super) fn end(&self, status: Option<Status>) {
-        if let (Some(queue), Some(status)) = (self.queue.take(), status) {
-            let _ = queue.send(Queued::End(status));
-        }
-    }
-
-    /// Waits until the backlog is small enough to accept another request.
-    pub(super) async fn room(&self) {
-        while self.backlog.bytes.load(Ordering::Relaxed) > MAX_BACKLOG_BYTES {
-            self.backlog.shrunk.notified().await;
-        }
+        let bytes = pieces.iter().map(Bytes::len).sum();
+        self.push(Outgoing::Encoded(pieces), bytes);
     }
 }
 
-impl Frames {
-    fn taken(&self, bytes: usize) {
-        self.backlog.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.backlog.shrunk.notify_one();
-    }
-}
-
-impl Drop for Frames {
-    fn drop(&mut self) {
-        // Nothing more will be sent, so wake any task that waits for the backlog.
-        self.queue.close();
-        self.backlog.bytes.store(0, Ordering::Relaxed);
-        self.backlog.shrunk.notify_one();
-    }
-}
-
-impl Stream for Frames {
-    type Item = Result<MirrorFrame, Status>;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let frames = self.get_mut();
-        if let Some(hello) = frames.hello.take() {
-            return Poll::Ready(Some(Ok(MirrorFrame { hello: Some(hello), messages: Vec::new() })));
+/// Sends what is queued, in frames of about [`BATCH_BYTES`], until the queue or the stream is closed.
+pub(super) async fn write(stream: &mut SendStream<Pieces>, outbox: &Outbox) -> Option<()> {
+    loop {
+        // HTTP/2 would buffer without limit.
+        stream.reserve_capacity(1);
+        while stream.capacity() == 0 {
+            poll_fn(|context| stream.poll_capacity(context)).await?.ok()?;
         }
-        if let Some(status) = frames.end.take() {
-            frames.queue.close();
-            return Poll::Ready(Some(Err(status)));
-        }
-        let Some(first) = ready!(frames.queue.poll_recv(context)) else { return Poll::Ready(None) };
-        let (mut messages, mut bytes, mut next) = (Vec::new(), 0, Some(first));
-        while let Some(queued) = next.take() {
-            match queued {
-                Queued::Message(message) => {
-                    bytes += message.byte_count();
-                    messages.push(message);
-                    if bytes < BATCH_BYTES {
-                        next = frames.queue.try_recv().ok();
+        let batch = Some(outbox.take(BATCH_BYTES).await).filter(|batch| !batch.is_empty())?;
+        let mut frame = FrameBuilder::default();
+        for outgoing in batch {
+            match outgoing {
+                Outgoing::Encoded(pieces) => frame.put_message(pieces, &[]),
+                Outgoing::Mirror(item) => frame.put_message(item.message.encode(), &item.positions),
+                Outgoing::Receipt(receipt) => frame.put_receipt(&receipt),
+                Outgoing::Heartbeat => {}
+                Outgoing::End(status) => {
+                    if !frame.is_empty() {
+                        stream.send_data(frame.finish(), false).ok()?;
                     }
+                    let mut trailers = HeaderMap::new();
+                    status.add_header(&mut trailers).ok()?;
+                    return stream.send_trailers(trailers).ok();
                 }
-                Queued::Heartbeat => {}
-                Queued::End(status) => frames.end = Some(status),
             }
         }
-        if messages.is_empty() && frames.end.is_some() {
-            return Poll::Ready(frames.end.take().map(Err));
-        }
-        frames.taken(bytes);
-        Poll::Ready(Some(Ok(MirrorFrame { hello: None, messages })))
+        stream.send_data(frame.finish(), false).ok()?;
     }
 }
 
-/// A frame is sent when it reaches this size or the queue is empty, so that the peer can process one frame while the
-/// next is filled.
-const BATCH_BYTES: usize = 64 << 10;
-/// No further message is read while more than this many bytes of responses are queued.
-const MAX_BACKLOG_BYTES: usize = 4 << 20;
+/// The first frame of each direction.
+pub(super) fn hello(hello: &Hello) -> Pieces {
+    let mut frame = FrameBuilder::default();
+    encoding::message::encode(FRAME_HELLO, hello, &mut frame.tail);
+    frame.finish()
+}
+
+/// A frame that is being encoded: `pieces` followed by `tail`.
+#[derive(Default)]
+struct FrameBuilder {
+    pieces: Pieces,
+    tail: BytesMut,
+}
+
+impl FrameBuilder {
+    fn put_message(&mut self, pieces: Vec<Bytes>, positions: &[MirrorPosition]) {
+        let bytes: usize = pieces.iter().map(Bytes::len).sum();
+        let others = encoding::message::encoded_len_repeated(MESSAGE_POSITIONS, positions);
+        let key = encoding::key_len(MESSAGE_ENCODED);
+        self.begin_field(FRAME_MESSAGES, others + key + encoded_len_varint(bytes as u64) + bytes);
+        encoding::message::encode_repeated(MESSAGE_POSITIONS, positions, &mut self.tail);
+        self.begin_field(MESSAGE_ENCODED, bytes);
+        for piece in pieces {
+            if piece.len() <= MAX_COPIED_BYTES {
+                self.tail.put_slice(&piece);
+            } else {
+                self.end_tail();
+                self.pieces.push(piece);
+            }
+        }
+    }
+
+    fn put_receipt(&mut self, receipt: &MirrorReceipt) {
+        self.begin_field(FRAME_MESSAGES, encoding::message::encoded_len(MESSAGE_RECEIPT, receipt));
+        encoding::message::encode(MESSAGE_RECEIPT, receipt, &mut self.tail);
+    }
+
+    fn begin_field(&mut self, tag: u32, bytes: usize) {
+        encode_key(tag, WireType::LengthDelimited, &mut self.tail);
+        encode_varint(bytes as u64, &mut self.tail);
+    }
+
+    fn end_tail(&mut self) {
+        if !self.tail.is_empty() {
+            self.pieces.push(self.tail.split().freeze());
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.pieces.bytes == 0 && self.tail.is_empty()
+    }
+
+    /// Adds gRPC's prefix: a compression flag and the length.
+    fn finish(mut self) -> Pieces {
+        self.end_tail();
+        self.tail.put_u8(0);
+        self.tail.put_u32(self.pieces.bytes as u32);
+        self.end_tail();
+        self.pieces.list.rotate_right(1);
+        self.pieces
+    }
+}
+
+/// Non-empty buffers that are sent as one.
+#[derive(Default)]
+pub(super) struct Pieces {
+    list: VecDeque<Bytes>,
+    bytes: usize,
+}
+
+impl Pieces {
+    fn push(&mut self, piece: Bytes) {
+        self.bytes += piece.len();
+        self.list.push_back(piece);
+    }
+}
+
+impl Buf for Pieces {
+    fn remaining(&self) -> usize {
+        self.bytes
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.list.front().map_or(&[], |piece| piece)
+    }
+
+    fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        slices.iter_mut().zip(&self.list).for_each(|(slice, piece)| *slice = IoSlice::new(piece));
+        slices.len().min(self.list.len())
+    }
+
+    fn advance(&mut self, mut bytes: usize) {
+        self.bytes -= bytes;
+        while let Some(piece) = self.list.front_mut() {
+            if bytes < piece.len() {
+                return piece.advance(bytes);
+            }
+            bytes -= piece.len();
+            self.list.pop_front();
+        }
+    }
+}
+
+/// Decodes what a connection receives. A cancelled call leaves it unusable.
+pub(super) struct Reader {
+    stream: RecvStream,
+    /// Received and not yet decoded.
+    chunk: Bytes,
+    /// The number of bytes decoded.
+    offset: u64,
+    /// The offset at which the current frame ends.
+    frame_end: u64,
+    buffers: Option<BufferPool>,
+}
+
+impl Reader {
+    pub(super) fn new(stream: RecvStream) -> Self {
+        Self { stream, chunk: Bytes::new(), offset: 0, frame_end: 0, buffers: None }
+    }
+
+    /// Treats messages as [`ToReplica`], and receives their blocks into `buffers`.
+    pub(super) fn align_blocks(&mut self, buffers: BufferPool) {
+        self.buffers = Some(buffers);
+    }
+
+    /// The next item, or the reason why there is none.
+    pub(super) async fn next(&mut self) -> Result<Inbound, Status> {
+        loop {
+            if self.offset == self.frame_end {
+                let mut prefix = [0; 5];
+                self.read_into(&mut prefix).await?;
+                let [is_compressed, length @ ..] = prefix;
+                let length = u32::from_be_bytes(length);
+                if is_compressed != 0 || length > MAX_FRAME_BYTES {
+                    return Err(malformed());
+                }
+                self.frame_end = self.offset + u64::from(length);
+                if length == 0 {
+                    return Ok(Inbound::Heartbeat);
+                }
+            }
+            match self.field(self.frame_end).await? {
+                (Some(FRAME_HELLO), bytes) => return Ok(Inbound::Hello(self.decode(bytes).await?)),
+                (Some(FRAME_MESSAGES), bytes) => return self.message(bytes).await,
+                (_, bytes) => self.read(bytes, |_| {}).await?,
+            }
+        }
+    }
+
+    async fn message(&mut self, bytes: usize) -> Result<Inbound, Status> {
+        let end = self.offset + bytes as u64;
+        let ((mut start, mut blocks), mut positions, mut receipt) = Default::default();
+        while self.offset < end {
+            match self.field(end).await? {
+                (Some(MESSAGE_ENCODED), bytes) => (start, blocks) = self.encoded(bytes).await?,
+                (Some(MESSAGE_POSITIONS), _) if Vec::len(&positions) == MAX_POSITIONS => {
+                    return Err(malformed());
+                }
+                (Some(MESSAGE_POSITIONS), bytes) => positions.push(self.decode(bytes).await?),
+                (Some(MESSAGE_RECEIPT), bytes) => receipt = Some(self.decode(bytes).await?),
+                (_, bytes) => self.read(bytes, |_| {}).await?,
+            }
+        }
+        Ok(receipt.map_or(Inbound::Message { start, blocks, positions }, Inbound::Receipt))
+    }
+
+    /// Reads an encoded message as its start and its blocks.
+    async fn encoded(&mut self, bytes: usize) -> Result<(Bytes, Bytes), Status> {
+        let mut prefix = [0; ToReplica::PREFIX_BYTES];
+        if self.buffers.is_none() || bytes < prefix.len() {
+            return Ok((self.read_after(&[], bytes).await?, Bytes::new()));
+        }
+        self.read_into(&mut prefix).await?;
+        let header_bytes = ToReplica::header_length(prefix).clamp(prefix.len(), bytes);
+        let header = self.read_after(&prefix, header_bytes - prefix.len()).await?;
+        let Some(buffers) = self.buffers.as_ref().filter(|_| header_bytes < bytes) else {
+            return Ok((header, Bytes::new()));
+        };
+        let mut blocks = buffers.get(bytes - header_bytes);
+        self.read_into(&mut blocks).await?;
+        Ok((header, blocks.freeze()))
+    }
+
+    /// Reads the start of a field that must end by `end`. Returns its tag if it is length-delimited, and the number of
+    /// its bytes that remain.
+    async fn field(&mut self, end: u64) -> Result<(Option<u32>, usize), Status> {
+        let key = self.varint().await?;
+        let (tag, bytes) = match WireType::try_from(key & 7) {
+            Ok(WireType::LengthDelimited) => (u32::try_from(key >> 3).ok(), self.varint().await?),
+            Ok(WireType::Varint) => self.varint().await.map(|_| (None, 0))?,
+            Ok(WireType::SixtyFourBit) => (None, 8),
+            Ok(WireType::ThirtyTwoBit) => (None, 4),
+            _ => return Err(malformed()),
+        };
+        if self.offset.saturating_add(bytes) > end { Err(malformed()) } else { Ok((tag, bytes as usize)) }
+    }
+
+    async fn varint(&mut self) -> Result<u64, Status> {
+        let mut value = 0;
+        for shift in (0..u64::BITS).step_by(7) {
+            while self.chunk.is_empty() {
+                self.receive().await?;
+            }
+            let byte = self.chunk.get_u8();
+            self.offset += 1;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok(value);
+            }
+        }
+        Err(malformed())
+    }
+
+    async fn decode<M: prost::Message + Default>(&mut self, bytes: usize) -> Result<M, Status> {
+        let encoded = if bytes <= self.chunk.len() {
+            self.offset += bytes as u64;
+            self.chunk.split_to(bytes)
+        } else {
+            self.read_after(&[], bytes).await?
+        };
+        M::decode(encoded).map_err(|_| malformed())
+    }
+
+    /// `start`, followed by the next `bytes` bytes.
+    async fn read_after(&mut self, start: &[u8], bytes: usize) -> Result<Bytes, Status> {
+        let mut all = Vec::with_capacity(start.len() + bytes);
+        all.extend_from_slice(start);
+        self.read(bytes, |piece| all.extend_from_slice(piece)).await?;
+        Ok(all.into())
+    }
+
+    async fn read_into(&mut self, mut buffer: &mut [u8]) -> Result<(), Status> {
+        self.read(buffer.len(), |piece| buffer.put_slice(piece)).await
+    }
+
+    async fn read(&mut self, mut bytes: usize, mut take: impl FnMut(&[u8])) -> Result<(), Status> {
+        self.offset += bytes as u64;
+        loop {
+            let count = bytes.min(self.chunk.len());
+            take(&self.chunk[..count]);
+            self.chunk.advance(count);
+            bytes -= count;
+            if bytes == 0 {
+                return Ok(());
+            }
+            self.receive().await?;
+        }
+    }
+
+    async fn receive(&mut self) -> Result<(), Status> {
+        // Lets HTTP/2 reuse its buffer.
+        self.chunk = Bytes::new();
+        let Some(chunk) = self.stream.data().await else {
+            let trailers = self.stream.trailers().await.map_err(unavailable)?;
+            let status = trailers.as_ref().and_then(Status::from_header_map);
+            let failure = status.filter(|status| status.code() != Code::Ok);
+            return Err(failure.unwrap_or_else(|| Status::ok(message!("mirror-link-closed-by-peer"))));
+        };
+        self.chunk = chunk.map_err(unavailable)?;
+        // If the stream has ended, the next read reports why.
+        let _ = self.stream.flow_control().release_capacity(self.chunk.len());
+        Ok(())
+    }
+}
+
+/// The status for a failure of the transport.
+pub(super) fn unavailable(error: impl std::error::Error) -> Status {
+    Status::unavailable(root_cause(&error))
+}
+
+fn malformed() -> Status {
+    Status::internal(message!("mirror-link-invalid-frame"))
+}
+
+const FRAME_HELLO: u32 = 1;
+const FRAME_MESSAGES: u32 = 2;
+const MESSAGE_ENCODED: u32 = 1;
+const MESSAGE_POSITIONS: u32 = 2;
+const MESSAGE_RECEIPT: u32 = 3;
+/// A message has a position in its own volume, and in the volume whose blocks it shares.
+const MAX_POSITIONS: usize = 2;
+/// A frame is sent when it reaches this size or the queue is empty.
+const BATCH_BYTES: usize = TRANSPORT_FRAME_BYTES as usize / 2;
+/// Copying a piece of up to this size is cheaper than sending it separately.
+const MAX_COPIED_BYTES: usize = 512;
 
 #[cfg(test)]
 mod tests {
-    use futures::{FutureExt, StreamExt};
     use prost::Message;
 
     use super::*;
-
-    fn hello() -> Hello {
-        Hello { name: "a".into(), ..Hello::default() }
-    }
+    use gemel_peer::messages::MirrorFrame;
 
     #[test]
-    fn pieces_travel_as_one_and_are_not_copied_when_they_arrive() {
-        let message = MirrorMessage::new(vec![Bytes::from_static(b"head"), Bytes::from(vec![7; 4096])]);
-        let empty = MirrorMessage::new(Vec::new());
-        let frame = MirrorFrame { hello: None, messages: vec![message.clone(), empty, message] };
-        let encoded = Bytes::from(frame.encode_to_vec());
-        assert_eq!(encoded.len(), frame.encoded_len());
-        let received = MirrorFrame::decode(encoded.clone()).unwrap();
-        let lengths: Vec<usize> = received.messages.iter().map(MirrorMessage::byte_count).collect();
-        assert_eq!(lengths, [4100, 0, 4100]);
-        let within = encoded.as_ptr_range();
-        for message in received.messages.into_iter().filter(|message| message.byte_count() > 0) {
-            let bytes = message.into_bytes();
-            assert!(bytes.starts_with(b"head") && bytes[4..].iter().all(|byte| *byte == 7));
-            assert!(within.contains(&bytes.as_ptr()), "a copy");
-        }
-        assert!(MirrorFrame::decode(encoded.slice(..encoded.len() - 1)).is_err());
-    }
-
-    #[test]
-    fn what_waits_is_sent_together_up_to_a_size_and_in_order() {
-        let (outbox, mut frames) = queue(hello());
-        let sent = |number: u8, bytes: usize| outbox.send(vec![Bytes::from(vec![number; bytes])]);
-        (0..3).for_each(|number| sent(number, 10));
-        sent(3, BATCH_BYTES);
-        sent(4, 10);
-        outbox.end(Some(Status::invalid_argument("over")));
-        sent(5, 10);
-        let mut next = || frames.next().now_or_never().unwrap();
-        assert_eq!(next().unwrap().unwrap().hello, Some(hello()));
-        let mut numbers = |expected: &[u8]| {
-            let frame = next().unwrap().unwrap();
-            let found: Vec<u8> = frame.messages.into_iter().map(|message| message.into_bytes()[0]).collect();
-            assert_eq!(found, expected);
-        };
-        numbers(&[0, 1, 2, 3]);
-        numbers(&[4]);
-        assert_eq!(next().unwrap().unwrap_err().message(), "over");
-        assert!(next().is_none());
-    }
-
-    #[test]
-    fn a_full_backlog_blocks_until_it_is_sent_or_dropped() {
-        let (outbox, mut frames) = queue(hello());
-        assert!(outbox.room().now_or_never().is_some());
-        outbox.send(vec![Bytes::from(vec![0; MAX_BACKLOG_BYTES + 1])]);
-        outbox.send(vec![Bytes::from(vec![0; MAX_BACKLOG_BYTES + 1])]);
-        for _ in 0..2 {
-            assert!(outbox.room().now_or_never().is_none());
-            frames.next().now_or_never().unwrap().unwrap().unwrap();
-        }
-        assert!(outbox.room().now_or_never().is_none());
-        drop(frames);
-        assert!(outbox.room().now_or_never().is_some());
+    fn a_frame_refers_to_its_blocks_and_is_valid_protobuf() {
+        let (block, mut builder) = (Bytes::from(vec![7; 4096]), FrameBuilder::default());
+        let position = MirrorPosition { volume: 3, sequence: 300 };
+        builder.put_message(vec![Bytes::from_static(b"head"), block.clone()], &[position]);
+        builder.put_receipt(&MirrorReceipt { lane: 1, count: 2 });
+        builder.put_message(vec![Bytes::from_static(b"last")], &[]);
+        let mut frame = builder.finish();
+        assert!(frame.list.iter().any(|piece| piece.as_ptr() == block.as_ptr()));
+        assert_eq!((frame.get_u8(), frame.get_u32() as usize), (0, frame.remaining()));
+        let messages = MirrorFrame::decode(frame).unwrap().messages;
+        let messages: Vec<_> = messages.into_iter().map(|message| message.into_bytes()).collect();
+        assert_eq!(messages, [&[b"head", &block[..]].concat()[..], b"", b"last"]);
     }
 }

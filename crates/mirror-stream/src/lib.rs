@@ -1,17 +1,23 @@
-//! The connections between the two nodes for mirrored writes and forwarded commands. They run on the data thread.
+//! The connections between the two nodes for mirrored writes and forwarded commands.
 //!
-//! Each node dials the other, trying its addresses in turn, and accepts the other's connections. It opens one
-//! connection to mirror the volumes that it serves, and a second to forward commands for the volumes that the peer
-//! serves. Everything runs on the `LocalSet` in which [`MirrorConnections::start`] is called: there is no other thread
-//! between the transport and the handlers, and no queue for received messages.
+//! Each node dials the other, trying its addresses in turn, and accepts the other's connections. It opens a *session*
+//! to mirror the volumes that it serves, and one connection to forward commands for the volumes that the peer serves.
+//! A session is a main connection and several *lanes*: further connections, over all links, that carry large writes and
+//! resync data towards the replica (`dispatch`, `merge`). It ends with its main connection, and survives the loss of a
+//! lane. A peer of an older release gets no lanes.
 //!
-//! Guarantees: nothing is sent or received before both hellos have been checked; messages are delivered in order, each
-//! only after [`Incoming::receive`] has completed for the previous one; a link that receives nothing is closed
-//! (`liveness`), and the other address is dialed. If the peer opens a second connection, only the newer one is read.
+//! Lanes run on the I/O threads, if there are any. Everything else, including the handlers, runs on the `LocalSet` in
+//! which [`MirrorConnections::start`] is called, so a lone small write never changes threads.
+//!
+//! Guarantees: nothing is sent or received before both hellos have been checked. The messages of a volume are delivered
+//! in order, and a write that shares blocks also keeps its place among those of their source. All responses and all
+//! forwarded commands are delivered in order. A message is delivered only after [`Incoming::receive`] has completed for
+//! the previous one. A main connection that receives nothing is closed (`liveness`), and the other address is dialed.
+//! If the peer opens a second session, only the newer one is read.
 //!
 //! Memory: messages queued for the replica share their data with the mirror's chain, and are bounded by its windows.
-//! Nothing is read until the previous message has been handled, so received data is bounded by the HTTP/2 windows plus
-//! one frame. No message is handled while too many responses are waiting for the peer to read them.
+//! Each connection holds received data up to its HTTP/2 window, plus 2 MiB and one message. No message is handled while
+//! too many responses are waiting for the peer to read them.
 //!
 //! Forwarded commands are accepted immediately, even if they have to wait, and the sender limits their number. They
 //! share only the network with mirroring, so a mirrored write never waits for a forwarded command.
@@ -21,27 +27,31 @@
 
 mod accept;
 mod call;
+mod connection;
+mod dispatch;
 mod forwards;
 mod frame;
 mod liveness;
+mod merge;
+mod queue;
+mod socket;
 #[cfg(test)]
 mod tests;
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::task::AbortHandle;
 
-use forwards::Forwards;
 pub use forwards::{ForwardHandler, ForwardIncoming};
-use frame::Outbox;
 
+use gemel_base::buffer::BufferPool;
 use gemel_base::runtime::LocalBoxFuture;
-use gemel_cluster::versions::{MIRROR_EVERY_WRITE, MIRROR_HEALS_HISTORY, Protocol};
+use gemel_cluster::versions::Protocol;
 use gemel_message::{Message, ToMessage, message};
 use gemel_mirror::{FromReplica, ReplicaLink, ReplicaStream, ToReplica};
 use gemel_pair::Node;
@@ -49,6 +59,7 @@ use gemel_peer::hello::LocalIdentity;
 use gemel_peer::settings::PeerAddress;
 use gemel_peer::tls::Keys;
 use gemel_store_api::{ChangeLog, SnapshotStore};
+use gemel_threads::IoThreads;
 
 gemel_message::catalog!("mirror-stream");
 
@@ -91,7 +102,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> MirrorHandler for Node<S> {
     }
 
     fn accept(&self, answer: Box<dyn Fn(FromReplica) -> bool>) -> Rc<dyn Incoming> {
-        Rc::new(Node::accept(self, answer))
+        Rc::new(Node::accept(self, answer).track_load(load_tracker()))
     }
 }
 
@@ -101,108 +112,10 @@ impl<S: SnapshotStore + ChangeLog + 'static> Incoming for ReplicaStream<S> {
     }
 }
 
-/// Handles the events of a connection, with encoded messages.
-trait EncodedHandler {
-    /// A connection to the peer was established.
-    fn connected(&self, sender: Sender);
-    /// The connection was closed.
-    fn disconnected(&self);
-    /// Handles a response, or returns why it cannot be decoded.
-    fn received(&self, answer: Bytes) -> Result<(), String>;
-    /// The peer reports that it is still receiving data.
-    fn heartbeat(&self) {}
-    /// Accepts a connection from the peer. `sender` sends the responses.
-    fn accept(&self, sender: Sender) -> Rc<dyn EncodedIncoming>;
-}
-
-/// A connection from the peer, with encoded messages.
-trait EncodedIncoming {
-    /// Handles a message, or returns why it cannot be decoded. Completes when the next one may be delivered.
-    fn receive(&self, message: Bytes) -> LocalBoxFuture<'_, Result<(), String>>;
-
-    /// Whether to stop reading while many responses are queued. Not needed if the sender limits both.
-    fn applies_backpressure(&self) -> bool {
-        true
-    }
-}
-
-/// Sends over a connection while it is open. Never blocks.
-#[derive(Clone)]
-struct Sender {
-    outbox: Rc<Outbox>,
-    /// The negotiated protocol version.
-    version: u32,
-}
-
-impl Sender {
-    fn send(&self, message: Vec<Bytes>) {
-        self.outbox.send(message);
-    }
-}
-
-impl ReplicaLink for Sender {
-    fn send(&self, message: ToReplica) {
-        self.outbox.send(message.encode());
-    }
-
-    fn knows_every_write(&self) -> bool {
-        self.version >= MIRROR_EVERY_WRITE
-    }
-
-    fn heals_history(&self) -> bool {
-        self.version >= MIRROR_HEALS_HISTORY
-    }
-}
-
-/// Adapts a [`MirrorHandler`] to encoded messages.
-struct Mirrors(Rc<dyn MirrorHandler>);
-
-impl EncodedHandler for Mirrors {
-    fn connected(&self, sender: Sender) {
-        self.0.connected(Rc::new(sender));
-    }
-
-    fn disconnected(&self) {
-        self.0.disconnected();
-    }
-
-    fn received(&self, answer: Bytes) -> Result<(), String> {
-        self.0.received(FromReplica::decode(&answer).map_err(|error| error.to_string())?);
-        Ok(())
-    }
-
-    fn heartbeat(&self) {
-        self.0.heartbeat();
-    }
-
-    fn accept(&self, sender: Sender) -> Rc<dyn EncodedIncoming> {
-        let incoming = self.0.accept(Box::new(move |answer| {
-            // An older release would close the connection on this response.
-            let is_known = sender.heals_history() || !matches!(answer, FromReplica::DamagedAt { .. });
-            if is_known {
-                sender.send(vec![answer.encode()]);
-            }
-            is_known
-        }));
-        Rc::new(IncomingMirrors(incoming))
-    }
-}
-
-struct IncomingMirrors(Rc<dyn Incoming>);
-
-impl EncodedIncoming for IncomingMirrors {
-    fn receive(&self, message: Bytes) -> LocalBoxFuture<'_, Result<(), String>> {
-        match ToReplica::decode(&message) {
-            Ok(message) => {
-                let received = self.0.receive(message);
-                Box::pin(async move {
-                    received.await;
-                    Ok(())
-                })
-            }
-            Err(error) => Box::pin(std::future::ready(Err(error.to_string()))),
-        }
-    }
+/// Counts work for the peer as load on this node, so that its disks use the I/O threads too.
+fn load_tracker() -> Box<dyn Fn(usize) -> Box<dyn Any>> {
+    let threads = IoThreads::current();
+    Box::new(move |bytes| Box::new(threads.begin(bytes)))
 }
 
 /// The purpose of a connection.
@@ -213,6 +126,16 @@ enum Service {
 }
 
 impl Service {
+    const ALL: [Self; 2] = [Self::Mirrors, Self::Forwards];
+
+    /// The path of its gRPC method.
+    fn path(self) -> &'static str {
+        match self {
+            Self::Mirrors => "/gemel.peer.v1.Mirror/Carry",
+            Self::Forwards => "/gemel.peer.v1.Mirror/Forward",
+        }
+    }
+
     fn protocol(self) -> Protocol {
         match self {
             Self::Mirrors => Protocol::Mirror,
@@ -228,16 +151,27 @@ impl Service {
     }
 }
 
-/// The handler and the connection status of one service.
-struct ServiceHandler {
-    handler: Rc<dyn EncodedHandler>,
-    status: Rc<RefCell<MirrorStatus>>,
+/// The handler of one service.
+#[derive(Clone)]
+enum Handler {
+    Mirrors(Rc<dyn MirrorHandler>),
+    Forwards(Rc<dyn ForwardHandler>),
 }
 
-/// The handlers of both services.
-struct ServiceHandlers {
-    mirrors: ServiceHandler,
-    forwards: Option<ServiceHandler>,
+impl Handler {
+    fn service(&self) -> Service {
+        match self {
+            Self::Mirrors(_) => Service::Mirrors,
+            Self::Forwards(_) => Service::Forwards,
+        }
+    }
+}
+
+/// The handler and the connection status of one service.
+#[derive(Clone)]
+struct ServiceHandler {
+    handler: Handler,
+    status: Rc<RefCell<MirrorStatus>>,
 }
 
 /// A callback that receives the name of a service, and the reason why its connection was rejected.
@@ -290,7 +224,7 @@ pub struct DirectionStatus {
 
 /// The connections in both directions. They are closed on drop.
 pub struct MirrorConnections {
-    users: ServiceHandlers,
+    services: Vec<ServiceHandler>,
     tasks: Vec<AbortHandle>,
 }
 
@@ -317,37 +251,49 @@ impl MirrorConnections {
         forwards: Option<Rc<dyn ForwardHandler>>,
         timeout: Duration,
     ) -> Result<Self, MirrorSetupError> {
+        Self::with_buffers(setup, mirrors, forwards, timeout, BufferPool::new(KEPT_BUFFER_BYTES))
+    }
+
+    /// Like [`Self::with_timeout`], and receives mirrored blocks into `buffers`.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub fn with_buffers(
+        setup: MirrorSetup,
+        mirrors: Rc<dyn MirrorHandler>,
+        forwards: Option<Rc<dyn ForwardHandler>>,
+        timeout: Duration,
+        buffers: BufferPool,
+    ) -> Result<Self, MirrorSetupError> {
         let MirrorSetup { introduction, keys, peer, listeners, tell_refused } = setup;
         let greeting = Arc::new(Handshake { introduction, keys, peer, timeout });
-        let user = |handler| ServiceHandler { handler, status: Rc::default() };
-        let users = ServiceHandlers {
-            mirrors: user(Rc::new(Mirrors(mirrors))),
-            forwards: forwards.map(|handler| user(Rc::new(Forwards(handler)))),
-        };
-        let mut tasks = accept::start(&greeting, listeners, &users)?;
-        let mut call = |service, user: &ServiceHandler| {
-            let (handler, status) = (user.handler.clone(), user.status.clone());
+        let handlers = [Handler::Mirrors(mirrors)].into_iter().chain(forwards.map(Handler::Forwards));
+        let services: Vec<_> =
+            handlers.map(|handler| ServiceHandler { handler, status: Rc::default() }).collect();
+        let mut tasks = accept::start(&greeting, listeners, &services, buffers)?;
+        for ServiceHandler { handler, status } in services.iter().cloned() {
             let (greeting, tell_refused) = (greeting.clone(), tell_refused.clone());
-            let calls = call::Dialer { service, greeting, handler, status, tell_refused };
-            tasks.push(tokio::task::spawn_local(calls.run()).abort_handle());
-        };
-        call(Service::Mirrors, &users.mirrors);
-        if let Some(forwards) = &users.forwards {
-            call(Service::Forwards, forwards);
+            let dialer = call::Dialer { greeting, handler, status, tell_refused };
+            tasks.push(tokio::task::spawn_local(dialer.run()).abort_handle());
         }
-        Ok(Self { users, tasks })
+        Ok(Self { services, tasks })
     }
 
     /// The status of the mirror connections.
     #[must_use]
     pub fn status(&self) -> MirrorStatus {
-        self.users.mirrors.status.borrow().clone()
+        self.status_of(Service::Mirrors)
     }
 
     /// The status of the connections for forwarded commands.
     #[must_use]
     pub fn forward_status(&self) -> MirrorStatus {
-        self.users.forwards.as_ref().map(|user| user.status.borrow().clone()).unwrap_or_default()
+        self.status_of(Service::Forwards)
+    }
+
+    fn status_of(&self, service: Service) -> MirrorStatus {
+        let found = self.services.iter().find(|user| user.handler.service() == service);
+        found.map(|user| user.status.borrow().clone()).unwrap_or_default()
     }
 }
 
@@ -366,16 +312,14 @@ struct Handshake {
     timeout: Duration,
 }
 
-/// An idle peer is pinged after this time.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(250);
-/// Long, because a ping may wait behind a whole window of data. `liveness` detects dead connections instead.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The released memory that is kept for reuse, unless the caller provides a pool.
+const KEPT_BUFFER_BYTES: usize = 16 << 20;
 /// How often the timeout of mirror connections may double while they keep timing out.
 const MAX_TIMEOUT_DOUBLINGS: u32 = 4;
 /// Bytes that may be in flight or unread, in each direction.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// The size of HTTP/2 frames.
-const TRANSPORT_FRAME_BYTES: u32 = 64 << 10;
+const TRANSPORT_FRAME_BYTES: u32 = 256 << 10;
 /// Large enough for the largest append.
-const MAX_FRAME_BYTES: usize = 32 << 20;
+const MAX_FRAME_BYTES: u32 = 32 << 20;

@@ -5,13 +5,36 @@
 //! frame) while data keeps arriving. A heartbeat also tells the sender that its outstanding requests are still in
 //! transit.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
-use super::frame::Outbox;
-use gemel_peer::metered::Meter;
+use h2::{Ping, PingPong};
 
-/// Sends heartbeats. Completes when nothing has arrived for `timeout`.
-pub(super) async fn until_silent(meter: &Meter, outbox: &Outbox, timeout: Duration) {
+use super::frame::{Outbox, Outgoing};
+
+/// Counts the bytes that a connection has received. Clones share the count.
+#[derive(Clone, Default)]
+pub(super) struct Meter(Arc<AtomicU64>);
+
+impl Meter {
+    pub(super) fn add(&self, bytes: usize) {
+        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    fn received(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Sends pings, and heartbeats to each of `outboxes`. Completes when nothing has arrived for `timeout`.
+pub(super) async fn until_silent(
+    meter: &Meter,
+    pings: &mut PingPong,
+    outboxes: &[&Outbox],
+    timeout: Duration,
+) {
     let (mut received, mut silence, mut was_busy) = (meter.received(), Duration::ZERO, false);
     while silence < timeout {
         // Counted in ticks, so that time in which this thread did not run is not blamed on the peer.
@@ -21,12 +44,22 @@ pub(super) async fn until_silent(meter: &Meter, outbox: &Outbox, timeout: Durati
         silence = if arrived == 0 { silence + TICK } else { Duration::ZERO };
         let is_busy = arrived >= BUSY_BYTES;
         if is_busy && was_busy {
-            outbox.heartbeat();
+            // Queued data serves as a heartbeat too.
+            outboxes
+                .iter()
+                .filter(|outbox| outbox.is_empty())
+                .for_each(|outbox| outbox.push(Outgoing::Heartbeat, 0));
         }
         was_busy = is_busy;
+        if silence >= PING_AFTER {
+            // The meter has counted the last reply. Sending fails while that reply is outstanding.
+            let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
+            let _ = pings.send_ping(Ping::opaque());
+        }
     }
 }
 
 const TICK: Duration = Duration::from_millis(100);
+const PING_AFTER: Duration = Duration::from_millis(200);
 /// More bytes per tick than pings and heartbeats produce, and fewer than a 100 kbit/s link carries.
 const BUSY_BYTES: u64 = 1024;

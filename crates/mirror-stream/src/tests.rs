@@ -2,6 +2,9 @@
 //! strangers and invalid frames are rejected with a reason. [`figures`] is a benchmark.
 
 mod figures;
+mod forwards;
+mod lanes;
+mod ordering;
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -223,6 +226,7 @@ struct Cable {
     address: SocketAddr,
     task: AbortHandle,
     is_silent: Rc<Cell<bool>>,
+    carried_bytes: Rc<Cell<usize>>,
     ends: Rc<RefCell<Vec<AbortHandle>>>,
 }
 
@@ -231,15 +235,16 @@ impl Cable {
         let (listener, address) = listen(4);
         let listener = tokio::net::TcpListener::from_std(listener).unwrap();
         let (is_silent, ends) = (Rc::new(Cell::new(false)), Rc::new(RefCell::new(Vec::new())));
-        let (silent, lines) = (is_silent.clone(), ends.clone());
+        let carried_bytes = Rc::new(Cell::new(0));
+        let (silent, lines, carried) = (is_silent.clone(), ends.clone(), carried_bytes.clone());
         let task = tokio::task::spawn_local(async move {
             loop {
                 let (caller, _) = listener.accept().await.unwrap();
-                let line = carry(caller, target, silent.clone());
+                let line = carry(caller, target, silent.clone(), carried.clone());
                 lines.borrow_mut().push(tokio::task::spawn_local(line).abort_handle());
             }
         });
-        Self { address, task: task.abort_handle(), is_silent, ends }
+        Self { address, task: task.abort_handle(), is_silent, carried_bytes, ends }
     }
 
     fn cut(&self) {
@@ -253,7 +258,12 @@ impl Cable {
     }
 }
 
-async fn carry(caller: TcpStream, target: SocketAddr, is_silent: Rc<Cell<bool>>) {
+async fn carry(
+    caller: TcpStream,
+    target: SocketAddr,
+    is_silent: Rc<Cell<bool>>,
+    carried_bytes: Rc<Cell<usize>>,
+) {
     let Ok(callee) = TcpStream::connect(target).await else { return };
     let (mut from_caller, mut to_caller) = caller.into_split();
     let (mut from_callee, mut to_callee) = callee.into_split();
@@ -262,6 +272,7 @@ async fn carry(caller: TcpStream, target: SocketAddr, is_silent: Rc<Cell<bool>>)
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let mut buffer = vec![0; 64 << 10];
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
+            carried_bytes.set(carried_bytes.get() + count);
             if !is_silent.get() && to.write_all(&buffer[..count]).await.is_err() {
                 break;
             }

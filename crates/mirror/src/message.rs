@@ -203,6 +203,24 @@ impl ToReplica {
         }
     }
 
+    /// The volume whose blocks the message shares. The message must keep its order among that volume's messages too.
+    #[must_use]
+    pub fn shares_from(&self) -> Option<VolumeId> {
+        match self.newest_writes() {
+            [BlockWrite::Shared { blocks, .. }] => Some(blocks.source),
+            _ => None,
+        }
+    }
+
+    /// Approximate size of the message, in bytes ([`size_of_writes`]).
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        match self {
+            Self::History { writes, .. } | Self::MendAt { writes, .. } => size_of_writes(writes),
+            _ => size_of_writes(self.newest_writes()),
+        }
+    }
+
     /// The writes that the message makes to the volume's current view.
     #[must_use]
     pub(super) fn newest_writes(&self) -> &[BlockWrite] {

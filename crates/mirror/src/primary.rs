@@ -39,6 +39,7 @@ use super::mutant::{self, Mutant};
 use super::resync_target::ResyncRequests;
 use super::stream::Stream;
 use super::window::{Window, WindowLimits};
+use gemel_base::histogram::Histogram;
 use gemel_base::runtime::{Instant, RuntimeHandle};
 use gemel_base::signal::Signal;
 use gemel_base::units::{BlockAddress, Version, VolumeId};
@@ -49,7 +50,7 @@ use gemel_store_api::{
 /// The outgoing connection to the replica. Sending never blocks. A message that the stream loses is resent after the
 /// next [`Mirror::connected`].
 pub trait ReplicaLink {
-    /// Queues a message after those sent earlier.
+    /// Queues a message after those sent earlier for its volume, and for [`ToReplica::shares_from`].
     fn send(&self, message: ToReplica);
     /// Whether the replica supports every [`BlockWrite`]. An older release supports neither [`BlockWrite::Shared`] nor
     /// [`BlockWrite::Unreadable`].
@@ -113,6 +114,11 @@ impl<S: BlockStore + 'static> Mirror<S> {
                 is_closed: Cell::new(false),
             }),
         }
+    }
+
+    /// Records in `histogram` the nanoseconds from sending each append to the replica's acknowledgement.
+    pub fn record_latency_in(&self, histogram: Rc<RefCell<Histogram>>) {
+        self.shared.window.borrow_mut().latency = histogram;
     }
 
     /// Sets the requirement for all appends, including those in flight.
@@ -413,7 +419,7 @@ impl<S> Shared<S> {
         let mut has_sent = false;
         while self.window.borrow().has_room() {
             let Some(sent) = self.chain.borrow_mut().take_unsent() else { break };
-            self.window.borrow_mut().sent(sent.version, sent.bytes, sent.since);
+            self.window.borrow_mut().sent(sent.version, sent.bytes, sent.since, self.runtime.now());
             let (version, previous, writes) = (sent.version, sent.previous, sent.writes);
             link.send(ToReplica::Write { volume: self.volume, stream, version, previous, writes });
             has_sent = true;

@@ -13,8 +13,9 @@
 //! acknowledged. It is stored with the data that it describes. Snapshots are handled in `reconcile`.
 //!
 //! Left to others: reads (the primary serves them all), the effect of a failure on the configuration, and keeping the
-//! messages of a connection in order.
+//! messages of a volume in order.
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -81,7 +82,11 @@ pub struct ReplicaStream<S> {
     answer: Answer,
     /// Bytes that were accepted and are not durable yet.
     in_flight: Rc<InFlight>,
+    track: Option<LoadTracker>,
 }
+
+/// Counts work on a number of bytes as in flight, until the result is dropped.
+type LoadTracker = Box<dyn Fn(usize) -> Box<dyn Any>>;
 
 pub(super) struct Shared<S> {
     pub(super) store: Rc<S>,
@@ -150,7 +155,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
     /// Handles a connection from a primary. `answer` queues a reply, and returns whether the primary's release supports
     /// it.
     pub fn connect(&self, answer: impl Fn(FromReplica) -> bool + 'static) -> ReplicaStream<S> {
-        ReplicaStream { shared: self.shared.clone(), answer: Rc::new(answer), in_flight: Rc::default() }
+        ReplicaStream {
+            shared: self.shared.clone(),
+            answer: Rc::new(answer),
+            in_flight: Rc::default(),
+            track: None,
+        }
     }
 
     /// Ends the volume's current stream, waits for the accepted writes, and returns the versions that the node then
@@ -217,6 +227,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Replicas<S> {
 }
 
 impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
+    /// Calls `track` with the size of each write, and drops the result when the write is durable or has failed.
+    #[must_use]
+    pub fn track_load(self, track: LoadTracker) -> Self {
+        Self { track: Some(track), ..self }
+    }
+
     /// Handles the connection's next message, and completes when the following one may be passed in. For a write, that
     /// is once it is submitted and there is room for more. For a new epoch, it is after the promise.
     pub async fn receive(&self, message: ToReplica) {
@@ -386,11 +402,13 @@ impl<S: SnapshotStore + ChangeLog + 'static> ReplicaStream<S> {
     ) {
         let (chain, in_flight) = (chain.clone(), self.in_flight.clone());
         in_flight.bytes.set(in_flight.bytes.get() + bytes);
+        let load = self.track.as_ref().map(|track| track(bytes as usize));
         self.shared.runtime.spawn(Box::pin(async move {
             match durable.await {
                 Ok(()) => on_durable(&chain),
                 Err(error) => chain.fail(error.into()),
             }
+            drop(load);
             in_flight.bytes.set(in_flight.bytes.get() - bytes);
             in_flight.less.notify();
         }));

@@ -209,7 +209,7 @@ impl<S> Shared<S> {
         if !self.chain.borrow_mut().record_ack(version) {
             return Some(self.fail_stream(ReplicaFailure::Protocol));
         }
-        self.window.borrow_mut().answered(version);
+        self.window.borrow_mut().answered(version, self.runtime.now());
         self.pump();
         self.settle();
         None

@@ -1,9 +1,9 @@
 //! The resync throttle: a rate limit and a window of bytes in flight. All resyncs that share a throttle observe these
 //! limits together, however many volumes there are.
 //!
-//! All copies of a node go through one queue, as do the replies that other volumes wait for. With per-volume windows
-//! alone, that queue would grow with the number of volumes. The window adapts to the link: it grows while copies are
-//! acknowledged within [`TARGET_DELAY`], and shrinks when they take longer.
+//! All copies of a node share the links with the writes that hosts wait for. With per-volume windows alone, the data
+//! queued on the links would grow with the number of volumes. The window adapts to the link: it grows while copies
+//! are acknowledged within [`TARGET_DELAY`], and shrinks when they take longer.
 
 use std::cell::Cell;
 use std::rc::Rc;

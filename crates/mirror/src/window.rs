@@ -4,16 +4,28 @@
 //! memory hold at most one window. One message always fits an empty window. Copies are also limited by a window for all
 //! volumes ([`super::ResyncThrottle`]), because they share one link.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::rc::Rc;
 
+use gemel_base::histogram::Histogram;
 use gemel_base::runtime::Instant;
 use gemel_base::units::Version;
 
 /// Appends that were sent and not yet acknowledged.
 pub(super) struct Window {
-    waiting: VecDeque<(Version, u64, Instant)>,
+    waiting: VecDeque<Unanswered>,
     bytes: u64,
     limits: WindowLimits,
+    /// Nanoseconds from sending an append to its acknowledgement. Volumes may share it.
+    pub(super) latency: Rc<RefCell<Histogram>>,
+}
+
+struct Unanswered {
+    version: Version,
+    bytes: u64,
+    submitted_at: Instant,
+    sent_at: Instant,
 }
 
 /// Limits on one volume's data in flight on a stream.
@@ -39,7 +51,7 @@ pub(super) const COPY_BYTES: u64 = 4 << 20;
 
 impl Window {
     pub(super) fn new(limits: WindowLimits) -> Self {
-        Self { waiting: VecDeque::new(), bytes: 0, limits }
+        Self { waiting: VecDeque::new(), bytes: 0, limits, latency: Rc::default() }
     }
 
     pub(super) fn limits(&self) -> WindowLimits {
@@ -51,14 +63,15 @@ impl Window {
         self.bytes < self.limits.append_bytes && self.waiting.len() < self.limits.appends
     }
 
-    pub(super) fn sent(&mut self, version: Version, bytes: u64, since: Instant) {
-        self.waiting.push_back((version, bytes, since));
+    pub(super) fn sent(&mut self, version: Version, bytes: u64, submitted_at: Instant, sent_at: Instant) {
+        self.waiting.push_back(Unanswered { version, bytes, submitted_at, sent_at });
         self.bytes += bytes;
     }
 
-    pub(super) fn answered(&mut self, through: Version) {
-        while let Some((_, bytes, _)) = self.waiting.front().filter(|(version, ..)| *version <= through) {
-            self.bytes -= bytes;
+    pub(super) fn answered(&mut self, through: Version, now: Instant) {
+        while let Some(append) = self.waiting.front().filter(|append| append.version <= through) {
+            self.bytes -= append.bytes;
+            self.latency.borrow_mut().record(now.0.saturating_sub(append.sent_at.0));
             self.waiting.pop_front();
         }
     }
@@ -70,6 +83,22 @@ impl Window {
 
     /// Submission time of the oldest unacknowledged append.
     pub(super) fn unanswered_since(&self) -> Option<Instant> {
-        self.waiting.front().map(|(_, _, since)| *since)
+        self.waiting.front().map(|append| append.submitted_at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_acknowledged_append_records_the_time_since_it_was_sent() {
+        let mut window = Window::new(WindowLimits::default());
+        let version = |sequence| Version { epoch: 1, sequence };
+        (1..=3).for_each(|sequence| window.sent(version(sequence), 1, Instant(0), Instant(sequence * 100)));
+        window.answered(version(2), Instant(1000));
+        window.clear();
+        let latency = window.latency.borrow();
+        assert_eq!((latency.count(), latency.sum()), (2, 900 + 800));
     }
 }

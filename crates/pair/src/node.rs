@@ -10,6 +10,7 @@ use super::replica::{ForceRefused, LocalReplica, ReplicaReport};
 use super::stalls::PeerStalls;
 use super::{ClusterContext, Hosts, Timeouts};
 use gemel_base::buffer::BufferPool;
+use gemel_base::histogram::Histogram;
 use gemel_base::runtime::{Instant, LocalBoxFuture, RuntimeHandle};
 use gemel_base::units::{BlockAddress, Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
@@ -73,6 +74,8 @@ pub(super) struct Shared<S: SnapshotStore + 'static> {
     pub(super) resync_pace: Rc<ResyncThrottle>,
     /// The number of running resyncs.
     pub(super) resyncs: Rc<Cell<usize>>,
+    /// See [`Node::mirror_latency`].
+    pub(super) mirror_latency: Rc<RefCell<Histogram>>,
     /// The conditions when the replicas were last woken.
     seen: Cell<Option<Conditions>>,
 }
@@ -116,6 +119,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
                 stopping_until: Cell::default(),
                 resync_pace: Rc::default(),
                 resyncs: Rc::default(),
+                mirror_latency: Rc::default(),
                 seen: Cell::default(),
             }
         });
@@ -274,6 +278,12 @@ impl<S: SnapshotStore + ChangeLog + 'static> Node<S> {
     pub fn healed(&self) -> BTreeMap<VolumeId, (u64, u64)> {
         let local_replicas = self.shared.all_replicas();
         local_replicas.iter().filter_map(|part| Some((part.id, part.mirror()?.healed()))).collect()
+    }
+
+    /// Nanoseconds from sending a mirrored write to the peer's acknowledgement, over all volumes.
+    #[must_use]
+    pub fn mirror_latency(&self) -> Histogram {
+        self.shared.mirror_latency.borrow().clone()
     }
 
     /// The status of a volume on this node.

@@ -494,6 +494,7 @@ impl<S: SnapshotStore + ChangeLog + 'static> LocalReplica<S> {
         let needs_both = is_both && !mutant::is(Mutant::BeginAlone);
         let requirement = if needs_both { Requirement::Both } else { Requirement::Local };
         let mirror = Mirror::new(store.clone(), runtime.clone(), self.id, epoch, held, requirement);
+        mirror.record_latency_in(node.mirror_latency.clone());
         let (role, newest) = (self.role.clone(), self.record.clone());
         let surroundings = services.surroundings.clone();
         let permit = Rc::new(Permit::new(move || {

@@ -9,7 +9,6 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
 use super::link::{HANDSHAKE_TIMEOUT, root_cause};
-use super::metered::Meter;
 use super::tls::Keys;
 use gemel_cluster::name::NodeName;
 use gemel_cluster::quorum::SeatKind;
@@ -21,33 +20,19 @@ use gemel_message::message;
 /// A message that says why the connection failed.
 pub async fn dial(
     keys: &Keys,
-    member: (&NodeName, SeatKind),
-    address: &str,
-    set: impl FnOnce(Endpoint) -> Endpoint,
-) -> Result<Channel, String> {
-    dial_metered(keys, member, address, Meter::default(), set).await
-}
-
-/// Like [`dial`], and counts the received bytes in `meter`.
-///
-/// # Errors
-/// As [`dial`].
-pub async fn dial_metered(
-    keys: &Keys,
     (member, kind): (&NodeName, SeatKind),
     address: &str,
-    meter: Meter,
     set: impl FnOnce(Endpoint) -> Endpoint,
 ) -> Result<Channel, String> {
     // Only the authority of this URI is used, in requests. The connector below does the encryption.
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| root_cause(&error))?;
     let (keys, member, address) = (keys.clone(), member.clone(), address.to_owned());
     let connector = tower::service_fn(move |_| {
-        let (keys, member, address, meter) = (keys.clone(), member.clone(), address.clone(), meter.clone());
+        let (keys, member, address) = (keys.clone(), member.clone(), address.clone());
         async move {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
-            Ok::<_, io::Error>(TokioIo::new(meter.attach(keys.encrypt(&member, kind, stream).await?)))
+            Ok::<_, io::Error>(TokioIo::new(keys.encrypt(&member, kind, stream).await?))
         }
     });
     let connected = timeout(CONNECT_TIMEOUT, set(endpoint).connect_with_connector(connector)).await;

@@ -17,7 +17,6 @@ pub mod incoming;
 pub mod joining;
 pub mod link;
 pub mod log_file;
-pub mod metered;
 pub mod mirror_message;
 mod probe;
 pub mod quorum;

@@ -1,5 +1,5 @@
-//! `MirrorMessage` of `proto/peer.proto`, handwritten so that block data is copied once when sent and never when
-//! received.
+//! `MirrorMessage` of `proto/peer.proto` for the generated client and server, which use a single connection. It skips
+//! the fields of sessions. The nodes use the streaming codec in `gemel-mirror-stream`.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::DecodeError;

@@ -9,14 +9,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::{ClientConfig, RootCertStore};
+use rustls::crypto::CryptoProvider;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use sha2::{Digest, Sha256};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
+use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity, ServerTlsConfig};
 
 use gemel_cluster::name::NodeName;
@@ -42,6 +43,8 @@ pub struct Keys {
     identity: Identity,
     /// The configuration for outgoing connections.
     calling: Arc<ClientConfig>,
+    /// The configuration for [`Keys::accept`].
+    accepting: Arc<ServerConfig>,
     own: KeyFingerprint,
     /// The control state, which records each member's key. `None` if keys are not checked against it.
     known: Option<watch::Receiver<Arc<ControlState>>>,
@@ -116,10 +119,10 @@ impl Keys {
         };
         let (authority, certificate, key) = (read(CA_NAME)?, read(CERTIFICATE_NAME)?, read(KEY_NAME)?);
         let other = |reason: String| KeysError::Other { directory: directory.to_owned(), reason };
-        let (calling, own) = build_client_config(&authority, &certificate, &key).map_err(other)?;
+        let (calling, accepting, own) = build_configs(&authority, &certificate, &key).map_err(other)?;
         let authority = Certificate::from_pem(authority);
         let identity = Identity::from_pem(certificate, key);
-        Ok(Self { cluster, authority, identity, calling, own, known: None })
+        Ok(Self { cluster, authority, identity, calling, accepting, own, known: None })
     }
 
     /// From now on, accepts a member only with the key that the control state records for it.
@@ -163,18 +166,30 @@ impl Keys {
     ///
     /// # Errors
     /// A handshake error. It wraps [`KeyRefused`] if the control state records a different key for the member.
-    pub(super) async fn encrypt(
+    pub async fn encrypt<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         member: &NodeName,
         kind: SeatKind,
-        stream: TcpStream,
-    ) -> io::Result<TlsStream<TcpStream>> {
+        stream: S,
+    ) -> io::Result<client::TlsStream<S>> {
         let name = ServerName::try_from(server_name(member, self.cluster)).map_err(io::Error::other)?;
         let connected = TlsConnector::from(self.calling.clone()).connect(name, stream).await?;
         let leaf = connected.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let key = leaf.and_then(fingerprint).ok_or_else(|| io::Error::other(CallerError::NoCertificate))?;
         self.check_key(member, kind, &key).map_err(io::Error::other)?;
         Ok(connected)
+    }
+
+    /// Performs the server's TLS handshake. The client must have a certificate from the cluster CA; pass it to
+    /// [`Keys::check_caller`].
+    ///
+    /// # Errors
+    /// A handshake error.
+    pub async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: S,
+    ) -> io::Result<server::TlsStream<S>> {
+        TlsAcceptor::from(self.accepting.clone()).accept(stream).await
     }
 
     fn check_key(&self, member: &NodeName, kind: SeatKind, key: &KeyFingerprint) -> Result<(), KeyRefused> {
@@ -244,12 +259,12 @@ pub fn fingerprint(certificate: &CertificateDer<'_>) -> Option<KeyFingerprint> {
     Some(KeyFingerprint(Sha256::digest(certificate.subject_public_key_info().as_ref()).to_vec()))
 }
 
-/// Builds a member's client configuration, and the fingerprint of its own key.
-fn build_client_config(
+/// Builds a member's client and server configurations, and the fingerprint of its own key.
+fn build_configs(
     authority: &str,
     certificate: &str,
     key: &str,
-) -> Result<(Arc<ClientConfig>, KeyFingerprint), String> {
+) -> Result<(Arc<ClientConfig>, Arc<ServerConfig>, KeyFingerprint), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let parse = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| text(&error));
     let (authority, own) = (parse(authority)?, parse(certificate)?);
@@ -257,12 +272,28 @@ fn build_client_config(
     let fingerprint = fingerprint(&own).ok_or_else(|| message!("peer-certificate-unreadable"))?;
     let mut roots = RootCertStore::empty();
     roots.add(authority).map_err(|error| text(&error))?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let (provider, roots) = (Arc::new(provider()), Arc::new(roots));
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+    let verifier = verifier.build().map_err(|error| text(&error))?;
+    let versions =
+        ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
+    let verifying = versions.map_err(|error| text(&error))?.with_client_cert_verifier(verifier);
+    let mut accepting =
+        verifying.with_single_cert(vec![own.clone()], key.clone_key()).map_err(|error| text(&error))?;
+    accepting.alpn_protocols = vec![b"h2".to_vec()];
+    accepting.ignore_client_order = true;
     let versions = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let roots = versions.map_err(|error| text(&error))?.with_root_certificates(roots);
     let mut calling = roots.with_client_auth_cert(vec![own], key).map_err(|error| text(&error))?;
     calling.alpn_protocols = vec![b"h2".to_vec()];
-    Ok((Arc::new(calling), fingerprint))
+    Ok((Arc::new(calling), Arc::new(accepting), fingerprint))
+}
+
+/// Prefers AES-128-GCM, which has 10 rounds per block where AES-256 has 14. It matches the strength of the P-256 keys.
+fn provider() -> CryptoProvider {
+    let mut provider = rustls::crypto::ring::default_provider();
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
 }
 
 fn caller(certificate: &webpki::EndEntityCert<'_>, cluster: ClusterUuid) -> Option<Caller> {
@@ -417,6 +448,19 @@ mod tests {
             assert_eq!(stranger.caller(Some(&certificate)), Err(CallerError::OtherName));
         }
         assert_eq!(keys.caller(None), Err(CallerError::NoCertificate));
+    }
+
+    #[test]
+    fn members_agree_on_aes_128_gcm() {
+        let (place, name) = (tempfile::tempdir().unwrap(), "a".parse().unwrap());
+        Authority::create(UUID).unwrap().issue(&name, place.path()).unwrap();
+        let (keys, (near, far)) = (Keys::load(place.path(), UUID).unwrap(), tokio::io::duplex(1 << 16));
+        let handshake =
+            futures::future::try_join(keys.encrypt(&name, SeatKind::Node, near), keys.accept(far));
+        let (client, _) =
+            tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(handshake).unwrap();
+        let suite = client.get_ref().1.negotiated_cipher_suite().unwrap().suite();
+        assert_eq!(suite, CipherSuite::TLS13_AES_128_GCM_SHA256);
     }
 
     #[test]

@@ -23,6 +23,7 @@ use super::replica_records::{ReplicaRecords, recorded_coverage};
 use super::volumes::Volumes;
 use crate::floating::{FloatingAddresses, is_chosen};
 use gemel_base::buffer::BufferPool;
+use gemel_base::histogram::Histogram;
 use gemel_base::runtime::RuntimeHandle;
 use gemel_base::units::{Version, VolumeId};
 use gemel_cluster::lease::StoreHealth;
@@ -77,6 +78,7 @@ pub struct Mirrored<P: Pool> {
     node: Node<P>,
     volumes: Rc<Volumes<P>>,
     pool: Rc<P>,
+    buffers: BufferPool,
     records: Arc<StateDirectory>,
     quorum: QuorumHandle,
     spec: fn(&ControlState, &VolumeRecord) -> VolumeSpec,
@@ -155,7 +157,7 @@ impl<P: Pool> Mirrored<P> {
             records: Rc::new(kept),
             newest: Box::new(newest),
             runtime,
-            buffers,
+            buffers: buffers.clone(),
             surroundings: Rc::new(around),
             hosts: Rc::new(HostAccess { luns: luns.clone(), pool: pool.clone() }),
             patience,
@@ -169,6 +171,7 @@ impl<P: Pool> Mirrored<P> {
             node,
             volumes,
             pool,
+            buffers,
             records,
             quorum,
             spec,
@@ -216,11 +219,12 @@ impl<P: Pool> Mirrored<P> {
             tell_refused,
         };
         let forwards = Rc::new((self.luns.front.clone(), self.luns.service.clone()));
-        MirrorConnections::with_timeout(
+        MirrorConnections::with_buffers(
             setup,
             Rc::new(self.node.clone()),
             Some(forwards),
             self.patience.replica,
+            self.buffers.clone(),
         )
         .map_err(|error| error.to_string())
     }
@@ -235,6 +239,12 @@ impl<P: Pool> Mirrored<P> {
     #[must_use]
     pub fn node(&self) -> &Node<P> {
         &self.node
+    }
+
+    /// Nanoseconds from sending a mirrored write to the replica's acknowledgement, over all volumes.
+    #[must_use]
+    pub fn mirror_latency(&self) -> Histogram {
+        self.node.mirror_latency()
     }
 
     /// Whether the volume is mirrored.

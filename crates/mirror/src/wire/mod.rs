@@ -39,6 +39,16 @@ pub enum WireError {
 }
 
 impl ToReplica {
+    /// The bytes at the start of an encoded message that [`ToReplica::header_length`] needs.
+    pub const PREFIX_BYTES: usize = LENGTH_AT + 4;
+
+    /// The header length that an encoded message claims. The data of its blocks follows the header.
+    #[must_use]
+    pub fn header_length(prefix: [u8; Self::PREFIX_BYTES]) -> usize {
+        let [_format, _kind, length @ ..] = prefix;
+        u32::from_le_bytes(length) as usize
+    }
+
     /// Encodes the message in pieces: the header, then the data of its blocks.
     #[must_use]
     pub fn encode(&self) -> Vec<Bytes> {
@@ -112,7 +122,23 @@ impl ToReplica {
     /// # Errors
     /// If the bytes are not a valid message.
     pub fn decode(bytes: &Bytes) -> Result<Self, WireError> {
-        let Opened { kind, volume, stream, mut fields, data } = open(bytes)?;
+        Self::decode_opened(open(bytes)?)
+    }
+
+    /// Decodes a message whose header and data are in separate buffers. Its blocks are slices of `data`.
+    ///
+    /// # Errors
+    /// If the bytes are not a valid message, or are not split at the end of the header.
+    pub fn decode_split(header: &Bytes, data: Bytes) -> Result<Self, WireError> {
+        let opened = open(header)?;
+        if !opened.data.is_empty() {
+            return Err(WireError::Malformed);
+        }
+        Self::decode_opened(Opened { data, ..opened })
+    }
+
+    fn decode_opened(opened: Opened<'_>) -> Result<Self, WireError> {
+        let Opened { kind, volume, stream, mut fields, data } = opened;
         let fields = &mut fields;
         let message = match kind {
             1 => Self::Begin { volume, stream },

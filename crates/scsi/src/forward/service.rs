@@ -4,12 +4,14 @@
 //! applies to every command sent before it. When a connection ends, all tasks of its nexuses are aborted, and no later
 //! connection gets Welcome until they have drained (I16). Only messages that name the current term are executed.
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use super::message::{ForwardedNexus, FromServing, ToServing};
 use super::{ForwardedAnswer, ForwardedCommand, Management, Outcome};
+use crate::command::total_length;
 use crate::identity::{Nexus, NexusId};
 use crate::limits;
 use crate::logical_unit::LogicalUnit;
@@ -50,7 +52,11 @@ pub struct Connection<D: BlockDevice + 'static> {
     is_welcome: Cell<bool>,
     is_over: Rc<Cell<bool>>,
     nexuses: RefCell<BTreeMap<ForwardedNexus, Attached<D>>>,
+    track: RefCell<Option<LoadTracker>>,
 }
+
+/// Counts work on a number of bytes as in flight, until the result is dropped.
+type LoadTracker = Box<dyn Fn(usize) -> Box<dyn Any>>;
 
 /// A nexus of the forwarding node.
 struct Attached<D> {
@@ -131,6 +137,7 @@ impl<D: BlockDevice + 'static> Service<D> {
             is_welcome: Cell::new(false),
             is_over: Rc::default(),
             nexuses: RefCell::default(),
+            track: RefCell::default(),
         });
         let former = self.shared.newest.replace(Rc::downgrade(&connection));
         if let Some(former) = former.upgrade() {
@@ -163,6 +170,11 @@ impl<D: BlockDevice + 'static> Shared<D> {
 }
 
 impl<D: BlockDevice + 'static> Connection<D> {
+    /// Calls `track` with the transfer length of each command, and drops the result when the command has ended.
+    pub fn track_load(&self, track: LoadTracker) {
+        self.track.replace(Some(track));
+    }
+
     /// Handles a message.
     ///
     /// # Errors
@@ -259,10 +271,14 @@ impl<D: BlockDevice + 'static> Connection<D> {
             }
         };
         executing.set(executing.get() + 1);
+        let bytes =
+            total_length(&command.data_out) + command.expected_in.min(limits::TRANSFER_BYTES) as usize;
+        let load = self.track.borrow().as_ref().map(|track| track(bytes));
         let (unit, executing) = (unit.clone(), executing.clone());
         let (answer, is_over, shared) = (self.answer.clone(), self.is_over.clone(), self.shared.clone());
         self.shared.runtime.spawn(Box::pin(async move {
             let response = unit.execute(task, command.into_command()).await;
+            drop(load);
             executing.set(executing.get() - 1);
             shared.drained.notify();
             if !is_over.get() {
