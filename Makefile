@@ -62,17 +62,18 @@ fuzz:
 			-max_total_time=$(SECONDS) || exit 1; \
 	done
 
-# End-to-end benchmarks over iSCSI on loopback, compared with tgtd and the raw disk; then write amplification,
-# compression, and the map of a large pool. CASES=random-write-32 runs only the matching end-to-end cases. FULL=1 adds
-# the parts that take hours: recovery after MINUTES of writes instead of one minute, and the map at 1/16 and 1/8 of 16
-# TiB.
+# End-to-end benchmarks over iSCSI on loopback, beside tgtd and the raw disk, in about ten minutes (docs/benchmarks.md).
+# CASES="aged random-write-32" selects groups, cases and targets. FULL=1 adds the parts that take hours: the other
+# groups, recovery after MINUTES of writes, write amplification, compression, and the map at up to 1/8 of 16 TiB.
+BENCH = cargo bench --features memory-pool --bench
 bench:
 	scripts/prerequisites.sh bench
-	MINUTES=$(if $(FULL),$(MINUTES),1) cargo bench --features memory-pool --bench e2e -- $(CASES)
-ifeq ($(CASES),)
+	$(BENCH) e2e -- $(CASES)
+ifneq ($(FULL),)
+	MINUTES=$(MINUTES) BENCH_OUTPUT=target/bench/full $(BENCH) e2e -- fresh cleaning copy scrub unmapped stream
 	cargo test --locked -p gemel-store-sim amplification -- --nocapture --include-ignored --test-threads 1
-	cargo bench --features memory-pool --bench parts -- LZ4
-	for part in 64 $(if $(FULL),16 8); do cargo bench --features memory-pool --bench map -- $$part || exit 1; done
+	$(BENCH) parts -- LZ4
+	for part in 64 16 8; do $(BENCH) map -- $$part || exit 1; done
 endif
 
 # The map of a large pool, filled to 1/PART of 16 TiB: inserts, lookups, memory and open time (docs/map.md). Fills

@@ -1,20 +1,20 @@
 //! Copy offload, as hypervisors use it to clone a virtual machine: its duration and its disk traffic.
 
-use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use gemel::iscsi::initiator::{Command, LoginSettings};
 
-use crate::load::{self, Portal};
 use crate::node::{Node, NodeSettings};
 use crate::process::Usage;
 use crate::report::median;
 use crate::session::Session;
-use crate::{TARGET_CPU, gemeld, pair, setting};
+use crate::suite::{Group, Suite};
+use crate::target::Portal;
+use crate::{Result, TARGET_CPU, gemeld, pair};
 
-/// Name on the command line.
-pub const NAME: &str = "copy";
+pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(12), run };
+const NAME: &str = "copy";
 
 /// The size of the source volume, and the number of consecutive copies of it.
 const SOURCE_BYTES: u64 = 1 << 30;
@@ -28,34 +28,28 @@ const TOKEN_BYTES: u64 = 256 << 20;
 const PAUSE: Duration = Duration::from_secs(3);
 
 /// A way to offload the copy of one volume to another.
-type Method = fn(&Portal, &Portal) -> Result<(), Box<dyn Error>>;
+type Method = fn(&Portal, &Portal) -> Result<()>;
 const METHODS: [(&str, Method); 2] = [("EXTENDED COPY", copy_extended), ("tokens", copy_by_tokens)];
 
 /// Copies 10 GiB by EXTENDED COPY, and by tokens as Windows does. It does so in a pool with an in-memory map, in a
 /// large pool, and on a pair with large pools, each `ROUNDS` times in a new pool. Then it copies another 10 GiB, during
 /// which a large pool flushes the map entries of both copies to its tables. Prints a line for each.
-pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
+fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     // Shared blocks count once per owner, so the pool needs the capacity, although nothing is written there.
     for (pool, hole_bytes) in [("30 GiB", (COPIES + 1) * SOURCE_BYTES), ("16 TiB", gemeld::LARGE_DISK_BYTES)]
     {
         let before = gemeld::before().map(|program| (gemeld::BEFORE, Some(program)));
         for (name, program) in [("gemeld", None)].into_iter().chain(before) {
-            in_rounds(folder, &format!("{name}, in a pool of {pool}"), |folder, method| {
+            in_rounds(suite, folder, &format!("{name}, in a pool of {pool}"), |folder, method| {
                 let (program, disk_bytes, cpu) = (program.clone(), SOURCE_BYTES, Some(TARGET_CPU));
                 let settings =
                     NodeSettings { program, disk_bytes, hole_bytes, cpu, ..NodeSettings::default() };
                 let node = Node::start(folder, settings);
-                copy_twice(method, |name, bytes| Portal {
-                    address: node.portals[0],
-                    target_name: node.create_volume(name, &format!("{}M", bytes >> 20)),
-                    lun: 0,
-                    bytes,
-                    processes: vec![node.process_id()],
-                })
+                copy_twice(method, |name, bytes| gemeld::volume(&node, name, bytes))
             })?;
         }
     }
-    in_rounds(folder, "a pair, in pools of 16 TiB; both nodes are counted", |folder, method| {
+    in_rounds(suite, folder, "a pair, in pools of 16 TiB; both nodes are counted", |folder, method| {
         let cluster = pair::start_large(folder);
         copy_twice(method, |name, bytes| pair::volume(&cluster, name, bytes, true))
     })
@@ -69,14 +63,15 @@ struct CopyCost {
 
 /// Runs `measure` for each method, in a new folder each time, and prints the medians.
 fn in_rounds(
+    suite: &Suite,
     folder: &Path,
     title: &str,
-    measure: impl Fn(&Path, Method) -> Result<[CopyCost; 2], Box<dyn Error>>,
-) -> Result<(), Box<dyn Error>> {
+    measure: impl Fn(&Path, Method) -> Result<[CopyCost; 2]>,
+) -> Result<()> {
     println!("{NAME}: {title}");
     for (how, method) in METHODS {
         let round = |_| measure(tempfile::tempdir_in(folder)?.path(), method);
-        let rounds = (0..setting("ROUNDS", 3)).map(round).collect::<Result<Vec<_>, _>>()?;
+        let rounds = (0..suite.rounds).map(round).collect::<Result<Vec<_>, _>>()?;
         for (index, which) in ["", " more"].into_iter().enumerate() {
             let all = |of: fn(&CopyCost) -> f64| rounds.iter().map(move |round| of(&round[index]));
             let seconds = || all(|took| took.elapsed.as_secs_f64());
@@ -95,19 +90,16 @@ fn in_rounds(
 }
 
 /// Copies between volumes that `create` makes from a name and a size.
-fn copy_twice(method: Method, create: impl Fn(&str, u64) -> Portal) -> Result<[CopyCost; 2], Box<dyn Error>> {
+fn copy_twice(method: Method, create: impl Fn(&str, u64) -> Portal) -> Result<[CopyCost; 2]> {
     // Each copy has its own source, because blocks with very many sharers are copied physically.
     let sources = ["source", "other-source"].map(|name| create(name, SOURCE_BYTES));
     let targets = ["target", "other-target"].map(|name| create(name, COPIES * SOURCE_BYTES));
-    sources.iter().try_for_each(load::fill)?;
+    sources.iter().try_for_each(Portal::fill)?;
     let copy = |index: usize| time(&sources[index], || method(&sources[index], &targets[index]));
     Ok([copy(0)?, copy(1)?])
 }
 
-fn time(
-    source: &Portal,
-    copy: impl FnOnce() -> Result<(), Box<dyn Error>>,
-) -> Result<CopyCost, Box<dyn Error>> {
+fn time(source: &Portal, copy: impl FnOnce() -> Result<()>) -> Result<CopyCost> {
     // Let the node and the disk finish earlier work.
     std::thread::sleep(PAUSE);
     let (before, start) = (Usage::of(&source.processes)?, Instant::now());
@@ -115,7 +107,7 @@ fn time(
     Ok(CopyCost { elapsed: start.elapsed(), usage: Usage::of(&source.processes)?.since(&before) })
 }
 
-fn copy_extended(source: &Portal, target: &Portal) -> Result<(), Box<dyn Error>> {
+fn copy_extended(source: &Portal, target: &Portal) -> Result<()> {
     let naas = [designator(source)?, designator(target)?];
     let segments: Vec<u64> = (0..COPIES * SOURCE_BYTES / SEGMENT_BYTES).collect();
     let mut session = open(target)?;
@@ -126,7 +118,7 @@ fn copy_extended(source: &Portal, target: &Portal) -> Result<(), Box<dyn Error>>
 }
 
 /// POPULATE TOKEN, RECEIVE ROD TOKEN INFORMATION and WRITE USING TOKEN for each part.
-fn copy_by_tokens(source: &Portal, target: &Portal) -> Result<(), Box<dyn Error>> {
+fn copy_by_tokens(source: &Portal, target: &Portal) -> Result<()> {
     let (mut from, mut to) = (open(source)?, open(target)?);
     for address in (0..COPIES * SOURCE_BYTES).step_by(TOKEN_BYTES as usize) {
         let populate = [[0; 14].as_slice(), &range(address % SOURCE_BYTES)].concat();
@@ -141,7 +133,7 @@ fn copy_by_tokens(source: &Portal, target: &Portal) -> Result<(), Box<dyn Error>
 }
 
 /// Executes a command that must succeed, and returns its data.
-pub fn execute(session: &mut Session, command: Command) -> Result<Vec<u8>, Box<dyn Error>> {
+pub fn execute(session: &mut Session, command: Command) -> Result<Vec<u8>> {
     let outcome = session.execute(command)?;
     if !outcome.is_good() {
         return Err(format!("a command failed: {outcome:?}").into());
@@ -150,17 +142,17 @@ pub fn execute(session: &mut Session, command: Command) -> Result<Vec<u8>, Box<d
 }
 
 /// A session with a volume.
-pub fn open(portal: &Portal) -> Result<Session, Box<dyn Error>> {
-    let settings = LoginSettings::normal("iqn.2026-11.io.gemel:copy", &portal.target_name);
-    let mut session = Session::open(portal.address, settings)?;
+pub fn open(portal: &Portal) -> Result<Session> {
+    let settings = LoginSettings::normal("iqn.2026-11.io.gemel:copy", &portal.endpoint.target_name);
+    let mut session = Session::open(portal.endpoint.address, settings)?;
     // TEST UNIT READY gets the unit attention of a new session.
-    session.execute(Command::new(&[0; 6]).to_lun(portal.lun))?;
+    session.execute(Command::new(&[0; 6]).to_lun(portal.endpoint.lun))?;
     Ok(session)
 }
 
 /// The volume's NAA designator, the first on page 83h.
-fn designator(portal: &Portal) -> Result<Vec<u8>, Box<dyn Error>> {
-    let inquiry = Command::new(&[0x12, 1, 0x83, 1, 0, 0]).to_lun(portal.lun).with_data_in(256);
+fn designator(portal: &Portal) -> Result<Vec<u8>> {
+    let inquiry = Command::new(&[0x12, 1, 0x83, 1, 0, 0]).to_lun(portal.endpoint.lun).with_data_in(256);
     let page = open(portal)?.execute(inquiry)?.data;
     Ok(page.get(8..24).ok_or("the page is short")?.to_vec())
 }

@@ -1,75 +1,138 @@
-//! The node under test: RAID 5 over four prewritten file disks.
+//! A node in the shape that a site has: RAID 5 on four prewritten file disks, a flush for each disk, and the map on the
+//! disks, with as little memory as it has at 16 TiB.
 
-use std::error::Error;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::process::Command;
 
-use gemel::disk::file::Allocation;
+use gemel_load::Endpoint;
 
-use crate::case::Case;
-use crate::load::{self, Measurement, Portal};
 use crate::node::{Node, NodeSettings};
-use crate::{TARGET_CPU, Target, VOLUME_BYTES};
+use crate::target::Portal;
+use crate::{GIB, Result, TARGET_CPU, process, setting};
 
-/// The target with an in-memory pool instead of disks.
-pub const PROTOCOL_ONLY: &str = "gemeld-memory";
-/// Another release's `gemeld`, which the environment names.
+/// The release that was built, and the one that the environment names.
+pub const CURRENT: &str = "gemeld";
 pub const BEFORE: &str = "gemeld-before";
 
 /// The size of each disk of a pool with 16 TiB of usable capacity.
 pub const LARGE_DISK_BYTES: u64 = 7 << 40;
 
-const MERGE_BYTES: u64 = 3300 << 20;
-/// The prewritten part of a large pool. Once the log grows beyond it, file system allocation is measured too.
-const LARGE_WRITTEN_BYTES: u64 = 12 << 30;
+/// A disk's file is this much shorter than its nominal size, and then gets a hole of [`HOLE_BYTES`]. A file with a
+/// hole is in no flush group. Segments end at whole MiB, so none uses the hole.
+pub const TAIL_BYTES: u64 = 512 << 10;
+pub const HOLE_BYTES: u64 = 4096;
 
-/// A node with a volume.
-pub struct Gemeld {
-    name: &'static str,
-    pub portal: Portal,
-    /// Ends the process when the benchmark is over.
+const MIN_MAP_MEMORY_BYTES: u64 = 1 << 20;
+
+/// What differs between nodes.
+pub struct Shape {
+    pub disk_gib: u64,
+    /// Another release's `gemeld`, which has no `io_threads`.
+    pub program: Option<PathBuf>,
+    pub io_threads: usize,
+    pub cpu: Option<usize>,
+    pub is_encrypted: bool,
+}
+
+impl Default for Shape {
+    fn default() -> Self {
+        Self { disk_gib: 1, program: None, io_threads: 1, cpu: Some(TARGET_CPU), is_encrypted: false }
+    }
+}
+
+/// A running node.
+pub struct Site {
     pub node: Node,
+    pool_settings: String,
+}
+
+impl Site {
+    pub fn start(folder: &Path, shape: &Shape) -> Result<Self> {
+        process::check_interrupt()?;
+        let initial = pool_settings(0)?;
+        let key = if shape.is_encrypted { create_key(folder)? } else { String::new() };
+        let settings = NodeSettings {
+            program: shape.program.clone(),
+            disk_bytes: shape.disk_gib * GIB - TAIL_BYTES,
+            hole_bytes: HOLE_BYTES,
+            cpu: shape.cpu,
+            io_threads: Some(shape.io_threads),
+            pool: format!("{initial}\n{key}"),
+            ..NodeSettings::default()
+        };
+        let disks = settings.disks;
+        let mut site = Self { node: Node::start(folder, settings), pool_settings: String::new() };
+        // The map's memory depends on the capacity, which only a running node reports.
+        site.pool_settings = pool_settings(site.capacity_bytes())?;
+        site.node.stop();
+        let path = site.node.disk_path(0).with_file_name("gemeld.toml");
+        let text = std::fs::read_to_string(&path)?.replace(&initial, &site.pool_settings);
+        std::fs::write(&path, text)?;
+        (0..disks).try_for_each(|number| process::drop_cache(&site.node.disk_path(number)))?;
+        site.node.restart();
+        Ok(site)
+    }
+
+    /// The pool's capacity and settings, as text.
+    pub fn describe(&self) -> String {
+        let settings = self.pool_settings.replace('\n', ", ");
+        format!("a pool of {} MiB, {settings}", self.capacity_bytes() >> 20)
+    }
+
+    pub fn capacity_bytes(&self) -> u64 {
+        self.node.metric("gemel_pool_capacity_bytes") as u64
+    }
+
+    pub fn cleaned_bytes(&self) -> f64 {
+        self.node.metric("gemel_pool_cleaned_bytes_total")
+    }
+
+    pub fn volume(&self, name: &str, bytes: u64) -> Portal {
+        volume(&self.node, name, bytes)
+    }
+
+    pub fn filled_volume(&self, name: &str, bytes: u64) -> Result<Portal> {
+        let portal = self.volume(name, bytes);
+        portal.fill()?;
+        Ok(portal)
+    }
 }
 
 /// The program to compare with.
 pub fn before() -> Option<PathBuf> {
-    std::env::var_os("BEFORE").map(PathBuf::from)
+    std::env::var_os("BEFORE").filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// Starts a node and fills its volume; a pool in memory shows what the protocol alone costs.
-pub fn start(folder: &Path, name: &'static str) -> Result<Gemeld, Box<dyn Error>> {
-    let pool = std::env::var("POOL").unwrap_or_default();
-    // The reserve for merging an on-disk map: a small part of a typical pool, but a large part of this one.
-    let for_merges = if pool.contains("map_memory") { MERGE_BYTES } else { 0 };
-    let (data_bytes, hole_bytes) = match std::env::var_os("LARGE") {
-        Some(_) => (LARGE_WRITTEN_BYTES, LARGE_DISK_BYTES),
-        // Three of the four disks hold twice the volume's size, so that the cleaner has its usual free space.
-        None => (VOLUME_BYTES * 2 + for_merges, 0),
-    };
-    let settings = NodeSettings {
-        program: (name == BEFORE).then(before).flatten(),
-        disk_bytes: data_bytes / 3 / (1 << 20) * (1 << 20),
-        hole_bytes,
-        allocation: Allocation::Preallocated,
-        cpu: std::env::var_os("ANY_CPU").is_none().then_some(TARGET_CPU),
-        memory_pool: (name == PROTOCOL_ONLY).then_some(VOLUME_BYTES * 2),
-        pool,
-        ..NodeSettings::default()
-    };
-    let node = Node::start(&folder.join(name), settings);
-    let target_name = node.create_volume("bench", &format!("{}M", VOLUME_BYTES >> 20));
-    let processes = vec![node.process_id()];
-    let portal = Portal { address: node.portals[0], target_name, lun: 0, bytes: VOLUME_BYTES, processes };
-    load::fill(&portal)?;
-    Ok(Gemeld { name, portal, node })
+/// Creates a volume.
+pub fn volume(node: &Node, name: &str, bytes: u64) -> Portal {
+    let target_name = node.create_volume(name, &format!("{}M", bytes >> 20));
+    Portal {
+        endpoint: Endpoint::new(node.portals[0], &target_name),
+        bytes,
+        processes: vec![node.process_id()],
+    }
 }
 
-impl Target for Gemeld {
-    fn name(&self) -> &str {
-        self.name
-    }
+/// The lines of `[pool]` for a pool of `capacity_bytes`. Those in `POOL` take precedence.
+pub fn pool_settings(capacity_bytes: u64) -> Result<String> {
+    let machine = rustix::system::sysinfo();
+    let default_bytes = (machine.totalram * u64::from(machine.mem_unit) / 4).max(512 << 20);
+    let scaled_bytes = (default_bytes as f64 * capacity_bytes as f64 / (16u64 << 40) as f64) as u64;
+    let map_memory = format!("\"{}K\"", scaled_bytes.max(MIN_MAP_MEMORY_BYTES) >> 10);
+    let given = setting("POOL", String::new())?;
+    let own = [("map_memory", map_memory.as_str()), ("defragment", "false")];
+    let own =
+        own.iter().filter(|(key, _)| !given.contains(key)).map(|(key, value)| format!("{key} = {value}"));
+    Ok(own.chain(given.lines().map(str::to_owned)).collect::<Vec<_>>().join("\n"))
+}
 
-    fn measure(&mut self, case: &Case, duration: Duration) -> Result<Measurement, Box<dyn Error>> {
-        load::run(&self.portal, case, duration)
+/// Creates a key file, and returns the setting that names it.
+fn create_key(folder: &Path) -> Result<String> {
+    std::fs::create_dir_all(folder)?;
+    let path = folder.join("pool.key");
+    let output = Command::new(env!("CARGO_BIN_EXE_gemeld")).args(["key", "new"]).arg(&path).output()?;
+    if !output.status.success() {
+        return Err(format!("gemeld key new: {}", String::from_utf8_lossy(&output.stderr)).into());
     }
+    Ok(format!("key_file = {path:?}"))
 }

@@ -1,79 +1,79 @@
-//! A mirrored volume and a local one of the same pair, both served by node a.
+//! A mirrored volume and a local one of the same pair, both served by node a, and the mirrored one through node b.
 //!
 //! Node a runs on the targets' CPU, and node b and the witness on the load's CPU. A real cluster has at least four
-//! processors for this work, so only the ratio between the two volumes shows the cost of mirroring.
+//! processors for this work, so only the ratios between the volumes show the cost of mirroring.
 
-use std::error::Error;
 use std::path::Path;
-use std::rc::Rc;
-use std::time::Duration;
 
 use gemel::disk::file::Allocation;
+use gemel_load::Endpoint;
 
-use crate::case::Case;
-use crate::cluster::{Cluster, ClusterSettings};
-use crate::gemeld::LARGE_DISK_BYTES;
-use crate::load::{self, Measurement, Portal};
-use crate::{LOAD_CPU, TARGET_CPU, Target};
+use crate::case::{RANDOM_READ_32, RANDOM_WRITE_1, RANDOM_WRITE_32, READ_1M, WRITE_1M};
+use crate::cluster::{Cluster, ClusterSettings, NODES};
+use crate::gemeld::{self, HOLE_BYTES, LARGE_DISK_BYTES, TAIL_BYTES};
+use crate::suite::{Group, Suite};
+use crate::target::{Portal, Volume};
+use crate::{GIB, LOAD_CPU, Result, TARGET_CPU, process};
 
-/// The volume on both nodes, and the one on node a alone.
-pub const MIRRORED: &str = "pair-mirrored";
+pub const GROUP: Group = Group {
+    name: "mirror",
+    cases: &[READ_1M, RANDOM_READ_32, WRITE_1M, RANDOM_WRITE_1, RANDOM_WRITE_32],
+    space_gib: || Ok(8),
+    run,
+};
+
+/// The names of the targets.
 pub const LOCAL: &str = "pair-local";
+pub const MIRRORED: &str = "pair-mirrored";
+const FORWARDED: &str = "pair-forwarded";
 
-/// The size of each volume. Node a has both, so the disk must hold three replicas, with parity and space for cleaning.
-const VOLUME_BYTES: u64 = 512 << 20;
-
-/// The default value, on both nodes. The test harness would give node b almost none.
-const MAP_MEMORY: &str = "map_memory = \"512M\"";
+/// The size of each volume. Together they fill about half of node a's pool.
+const VOLUME_BYTES: u64 = 320 << 20;
 
 const CPUS: [(&str, usize); 3] = [("a", TARGET_CPU), ("b", LOAD_CPU), ("w", LOAD_CPU)];
 
-struct Volume {
-    name: &'static str,
-    portal: Portal,
-    /// Ends the processes when the benchmark is over.
-    _cluster: Rc<Cluster>,
-}
-
-/// Starts a pair, and fills those of its volumes that are wanted.
-pub fn start(folder: &Path, wanted: impl Fn(&str) -> bool) -> Result<Vec<Box<dyn Target>>, Box<dyn Error>> {
-    let names: Vec<&'static str> = [LOCAL, MIRRORED].into_iter().filter(|name| wanted(name)).collect();
-    if names.is_empty() {
-        return Ok(Vec::new());
-    }
+fn run(suite: &mut Suite, folder: &Path) -> Result<()> {
     let settings = ClusterSettings {
-        // Three of the four disks hold twice the size of both volumes, so that the cleaner has its usual free space.
-        disk_bytes: 2 * VOLUME_BYTES * 2 / 3 / (1 << 20) * (1 << 20),
+        disk_bytes: GIB - TAIL_BYTES,
+        hole_bytes: HOLE_BYTES,
         allocation: Allocation::Preallocated,
-        // Keep the map in memory on both nodes. In such a small pool, its tables would take as much space as a volume.
-        pool: MAP_MEMORY.to_owned(),
+        io_threads: Some(1),
+        // The capacity is a little more than one disk's.
+        pool: gemeld::pool_settings(GIB)?,
         cpus: CPUS.into(),
         ..ClusterSettings::default()
     };
-    let cluster = Rc::new(Cluster::start_at(&folder.join("pair"), settings));
-    let mut targets: Vec<Box<dyn Target>> = Vec::new();
-    for name in names {
-        let portal = volume(&cluster, name, VOLUME_BYTES, name == MIRRORED);
-        load::fill(&portal)?;
-        targets.push(Box::new(Volume { name, portal, _cluster: cluster.clone() }));
+    suite.progress(&format!("starting a pair: {}", settings.pool.replace('\n', ", ")));
+    let disks = settings.disks;
+    let cluster = Cluster::start_at(folder, settings);
+    for node in NODES {
+        (0..disks).try_for_each(|number| process::drop_cache(&cluster.disk_path(node, number)))?;
     }
-    Ok(targets)
+    let mut local = Volume::new(LOCAL, volume(&cluster, LOCAL, VOLUME_BYTES, false));
+    let mut mirrored = Volume::new(MIRRORED, volume(&cluster, MIRRORED, VOLUME_BYTES, true));
+    let mut forwarded = Volume::new(FORWARDED, mirrored.portal.clone());
+    forwarded.portal.endpoint.address = cluster.portal("b");
+    local.portal.fill()?;
+    mirrored.portal.fill()?;
+    suite.settle(&mirrored.portal.processes)?;
+    suite.compare(GROUP.cases, &mut [&mut local, &mut mirrored, &mut forwarded])
 }
 
 /// Starts a pair with pools of 16 TiB, whose first gigabytes are prewritten.
 pub fn start_large(folder: &Path) -> Cluster {
     let settings = ClusterSettings {
-        disk_bytes: 1 << 30,
+        disk_bytes: GIB,
         hole_bytes: LARGE_DISK_BYTES,
         allocation: Allocation::Preallocated,
-        pool: MAP_MEMORY.to_owned(),
+        // The test harness would give node b almost none.
+        pool: "map_memory = \"512M\"".to_owned(),
         cpus: CPUS.into(),
         ..ClusterSettings::default()
     };
     Cluster::start_at(folder, settings)
 }
 
-/// Makes a volume that node a serves.
+/// Creates a volume that node a serves.
 pub fn volume(cluster: &Cluster, name: &str, bytes: u64, is_mirrored: bool) -> Portal {
     let local: &[&str] = if is_mirrored { &[] } else { &["--local"] };
     let size = format!("{}M", bytes >> 20);
@@ -83,15 +83,5 @@ pub fn volume(cluster: &Cluster, name: &str, bytes: u64, is_mirrored: bool) -> P
         cluster.wait_in_sync("a", name);
         processes.push(cluster.pid("b"));
     }
-    Portal { address: cluster.portal("a"), target_name, lun: 0, bytes, processes }
-}
-
-impl Target for Volume {
-    fn name(&self) -> &str {
-        self.name
-    }
-
-    fn measure(&mut self, case: &Case, duration: Duration) -> Result<Measurement, Box<dyn Error>> {
-        load::run(&self.portal, case, duration)
-    }
+    Portal { endpoint: Endpoint::new(cluster.portal("a"), &target_name), bytes, processes }
 }

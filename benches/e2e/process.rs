@@ -4,9 +4,10 @@ use std::io;
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::TARGET_CPU;
+use crate::{LOAD_CPU, TARGET_CPU};
 
 /// A child on the targets' CPU that is killed when it goes out of scope.
 pub struct Server {
@@ -61,6 +62,8 @@ impl Drop for Server {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     pub cpu_ns: u64,
+    /// The part of `cpu_ns` that gemeld's ordering thread used.
+    pub ordering_ns: u64,
     pub disk_read_bytes: u64,
     pub disk_write_bytes: u64,
 }
@@ -71,6 +74,7 @@ impl Usage {
         for process in processes {
             let usage = Self::of_one(*process)?;
             sum.cpu_ns += usage.cpu_ns;
+            sum.ordering_ns += usage.ordering_ns;
             sum.disk_read_bytes += usage.disk_read_bytes;
             sum.disk_write_bytes += usage.disk_write_bytes;
         }
@@ -78,13 +82,11 @@ impl Usage {
     }
 
     fn of_one(process: u32) -> io::Result<Self> {
-        let mut usage = Self::default();
-        let statistics = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
-        // The process name, in parentheses, may contain spaces, so fields are counted from its end.
-        let fields = statistics.rsplit_once(") ").map_or("", |(_, fields)| fields);
-        let ticks =
-            |number: usize| fields.split(' ').nth(number - 3).and_then(|field| field.parse::<u64>().ok());
-        usage.cpu_ns = (ticks(14).unwrap_or(0) + ticks(15).unwrap_or(0)) * TICK_NS;
+        let mut usage = Self {
+            cpu_ns: cpu_ns(process)?,
+            ordering_ns: thread_cpu_ns(process, "data")?,
+            ..Self::default()
+        };
         for line in std::fs::read_to_string(format!("/proc/{process}/io"))?.lines() {
             match line.split_once(": ") {
                 Some(("read_bytes", value)) => usage.disk_read_bytes = value.parse().unwrap_or(0),
@@ -98,21 +100,101 @@ impl Usage {
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
             cpu_ns: self.cpu_ns.saturating_sub(earlier.cpu_ns),
+            ordering_ns: self.ordering_ns.saturating_sub(earlier.ordering_ns),
             disk_read_bytes: self.disk_read_bytes.saturating_sub(earlier.disk_read_bytes),
             disk_write_bytes: self.disk_write_bytes.saturating_sub(earlier.disk_write_bytes),
         }
     }
 }
 
-/// Unit of the times in `/proc/PID/stat`: USER_HZ is 100 on every architecture that Linux has kept.
-const TICK_NS: u64 = 10_000_000;
+/// The CPU time of a process. Unlike a sum over its threads, it includes io_uring's workers that have exited.
+fn cpu_ns(process: u32) -> io::Result<u64> {
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: the call writes one clock ID, for which there is room.
+    let error = unsafe { libc::clock_getcpuclockid(process.cast_signed(), &mut clock) };
+    if error != 0 {
+        return Err(io::Error::from_raw_os_error(error));
+    }
+    // SAFETY: the call writes one timespec, for which there is room.
+    if unsafe { libc::clock_gettime(clock, &mut time) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
+}
 
-/// Keeps this process on one CPU.
+/// The CPU time of a process's threads of this name.
+fn thread_cpu_ns(process: u32, name: &str) -> io::Result<u64> {
+    // Threads may exit meanwhile.
+    let time = |thread: io::Result<std::fs::DirEntry>| {
+        let folder = thread.ok()?.path();
+        let read = |file| std::fs::read_to_string(folder.join(file)).ok();
+        read("comm").filter(|found| found.trim_end() == name)?;
+        read("schedstat")?.split(' ').next()?.parse::<u64>().ok()
+    };
+    Ok(std::fs::read_dir(format!("/proc/{process}/task"))?.filter_map(time).sum())
+}
+
+/// Waits until the processes have almost no disk traffic. Returns false if they still have some after half a minute.
+pub fn wait_for_idle_disks(processes: &[u32]) -> io::Result<bool> {
+    let (deadline, mut before) = (Instant::now() + Duration::from_secs(30), Usage::of(processes)?);
+    while Instant::now() < deadline {
+        check_interrupt()?;
+        std::thread::sleep(Duration::from_millis(250));
+        let now = Usage::of(processes)?;
+        let moved = now.since(&before);
+        if moved.disk_read_bytes + moved.disk_write_bytes < 256 << 10 {
+            return Ok(true);
+        }
+        before = now;
+    }
+    Ok(false)
+}
+
+static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+/// Makes SIGINT and SIGTERM fail [`check_interrupt`] instead of ending the process, so that its files are removed.
+pub fn catch_interrupts() {
+    extern "C" fn handle(_: libc::c_int) {
+        IS_INTERRUPTED.store(true, Ordering::Relaxed);
+    }
+    for signal in [libc::SIGINT, libc::SIGTERM] {
+        // SAFETY: the handler only stores to an atomic, which is async-signal-safe.
+        unsafe { libc::signal(signal, handle as *const () as libc::sighandler_t) };
+    }
+}
+
+pub fn check_interrupt() -> io::Result<()> {
+    if IS_INTERRUPTED.load(Ordering::Relaxed) { Err(io::Error::other("interrupted")) } else { Ok(()) }
+}
+
+/// While it exists, the calling thread and the processes that it starts may use all CPUs.
+pub struct Unpinned(());
+
+impl Unpinned {
+    pub fn begin() -> io::Result<Self> {
+        set_affinity(0..libc::CPU_SETSIZE as usize).map(Self)
+    }
+}
+
+impl Drop for Unpinned {
+    fn drop(&mut self) {
+        // The same call succeeded when the benchmark started.
+        let _ = pin_to(LOAD_CPU);
+    }
+}
+
+/// Keeps the calling thread on one CPU.
 pub fn pin_to(cpu: usize) -> io::Result<()> {
+    set_affinity(cpu..cpu + 1)
+}
+
+fn set_affinity(cpus: std::ops::Range<usize>) -> io::Result<()> {
     // SAFETY: a zeroed cpu_set_t is an empty set.
     let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
-    // SAFETY: CPU_SET writes inside the set that it is given, for CPU numbers below CPU_SETSIZE.
-    unsafe { libc::CPU_SET(cpu, &mut set) };
+    for cpu in cpus {
+        // SAFETY: CPU_SET writes inside the set that it is given, for CPU numbers below CPU_SETSIZE.
+        unsafe { libc::CPU_SET(cpu, &mut set) };
+    }
     // SAFETY: the pointer and the size are those of one set that lives through the call.
     match unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), &set) } {
         0 => Ok(()),
@@ -125,13 +207,19 @@ pub fn free_port() -> io::Result<u16> {
     Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
-/// Writes every byte of a new file of `size` bytes, so that its extents are allocated and no longer "unwritten".
+/// Writes every byte of a new file of `size` bytes, in whole MiB, so that its extents are allocated and no longer "unwritten".
 pub fn prewrite(path: &Path, size: u64) -> io::Result<()> {
     use std::io::Write;
     let mut file = std::fs::File::create(path)?;
-    let chunk = vec![0xa5u8; 4 << 20];
+    let chunk = vec![0xa5u8; 1 << 20];
     for _ in 0..size / chunk.len() as u64 {
         file.write_all(&chunk)?;
     }
-    file.sync_all()
+    file.sync_all()?;
+    drop_cache(path)
+}
+
+/// Removes a synced file from the page cache, whose pages each direct write would otherwise have to invalidate.
+pub fn drop_cache(path: &Path) -> io::Result<()> {
+    Ok(rustix::fs::fadvise(std::fs::File::open(path)?, 0, None, rustix::fs::Advice::DontNeed)?)
 }

@@ -1,7 +1,6 @@
 //! The ceiling: the disk itself, one file with O_DIRECT through the product's own disk engine, no network, no
 //! flush.
 
-use std::error::Error;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -10,69 +9,78 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use gemel::base::buffer::BufferPool;
 use gemel::disk::{Disk, DiskError, Engine, EnginePreference, OpenOptions, open};
-use hdrhistogram::Histogram;
+use gemel_load::{Access, Accesses, Contents, Measurement, Workload};
 
+use crate::Result;
 use crate::case::Case;
-use crate::load::{Contents, Measurement};
-use crate::process::{Usage, prewrite};
-use crate::{Target, VOLUME_BYTES};
+use crate::profile::Profile;
+use crate::target::{Sample, Target};
 
-struct Raw {
+pub const NAME: &str = "raw";
+
+pub struct Raw {
     engine: Engine,
     disk: Rc<dyn Disk>,
     pool: BufferPool,
-}
-
-pub fn start(folder: &Path) -> Result<impl Target + use<>, Box<dyn Error>> {
-    let file = folder.join("raw.img");
-    prewrite(&file, VOLUME_BYTES)?;
-    let engine = Engine::start(EnginePreference::Automatic)?;
-    let disk = open(&engine, &file, &OpenOptions::default())?;
-    Ok(Raw { engine, disk, pool: BufferPool::new(64 << 20) })
-}
-
-impl Target for Raw {
-    fn name(&self) -> &str {
-        "raw"
-    }
-
-    fn measure(&mut self, case: &Case, duration: Duration) -> Result<Measurement, Box<dyn Error>> {
-        let mut latency_ns = Histogram::new(3)?;
-        let (before, start) = (Usage::of(&[std::process::id()])?, Instant::now());
-        let operations = self.engine.block_on(self.run(case, start + duration, &mut latency_ns))?;
-        let usage = Usage::of(&[std::process::id()])?.since(&before);
-        Ok(Measurement { operations, elapsed: start.elapsed(), latency_ns, usage })
-    }
+    bytes: u64,
+    /// Where a sequential case continues.
+    position: u64,
 }
 
 impl Raw {
-    /// Keeps the case's depth of all sessions in flight until `deadline`; returns how many operations ended.
+    /// Opens a prewritten file.
+    pub fn open(file: &Path) -> Result<Self> {
+        let engine = Engine::start(EnginePreference::Automatic)?;
+        let disk = open(&engine, file, &OpenOptions::default())?;
+        Ok(Self { engine, disk, pool: BufferPool::new(64 << 20), bytes: file.metadata()?.len(), position: 0 })
+    }
+
+    /// Keeps the workload's depth of all sessions in flight for `window`.
     async fn run(
         &self,
-        case: &Case,
-        deadline: Instant,
-        latency_ns: &mut Histogram<u64>,
-    ) -> Result<u64, Box<dyn Error>> {
-        let size = u64::from(case.block_bytes);
-        let mut addresses = case.addresses(0, VOLUME_BYTES / size, 7);
-        let data = &self.pool.copy_of(&Contents::new(case.block_bytes as usize).next()).freeze();
-        let mut running = FuturesUnordered::new();
-        let mut operations = 0;
+        workload: Workload,
+        accesses: &mut Accesses,
+        window: Duration,
+    ) -> Result<Measurement> {
+        let data =
+            &self.pool.copy_of(&Contents::new(workload.block_bytes, rand::random()).next_block()).freeze();
+        let (mut running, mut measurement) = (FuturesUnordered::new(), Measurement::default());
+        let start = Instant::now();
         loop {
-            while running.len() < case.queue_depth * case.sessions && Instant::now() < deadline {
-                let (offset, started) = (addresses.next() * size, Instant::now());
+            while running.len() < workload.queue_depth * workload.sessions && start.elapsed() < window {
+                let (Access { offset, bytes, writes }, started) = (accesses.next_access(), Instant::now());
                 running.push(async move {
-                    if case.writes {
+                    if writes {
                         self.disk.write(offset, vec![data.clone()]).await?;
                     } else {
-                        self.disk.read(offset, self.pool.get(size as usize)).await?;
+                        self.disk.read(offset, self.pool.get(bytes as usize)).await?;
                     }
                     Ok::<_, DiskError>(started)
                 });
             }
-            let Some(started) = running.next().await else { return Ok(operations) };
-            latency_ns.record(started?.elapsed().as_nanos() as u64)?;
-            operations += 1;
+            let Some(started) = running.next().await else { break };
+            measurement.record(workload.block_bytes, started?.elapsed());
         }
+        measurement.elapsed = start.elapsed();
+        Ok(measurement)
+    }
+}
+
+impl Target for Raw {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn processes(&self) -> Vec<u32> {
+        vec![std::process::id()]
+    }
+
+    fn measure(&mut self, case: &Case, window: Duration, profile: &mut Profile) -> Result<Sample> {
+        let mut accesses = Accesses::new(case.workload, self.bytes, rand::random());
+        accesses.seek(self.position);
+        let run = || self.engine.block_on(self.run(case.workload, &mut accesses, window));
+        let sample = Sample::take(&self.processes(), profile, run)?;
+        self.position = accesses.position();
+        Ok(sample)
     }
 }

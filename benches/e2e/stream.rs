@@ -27,14 +27,22 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::LocalSet;
 
 use crate::process::pin_to;
+use crate::suite::{Group, Suite};
 use crate::{LOAD_CPU, TARGET_CPU};
+
+pub const GROUP: Group = Group { name: "stream", cases: &[], space_gib: || Ok(0), run };
 
 const UUID: ClusterUuid = ClusterUuid([6; 16]);
 const ROUND_TRIPS: usize = 5000;
 
+fn run(suite: &mut Suite, folder: &Path) -> Result<(), Box<dyn Error>> {
+    suite.progress(&format!("a round trip takes {} us", round_trip(folder)?.as_micros()));
+    Ok(())
+}
+
 /// The median round trip of a 4 KiB write at depth 1. The sender runs on the targets' CPU and the receiver on the
 /// load's CPU, as in the measured cluster.
-pub fn round_trip(folder: &Path) -> Result<Duration, Box<dyn Error>> {
+fn round_trip(folder: &Path) -> Result<Duration, Box<dyn Error>> {
     let authority = Authority::create(UUID)?;
     let folder = folder.join("stream");
     for name in ["a", "b"] {

@@ -1,78 +1,81 @@
 //! Debian's tgtd on a plain file, in the three ways it can treat that file.
 
-use std::error::Error;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use gemel_load::Endpoint;
+
+use crate::Result;
 use crate::case::Case;
-use crate::load::{self, Measurement, Portal};
-use crate::process::{Server, free_port, prewrite};
-use crate::{Target, VOLUME_BYTES};
+use crate::process::{Server, free_port};
+use crate::profile::Profile;
+use crate::target::{Portal, Sample, Target, Volume};
 
-/// How tgtd opens its file.
-pub struct Mode {
-    pub name: &'static str,
-    /// Argument of `--bsoflags`.
-    flags: Option<&'static str>,
-}
+/// The names of the targets: through the page cache, with O_DIRECT, and with O_SYNC.
+pub const CACHE: &str = "tgtd-cache";
+pub const DIRECT: &str = "tgtd-direct";
+pub const SYNC: &str = "tgtd-sync";
 
-pub const MODES: &[Mode] = &[
-    Mode { name: "tgtd-cache", flags: None },
-    Mode { name: "tgtd-direct", flags: Some("direct") },
-    Mode { name: "tgtd-sync", flags: Some("sync") },
-];
-
-struct Tgtd {
-    name: &'static str,
-    portal: Portal,
-    /// Ends the process when the benchmark is over.
+pub struct Tgtd {
+    volume: Volume,
+    /// Ends the process when the group is over.
     _server: Server,
 }
 
-impl Target for Tgtd {
-    fn name(&self) -> &str {
-        self.name
-    }
+impl Tgtd {
+    /// Serves a prewritten file in the mode that `name` stands for.
+    pub fn start(folder: &Path, name: &'static str, file: &Path) -> Result<Self> {
+        let port = free_port()?;
+        // Despite its name this is not a port. It distinguishes the instances on a machine, and must be below 32768.
+        let control = (port % 32_768).to_string();
+        let socket = folder.join(format!("{name}.sock")).display().to_string();
+        let environment = [("TGT_IPC_SOCKET", socket.as_str())];
+        let (log, portal) = (folder.join(format!("{name}.log")), format!("portal=127.0.0.1:{port}"));
+        let server =
+            Server::start("tgtd", &["-f", "-C", &control, "--iscsi", &portal], &environment, &log, port)?;
 
-    fn measure(&mut self, case: &Case, duration: Duration) -> Result<Measurement, Box<dyn Error>> {
-        load::run(&self.portal, case, duration)
+        let target_name = format!("iqn.2026-11.io.gemel.bench:{name}");
+        let administer = |arguments: &[&str]| -> Result<()> {
+            let output = Command::new("tgtadm")
+                .args(["-C", &control, "--lld", "iscsi"])
+                .args(arguments)
+                .envs(environment)
+                .output()?;
+            match output.status.success() {
+                true => Ok(()),
+                false => {
+                    Err(format!("tgtadm {arguments:?}: {}", String::from_utf8_lossy(&output.stderr)).into())
+                }
+            }
+        };
+        administer(&["--op", "new", "--mode", "target", "--tid", "1", "-T", &target_name])?;
+        let path = file.display().to_string();
+        let mut unit = vec!["--op", "new", "--mode", "logicalunit", "--tid", "1", "--lun", "1", "-b", &path];
+        match name {
+            DIRECT => unit.extend(["--bsoflags", "direct"]),
+            SYNC => unit.extend(["--bsoflags", "sync"]),
+            _ => {}
+        }
+        administer(&unit)?;
+        administer(&["--op", "bind", "--mode", "target", "--tid", "1", "-I", "ALL"])?;
+
+        let endpoint = Endpoint { lun: 1, ..Endpoint::new(([127, 0, 0, 1], port).into(), &target_name) };
+        let portal = Portal { endpoint, bytes: file.metadata()?.len(), processes: vec![server.id()] };
+        Ok(Self { volume: Volume::new(name, portal), _server: server })
     }
 }
 
-pub fn start(folder: &Path, mode: &Mode) -> Result<impl Target + use<>, Box<dyn Error>> {
-    let file = folder.join(format!("{}.img", mode.name));
-    prewrite(&file, VOLUME_BYTES)?;
-    let port = free_port()?;
-    // Despite its name this is not a port. It distinguishes the instances on a machine, and must be below 32768.
-    let control = (port % 32_768).to_string();
-    let socket = folder.join(format!("{}.sock", mode.name)).display().to_string();
-    let environment = [("TGT_IPC_SOCKET", socket.as_str())];
-    let log = folder.join(format!("{}.log", mode.name));
-    let portal = format!("portal=127.0.0.1:{port}");
-    let server =
-        Server::start("tgtd", &["-f", "-C", &control, "--iscsi", &portal], &environment, &log, port)?;
+impl Target for Tgtd {
+    fn name(&self) -> &'static str {
+        self.volume.name()
+    }
 
-    let target_name = format!("iqn.2026-11.io.gemel.bench:{}", mode.name);
-    let administer = |arguments: &[&str]| -> Result<(), Box<dyn Error>> {
-        let output = Command::new("tgtadm")
-            .args(["-C", &control, "--lld", "iscsi"])
-            .args(arguments)
-            .envs(environment)
-            .output()?;
-        match output.status.success() {
-            true => Ok(()),
-            false => Err(format!("tgtadm {arguments:?}: {}", String::from_utf8_lossy(&output.stderr)).into()),
-        }
-    };
-    administer(&["--op", "new", "--mode", "target", "--tid", "1", "-T", &target_name])?;
-    let path = file.display().to_string();
-    let mut unit = vec!["--op", "new", "--mode", "logicalunit", "--tid", "1", "--lun", "1", "-b", &path];
-    unit.extend(mode.flags.into_iter().flat_map(|flags| ["--bsoflags", flags]));
-    administer(&unit)?;
-    administer(&["--op", "bind", "--mode", "target", "--tid", "1", "-I", "ALL"])?;
+    fn processes(&self) -> Vec<u32> {
+        self.volume.processes()
+    }
 
-    let (address, processes) = (([127, 0, 0, 1], port).into(), vec![server.id()]);
-    let portal = Portal { address, target_name, lun: 1, bytes: VOLUME_BYTES, processes };
-    Ok(Tgtd { name: mode.name, portal, _server: server })
+    fn measure(&mut self, case: &Case, window: Duration, profile: &mut Profile) -> Result<Sample> {
+        self.volume.measure(case, window, profile)
+    }
 }

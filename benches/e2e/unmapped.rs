@@ -1,7 +1,6 @@
 //! A host unmaps all of a large volume, as `mkfs` and `fstrim` do. Measures how long it takes to resync a node that was
 //! offline, and to undo the unmap with a rollback. Neither moves any data.
 
-use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -9,11 +8,12 @@ use gemel::iscsi::initiator::Command;
 
 use crate::cluster::holds_within;
 use crate::copy::{execute, open};
-use crate::load::Portal;
-use crate::pair;
+use crate::suite::{Group, Suite};
+use crate::target::Portal;
+use crate::{Result, pair};
 
-/// Name on the command line.
-pub const NAME: &str = "unmapped";
+pub const GROUP: Group = Group { name: NAME, cases: &[], space_gib: || Ok(8), run };
+const NAME: &str = "unmapped";
 
 const VOLUME_BYTES: u64 = 256 << 30;
 /// Sectors per UNMAP: the maximum that a volume accepts.
@@ -21,9 +21,8 @@ const SECTORS: u32 = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(900);
 
 /// Prints a line for the resync, and one for the rollback.
-pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
-    let folder = tempfile::tempdir_in(folder)?;
-    let cluster = pair::start_large(folder.path());
+fn run(_: &mut Suite, folder: &Path) -> Result<()> {
+    let cluster = pair::start_large(folder);
     let portal = pair::volume(&cluster, NAME, VOLUME_BYTES, true);
     let before = format!("{NAME}@before");
     cluster.administer("a", &["snapshot", "create", &before]);
@@ -37,7 +36,7 @@ pub fn run(folder: &Path, _: Duration) -> Result<(), Box<dyn Error>> {
     time("the rollback is complete", || cluster.gemel("a", &["snapshot", "create", NAME]).status.success())
 }
 
-fn time(what: &str, is_done: impl FnMut() -> bool) -> Result<(), Box<dyn Error>> {
+fn time(what: &str, is_done: impl FnMut() -> bool) -> Result<()> {
     let start = Instant::now();
     if !holds_within(TIMEOUT, is_done) {
         return Err(format!("timed out waiting until {what}").into());
@@ -46,12 +45,12 @@ fn time(what: &str, is_done: impl FnMut() -> bool) -> Result<(), Box<dyn Error>>
     Ok(())
 }
 
-fn unmap(portal: &Portal) -> Result<(), Box<dyn Error>> {
+fn unmap(portal: &Portal) -> Result<()> {
     let mut session = open(portal)?;
     for address in (0..portal.bytes / 512).step_by(SECTORS as usize) {
         let head = [0, 22, 0, 16, 0, 0, 0, 0];
         let list = [head.as_slice(), &address.to_be_bytes(), &SECTORS.to_be_bytes(), &[0; 4]].concat();
-        let command = Command::new(&[0x42, 0, 0, 0, 0, 0, 0, 0, 24, 0]).to_lun(portal.lun);
+        let command = Command::new(&[0x42, 0, 0, 0, 0, 0, 0, 0, 24, 0]).to_lun(portal.endpoint.lun);
         execute(&mut session, command.with_data_out(list.into()))?;
     }
     Ok(())
