@@ -85,7 +85,12 @@ impl MemberSet {
 
     /// The slots in ascending order.
     pub fn iter(self) -> impl Iterator<Item = Slot> {
-        (0..MAX_DISKS as u8).map(Slot).filter(move |slot| self.contains(*slot))
+        let mut rest = self.0 & Self::first(MAX_DISKS).0;
+        std::iter::from_fn(move || {
+            let lowest = (rest != 0).then(|| Slot(rest.trailing_zeros() as u8))?;
+            rest &= rest - 1;
+            Some(lowest)
+        })
     }
 
     /// The member at position `index` in ascending order.

@@ -13,8 +13,8 @@ use gemel_rpc::size::show as size;
 use gemel_scsi::limits;
 use gemel_store::StoreOptions;
 
-/// Released buffers that are kept for reuse.
-pub(super) const KEPT_BUFFER_BYTES: usize = 32 << 20;
+/// Released buffers that are kept for reuse: enough for a round of cleaning, which would otherwise pay for page faults.
+pub(super) const KEPT_BUFFER_BYTES: usize = 96 << 20;
 
 /// The maximum memory use, on this machine, of a node whose volumes hold 16 TiB.
 #[must_use]
@@ -91,7 +91,7 @@ pub fn conflict(config: &Config, available_bytes: u64) -> Option<String> {
 /// 16 TiB.
 const WRITTEN_BLOCKS: u64 = 4 << 30;
 /// The receive window for data from the other node.
-const WINDOW_BYTES: u64 = 8 << 20;
+const WINDOW_BYTES: u64 = 32 << 20;
 /// An idle session, as `tests/system/scale.rs` measures it.
 const SESSION_BYTES: u64 = 12 << 10;
 /// Measured on an idle node: the program (20 MiB), its state, and the segment table of a 24 TB pool.

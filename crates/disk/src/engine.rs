@@ -285,7 +285,34 @@ impl Disk for OpenDisk {
 mod tests {
     use super::*;
     use crate::file::{Allocation, create};
+    use crate::write_cache::{CacheMode, WriteCache};
     use crate::{OpenOptions, open};
+
+    #[test]
+    fn with_forced_unit_access_only_large_writes_are_followed_by_a_flush() {
+        for preference in [EnginePreference::Automatic, EnginePreference::Threads] {
+            let (engine, file) = (Engine::start(preference).unwrap(), tempfile::tempfile().unwrap());
+            let cache = Arc::new(WriteCache::new(CacheMode::ForcedUnitAccess));
+            let properties = DiskProperties {
+                path: String::new(),
+                size_bytes: 1 << 20,
+                flush_group: None,
+                is_encrypted: false,
+            };
+            let disk =
+                OpenDisk::new(&engine, OpenFile { file, discard: DiscardMethod::None, cache }, properties);
+            engine.block_on(disk.flush()).unwrap();
+            for (length, flushes) in [(4096, 0), (1 << 20, 1), (8192, 0)] {
+                let data = AlignedBuf::copy_of(&vec![(length >> 12) as u8 | 1; length]).freeze();
+                // Through another handle, as on an I/O thread.
+                engine.block_on(disk.shared().unwrap().on(&engine).write(0, vec![data.clone()])).unwrap();
+                let flush = disk.flush();
+                assert_eq!(engine.in_flight(), flushes, "{length} bytes");
+                engine.block_on(flush).unwrap();
+                assert!(engine.block_on(disk.read(0, AlignedBuf::zeroed(length))).unwrap()[..] == data[..]);
+            }
+        }
+    }
 
     #[test]
     fn only_the_thread_engine_makes_the_caller_sleep_during_a_flush() {

@@ -248,9 +248,14 @@ fn write_vectored(
     flags: i32,
 ) -> std::io::Result<usize> {
     let count = i32::try_from(segments.len()).expect("the number of segments is limited");
+    let (descriptor, offset) = (file.descriptor(), signed(offset)?);
     // SAFETY: the segments point into the job's pieces, which the job owns and which are immutable.
-    let moved =
-        unsafe { libc::pwritev64v2(file.descriptor(), segments.as_ptr(), count, signed(offset)?, flags) };
+    let moved = unsafe {
+        match flags {
+            0 => libc::pwritev64(descriptor, segments.as_ptr(), count, offset),
+            _ => libc::pwritev64v2(descriptor, segments.as_ptr(), count, offset, flags),
+        }
+    };
     usize::try_from(moved).map_err(|_| std::io::Error::last_os_error())
 }
 

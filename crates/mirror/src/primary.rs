@@ -343,8 +343,8 @@ impl<S: SnapshotStore + 'static> BlockStore for Mirror<S> {
         while let Err(error) = &read {
             let Some(damaged) = damaged(error, volume).filter(|_| fetched < count) else { break };
             fetched += 1;
-            self.fetch(damaged).await?;
-            read = self.shared.local.read(volume, address, count).await;
+            Box::pin(self.fetch(damaged)).await?; // boxed: rare
+            read = Box::pin(self.shared.local.read(volume, address, count)).await;
         }
         let data = read?;
         self.shared.until_settled(address, count).await?;

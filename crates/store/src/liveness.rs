@@ -206,6 +206,6 @@ async fn scan(shared: &Shared) -> bool {
 }
 
 /// The indexes of a full pool under random overwrites take about one byte for this many blocks.
-const BLOCKS_PER_INDEX_BYTE: u64 = 12;
+const BLOCKS_PER_INDEX_BYTE: u64 = 11;
 /// How long to wait after a scan has failed.
 const RETRY: Duration = Duration::from_secs(600);

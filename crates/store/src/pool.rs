@@ -526,13 +526,14 @@ impl BlockStore for Store {
     }
 
     async fn prepare(&self, volume: VolumeId, writes: &[BlockWrite]) -> Prepared {
-        if self.shared.has_tree {
-            self.learn_space(volume, writes).await;
+        // The rare steps are boxed, because their state would enlarge the future of every write.
+        if self.shared.has_tree && !self.unknown_space(volume, writes).is_empty() {
+            Box::pin(self.learn_space(volume, writes)).await;
         }
         // A shared write is always alone in its append.
         let prepared = match writes {
             [BlockWrite::Shared { blocks, .. }] if self.shared.sharing.found(blocks).is_none() => {
-                self.find_again(blocks).await
+                Box::pin(self.find_again(blocks)).await
             }
             _ => Prepared::NOTHING,
         };

@@ -59,6 +59,19 @@ pub(super) async fn read_now(
     address: BlockAddress,
     count: u64,
 ) -> Result<Vec<Bytes>, StoreError> {
+    match shared.rollback(volume) {
+        None => read::read(shared, volume, None, address, count).await,
+        // Boxed, because its state would enlarge the future of every read.
+        Some(_) => Box::pin(read_during_rollback(shared, volume, address, count)).await,
+    }
+}
+
+async fn read_during_rollback(
+    shared: &Rc<Shared>,
+    volume: VolumeId,
+    address: BlockAddress,
+    count: u64,
+) -> Result<Vec<Bytes>, StoreError> {
     loop {
         let Some(rollback) = shared.rollback(volume) else {
             return read::read(shared, volume, None, address, count).await;

@@ -34,7 +34,7 @@ impl<S: BlockStore + 'static> BlockDevice for Volume<S> {
         let count = self.whole_logical_blocks(length);
         self.run(OperationKind::Write, address, count, async |range| {
             match range.is_whole() && self.shared.services.runtime.offloads(length as usize) {
-                true => self.put_offloaded(range, data).await,
+                true => Box::pin(self.put_offloaded(range, data)).await,
                 false => self.put(range, Source::Data(Cursor::new(&data))).await,
             }
         })

@@ -106,32 +106,50 @@ impl Index {
 
     /// The data blocks that would hold the rows for a key. Later blocks hold greater keys.
     pub(super) fn blocks_of(&self, key: Key) -> Range<u32> {
+        self.search(key).0
+    }
+
+    /// The data blocks that may have rows for any of these addresses.
+    pub(super) fn blocks_with(&self, volume: VolumeId, addresses: &Range<u64>) -> impl Iterator<Item = u32> {
+        let (mut blocks, mut last) = self.search((volume, addresses.start));
+        if addresses.end > addresses.start + 1 {
+            let more;
+            (more, last) = self.search((volume, addresses.end - 1));
+            blocks.end = more.end;
+        }
+        let end = blocks.end;
+        blocks
+            .filter(move |block| self.may_have(*block, (block + 1 == end).then_some(last), volume, addresses))
+    }
+
+    /// The result of [`Self::blocks_of`], and the first key of the last of these blocks.
+    fn search(&self, key: Key) -> (Range<u32>, Key) {
         let mut restart = self.restarts.partition_point(|restart| restart.first < key).saturating_sub(1);
         loop {
-            let (mut start, mut end) = (None, 0);
+            let (mut start, mut end, mut last) = (None, 0, NO_KEY);
             self.walk(restart as u32 * RESTART_BLOCKS, |block, fence| {
                 if fence.key > key {
                     return false;
                 }
                 let is_reached = fence.reach == 2 || fence.reach == 1 && fence.key == key;
                 start = if is_reached { start } else { Some(block) };
-                end = block + 1;
+                (end, last) = (block + 1, fence.key);
                 true
             });
             match start {
-                Some(start) => return start..end,
-                None if end == 0 || restart == 0 => return 0..end,
+                Some(start) => return (start..end, last),
+                None if end == 0 || restart == 0 => return (0..end, last),
                 None => restart -= 1,
             }
         }
     }
 
-    /// Whether a block may have rows for any of these addresses.
-    pub(super) fn may_have(&self, block: u32, volume: VolumeId, addresses: &Range<u64>) -> bool {
+    /// Whether a block may have rows for any of these addresses. `first` is its first key, if that is known.
+    fn may_have(&self, block: u32, first: Option<Key>, volume: VolumeId, addresses: &Range<u64>) -> bool {
         let (Some(gaps), Some(marks)) = (self.gaps_of(block as usize), self.marks.get(block as usize)) else {
             return true;
         };
-        let first = self.fence(block);
+        let first = first.unwrap_or_else(|| self.fence(block));
         let distances = addresses.start.saturating_sub(first.1)..addresses.end.saturating_sub(first.1);
         first.0 == volume && !distances.is_empty() && gaps_have(gaps, marks, distances)
     }
@@ -199,7 +217,23 @@ impl Index {
     }
 }
 
+#[inline]
 fn read_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
+    // Most fences are in the same volume as the previous one, and take two or three bytes.
+    let (value, rest) = match bytes {
+        [low @ 0x80..=0xff, high @ 0..0x80, rest @ ..] => {
+            (u64::from(low & 0x7f) | u64::from(*high) << 7, rest)
+        }
+        [low @ 0x80..=0xff, middle @ 0x80..=0xff, high @ 0..0x80, rest @ ..] => {
+            (u64::from(low & 0x7f) | u64::from(middle & 0x7f) << 7 | u64::from(*high) << 14, rest)
+        }
+        _ => return read_any_fence(before, bytes),
+    };
+    let fence = Fence { key: (before.0, before.1.wrapping_add(value >> 3)), reach: (value >> 1 & 3) as u8 };
+    if value & 1 == 0 { Ok((fence, rest)) } else { read_any_fence(before, bytes) }
+}
+
+fn read_any_fence(before: Key, bytes: &[u8]) -> Result<(Fence, &[u8]), CutShort> {
     let mut reader = Reader::new(bytes);
     let value = read_varint(&mut reader)?;
     let reach = (value >> 1 & 3) as u8;
@@ -370,7 +404,7 @@ mod tests {
                         assert_eq!(index.fence(number), (volume, rows[0].start));
                         for addresses in [address..address + 1, address..address + 100] {
                             let has = rows.iter().any(|row| addresses.contains(&row.start));
-                            assert_eq!(index.may_have(number, volume, &addresses), has, "seed {seed}");
+                            assert_eq!(index.may_have(number, None, volume, &addresses), has, "seed {seed}");
                         }
                     }
                 }

@@ -68,6 +68,8 @@ struct Attempt<'t, S> {
     tree: &'t Tree<S>,
     pins: Pins,
     bad: BTreeMap<(TableId, Option<u32>), Option<StoreError>>,
+    /// Tables that have no row for the block that was last looked up alone. A retry skips them.
+    absent: RefCell<(Option<Key>, Vec<TableId>)>,
 }
 
 impl<S: TableStorage> Tree<S> {
@@ -77,13 +79,13 @@ impl<S: TableStorage> Tree<S> {
         mut attempt: impl FnMut(&State, &Attempt<'_, S>) -> Result<T, Stop>,
     ) -> Result<T, StoreError> {
         let pins = Pins::new(self.cache.clone(), true);
-        let mut this = Attempt { tree: self, pins, bad: BTreeMap::new() };
+        let mut this = Attempt { tree: self, pins, bad: BTreeMap::new(), absent: RefCell::default() };
         loop {
             let tried = attempt(&self.state.borrow(), &this);
             match tried {
                 Ok(found) => return Ok(found),
                 Err(Stop::Failed(error)) => return Err(error),
-                Err(Stop::Missing(missing)) => this.fetch(missing).await,
+                Err(Stop::Missing(missing)) => Box::pin(this.fetch(missing)).await,
             }
         }
     }
@@ -146,8 +148,12 @@ impl<S: TableStorage> Tree<S> {
         &self,
         blocks: &[BlockIdentity],
     ) -> Result<Vec<Option<(MapEntry, bool)>>, StoreError> {
-        let mut attempt =
-            Attempt { tree: self, pins: Pins::new(self.cache.clone(), false), bad: BTreeMap::new() };
+        let mut attempt = Attempt {
+            tree: self,
+            pins: Pins::new(self.cache.clone(), false),
+            bad: BTreeMap::new(),
+            absent: RefCell::default(),
+        };
         let (mut found, mut open) = (vec![None; blocks.len()], Vec::from_iter(0..blocks.len()));
         while !open.is_empty() {
             let mut missing = Vec::new();
@@ -419,13 +425,22 @@ impl<S: TableStorage> Attempt<'_, S> {
         blocks: &Range<u64>,
         mut found: impl FnMut(Row),
     ) -> Vec<Missing> {
+        let (key, absent) = (
+            (blocks.end == blocks.start + 1).then_some((volume, blocks.start)),
+            &mut *self.absent.borrow_mut(),
+        );
+        if std::mem::replace(&mut absent.0, key) != key || key.is_none() {
+            absent.1.clear();
+        } else if absent.1.contains(&table.meta.id) {
+            return Vec::new();
+        }
         let Some(index) = self.pins.index(table) else { return vec![Missing::Index(table.clone())] };
-        let mut numbers = index.blocks_of((volume, blocks.start));
-        if blocks.end > blocks.start + 1 {
-            numbers.end = index.blocks_of((volume, blocks.end - 1)).end;
+        let mut numbers = index.blocks_with(volume, blocks).peekable();
+        if numbers.peek().is_none() {
+            absent.1.push(table.meta.id);
         }
         let mut missing = Vec::new();
-        for number in numbers.filter(|number| index.may_have(*number, volume, blocks)) {
+        for number in numbers {
             let bytes = self.pins.block((table.meta.id, number));
             let of_volume = |row: Row| {
                 if row.volume == volume {
