@@ -13,8 +13,8 @@ use gemel_rpc::size::show as size;
 use gemel_scsi::limits;
 use gemel_store::StoreOptions;
 
-/// Released buffers that are kept for reuse: enough for a round of cleaning, which would otherwise pay for page faults.
-pub(super) const KEPT_BUFFER_BYTES: usize = 96 << 20;
+/// Released buffers that are kept for reuse: enough for a segment, whose cleaning would otherwise pay for page faults.
+pub(super) const KEPT_BUFFER_BYTES: usize = 64 << 20;
 
 /// The maximum memory use, on this machine, of a node whose volumes hold 16 TiB.
 #[must_use]
@@ -114,6 +114,12 @@ mod tests {
         assert_eq!(most(include_str!("../../../deploy/gemeld.toml")), most(SMALLEST));
         assert_eq!(most(&format!("{SMALLEST}map_memory = \"1G\"\n")), most(SMALLEST) + (512 << 20));
         assert_eq!(max_bytes(&parse(SMALLEST), 4 << 30), most(SMALLEST) + (512 << 20));
+    }
+
+    #[test]
+    fn a_node_can_be_configured_to_fit_in_1_gib() {
+        let most = max_bytes(&parse(&format!("{SMALLEST}map_memory = \"400M\"\n")), 64 << 30);
+        assert!(most <= 1 << 30, "{} MiB", most >> 20);
     }
 
     #[test]

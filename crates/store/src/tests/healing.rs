@@ -506,10 +506,10 @@ fn lost_snapshot_data_is_restored() {
             assert_eq!(restore(&pool, address, other), Ok(false), "it is not what was there");
             assert_eq!(restore(&pool, address, &was[address]), Ok(true));
         }
+        assert_eq!(pool.used_blocks(), used);
         for _ in 0..3 {
             assert_eq!(lost_at(&pool, at, &was), [0; 0]);
             pool.read(0..200);
-            assert_eq!(pool.used_blocks(), used);
             for segment in (0..200).map(SegmentIndex) {
                 let report = pool.block_on(pool.store.scrub_segment(segment)).unwrap();
                 assert_eq!(report.unrecoverable, [], "{segment:?}");
@@ -517,6 +517,9 @@ fn lost_snapshot_data_is_restored() {
             pool.restart();
             pool.block_on(pool.store.renew_checkpoint()).unwrap();
         }
+        // An on-disk map counts a replayed record twice if a table has it too, until they are merged.
+        pool.block_on(pool.store.merge_map()).unwrap();
+        assert_eq!(pool.used_blocks(), used);
         pool.append(VOLUME, vec![BlockWrite::SnapshotDropped { snapshot: at }]).unwrap();
         let gone = StoreError::NoSuchSnapshot { volume: VOLUME, snapshot: at };
         assert_eq!(restore(&pool, 0, &was[0]), Err(gone));
