@@ -48,7 +48,8 @@ pub struct Diagnosis {
 #[serde(rename_all = "kebab-case")]
 pub enum Limit {
     /// The volume's own limit on operations or bandwidth.
-    RateLimit,
+    #[serde(rename = "rate-limit")]
+    Rate,
     /// Reclaiming space.
     Cleaner,
     /// Reading the map from disk.
@@ -73,7 +74,7 @@ impl Limit {
     /// The name in the table.
     pub fn title(self) -> &'static str {
         match self {
-            Self::RateLimit => "rate limit",
+            Self::Rate => "rate limit",
             Self::Cleaner => "cleaner",
             Self::MapCache => "map cache",
             Self::Cpu => "CPU",
@@ -131,7 +132,7 @@ fn rate_limit(seen: &Observation) -> Option<Diagnosis> {
         return None;
     };
     let advice = format!("Raise {option} with `gemel volume set`.");
-    Some(Limit::RateLimit.because(format!("The volume is limited to {limit}."), &advice))
+    Some(Limit::Rate.because(format!("The volume is limited to {limit}."), &advice))
 }
 
 /// A lone command saturates nothing, so the reason tells where its time went.
@@ -304,12 +305,8 @@ mod tests {
 
     #[test]
     fn a_rate_limit_counts_only_when_it_is_reached() {
-        check(
-            &with(|seen, a, _| (seen.iops_limit, a.latency_us) = (10_000, 50.0)),
-            Limit::RateLimit,
-            "--iops",
-        );
-        check(&with(|seen, _, _| seen.bytes_per_second_limit = 40 << 20), Limit::RateLimit, "--bandwidth");
+        check(&with(|seen, a, _| (seen.iops_limit, a.latency_us) = (10_000, 50.0)), Limit::Rate, "--iops");
+        check(&with(|seen, _, _| seen.bytes_per_second_limit = 40 << 20), Limit::Rate, "--bandwidth");
         assert_eq!(with(|seen, _, _| seen.iops_limit = 20_000).limit, Limit::QueueDepth);
     }
 
@@ -376,7 +373,7 @@ mod tests {
             })
         };
         check(&older(|_| ()), Limit::Unknown, "older release");
-        check(&older(|seen| seen.iops_limit = 10_000), Limit::RateLimit, "10000 IOPS");
+        check(&older(|seen| seen.iops_limit = 10_000), Limit::Rate, "10000 IOPS");
         check(&older(|seen| seen.generator_busy = 1.0), Limit::LoadGenerator, "100 %");
         check(&older(|seen| seen.workload.queue_depth = 1), Limit::QueueDepth, "took 3.20 ms.");
     }
