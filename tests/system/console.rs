@@ -99,14 +99,25 @@ fn the_first_user_is_invited_by_a_link_and_failed_sign_ins_are_rate_limited() {
     let wrong = other.post("/login", &[("name", "anne"), ("password", "wrong password")]);
     assert!(wrong.status == 403 && wrong.body.contains("password is incorrect"), "{wrong:?}");
     other.sign_in("anne", PASSWORD);
-    let attempts: Vec<u16> = (0..12)
-        .map(|_| web(&service).post("/login", &[("name", "bob"), ("password", PASSWORD)]).status)
-        .collect();
-    assert!(attempts[0] == 403 && attempts[11] == 429, "{attempts:?}");
+    // An address has ten attempts and regains one every six seconds, which may be between any two of these requests.
+    let (began, mut failures) = (std::time::Instant::now(), 0);
+    let refused = loop {
+        match web(&service).post("/login", &[("name", "bob"), ("password", PASSWORD)]).status {
+            403 => failures += 1,
+            status => {
+                assert!(status == 429 && failures > 0, "{status} after {failures} failures");
+                let answer = web(&service).post("/login", &[("name", "anne"), ("password", PASSWORD)]);
+                if answer.status != 303 {
+                    break answer;
+                }
+            }
+        }
+        assert!(failures <= 11 + began.elapsed().as_secs() / 6, "{failures} failures were not rate-limited");
+        assert!(began.elapsed().as_secs() < 120, "a correct password is never rate-limited");
+    };
+    assert!(refused.status == 429 && refused.head.contains("retry-after: "), "{refused:?}");
     // Existing sessions stay valid, while new sign-ins are rate-limited.
     assert_eq!(other.get("/volumes").status, 200);
-    let refused = other.post("/login", &[("name", "anne"), ("password", PASSWORD)]);
-    assert!(refused.status == 429 && refused.head.contains("retry-after: "), "{refused:?}");
 
     // No secret appears in the events or the log.
     let said = format!("{}{}", service.succeed(&["event", "list", "--limit", "1000"]), service.log());

@@ -133,15 +133,15 @@ fn scenario_30_an_incompatible_node_is_excluded_and_loses_nothing() {
     site.install("b", foreign());
     site.assert_io_continues("b is incompatible");
     site.cluster.wait_until("a runs solo", || site.cluster.volume("a", VOLUME, "state") == "solo");
-    // Both sides say why.
+    // Both sides say why. The status leaves out the mirror protocol once the control protocol is refused.
     for node in NODES {
         site.cluster.wait_until("the event is logged", || {
-            site.cluster.has_event(node, "member-refused", "versions 8 to 9")
+            site.cluster.has_event(node, "member-refused", "versions 20 to 21")
         });
         site.cluster.wait_until("the status says why", || {
             let attention = site.attention(node);
             attention.contains("and this node refuse to connect to each other")
-                && attention.contains("versions 8 to 9")
+                && attention.contains("versions 20 to 21")
         });
     }
     // It has no vote and its data is stale, so it never serves.
